@@ -24,6 +24,11 @@ class Release(IntEnum):
         return _NAMED.get(version or "V_0_12", cls.V1_0)
 
     @property
+    def login_name(self) -> str:
+        """The `version` that selects this release at login."""
+        return next(name for name, release in _NAMED.items() if release is self)
+
+    @property
     def exact_patterns(self) -> bool:
         """Whether a path is itself alone, `*` one node and `**` any number (`schema.Glob`)."""
         return self is not Release.V0_12

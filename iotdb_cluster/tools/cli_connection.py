@@ -22,6 +22,7 @@ from thriftpy2.thrift import TApplicationException
 from iotdb_cluster.columns import Column, DataType
 from iotdb_cluster.limits import FRAME_BYTES_MAX
 from iotdb_cluster.places import plain_host
+from iotdb_cluster.releases import Release
 from iotdb_cluster.rpc.checker import decode, encode
 from iotdb_cluster.rpc.idl import client
 from iotdb_cluster.rpc.wire import BINARY, COMPACT, Malformed, MessageKind, guarded
@@ -148,10 +149,11 @@ class Connection:
 
     # --- the session --------------------------------------------------------------------------------------------------
 
-    def open(self, user: str, password: str, zone: str) -> None:
+    def open(self, user: str, password: str, zone: str, release: Release = Release.V0_12) -> None:
+        """Log in. `release` selects the SQL dialect, the path rules, the data types and the status codes."""
         self.properties = self.call("getProperties")  # a port of another kind is known by its silence
         self.socket.settimeout(LOGIN_TIMEOUT_S)
-        request = client().TSOpenSessionReq(PROTOCOL_V3, zone, user, password)
+        request = client().TSOpenSessionReq(PROTOCOL_V3, zone, user, password, {"version": release.login_name})
         answer = self.call("openSession", request)
         self.socket.settimeout(None)
         _require(answer.status)

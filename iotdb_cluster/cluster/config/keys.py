@@ -21,6 +21,7 @@ RELOADED = frozenset(
         "connection_timeout_ms",
         "connections_max",
         "consistency",
+        "default_dialect",
         "frame_bytes_max",
         "internal_security_optional",
         "infer_boolean",
@@ -393,6 +394,9 @@ _ENGINE: list[Key] = [
        "logged, with user, client and rows: logs/log_slow_sql.log"),
     _e("enable_audit_log", "true", "audit_log", "bool", "logins, denied calls and administration are logged: "
        "logs/log_audit.log"),
+    _e("default_client_dialect", "0.12", "default_dialect", "dialect", "dialect of clients that send no version at "
+       "login: 0.12, 0.13 or 1.0 (which includes 2.x). Set 1.0 if all such clients are Go 1.x clients, such as "
+       "Telegraf: docs/clients.md"),
     _e("enable_mqtt_service", "false", "mqtt_enabled", "bool", "devices can publish points by MQTT: docs/mqtt.md; "
        "needs the package amqtt"),
     _e("mqtt_host", "127.0.0.1", "mqtt_listen_host", "listen", "listen address of mqtt_port; 0.0.0.0 means all"),

@@ -271,6 +271,7 @@ _KINDS: dict[str, Callable[[str], Any]] = {
     "proportion": _proportion,
     "segment": lambda text: min(max(_POSITIVE(text), SEGMENT_BYTES_MIN), SEGMENT_BYTES_MAX),
     "consistency": _choice("strong", "mid", "weak"),
+    "dialect": _choice("0.12", "0.13", "1.0"),
     "precision": _choice("ms", "us", "ns"),
     "slot_strategy": _choice("hash", "round_robin"),
     "type": _type,

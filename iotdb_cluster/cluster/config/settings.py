@@ -115,6 +115,7 @@ class Settings:
     snapshot_bytes_per_s: int = limits.SNAPSHOT_BYTES_PER_S
     migration_bytes_per_s: int = limits.MIGRATION_BYTES_PER_S
     disk_free_min_bytes: int = 1 * limits.GIB
+    default_dialect: str = "0.12"
     mqtt_enabled: bool = False
     mqtt_listen_host: str = "127.0.0.1"
     mqtt_port: int = 1883
