@@ -125,6 +125,19 @@ class CallerError(Exception):
         return f"{type(self).__name__}({self.code.name}={int(self.code)}, {self.message!r})"
 
 
+READ_ONLY_MESSAGE = "Current system mode is read-only, does not support non-query operation"
+
+
+class CreationDenied(CallerError):
+    """The user may write the data, but may not create the series, database or template column that it needs.
+
+    Interfaces that cannot return an error keep such a write pending, so that it succeeds after a GRANT.
+    """
+
+    def __init__(self, message: str) -> None:
+        super().__init__(Status.NO_PERMISSION, message)
+
+
 class NotLeader(CallerError):
     """This replica does not lead the group; `leader` is the node identifier of the one that does, or 0."""
 

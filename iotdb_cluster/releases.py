@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from enum import IntEnum
 
-from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.errors import CallerError, StaleSchema, Status
 
 
 class Release(IntEnum):
@@ -86,6 +86,7 @@ _FROM_1_0 = {
 # What comes from the state of the cluster: the same call may succeed later.
 _PASSING = {
     Status.STORAGE_GROUP_NOT_READY,
+    Status.STORAGE_GROUP_NOT_EXIST,
     Status.WRITE_PROCESS_REJECT,
     Status.PARTITION_NOT_READY,
     Status.NO_LEADER,
@@ -96,7 +97,7 @@ _PASSING = {
 
 def is_passing(error: CallerError) -> bool:
     """Whether to repeat the same call later may help, which clients of 1.3 and later are told."""
-    return error.code in _PASSING
+    return error.code in _PASSING or isinstance(error, StaleSchema)
 
 
 _WORDS_FROM_1_0 = (("set to storage group", "created as database"), ("storage group", "database"))

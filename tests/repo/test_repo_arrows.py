@@ -20,6 +20,7 @@ VOCABULARY = {
     "places",
     "tls",
     "releases",
+    "outcomes",
     "durations",
 }
 ARROWS: dict[str, set[str]] = {
