@@ -11,15 +11,15 @@ import socket
 import ssl
 import struct
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import numpy as np
 from thriftpy2.thrift import TApplicationException
 
-from iotdb_cluster.columns import Column, DataType
+from iotdb_cluster.columns import ClientType, Column, DataType, Int64Array
 from iotdb_cluster.limits import FRAME_BYTES_MAX
 from iotdb_cluster.places import plain_host
 from iotdb_cluster.releases import Release
@@ -27,11 +27,13 @@ from iotdb_cluster.rpc.checker import decode, encode
 from iotdb_cluster.rpc.idl import client
 from iotdb_cluster.rpc.wire import BINARY, COMPACT, Malformed, MessageKind, guarded
 from iotdb_cluster.tls import secured
+from iotdb_cluster.tools.cli_blocks import decode_data_set, decode_ts_block, decode_values
 
 CONNECT_TIMEOUT_S = 10.0  # also of the first answer
 LOGIN_TIMEOUT_S = 60.0  # the server makes logins wait where many have failed
 PROTOCOL_V3 = 2
-GOOD = (200, 707)
+# A redirect is a success. 1.0 gave it the code 400, which is an error in earlier releases.
+SUCCESS_CODES = {Release.V0_12: (200, 707), Release.V0_13: (200, 707), Release.V1_0: (200, 400)}
 RUNNING = 0  # instead of a query's number: whichever this connection waits for
 
 
@@ -48,20 +50,30 @@ class Refused(Exception):
         self.message = message
 
 
-def first_bad(status: Any) -> Any:
-    """The status that counts as the call's, None where it succeeded."""
-    if status.code in GOOD:
+def first_bad(status: Any, release: Release = Release.V0_12) -> Any:
+    """Return the first failing status of a response to a session of that release, or None if the call succeeded."""
+    success = SUCCESS_CODES[release]
+    if status.code in success:
         return None
-    return next((part for part in status.subStatus or () if part.code not in GOOD), status)
+    return next((part for part in status.subStatus or () if part.code not in success), status)
 
 
 @dataclass(frozen=True, slots=True)
 class PageColumn:
-    """A column as it is shown; `is_time`: INT64 times in the server's precision."""
+    """A result column. `is_time` marks the Time column: INT64 timestamps in the server's precision."""
 
     name: str
     cells: Column
     is_time: bool = False
+    declared: ClientType | None = None
+
+    @property
+    def client_type(self) -> ClientType:
+        """The type that the server reported. `cells` has the storage type: a DATE is the INT32 yyyymmdd, and so on."""
+        return ClientType(self.cells.type) if self.declared is None else self.declared
+
+    def with_cells(self, cells: Column) -> PageColumn:
+        return replace(self, cells=cells)
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +91,10 @@ class Connection:
         self.host = host
         self.port = port
         self._wire = COMPACT if compact else BINARY
+        self._tls = tls
+        self._login = ("", "", "")  # user, password, zone
         self._seqid = 0
+        self.release = Release.V0_12
         self.session = 0
         self.statement = 0
         self.fetch_rows = 1_000
@@ -156,9 +171,26 @@ class Connection:
         request = client().TSOpenSessionReq(PROTOCOL_V3, zone, user, password, {"version": release.login_name})
         answer = self.call("openSession", request)
         self.socket.settimeout(None)
-        _require(answer.status)
+        self.release, self._login = release, (user, password, zone)
+        self.require(answer.status)
         self.session = answer.sessionId
         self.statement = self.call("requestStatementId", self.session)
+
+    def open_another(self, release: Release) -> Connection:
+        """Open a second connection to the same server, logged in as the same user."""
+        other = Connection(self.host, self.port, compact=self._wire is COMPACT, tls=self._tls)
+        try:
+            other.open(*self._login, release)
+        except BaseException:
+            other.abandon()
+            raise
+        return other
+
+    def require(self, status: Any) -> None:
+        """Raise Refused unless the status is a success for this session's release."""
+        bad = first_bad(status, self.release)
+        if bad is not None:
+            raise Refused(bad.code, bad.message or "")
 
     def close(self) -> None:
         """Log out, if the server still listens; never raises."""
@@ -175,20 +207,25 @@ class Connection:
         self.socket.close()
 
     def set_zone(self, zone: str) -> None:
-        _require(self.call("setTimeZone", client().TSSetTimeZoneReq(self.session, zone)))
+        self.require(self.call("setTimeZone", client().TSSetTimeZoneReq(self.session, zone)))
 
     def zone(self) -> str:
         return str(self.call("getTimeZone", self.session).timeZone)
 
     # --- statements ---------------------------------------------------------------------------------------------------
 
+    @property
+    def uses_ts_blocks(self) -> bool:
+        """Whether results come from the V2 calls, which can tell two columns of the same name apart."""
+        return self.release >= Release.V1_0
+
     def execute(self, text: str) -> Results | str:
         """The results of a query; the message of another statement. Ctrl-C cancels it, a second one gives it up."""
         request = client().TSExecuteStatementReq(
             self.session, text, self.statement, self.fetch_rows, self.timeout_ms or None
         )
-        answer = self._cancellable("executeStatement", request)
-        _require(answer.status)
+        answer = self._cancellable("executeStatementV2" if self.uses_ts_blocks else "executeStatement", request)
+        self.require(answer.status)
         if answer.columns is None:
             return answer.status.message or ""
         return Results(self, text, answer)
@@ -218,12 +255,12 @@ class Connection:
         request = client().TSFetchResultsReq(
             self.session, text, self.fetch_rows, query_id, aligned, self.timeout_ms or None
         )
-        answer = self._cancellable("fetchResults", request, query_id)
-        _require(answer.status)
+        answer = self._cancellable("fetchResultsV2" if self.uses_ts_blocks else "fetchResults", request, query_id)
+        self.require(answer.status)
         return answer
 
     def close_query(self, query_id: int) -> None:
-        _require(self.call("closeOperation", client().TSCloseOperationReq(self.session, query_id, self.statement)))
+        self.require(self.call("closeOperation", client().TSCloseOperationReq(self.session, query_id, self.statement)))
 
 
 class _Interrupts:
@@ -264,107 +301,92 @@ class _Interrupts:
         self._cancel()
 
 
-def _require(status: Any) -> None:
-    bad = first_bad(status)
-    if bad is not None:
-        raise Refused(bad.code, bad.message or "")
-
-
 class Results:
-    """An open result set; its pages are fetched as they are asked for."""
+    """An open result set whose pages are fetched on demand.
+
+    `client_types` are the types that the server reported (all ten in a 1.0 session); `types` are their storage types.
+    """
 
     def __init__(self, connection: Connection, text: str, answer: Any) -> None:
         self._connection = connection
         self._text = text
         self._answer = answer
+        self.release = connection.release
         self.query_id: int | None = answer.queryId
         self.names: list[str] = list(answer.columns)
-        self.types = [DataType[name] for name in answer.dataTypeList]
+        self.client_types = [ClientType[name] for name in answer.dataTypeList]
+        self.types = [kind.kept for kind in self.client_types]
         self.aligned = answer.nonAlignQueryDataSet is None
         self.has_time = not answer.ignoreTimeStamp
-        index = answer.columnNameIndexMap or {name: place for place, name in enumerate(dict.fromkeys(self.names))}
-        self._places = [index[name] for name in self.names]
+        by_name = answer.columnNameIndexMap or {name: index for index, name in enumerate(dict.fromkeys(self.names))}
+        self._indexes: list[int] = answer.columnIndex2TsBlockColumnIndexList or [by_name[name] for name in self.names]
 
     def pages(self) -> Iterator[ResultPage]:
-        """Blocks as they come, the empty one at the end left out. The result set is closed at the end."""
-        block = self._answer.queryDataSet if self.aligned else self._answer.nonAlignQueryDataSet
+        """Yield the non-empty blocks in order, and close the result set at the end."""
         try:
-            while block is not None:
-                page = self._aligned(block) if self.aligned else self._not_aligned(block)
-                if not page.rows:
-                    break
-                yield page
-                if self.query_id is None:
-                    break
-                more = self._connection.fetch(self._text, self.query_id, self.aligned)
-                block = (
-                    (more.queryDataSet if self.aligned else more.nonAlignQueryDataSet) if more.hasResultSet else None
-                )
+            yield from self._ts_block_pages() if self._connection.uses_ts_blocks else self._data_set_pages()
         finally:
             self.close()
+
+    def _ts_block_pages(self) -> Iterator[ResultPage]:
+        response = self._answer
+        while True:
+            for block in response.queryResult or ():
+                yield self._aligned(*decode_ts_block(block))
+            if not response.moreData or self.query_id is None:
+                return
+            response = self._connection.fetch(self._text, self.query_id, True)
+
+    def _data_set_pages(self) -> Iterator[ResultPage]:
+        response = self._answer
+        block_types = [kind for _, kind in sorted(dict(zip(self._indexes, self.types, strict=True)).items())]
+        while (block := response.queryDataSet if self.aligned else response.nonAlignQueryDataSet) is not None:
+            if self.aligned and not block.time:
+                return
+            page = self._aligned(*decode_data_set(block, block_types)) if self.aligned else self._not_aligned(block)
+            if not page.rows:
+                return
+            yield page
+            if self.query_id is None:
+                return
+            response = self._connection.fetch(self._text, self.query_id, self.aligned)
+            if not response.hasResultSet:
+                return
 
     def close(self) -> None:
         query_id, self.query_id = self.query_id, None
         if query_id is not None:
             self._connection.close_query(query_id)
 
-    def _kind_of(self) -> dict[int, DataType]:
-        return dict(zip(self._places, self.types, strict=True))
-
     def empty(self) -> ResultPage:
-        """A page without rows, for its head."""
-        columns = [PageColumn(name, Column.nulls(kind, 0)) for name, kind in zip(self.names, self.types, strict=True)]
+        """Return a page with the columns of the result and no rows."""
+        columns = [
+            PageColumn(name, Column.nulls(kind.kept, 0), declared=kind)
+            for name, kind in zip(self.names, self.client_types, strict=True)
+        ]
         time = PageColumn("Time", Column.nulls(DataType.INT64, 0), True)
         if not self.aligned:
-            columns = [one for column in columns for one in (time, column)]
+            columns = [each for column in columns for each in (time, column)]
         elif self.has_time:
             columns.insert(0, time)
         return ResultPage(columns, 0)
 
-    def _aligned(self, block: Any) -> ResultPage:
-        times = np.frombuffer(block.time, ">i8").astype(np.int64)
-        kinds, rows = self._kind_of(), len(times)
-        cells = []
-        for place, (values, bitmap) in enumerate(zip(block.valueList, block.bitmapList, strict=True)):
-            valid = np.unpackbits(np.frombuffer(bitmap, np.uint8))[:rows].astype(np.bool_)
-            cells.append(_column(kinds[place], values, valid))
-        columns = [PageColumn(name, cells[place]) for name, place in zip(self.names, self._places, strict=True)]
+    def _aligned(self, times: Int64Array, cells: list[Column]) -> ResultPage:
+        columns = [
+            PageColumn(name, cells[index], declared=kind)
+            for name, index, kind in zip(self.names, self._indexes, self.client_types, strict=True)
+        ]
         if self.has_time:
             columns.insert(0, PageColumn("Time", Column(DataType.INT64, times), True))
-        return ResultPage(columns, rows)
+        return ResultPage(columns, len(times))
 
     def _not_aligned(self, block: Any) -> ResultPage:
-        """Each column behind a column of its own times; both end with nulls where another column is longer."""
-        kinds = self._kind_of()
+        """Give each column its own Time column; shorter columns are padded with nulls."""
         counts = [len(times) // 8 for times in block.timeList]
         rows = max(counts, default=0)
         columns = []
-        for name, place in zip(self.names, self._places, strict=True):
-            valid = np.arange(rows) < counts[place]
-            times = _column(DataType.INT64, block.timeList[place], valid)
-            columns.append(PageColumn("Time", times, True))
-            columns.append(PageColumn(name, _column(kinds[place], block.valueList[place], valid)))
+        for name, index, kind in zip(self.names, self._indexes, self.types, strict=True):
+            valid = np.arange(rows) < counts[index]
+            columns.append(PageColumn("Time", decode_values(DataType.INT64, block.timeList[index], valid)[0], True))
+            columns.append(PageColumn(name, decode_values(kind, block.valueList[index], valid)[0]))
         return ResultPage(columns, rows)
-
-
-def _column(kind: DataType, values: bytes, valid: np.ndarray[Any, Any]) -> Column:
-    """Wire bytes of the cells that are there, spread over all rows."""
-    if kind is DataType.TEXT:
-        return Column.of(kind, _spread(_texts(values), valid))
-    cells = np.zeros(len(valid), kind.dtype)
-    cells[valid] = np.frombuffer(values, kind.wire_dtype).astype(kind.dtype)
-    return Column(kind, cells, None if valid.all() else valid)
-
-
-def _texts(values: bytes) -> list[bytes]:
-    found, at = [], 0
-    while at < len(values):
-        (length,) = struct.unpack_from(">i", values, at)
-        found.append(values[at + 4 : at + 4 + length])
-        at += 4 + length
-    return found
-
-
-def _spread(texts: Sequence[bytes], valid: np.ndarray[Any, Any]) -> list[bytes | None]:
-    rest = iter(texts)
-    return [next(rest) if there else None for there in valid.tolist()]
