@@ -10,6 +10,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager
 from typing import Any, TypeVar
 
 from iotdb_cluster.limits import BRIEF_WAIT_MS_MAX
@@ -38,6 +39,14 @@ def interruption_point() -> None:
 def is_brief() -> bool:
     """Whether this is small work on the event loop, which leaves to other threads what takes milliseconds."""
     return isinstance(_thread.work, BriefWork)
+
+
+def counter_lock() -> AbstractContextManager[Any]:
+    """Return a lock for updates of counters, which are so short that even the event loop may wait for them.
+
+    It is reentrant because the garbage collector may run a finalizer that updates the same counters.
+    """
+    return threading.RLock()
 
 
 class OrderlyLock:

@@ -34,6 +34,8 @@ RELOADED = frozenset(
         "memtable_flush_age_ms",
         "memtable_flush_bytes",
         "migration_bytes_per_s",
+        "node_query_memory_bytes",
+        "query_memory_bytes",
         "query_series_max",
         "query_timeout_ms",
         "read_lag_max",
@@ -390,6 +392,10 @@ _ENGINE: list[Key] = [
     _e("query_timeout_threshold", "60000", "query_timeout_ms", "positive", "timeout of a query in ms; a call may set "
        "another one"),
     _e("max_deduplicated_path_num", "1000", "query_series_max", "positive", "maximum number of series in a query"),
+    _e("query_memory_mb", "256", "query_memory_bytes", "megabytes", "memory limit of one query in MiB; a query that "
+       "needs more is refused: docs/limits.md"),
+    _e("node_query_memory_mb", "384", "node_query_memory_bytes", "megabytes", "memory limit of all queries on this "
+       "node together, in MiB; the default suits a node with 1 GiB"),
     _e("slow_query_threshold", "5000", "slow_query_threshold_ms", "positive", "queries that take longer (ms) are "
        "logged, with user, client and rows: logs/log_slow_sql.log"),
     _e("enable_audit_log", "true", "audit_log", "bool", "logins, denied calls and administration are logged: "

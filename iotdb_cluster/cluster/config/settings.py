@@ -94,6 +94,8 @@ class Settings:
     connections_max: int = limits.CONNECTIONS_MAX
     frame_bytes_max: int = limits.FRAME_BYTES_MAX
     query_series_max: int = limits.QUERY_SERIES_MAX
+    query_memory_bytes: int = limits.QUERY_MEMORY_BYTES
+    node_query_memory_bytes: int = limits.NODE_QUERY_MEMORY_BYTES
     float_precision: int = 2
     memtable_bytes_max: int = limits.MEMTABLE_BYTES_MAX
     memtable_flush_bytes: int = limits.MEMTABLE_FLUSH_BYTES

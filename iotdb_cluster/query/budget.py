@@ -1,0 +1,178 @@
+"""Memory budgets of queries, in bytes.
+
+A node has one `NodeBudget`. Each query, and each read that the node serves for a query, has an `Account` in it. Code
+that runs in `Account.run` makes a `Reservation` before it allocates memory that grows with the data. Closing the
+account releases all its reservations, so operators need no cleanup for errors and cancellation.
+
+Without an account (tests, tools) nothing is limited.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextvars import ContextVar
+from typing import Any, Protocol, TypeVar
+
+from iotdb_cluster.columns import Array, Column, RowBatch, TextColumn
+from iotdb_cluster.interruption import Abandoned, counter_lock, is_brief
+from iotdb_cluster.limits import MIB, QUERY_MEMORY_BYTES, SMALL_QUERY_BYTES, SMALL_QUERY_PART
+from iotdb_cluster.query.errors import refuse
+
+T = TypeVar("T")
+
+QUERY_KEY, NODE_KEY = "query_memory_mb", "node_query_memory_mb"
+COLUMN_OVERHEAD_BYTES = 300  # the Python objects of one column
+
+
+class Limits(Protocol):
+    """The node's settings. They are read at every use, so a reload applies to running queries."""
+
+    query_memory_bytes: int
+    node_query_memory_bytes: int
+
+
+class NodeBudget:
+    """The memory reserved by all queries of a node. `refusals` counts by the key whose limit was reached."""
+
+    def __init__(self) -> None:
+        self.reserved_bytes = 0
+        self.peak_bytes = 0
+        self.refusals = {QUERY_KEY: 0, NODE_KEY: 0}
+        self.lock = counter_lock()
+
+
+class Account:
+    """The memory reserved by one query on one node."""
+
+    __slots__ = ("_closed", "_node", "limits", "reserved_bytes")
+
+    def __init__(self, node: NodeBudget, limits: Limits) -> None:
+        self._node = node
+        self.limits = limits
+        self.reserved_bytes = 0
+        self._closed = False
+
+    def run(self, work: Callable[..., T], *args: Any) -> T:
+        """Call `work` on this thread and charge its reservations to this account."""
+        token = _current.set(self)
+        try:
+            return work(*args)
+        finally:
+            _current.reset(token)
+
+    def change(self, size: int, purpose: str) -> None:
+        """Reserve `size` more bytes, or release them if it is negative. Raises CallerError if they do not fit."""
+        node = self._node
+        with node.lock:
+            if self._closed:
+                return
+            if size > 0:
+                self._check(size, purpose)
+            self.reserved_bytes += size
+            node.reserved_bytes += size
+            node.peak_bytes = max(node.peak_bytes, node.reserved_bytes)
+
+    def _check(self, size: int, purpose: str) -> None:
+        needed, query_limit = self.reserved_bytes + size, self.limits.query_memory_bytes
+        available = node_limit = self.limits.node_query_memory_bytes
+        if needed > SMALL_QUERY_BYTES:  # large queries must not lock out small ones
+            available -= node_limit // SMALL_QUERY_PART
+        if needed > query_limit:
+            key = QUERY_KEY
+            text = (
+                f"the query needs more than {query_limit // MIB} MiB of memory for {purpose}: select fewer series or "
+                f"a shorter time range, add a LIMIT, or raise {QUERY_KEY}"
+            )
+        elif self._node.reserved_bytes + size > available:
+            key = NODE_KEY
+            text = (
+                f"the node's queries together need more than {node_limit // MIB} MiB of memory, and this one needs "
+                f"more for {purpose}: retry later, close unused result sets, or raise {NODE_KEY}"
+            )
+        else:
+            return
+        if is_brief():
+            raise Abandoned  # the distributed path repeats the query, and counts the refusal
+        self._node.refusals[key] += 1
+        raise refuse(text)
+
+    def has_spare(self, size: int) -> bool:
+        """Return whether `size` more bytes leave most of both budgets free."""
+        return (
+            self.reserved_bytes + size <= self.limits.query_memory_bytes // 4
+            and self._node.reserved_bytes + size <= self.limits.node_query_memory_bytes // 2
+        )
+
+    def close(self) -> None:
+        """Release all reservations; later changes are ignored."""
+        with self._node.lock:
+            self._closed = True
+            self._node.reserved_bytes -= self.reserved_bytes
+            self.reserved_bytes = 0
+
+
+_current: ContextVar[Account | None] = ContextVar("query account", default=None)
+
+
+class Reservation:
+    """Bytes reserved in the current account. `purpose` completes "the query needs memory for ..." in a refusal.
+
+    As a context manager it releases them at the end of the block.
+    """
+
+    __slots__ = ("_account", "_purpose", "size")
+
+    def __init__(self, purpose: str, size: int = 0) -> None:
+        self._account = _current.get()
+        self._purpose = purpose
+        self.size = 0
+        self.resize(size)
+
+    def resize(self, size: int) -> None:
+        """Raises CallerError, and keeps the previous size, if the new one does not fit."""
+        if self._account is not None and size != self.size:
+            self._account.change(size - self.size, self._purpose)
+        self.size = size
+
+    def add(self, size: int) -> None:
+        self.resize(self.size + size)
+
+    def release(self) -> None:
+        self.resize(0)
+
+    def resize_if_spare(self, size: int) -> bool:
+        """Resize for a buffer that only saves time, unless memory is scarce. Return whether it was resized."""
+        if size > self.size and self._account is not None and not self._account.has_spare(size - self.size):
+            return False
+        self.resize(size)
+        return True
+
+    def __enter__(self) -> Reservation:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.release()
+
+
+def scaled(amount: int) -> int:
+    """Scale a batch size, chosen for the default budget, down to a smaller budget of the current query."""
+    account = _current.get()
+    if account is None or account.limits.query_memory_bytes >= QUERY_MEMORY_BYTES:
+        return amount
+    return max(1, amount * account.limits.query_memory_bytes // QUERY_MEMORY_BYTES)
+
+
+def column_bytes(column: Column) -> int:
+    return column.values.nbytes + len(column) + COLUMN_OVERHEAD_BYTES
+
+
+def batch_bytes(rows: RowBatch | None) -> int:
+    return 0 if rows is None else rows.nbytes + len(rows.columns) * (len(rows) + COLUMN_OVERHEAD_BYTES)
+
+
+def repeated(column: Column, index: Array, purpose: str) -> Column:
+    """Return `column[index]` for an index that may repeat cells; a long string can then exceed the budget."""
+    if not isinstance(column.values, TextColumn):
+        return column[index]
+    with Reservation(purpose, int(column.values.lengths[index].sum())):
+        return column[index]
