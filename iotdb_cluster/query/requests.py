@@ -313,6 +313,7 @@ class Write:
 
     tablet: Tablet
     aligned: bool = False
+    user: str = ""  # whose privileges the write needs
 
 
 # --- the node ---------------------------------------------------------------------------------------------------------
