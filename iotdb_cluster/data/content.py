@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from iotdb_cluster.columns import DataType
 from iotdb_cluster.data.digests import Pinned
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.packing import pack
@@ -44,20 +45,22 @@ class PinnedContent(Pinned):
         return digests_of([self])
 
 
-def digests_of(groups: Iterable[PinnedContent], joined: int = 1) -> Content:
+def digests_of(
+    groups: Iterable[PinnedContent], joined: int = 1, without: Collection[tuple[str, str, DataType]] = ()
+) -> Content:
     """The content of several groups, on a worker; so many successive partitions (`joined`) count as one.
 
-    CorruptData if a unit is damaged.
+    Points of the series in `without` are skipped. CorruptData if a unit is damaged.
     """
     found, units = Content(), dict[tuple[int, int], dict[int, UnitReader]]()
     for group in groups:
         for number, tree in group.trees.items():
             found.schemas[number] = _schema_digest(SchemaTree.load(tree.encode()))
         for (number, partition), reader in group.readers.items():
-            if reader.series():
+            if any(series not in without for series in reader.series()):
                 units.setdefault((number, partition // joined), {})[partition] = reader
     for key, parts in units.items():
-        found.partitions[key] = f"{digest_of([reader for _, reader in sorted(parts.items())]):016x}"
+        found.partitions[key] = f"{digest_of([reader for _, reader in sorted(parts.items())], without):016x}"
     return found
 
 

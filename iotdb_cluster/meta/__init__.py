@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from iotdb_cluster.meta import commands
+from iotdb_cluster.meta import commands, portable
 from iotdb_cluster.meta.changes import UNDER_WAY
 from iotdb_cluster.meta.cluster import META_VOTERS_MAX, refused
 from iotdb_cluster.meta.continuous import ContinuousQuery
@@ -52,5 +52,6 @@ __all__ = [
     "commands",
     "counts_ms",
     "marked",
+    "portable",
     "refused",
 ]

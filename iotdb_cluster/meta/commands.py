@@ -256,6 +256,21 @@ def set_system_mode(request: RequestId, read_only: bool) -> bytes:
     return _command("set_system_mode", request, read_only=int(read_only))
 
 
+def begin_restore(request: RequestId, backup: str) -> bytes:
+    """Begin or resume restoring a backup; supersedes earlier attempts. Value: {"attempt": its id}. Since level 4."""
+    return _command("begin_restore", request, backup=backup)
+
+
+def restore_items(request: RequestId, attempt: int, items: Mapping[str, Mapping[str, Any]]) -> bytes:
+    """Install items of `portable.export`. Since level 4."""
+    return _command("restore_items", request, attempt=attempt, items=items)
+
+
+def finish_restore(request: RequestId, attempt: int) -> bytes:
+    """Mark the restore as verified, which lets expiry and continuous queries run. Since level 4."""
+    return _command("finish_restore", request, attempt=attempt)
+
+
 def create_user(request: RequestId, user: str, hashed: str) -> bytes:
     return _command("create_user", request, user=user, password=hashed)
 

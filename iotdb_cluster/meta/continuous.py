@@ -99,8 +99,10 @@ class ContinuousQueries:
 
     @classmethod
     def load(cls, dumped: Iterable[Any]) -> ContinuousQueries:
+        return cls.of(ContinuousQuery(*values) for values in dumped)
+
+    @classmethod
+    def of(cls, members: Iterable[ContinuousQuery]) -> ContinuousQueries:
         queries = cls()
-        for values in dumped:
-            query = ContinuousQuery(*values)
-            queries._by_name[query.name] = query
+        queries._by_name = {query.name: query for query in members}
         return queries

@@ -216,6 +216,13 @@ class StorageGroup:
     changed: int = 0
 
 
+class RestoreAttempt(NamedTuple):
+    """An incomplete restore. `backup` identifies the backup; `id` is the meta index at which this attempt began."""
+
+    backup: str
+    id: int
+
+
 @dataclass(frozen=True, slots=True)
 class Result:
     """The outcome of a command: an error, or a JSON value. `duplicate`: the request had been applied before."""

@@ -9,13 +9,13 @@ from typing import Any
 from iotdb_cluster import packing
 from iotdb_cluster.auth import AuthState
 from iotdb_cluster.errors import CallerError, CorruptData, Status, check
-from iotdb_cluster.meta import changes, groups, members, moves
+from iotdb_cluster.meta import changes, groups, members, moves, portable
 from iotdb_cluster.meta.cluster import Cluster, refused
 from iotdb_cluster.meta.commands import COMMAND_VERSION
 from iotdb_cluster.meta.continuous import ContinuousQueries
 from iotdb_cluster.meta.fields import Fields
 from iotdb_cluster.meta.lengths import SET_AGAIN, counts_ms, marked
-from iotdb_cluster.meta.records import META_GROUP, Change, Group, Loss, Move, Node, Result, StorageGroup
+from iotdb_cluster.meta.records import META_GROUP, Change, Group, Loss, Move, Node, RestoreAttempt, Result, StorageGroup
 from iotdb_cluster.meta.storage_groups import StorageGroups
 from iotdb_cluster.meta.templates import Templates
 from iotdb_cluster.meta.ttls import BELOW, TtlRules
@@ -25,8 +25,9 @@ from iotdb_cluster.schema.globs import Glob
 from iotdb_cluster.schema.paths import PathPattern
 
 # The highest cluster level that this program knows: 2 has TTLs of paths, later privileges and continuous queries; 3 has
-# chunk files that several units share, and log entries with the points of several units.
-LEVEL = 3
+# chunk files that several units share, and log entries with the points of several units; 4 has the restore
+# commands and log entries that expire the points of some paths.
+LEVEL = 4
 _ENVELOPE = packing.Envelope("a meta snapshot", b"META", 1, 2)
 _NOT_FOUNDED = "the cluster is not founded yet: try again later"
 
@@ -50,6 +51,7 @@ class MetaState:
         self._ttls = TtlRules()
         self._templates = Templates()
         self._continuous = ContinuousQueries()
+        self._restore: RestoreAttempt | None = None
 
     # --- reading ------------------------------------------------------------------------------------------------------
 
@@ -212,6 +214,28 @@ class MetaState:
         """The continuous queries. Read only."""
         return self._continuous
 
+    @property
+    def restoring(self) -> bool:
+        """Whether a restore is incomplete. Until it is verified, no points expire and no continuous query runs."""
+        return self._restore is not None
+
+    def export(self) -> dict[str, dict[str, Any]]:
+        """Return everything that a restore carries to another cluster; see `portable`."""
+        return portable.export(self._portable())
+
+    def _portable(self) -> portable.Portable:
+        ttls = {group.path: self.ttl_in_force(group.ttl_ms) for group in self.storage_groups()}
+        return portable.Portable(self._auth, self._templates, ttls, self._ttls, self._continuous)
+
+    def check_restorable(self, backup: str) -> None:
+        """Raise CallerError unless the cluster has no databases, or an incomplete restore of this same backup."""
+        if not len(self._storage_groups) or (self._restore is not None and self._restore.backup == backup):
+            return
+        text = "this cluster already has storage groups: restore into a new cluster"
+        if self._restore is not None:
+            text = "the restore of another backup is incomplete: repeat that one, or drop all databases first"
+        raise CallerError(Status.QUERY_PROCESS_ERROR, text)
+
     # --- applying -----------------------------------------------------------------------------------------------------
 
     def apply(self, index: int, payload: bytes | memoryview) -> Result:
@@ -300,7 +324,10 @@ class MetaState:
         return {"ids": [group.id for group in dropped], "paths": [group.path for group in dropped]}
 
     def _finish_drop(self, _: int, fields: Fields) -> Any:
+        before = len(self._storage_groups)
         self._storage_groups.finish_drop(fields.number("id"))
+        if before and not len(self._storage_groups):  # dropping all databases abandons a restore
+            self._restore = None
 
     def _set_ttl(self, index: int, fields: Fields) -> Any:
         ttl_ms = fields.optional_number("ttl")
@@ -340,6 +367,35 @@ class MetaState:
     def _set_system_mode(self, _: int, fields: Fields) -> Any:
         self._read_only = bool(fields.number("read_only"))
 
+    def _begin_restore(self, index: int, fields: Fields) -> Any:
+        self.check_restorable(fields.text("backup"))
+        self._restore = RestoreAttempt(fields.text("backup"), index)
+        # TTLs left by an earlier attempt would reject the backup's older points.
+        self._ttls = TtlRules()
+        self._storage_groups.set_ttl("root", None, index)
+        return {"attempt": index}
+
+    def _restore_items(self, index: int, fields: Fields) -> Any:
+        self._check_attempt(fields)
+        before = self._portable()
+        after = portable.install(before, fields.mapping("items"), index)
+        self._auth, self._templates = after.auth, after.templates
+        self._ttls, self._continuous = after.ttl_rules, after.continuous
+        for path, ttl_ms in after.database_ttls.items():
+            if ttl_ms != before.database_ttls[path]:
+                stored = marked(ttl_ms) if ttl_ms is not None and self.counts_ms else ttl_ms
+                self._storage_groups.set_ttl(path, stored, index)
+
+    def _finish_restore(self, _: int, fields: Fields) -> Any:
+        self._check_attempt(fields)
+        self._restore = None
+
+    def _check_attempt(self, fields: Fields) -> None:
+        if self._restore is None or self._restore.id != fields.number("attempt"):
+            raise CallerError(
+                Status.QUERY_PROCESS_ERROR, "this restore was superseded by another one, or its databases were dropped"
+            )
+
     # --- snapshots ----------------------------------------------------------------------------------------------------
 
     def dump(self) -> bytes:
@@ -360,6 +416,7 @@ class MetaState:
                 **({"ttls": self._ttls.dump()} if self._ttls else {}),
                 **({"templates": self._templates.dump()} if self._templates else {}),
                 **({"continuous": self._continuous.dump()} if len(self._continuous) else {}),
+                **({"restore": list(self._restore)} if self._restore else {}),
             }
         )
         return _ENVELOPE.seal(state)
@@ -380,6 +437,7 @@ class MetaState:
         state._ttls = TtlRules.load(head.get("ttls", ()))
         state._templates = Templates.load(head.get("templates", ((), ())))
         state._continuous = ContinuousQueries.load(head.get("continuous", ()))
+        state._restore = RestoreAttempt(*head["restore"]) if "restore" in head else None
         return state
 
 
@@ -394,6 +452,9 @@ _HANDLERS: dict[str, Callable[[MetaState, int, Fields], Any]] = {
     "set_path_ttl": MetaState._set_path_ttl,
     "unset_path_ttl": MetaState._unset_path_ttl,
     "set_system_mode": MetaState._set_system_mode,
+    "begin_restore": MetaState._begin_restore,
+    "restore_items": MetaState._restore_items,
+    "finish_restore": MetaState._finish_restore,
     "create_continuous_query": lambda state, index, fields: state._continuous.create(index, fields),
     "drop_continuous_query": lambda state, index, fields: state._continuous.drop(index, fields),
     "end_window": lambda state, index, fields: state._continuous.end_window(index, fields),

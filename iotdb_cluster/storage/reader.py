@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from hashlib import blake2b
@@ -318,13 +318,14 @@ class UnitReader:
         return digest_of([self])
 
 
-def digest_of(units: Sequence[UnitReader]) -> int:
+def digest_of(units: Sequence[UnitReader], without: Collection[tuple[str, str, DataType]] = ()) -> int:
     """64 bits over all series, times and value bits, whatever files and memtables they stand in.
 
-    Successive partitions of a storage group give the digest that they would have as one.
+    Successive partitions of a storage group give the digest that they would have as one. Series in `without`
+    are skipped.
     """
     total = blake2b(digest_size=8)
-    for device, measurement, kind in sorted({series for unit in units for series in unit.series()}):
+    for device, measurement, kind in sorted({series for unit in units for series in unit.series()}.difference(without)):
         times, values, bytes_ = blake2b(digest_size=16), blake2b(digest_size=16), blake2b(digest_size=16)
         batches = (batch for unit in units for batch in unit.read(device, measurement, kind, INT64_MIN, INT64_MAX))
         for batch_times, batch_values in batches:

@@ -14,6 +14,13 @@ from iotdb_cluster.tools.exits import REFUSED
 
 POLL_S = 0.2
 CONTENT_S = 3_600.0  # all data are read
+_RESTORED = {
+    "users": "users",
+    "roles": "roles",
+    "templates": "templates",
+    "ttl_rules": "TTL rules",
+    "continuous_queries": "continuous queries",
+}
 
 
 @click.command()
@@ -36,6 +43,9 @@ def restore(asker: Asker, directory: str) -> None:
         f"restored {result.get('storage_groups')} storage groups, {result.get('series')} series, "
         f"{result.get('points')} points; content equal to the backup's: {'yes' if result.get('equal') else 'NO'}"
     ]
+    if "users" in result:  # older nodes do not report these
+        counts = (f"{result[key]} {name}" for key, name in _RESTORED.items())
+        lines.insert(0, f"restored {', '.join(counts)}")
     if result.get("left_out"):
         lines.append(f"created or deleted while the backup was taken, and left out: {', '.join(result['left_out'])}")
     asker.show(result, lines)

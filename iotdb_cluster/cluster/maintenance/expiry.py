@@ -46,7 +46,7 @@ class Expiry:
     def _due(self, group: Group) -> list[tuple[StorageGroup, int]]:
         """(storage group, time before which its points have expired) if deleting these frees space."""
         clock = self._gossip.median_clock_ms(group.nodes.values())
-        if clock is None:
+        if clock is None or self._node.meta.state.restoring:
             return []
         bounds: list[tuple[StorageGroup, int]] = []
         for storage_group in self._node.meta.state.storage_groups():

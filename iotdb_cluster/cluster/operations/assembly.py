@@ -19,6 +19,7 @@ from iotdb_cluster.cluster.operations.load import Load
 from iotdb_cluster.cluster.operations.metrics import Metrics
 from iotdb_cluster.cluster.operations.overview import Overview
 from iotdb_cluster.cluster.operations.restore import Restore
+from iotdb_cluster.cluster.operations.restore_metadata import INCOMPLETE
 from iotdb_cluster.cluster.operations.status import StatusCommands
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import NodePeers
@@ -48,18 +49,22 @@ class Operations:
         )
         node.endings.push_async_callback(archive.close)
         self.exposure = Exposure(node)
+
+        async def warnings() -> list[str]:
+            return [*await self.exposure.warnings(), *([INCOMPLETE] if node.meta.state.restoring else [])]
+
         commands = StatusCommands(
             node,
             serving,
             facts,
             maintenance.sender.progress,
             membership.reconfiguration.waiting,
-            self.exposure.warnings,
+            warnings,
             coordinator.audit,
         )
         self.metrics = Metrics(node, maintenance, coordinator, peers, facts)
         load = Load(node, coordinator, usage)
-        checkup = Checkup(node, peers, str(facts.get("version", "")), machine, self.exposure.warnings)
+        checkup = Checkup(node, peers, str(facts.get("version", "")), machine, warnings)
         commands.extend({**membership.commands, **archive.commands, **load.commands, **checkup.commands})
         port.answer = commands.answer
         self.overview = Overview(node, coordinator, commands.answer)

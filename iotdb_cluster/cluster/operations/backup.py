@@ -130,7 +130,9 @@ class Backup:
         return {"directory": directory, "groups": len(groups), "bytes": total + len(meta)}
 
     def _check_at_rest(self) -> None:
-        """Raise while slots are moving between groups: they would be in two copies or in none."""
+        """Raise during a restore, and while slots are moving: they would be in two copies or in none."""
+        if self._node.meta.state.restoring:
+            raise CallerError(Status.QUERY_PROCESS_ERROR, "a restore into this cluster is incomplete: finish it first")
         if self._node.meta.state.moves:
             raise CallerError(
                 Status.QUERY_PROCESS_ERROR, "slots are being moved: wait until the membership change is complete"

@@ -1,37 +1,38 @@
 """Restore: writes the content of a backup into a new cluster of any size, by ordinary commands and inserts.
 
-Users, storage groups and series come first, then the points, unit by unit from the backup's files. TTLs are set last,
-so that no point is rejected because of its age. At the end, the digests of each storage group in the backup and in the
-cluster are compared.
+Accounts, databases and series come first, then the points, unit by unit from the backup's files. Templates, TTLs and
+continuous queries come last, so that no point is rejected because of its age. Then everything is compared with the
+backup. The meta state records that a restore is incomplete, which suspends expiry and continuous queries on all nodes,
+also across restarts. Every step is idempotent, so an interrupted restore can be repeated.
 """
 
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import json
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import ExitStack
 from dataclasses import dataclass
 from itertools import groupby, islice
-from typing import Any
+from typing import Any, TypeAlias
 
 import crc32c
 
-from iotdb_cluster.auth import AuthState, Privilege
 from iotdb_cluster.cluster.coordinator import SchemaChanges, Writer
 from iotdb_cluster.cluster.maintenance import Contents
 from iotdb_cluster.cluster.operations.backup import BACKUP_FILE, BACKUP_VERSION, META_FILE, group_directory
 from iotdb_cluster.cluster.operations.jobs import Job
 from iotdb_cluster.cluster.operations.overlay import Overlay
+from iotdb_cluster.cluster.operations.restore_metadata import MetadataRestore
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.columns import DataType, Tablet, shape_of
 from iotdb_cluster.data import DataGroup, PinnedContent, digests_of, merged_digests
 from iotdb_cluster.errors import CallerError, CorruptData, Status
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN, SNAPSHOT_PIECE_BYTES
-from iotdb_cluster.meta import MetaState, commands
+from iotdb_cluster.meta import MetaState
 from iotdb_cluster.precision import PER_SECOND
-from iotdb_cluster.requests import RequestId
 from iotdb_cluster.schema import PathPattern, SchemaTree, SeriesSpec
 from iotdb_cluster.storage import UnitId, UnitReader
 from iotdb_cluster.tasks import cancelled
@@ -45,12 +46,17 @@ INSERTS_MAX = 4  # concurrent inserts
 REFUSED_PAUSE_MS = 500  # before an insert is retried that was rejected for lack of memory or disk space, ...
 REFUSED_MAX = 120  # ... up to this many times
 LEFT_OUT_SHOWN_MAX = 20
+DIFFERENCES_SHOWN_MAX = 10
+_EXISTS = (Status.PATH_ALREADY_EXIST, Status.ALIAS_ALREADY_EXIST)
+
+Column: TypeAlias = tuple[str, str, DataType]  # device, measurement, type
 
 
 @dataclass(frozen=True, slots=True)
 class _Source:
     """An open backup: meta's state, the data groups, and the paths of storage groups by their ids in the backup."""
 
+    fingerprint: str
     meta: MetaState
     groups: list[DataGroup]
     paths: dict[int, str]
@@ -59,13 +65,13 @@ class _Source:
         found = (group.trees().get(storage_group) for group in self.groups)
         return next((tree for tree in found if tree is not None), None)
 
-    def digests(self, interval: int) -> dict[str, str]:
-        """As `Contents.digests` of a cluster with such time partitions; runs on a worker."""
+    def digests(self, interval: int, without: Collection[Column]) -> dict[str, str]:
+        """As `Contents.digests` of a cluster with such time partitions that lacks these points; runs on a worker."""
         with ExitStack() as pinned:
             contents = [pinned.enter_context(PinnedContent(group)) for group in self.groups]
             while any(content.step() for content in contents):
                 pass
-            found = digests_of(contents, interval // self.meta.partition_interval)
+            found = digests_of(contents, interval // self.meta.partition_interval, without)
         return merged_digests([found], self.paths)
 
     def close(self) -> None:
@@ -88,42 +94,41 @@ class Restore:
     async def run(self, directory: str, job: Job) -> dict[str, Any]:
         """Restore a backup into this cluster, which must be new; a summary. Raises CallerError, SystemFault, OSError.
 
-        After a failure, delete the storage groups that it has created (DELETE STORAGE GROUP) before trying again.
+        After a failure, call it again with the same backup to resume.
         """
         await self._node.meta.barrier(self._deadline())
-        if self._node.meta.state.storage_groups(dropping=True):
-            raise CallerError(
-                Status.QUERY_PROCESS_ERROR,
-                "this cluster already has storage groups: restore into a new cluster",
-            )
+        if not self._node.meta.state.restoring:  # refuse before reading a large backup
+            self._node.meta.state.check_restorable("")
         source = await self._node.world.workers.run(self._open, directory, job)
         try:
-            await self._restore_accounts(source.meta.auth)
+            metadata = MetadataRestore(self._node, source.meta, self._deadline)
+            await metadata.begin(source.fingerprint)
             series = await self._restore_schema(source, job)
             points = _Points(self._node.world, self._writer, source, job)
             await points.restore()
-            for group in source.meta.storage_groups():
-                ttl_ms = source.meta.ttl_in_force(group.ttl_ms)
-                if ttl_ms is not None:
-                    await self._changes.set_ttl(group.path, ttl_ms, self._deadline())
-            for path, ttl_ms in source.meta.ttl_rules:
-                await self._changes.set_path_ttl(path, ttl_ms, self._deadline())
+            await metadata.install_definitions()
             job.enter("compares with the backup", len(source.paths), "storage groups")
             interval = self._node.partition_interval
-            expected = await self._node.world.workers.run(source.digests, interval, pool=Pool.LONG)
+            expected = await self._node.world.workers.run(source.digests, interval, points.left_out, pool=Pool.LONG)
         finally:
             source.close()
-        found = await self._contents.digests()
-        unequal = sorted(path for path, digest in expected.items() if found.get(path) != digest)
-        if unequal and not points.left_out:
-            raise CorruptData(f"the restored content differs from the backup in {', '.join(unequal[:10])}")
+        actual = await self._contents.digests()
+        unequal = sorted(path for path, digest in expected.items() if actual.get(path) != digest)
+        unequal += await metadata.differences()
+        if unequal:
+            raise CorruptData(
+                f"the restored content differs from the backup in {', '.join(unequal[:DIFFERENCES_SHOWN_MAX])}: "
+                "keep clients away from this cluster, drop all databases and restore again"
+            )
+        await metadata.finish()
         job.done = len(expected)
         return {
             "storage_groups": len(source.paths),
             "series": series,
             "points": points.written,
-            "equal": not unequal,
-            "left_out": sorted(points.left_out)[:LEFT_OUT_SHOWN_MAX],
+            **metadata.counts(),
+            "equal": not points.left_out,
+            "left_out": sorted({f"{device}.{name}" for device, name, _ in points.left_out})[:LEFT_OUT_SHOWN_MAX],
         }
 
     # --- the backup ---------------------------------------------------------------------------------------------------
@@ -167,7 +172,8 @@ class Restore:
             groups.append(opened)
             if opened.store.corrupt:
                 raise CorruptData(f"group {group['group']} of the backup is damaged: {opened.store.corrupt}")
-        return _Source(state, groups, {one.id: one.path for one in state.storage_groups()})
+        fingerprint = hashlib.sha256(json.dumps(description, sort_keys=True).encode()).hexdigest()
+        return _Source(fingerprint, state, groups, {one.id: one.path for one in state.storage_groups()})
 
     def _compare_settings(self, theirs: Mapping[str, Any]) -> None:
         """Timestamps must have the same unit. Partitions may be joined, not cut: so the content can be compared."""
@@ -183,57 +189,27 @@ class Restore:
                 Status.ILLEGAL_PARAMETER, f"{unequal}: create the new cluster with the value of the one backed up"
             )
 
-    # --- users and schema ---------------------------------------------------------------------------------------------
-
-    async def _decide(self, command: Callable[[RequestId], bytes]) -> None:
-        await self._node.meta.propose(command, self._deadline())
-
-    async def _restore_accounts(self, auth: AuthState) -> None:
-        """Create roles and users with their privileges, replacing those of an earlier attempt.
-
-        The administrator keeps the name from this cluster and gets the password from the backup.
-        """
-        dumped, here = auth.dump(), self._node.meta.state.auth
-        for role, grants in dumped["roles"]:
-            if role in here.roles():
-                await self._decide(lambda request, role=role: commands.drop_role(request, role))  # type: ignore[misc]
-            await self._decide(lambda request, role=role: commands.create_role(request, role))  # type: ignore[misc]
-            await self._grant(commands.grant_role_privileges, role, grants)
-        for user, password, grants, roles in dumped["users"]:
-            if user == auth.administrator:
-                name = self._node.meta.state.auth.administrator
-                await self._decide(lambda request, p=password, n=name: commands.alter_password(request, n, p))  # type: ignore[misc]
-                continue
-            if user in here.users():
-                await self._decide(lambda request, u=user: commands.drop_user(request, u))  # type: ignore[misc]
-            await self._decide(lambda request, u=user, p=password: commands.create_user(request, u, p))  # type: ignore[misc]
-            await self._grant(commands.grant_user_privileges, user, grants)
-            for role in roles:
-                await self._decide(lambda request, r=role, u=user: commands.grant_role_to_user(request, r, u))  # type: ignore[misc]
-
-    async def _grant(
-        self, command: Callable[[RequestId, str, Iterable[Privilege], str], bytes], name: str, grants: list[Any]
-    ) -> None:
-        for path, numbers in grants:
-            privileges = [Privilege(number) for number in numbers]
-            await self._decide(lambda request, p=privileges, at=path: command(request, name, p, at))  # type: ignore[misc]
+    # --- schema -------------------------------------------------------------------------------------------------------
 
     async def _restore_schema(self, source: _Source, job: Job) -> int:
-        """Create storage groups and series; the number of series."""
+        """Create storage groups and series, except those of an earlier attempt; the number of series."""
         trees = {number: source.tree_of(number) for number in source.paths}
         total = sum(len(tree) for tree in trees.values() if tree is not None)
         job.enter("creates series", total, "series")
         for number, path in sorted(source.paths.items(), key=lambda item: item[1]):
-            await self._changes.set_storage_group(path, self._deadline())
+            existing = self._node.meta.state.storage_group_of(path)
+            if existing is None or existing.path != path or existing.dropping:
+                await self._changes.set_storage_group(path, self._deadline())
             tree = trees[number]
             if tree is None:
                 continue
             batches = _specs(tree)
             while (specs := await self._node.world.workers.run(next, batches, None)) is not None:
                 outcomes = await self._changes.create_series(specs, self._deadline())
-                refused = next((error for error in outcomes if error is not None), None)
-                if refused is not None:
-                    raise refused
+                for error in outcomes:
+                    # A series that exists with another definition fails the final comparison.
+                    if error is not None and error.code not in _EXISTS:
+                        raise error
                 job.done += len(specs)
         return total
 
@@ -260,7 +236,7 @@ class _Points:
         self._source = source
         self._job = job
         self.written = 0
-        self.left_out: set[str] = set()
+        self.left_out: set[Column] = set()
 
     async def restore(self) -> None:
         units = [
@@ -297,7 +273,7 @@ class _Points:
                 if found is not None and found.type == kind:
                     wanted.append((name, kind))
                 else:
-                    self.left_out.add(f"{device}.{name}")
+                    self.left_out.add((device, name, kind))
             # Each text column by itself: a row with several texts may exceed the size of an entry.
             texts = [[column] for column in wanted if column[1] is DataType.TEXT]
             for columns in [[column for column in wanted if column[1] is not DataType.TEXT], *texts]:

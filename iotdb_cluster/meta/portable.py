@@ -1,0 +1,142 @@
+"""The part of the meta state that a restore carries from one cluster to another.
+
+`export` turns it into JSON items, `install` writes items into a state, and `differences` compares two exports. Restore
+and its verification use nothing else, so they cover the same fields. A test fails for any field of the meta state that
+neither survives this round trip nor is listed in `CLUSTER_SPECIFIC`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass
+from typing import Any, TypeAlias
+
+from iotdb_cluster.auth import AuthState
+from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.meta.continuous import ContinuousQueries, ContinuousQuery
+from iotdb_cluster.meta.templates import Templates
+from iotdb_cluster.meta.ttls import TtlRules
+
+Items: TypeAlias = Mapping[str, Mapping[str, Any]]  # section -> name -> JSON value
+
+# Sections in the order of installation: an item refers only to earlier sections.
+ACCOUNTS = ("administrator", "role", "user")
+DEFINITIONS = ("template", "template path", "database", "TTL rule", "continuous query")
+
+CLUSTER_SPECIFIC = {
+    "MetaState._applied": "a position in this cluster's log",
+    "MetaState.cluster": "nodes, groups, slots, level and the settings fixed at bootstrap",
+    "MetaState._window": "request ids of this cluster's nodes",
+    "MetaState._outcomes": "results of those requests",
+    "MetaState._read_only": "an operating mode, often set only while the backup is taken",
+    "MetaState._restore": "a cluster cannot be backed up while a restore is incomplete",
+    "AuthState.administrator": "the name is configuration; the password is restored",
+    "StorageGroups._by_id": "an index by id",
+    "StorageGroups._sorted": "a cache",
+    "StorageGroup.id": "a position in this cluster's log",
+    "StorageGroup.changed": "a position in this cluster's log",
+    "StorageGroup.dropping": "databases that are being dropped are not restored",
+    "ContinuousQuery.id": "a position in this cluster's log",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Portable:
+    """The portable parts of a meta state. `database_ttls` maps every database to its effective TTL in ms."""
+
+    auth: AuthState
+    templates: Templates
+    database_ttls: Mapping[str, int | None]
+    ttl_rules: TtlRules
+    continuous: ContinuousQueries
+
+
+def export(parts: Portable) -> dict[str, dict[str, Any]]:
+    """Return all items, in a form that does not depend on the cluster."""
+    templates, template_paths = parts.templates.dump()
+    administrator = parts.auth.administrator
+    return {
+        **_export_accounts(parts.auth),
+        "template": {name: [aligned, columns] for name, aligned, columns in templates},
+        "template path": dict(template_paths),
+        "database": {path: {"ttl_ms": ttl_ms} for path, ttl_ms in parts.database_ttls.items()},
+        "TTL rule": dict(parts.ttl_rules),
+        "continuous query": {query.name: _export_query(query, administrator) for query in parts.continuous.all()},
+    }
+
+
+def _export_accounts(auth: AuthState) -> dict[str, dict[str, Any]]:
+    dumped = auth.dump()
+    user_grants, role_grants = map(dict, dumped.get("later", ((), ())))
+    users = {
+        name: {"password": password, "grants_0_12": grants, "grants": user_grants.get(name, []), "roles": roles}
+        for name, password, grants, roles in dumped["users"]
+    }
+    roles = {name: {"grants_0_12": grants, "grants": role_grants.get(name, [])} for name, grants in dumped["roles"]}
+    return {"administrator": {"account": users.pop(auth.administrator)}, "role": roles, "user": users}
+
+
+def _export_query(query: ContinuousQuery, administrator: str) -> dict[str, Any]:
+    """Return the query's fields; the owner is None for the administrator, whose name depends on the cluster."""
+    fields = asdict(query)
+    del fields["id"]
+    return {**fields, "user": None if query.user == administrator else query.user}
+
+
+def install(parts: Portable, items: Items, index: int) -> Portable:
+    """Return `parts` with these items added, replacing items of the same name; `index` is the log position.
+
+    Raises CallerError if an item is malformed or refers to something that does not exist.
+    """
+    try:
+        merged = export(parts)
+        for section, named in items.items():
+            merged[section].update(named)
+        if unknown := merged["database"].keys() - parts.database_ttls.keys():
+            raise KeyError(min(unknown))
+        templates = [[name, *template] for name, template in merged["template"].items()]
+        return Portable(
+            _load_accounts(merged, parts.auth.administrator),
+            Templates.load([templates, merged["template path"]]),
+            {path: database["ttl_ms"] for path, database in merged["database"].items()},
+            TtlRules.load(merged["TTL rule"].items()),
+            _load_queries(merged["continuous query"], parts, index),
+        )
+    except (KeyError, TypeError, ValueError) as error:
+        raise CallerError(Status.METADATA_ERROR, f"cannot restore the backup's metadata: {error!r}") from None
+
+
+def _load_accounts(items: Items, administrator: str) -> AuthState:
+    users, roles = {**items["user"], administrator: items["administrator"]["account"]}, items["role"]
+    for user in users.values():
+        if unknown := set(user["roles"]) - roles.keys():
+            raise KeyError(min(unknown))
+    return AuthState.load(
+        {
+            "administrator": administrator,
+            "users": [[name, user["password"], user["grants_0_12"], user["roles"]] for name, user in users.items()],
+            "roles": [[name, role["grants_0_12"]] for name, role in roles.items()],
+            "later": [
+                [[name, holder["grants"]] for name, holder in holders.items() if holder["grants"]]
+                for holders in (users, roles)
+            ],
+        }
+    )
+
+
+def _load_queries(items: Mapping[str, Any], parts: Portable, index: int) -> ContinuousQueries:
+    ids = {query.name: query.id for query in parts.continuous.all()}
+    return ContinuousQueries.of(
+        ContinuousQuery(**{**fields, "id": ids.get(name, index), "user": fields["user"] or parts.auth.administrator})
+        for name, fields in items.items()
+    )
+
+
+def differences(expected: Items, actual: Items) -> list[str]:
+    """Name the items of `expected` that are missing or different in `actual`."""
+    return [
+        f"{section} {name}"
+        for section, named in expected.items()
+        for name, value in named.items()
+        if name not in actual[section] or actual[section][name] != value
+    ]

@@ -1,0 +1,207 @@
+"""A restore is complete by construction: every field of the meta state is restored or listed as cluster-specific."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from enum import Enum
+from typing import Any
+
+import pytest
+
+from iotdb_cluster.auth import LaterPrivilege, Privilege
+from iotdb_cluster.meta import MetaState, NodeAddress, commands, portable
+from iotdb_cluster.requests import NO_REQUEST
+
+# To add a field to the meta state: carry it in `meta/portable.py`, give it a value in `populated` and list it here; or
+# add it to `portable.CLUSTER_SPECIFIC` with the reason.
+RESTORED = {
+    "MetaState": "_storage_groups _auth _ttls _templates _continuous",
+    "StorageGroups": "_by_path _nodes",
+    "StorageGroup": "path ttl_ms",
+    "AuthState": "_users _roles _later_roles",
+    "_User": "password grants roles later",
+    "LaterGrants": "_paths",
+    "TtlRules": "_rules",
+    "Templates": "_known _paths",
+    "Template": "name aligned columns",
+    "TemplateColumn": "name type encoding compressor",
+    "ContinuousQueries": "_by_name",
+    "ContinuousQuery": "name statement select user zone every boundary start_offset end_offset skips done",
+}
+QUERY = {"statement": "CREATE", "select": "SELECT", "zone": "UTC", "every": 10, "boundary": 3, "skips": 1, "done": 60}
+DATABASES = ("root.plant", "root.fleet")
+
+
+def apply(state: MetaState, command: bytes) -> Any:
+    return state.apply(state.applied + 1, command).unwrap()
+
+
+def new_cluster(administrator: str = "root") -> MetaState:
+    state = MetaState()
+    settings = {"cluster_name": "c", "replication": 1, "partition_interval_ms": 1_000}
+    apply(state, commands.bootstrap(settings, [(1, NodeAddress("a", 1, 2, 3))], "initial", administrator=administrator))
+    return state
+
+
+def populated() -> MetaState:
+    state, read, write = new_cluster(), LaterPrivilege.READ_DATA, LaterPrivilege.WRITE_DATA
+    for command in (
+        *(commands.create_storage_group(NO_REQUEST, path) for path in DATABASES),
+        commands.set_ttl(NO_REQUEST, "root.plant", 5_000),
+        commands.set_path_ttl(NO_REQUEST, "root.plant.keep", None),
+        commands.set_path_ttl(NO_REQUEST, "root.**", 9_000),
+        commands.alter_password(NO_REQUEST, "root", "changed"),
+        commands.create_user(NO_REQUEST, "anna", "hash"),
+        commands.create_role(NO_REQUEST, "watcher"),
+        commands.grant_role_to_user(NO_REQUEST, "watcher", "anna"),
+        commands.grant_user_privileges(NO_REQUEST, "anna", [Privilege.INSERT_TIMESERIES], "root.fleet"),
+        commands.grant_role_privileges(NO_REQUEST, "watcher", [Privilege.READ_TIMESERIES], "root.plant"),
+        commands.grant_later(NO_REQUEST, "anna", False, [read], ["root.plant.**"], True),
+        commands.grant_later(NO_REQUEST, "anna", False, [write], ["root.plant.**"], False),
+        commands.grant_later(NO_REQUEST, "watcher", True, [write], ["root.fleet.**"], True),
+        commands.create_template(NO_REQUEST, "pump", True, [("flow", "DOUBLE", "GORILLA", "LZ4")]),
+        commands.place_template(NO_REQUEST, "pump", "root.plant.pumps", True),
+        commands.create_continuous_query(NO_REQUEST, name="a", user="anna", start_offset=20, end_offset=5, **QUERY),
+        commands.create_continuous_query(NO_REQUEST, name="b", user="root", start_offset=10, end_offset=0, **QUERY),
+    ):
+        apply(state, command)
+    return state
+
+
+def begin(target: MetaState, backup: str = "backup") -> int:
+    return int(apply(target, commands.begin_restore(NO_REQUEST, backup))["attempt"])
+
+
+def restore(source: MetaState, target: MetaState) -> int:
+    attempt, items = begin(target), source.export()
+    for path in sorted(items["database"]):
+        apply(target, commands.create_storage_group(NO_REQUEST, path))
+    for section in (*portable.ACCOUNTS, *portable.DEFINITIONS):
+        apply(target, commands.restore_items(NO_REQUEST, attempt, {section: items[section]}))
+    return attempt
+
+
+def attributes(value: object) -> dict[str, Any]:
+    slots = [name for kind in type(value).__mro__ for name in getattr(kind, "__slots__", ())]
+    names = [*getattr(value, "_fields", ()), *slots, *getattr(value, "__dict__", ())]
+    return {name: getattr(value, name) for name in names}
+
+
+def walk(value: Any, where: tuple[Any, ...] = ()) -> Iterator[tuple[str, tuple[Any, ...], Any]]:
+    """Yield (class.field or "", location, value) for every field and leaf that is not cluster-specific."""
+    if value is None or isinstance(value, str | int | float | bytes | Enum):
+        yield "", where, value
+    elif isinstance(value, Mapping):
+        for key, item in value.items():
+            yield from walk(item, (*where, key))
+    elif isinstance(value, set | frozenset):
+        yield "", where, frozenset(value)
+    elif type(value) in (list, tuple):
+        for index, item in enumerate(value):
+            yield from walk(item, (*where, index))
+    else:
+        assert attributes(value), f"cannot inspect {type(value).__name__} at {where}"
+        for name, item in attributes(value).items():
+            field = f"{type(value).__name__}.{name}"
+            if field not in portable.CLUSTER_SPECIFIC:
+                yield field, (*where, name), item
+                yield from walk(item, (*where, name))
+
+
+def leaves(state: MetaState) -> dict[tuple[Any, ...], Any]:
+    return {where: value for field, where, value in walk(state) if not field}
+
+
+def test_every_field_is_restored_or_listed_as_cluster_specific() -> None:
+    restored = {f"{kind}.{name}" for kind, names in RESTORED.items() for name in names.split()}
+    fields = [(field, value) for field, _, value in walk(populated()) if field]
+    assert {field for field, _ in fields} == restored
+    assert {field for field, value in fields if value} == restored, "the sample state leaves a field empty"
+
+
+def test_every_restored_field_has_its_value_also_after_a_restart() -> None:
+    source, target = populated(), new_cluster()
+    restore(source, target)
+    assert leaves(target) == leaves(source)
+    assert leaves(MetaState.load(target.dump())) == leaves(source)
+    assert set(source.export()) == {*portable.ACCOUNTS, *portable.DEFINITIONS}
+
+
+@pytest.mark.parametrize(
+    ("command", "difference"),
+    [
+        (commands.alter_password(NO_REQUEST, "root", "other"), "administrator account"),
+        (commands.revoke_role_from_user(NO_REQUEST, "watcher", "anna"), "user anna"),
+        (
+            commands.grant_later(NO_REQUEST, "anna", False, [LaterPrivilege.WRITE_DATA], ["root.plant.**"], True),
+            "user anna",
+        ),
+        (commands.revoke_later(NO_REQUEST, "watcher", True, [LaterPrivilege.WRITE_DATA], ["root.**"]), "role watcher"),
+        (commands.extend_template(NO_REQUEST, "pump", [("on", "BOOLEAN", "RLE", "LZ4")]), "template pump"),
+        (commands.place_template(NO_REQUEST, "pump", "root.plant.pumps", False), "template path root.plant.pumps"),
+        (commands.set_ttl(NO_REQUEST, "root.fleet", 1), "database root.fleet"),
+        (commands.unset_path_ttl(NO_REQUEST, "root.plant.keep"), "TTL rule root.plant.keep"),
+        (commands.drop_continuous_query(NO_REQUEST, "a"), "continuous query a"),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_verification_names_what_differs(command: bytes, difference: str) -> None:
+    source, target = populated(), new_cluster()
+    restore(source, target)
+    assert portable.differences(source.export(), target.export()) == []
+    apply(target, command)
+    assert portable.differences(source.export(), target.export()) == [difference]
+
+
+def test_the_administrator_keeps_its_name_and_other_accounts_stay() -> None:
+    source, target = populated(), new_cluster("admin")
+    apply(target, commands.create_user(NO_REQUEST, "monitor", "own"))
+    restore(source, target)
+    assert {user: target.auth.password_of(user) for user in target.auth.users()} == {
+        "admin": "changed",
+        "anna": "hash",
+        "monitor": "own",
+    }
+    assert [query.user for query in target.continuous.all()] == ["anna", "admin"]
+    assert portable.differences(source.export(), target.export()) == []
+
+
+def refusal(state: MetaState, command: bytes) -> str:
+    error = state.apply(state.applied + 1, command).error
+    assert error is not None
+    return error.message
+
+
+def test_only_the_latest_attempt_of_the_same_backup_continues() -> None:
+    target = new_cluster()
+    first = restore(populated(), target)
+    target = MetaState.load(target.dump())
+    assert target.restoring
+    assert "another backup" in refusal(target, commands.begin_restore(NO_REQUEST, "other"))
+    second = begin(target)
+    assert (list(target.ttl_rules), [group.ttl_ms for group in target.storage_groups()]) == ([], [None, None])
+    assert "superseded" in refusal(target, commands.finish_restore(NO_REQUEST, first))
+    apply(target, commands.finish_restore(NO_REQUEST, second))
+    assert not target.restoring
+    assert "restore into a new cluster" in refusal(target, commands.begin_restore(NO_REQUEST, "backup"))
+
+
+def test_dropping_all_databases_abandons_a_restore() -> None:
+    target = new_cluster()
+    restore(populated(), target)
+    states = []
+    for number in apply(target, commands.drop_storage_groups(NO_REQUEST, DATABASES))["ids"]:
+        apply(target, commands.finish_drop(NO_REQUEST, number))
+        states.append(target.restoring)
+    assert states == [True, False]
+
+
+@pytest.mark.parametrize(
+    "items", [{"unknown": {}}, {"user": {"anna": {}}}, {"database": {"root.missing": {"ttl_ms": 1}}}, {"role": 5}]
+)
+def test_malformed_items_change_nothing(items: dict[str, Any]) -> None:
+    target = new_cluster()
+    attempt = restore(populated(), target)
+    before = leaves(target)
+    assert "cannot restore" in refusal(target, commands.restore_items(NO_REQUEST, attempt, items))
+    assert leaves(target) == before
