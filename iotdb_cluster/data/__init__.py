@@ -28,6 +28,7 @@ from iotdb_cluster.data.entries import (
     EnsureSeries,
     Entry,
     Expire,
+    ExpirePaths,
     Header,
     IntentKind,
     ListPartition,
@@ -39,6 +40,7 @@ from iotdb_cluster.data.entries import (
     encode,
     encode_insert,
     encode_units,
+    has_points,
     units_of,
 )
 from iotdb_cluster.data.group import DataGroup, GroupOptions
@@ -72,6 +74,7 @@ __all__ = [
     "EnsureSeries",
     "Entry",
     "Expire",
+    "ExpirePaths",
     "Export",
     "Fence",
     "GroupCopy",
@@ -109,6 +112,7 @@ __all__ = [
     "encode",
     "encode_insert",
     "encode_units",
+    "has_points",
     "merged_digests",
     "newest_index",
     "runs_of",

@@ -36,6 +36,7 @@ class Kind(IntEnum):
     DISCARD = 17
     DISSOLVE = 18
     INSERT_UNITS = 19
+    EXPIRE_PATHS = 20
 
 
 class Body(msgspec.Struct, frozen=True):

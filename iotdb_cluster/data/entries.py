@@ -5,10 +5,10 @@ Every entry starts with the same header of 56 bytes, big-endian:
     u8 version, u8 kind, u16 slot, u32 node, u32 start, u64 sequence, u64 low,
     u64 storage-group id, u32 slot epoch, u64 schema epoch, i64 time partition
 
-(node, start, sequence, low) is the request id. INSERT, ENSURE_SERIES, CREATE_SERIES, ALTER_SERIES, DELETE_INTENT and
-EXPIRE need one; the others are idempotent and also take `NO_REQUEST`. `slot epoch` names the decision of meta by which
-the sender assumes that this group owns `slot`. `schema epoch` is the lowest one under which any series of the entry was
-resolved.
+(node, start, sequence, low) is the request id. INSERT, ENSURE_SERIES, CREATE_SERIES, ALTER_SERIES, DELETE_INTENT,
+EXPIRE and EXPIRE_PATHS need one; the others are idempotent and also take `NO_REQUEST`. `slot epoch` names the decision
+of meta by which the sender assumes that this group owns `slot`. `schema epoch` is the lowest one under which any series
+of the entry was resolved.
 
 The body of an INSERT is binary (`blocks.py`). INSERT_UNITS, since cluster level 3, has the points of several units,
 which are taken all or none. Its header has the request id alone; then come
@@ -22,6 +22,7 @@ by `packing.pack` from one of the classes below; those about slot moves are in `
 
 from __future__ import annotations
 
+import re
 import struct
 from collections.abc import Sequence
 from enum import IntEnum
@@ -197,11 +198,29 @@ class Expire(Body, frozen=True):
     before: Time
 
 
+class ExpirePaths(Body, frozen=True):
+    """As `Expire`, in these time partitions and for the series whose path matches the regular expression `pattern`.
+
+    Since cluster level 4.
+    """
+
+    kind: ClassVar = Kind.EXPIRE_PATHS
+    pattern: str
+    before: Time
+    partitions: tuple[Time, ...]
+
+    def __post_init__(self) -> None:
+        try:
+            re.compile(self.pattern)
+        except re.error as error:
+            raise ValueError(f"invalid pattern: {error}") from None
+
+
 _BODIES: Final[dict[Kind, type[Body]]] = {
     body.kind: body
     for body in (
         *(EnsureSeries, CreateSeries, AlterSeries, ListPartition, OpenUnit, DeleteIntent, DeleteUnit, DeleteRetire),
-        *(DropStorageGroup, Expire, Own, Fence, Import, Ready, DropSlots, Discard, Dissolve),
+        *(DropStorageGroup, Expire, ExpirePaths, Own, Fence, Import, Ready, DropSlots, Discard, Dissolve),
     )
 }
 
@@ -261,6 +280,11 @@ def decode_header(payload: bytes) -> tuple[Kind, Header]:
 
 
 _KINDS = {int(kind): kind for kind in Kind}
+
+
+def has_points(payload: bytes) -> bool:
+    """Whether a log payload is an insert; it may also be empty or a configuration change."""
+    return len(payload) >= HEADER_BYTES and payload[0] == VERSION and payload[1] in INSERTS
 
 
 def units_of(kind: Kind, header: Header, payload: bytes) -> list[Header]:

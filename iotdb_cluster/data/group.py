@@ -33,6 +33,7 @@ from iotdb_cluster.data.entries import (
     DropStorageGroup,
     EnsureSeries,
     Expire,
+    ExpirePaths,
     Header,
     IntentKind,
     ListPartition,
@@ -76,6 +77,7 @@ _NEEDS_REQUEST = frozenset(
         Kind.ALTER_SERIES,
         Kind.DELETE_INTENT,
         Kind.EXPIRE,
+        Kind.EXPIRE_PATHS,
     }
 )
 
@@ -105,6 +107,7 @@ class DataGroup(GroupView):
         self._files = files
         self._directory = directory
         self._published = index
+        self.last_drop = 0  # log index of the last drop of a storage group since the replica was opened; not state
         self.inserted: dict[int, int] = {}  # points by slot since the replica was opened, to measure load; not state
         # Units and blocks of validated inserts by the identity of their payload, which is kept here and so is nobody
         # else's; not state.
@@ -122,6 +125,7 @@ class DataGroup(GroupView):
             Kind.DELETE_RETIRE: self._delete_retire,
             Kind.DROP_STORAGE_GROUP: self._drop_storage_group,
             Kind.EXPIRE: self._expire,
+            Kind.EXPIRE_PATHS: self._expire_paths,
             **dict.fromkeys(_MOVING, self._move),
         }
 
@@ -288,6 +292,7 @@ class DataGroup(GroupView):
     def _drop_storage_group(self, index: int, header: Header, body: DropStorageGroup, repeat: bool) -> Any:
         del repeat
         self.handoff.drop_storage_group(self._state, index, header.storage_group, body.meta_index)
+        self.last_drop = index
         return "done"
 
     def _move(self, index: int, header: Header, body: Body, repeat: bool) -> Any:
@@ -320,6 +325,15 @@ class DataGroup(GroupView):
             slot = self._state.slots[unit.slot]
             if storage_group == header.storage_group and not slot.fence:  # the next owner of a fenced slot expires it
                 self.store.expire(UnitId(storage_group, partition), slot.epoch, index, body.before)
+        return "done"
+
+    def _expire_paths(self, index: int, header: Header, body: ExpirePaths, repeat: bool) -> Any:
+        self._state.check_exists(header.storage_group)
+        for partition in () if repeat else body.partitions:
+            unit = self._state.units.get((header.storage_group, partition))
+            if unit is not None and not (slot := self._state.slots[unit.slot]).fence:
+                where = UnitId(header.storage_group, partition)
+                self.store.delete(where, slot.epoch, index, body.pattern, INT64_MIN, body.before - 1)
         return "done"
 
     # --- before a proposal --------------------------------------------------------------------------------------------
@@ -378,7 +392,7 @@ class DataGroup(GroupView):
         if self._validate_move(body) or isinstance(body, DropStorageGroup):
             return
         state.check_exists(header.storage_group)
-        if isinstance(body, Expire):
+        if isinstance(body, Expire | ExpirePaths):
             return
         state.check_slot(header.slot, header.slot_epoch)
         self.check_synced(header.slot, header.slot_epoch)

@@ -26,6 +26,7 @@ from iotdb_cluster.meta.records import (
     WantedMove,
 )
 from iotdb_cluster.meta.state import LEVEL, MetaState
+from iotdb_cluster.meta.ttls import TtlRules
 from iotdb_cluster.meta.view import cluster_view
 
 __all__ = [
@@ -47,6 +48,7 @@ __all__ = [
     "Result",
     "Role",
     "StorageGroup",
+    "TtlRules",
     "WantedMove",
     "cluster_view",
     "commands",

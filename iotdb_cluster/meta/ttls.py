@@ -6,14 +6,24 @@ stands for both of its paths, `root.sg` and `root.sg.**`, and any rule for one o
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator
 from typing import Any
 
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import TTL_RULES_MAX
-from iotdb_cluster.schema.paths import join_path, split_path
+from iotdb_cluster.schema.paths import PathPattern, join_path, split_path
 
 BELOW = ".**"
+_NODE = r"\." + PathPattern(("*",), below=False).regex()
+
+
+def _series_of(rules: list[str]) -> str:
+    """Return a regular expression for the series that these rules cover, ignoring rules that override them."""
+    devices = "|".join(re.escape(path) for path in rules if not path.endswith(BELOW))
+    prefixes = "|".join(re.escape(path.removesuffix(BELOW)) for path in rules if path.endswith(BELOW))
+    choices = ((devices, _NODE), (prefixes, f"(?:{_NODE}){{2,}}"))
+    return "|".join(f"(?:{paths}){rest}" for paths, rest in choices if paths)
 
 
 class TtlRules:
@@ -27,6 +37,11 @@ class TtlRules:
 
     def __iter__(self) -> Iterator[tuple[str, int | None]]:
         return iter(sorted(self._rules.items()))
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, TtlRules) and self._rules == other._rules
+
+    __hash__ = None  # type: ignore[assignment]
 
     # --- reading ------------------------------------------------------------------------------------------------------
 
@@ -65,6 +80,25 @@ class TtlRules:
         found = [*inside, self.of(group, group, own), self._below(split_path(group), group, own)]
         known = [ttl for ttl in found if ttl is not None]
         return max(known) if len(known) == len(found) else None
+
+    def patterns(self, group: str, own: int | None) -> dict[int, str]:
+        """Return, for each finite TTL in a storage group, a regular expression for exactly the series that have it."""
+        ttls = {path: ttl for path, ttl in self if path.startswith(group + ".")}
+        ttls |= {group: self.of(group, group, own), group + BELOW: self._below(split_path(group), group, own)}
+        nested: dict[str, list[str]] = {}  # by `**` rule: the rules that override it
+        for path in ttls:
+            nodes = split_path(path.removesuffix(BELOW))
+            above = (join_path(nodes[:length]) + BELOW for length in range(len(nodes) - 1, 0, -1))
+            nested.setdefault(next((rule for rule in above if rule in ttls), ""), []).append(path)
+        by_ttl: dict[int, list[str]] = {}
+        for path, ttl in ttls.items():
+            if ttl is not None:
+                by_ttl.setdefault(ttl, []).append(path)
+        patterns = {}
+        for ttl, paths in by_ttl.items():
+            overridden = (rf"(?!(?:{_series_of(nested[p])})\Z){_series_of([p])}" for p in paths if p in nested)
+            patterns[ttl] = "|".join(filter(None, [*overridden, _series_of([p for p in paths if p not in nested])]))
+        return patterns
 
     # --- changing -----------------------------------------------------------------------------------------------------
 

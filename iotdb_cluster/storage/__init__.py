@@ -14,6 +14,7 @@ Failures: `SystemFault` where the disk fails, `CorruptData` (a SystemFault) wher
 
 from iotdb_cluster.storage.caches import CacheFigures
 from iotdb_cluster.storage.chunk_view import chunk_facts
+from iotdb_cluster.storage.compaction import hidden_upto
 from iotdb_cluster.storage.copies import MirroredUnit, PinnedUnit
 from iotdb_cluster.storage.interface import ReadInterface
 from iotdb_cluster.storage.jobs import CompactionJob, FlushJob
@@ -59,6 +60,7 @@ __all__ = [
     "checksum_of",
     "chunk_facts",
     "digest_of",
+    "hidden_upto",
     "merged_sums",
     "round_values",
     "segment_bounds",

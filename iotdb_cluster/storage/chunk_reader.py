@@ -313,6 +313,22 @@ class ChunkFile:
                     if column["count"]:
                         yield device, key, int(column["first_time"]), int(column["last_time"])
 
+    def extents(self) -> Iterator[tuple[str, int, int, int]]:
+        """Yield (series path, first time, last time, points) for each column of each row group, bypassing the cache."""
+        for device, numbers in self.devices().items():
+            for number in numbers:
+                group, _ = self._load_group(number)
+                columns = group.columns[["first_time", "last_time", "count"]].tolist()
+                for (name, _), (first, last, count) in zip(group.places, columns, strict=True):
+                    if count:
+                        yield f"{device}.{name}", first, last, count
+
+    def device_spans(self) -> list[tuple[str, int, int, int]]:
+        """Return (device, first time, last time, rows) for each row group; reads only the file's index."""
+        devices = self.devices()
+        spans = self._groups[["first_time", "last_time", "rows"]].tolist()
+        return [(device, *spans[number]) for device, numbers in devices.items() for number in numbers]
+
     def row_sources(
         self, device: str, wanted: Sequence[SeriesKey], hidden: Sequence[Ranges], low: int, high: int
     ) -> Iterator[GroupSource]:

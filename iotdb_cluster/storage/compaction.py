@@ -2,7 +2,7 @@
 
 Only neighbours in the order of writes may be joined. What is dear waits until the unit rests: it was neither flushed
 nor deleted from for a minute, and a second more for each MiB that would be rewritten, so that a unit which never rests
-costs nothing and one that is changed now and then a bounded rate.
+costs nothing and one that is changed now and then a bounded rate. Files that are largely dead do not wait.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from iotdb_cluster.limits import KIB, MIB
 from iotdb_cluster.storage.chunk_reader import ChunkFile
-from iotdb_cluster.storage.parts import UnitFile
+from iotdb_cluster.storage.parts import FilePart, UnitFile
 from iotdb_cluster.storage.tombstones import Tombstone
 from iotdb_cluster.storage.types import FileInfo, MergeRequest, StoreOptions
 from iotdb_cluster.storage.unit import Unit, settled_at
@@ -21,6 +21,7 @@ TIER_BYTES = 64 * KIB  # files below it are of like size ...
 TIER_FACTOR = 4  # ... as are those within one such step above
 REST_MS = 60_000.0
 REST_MS_PER_MIB = 1_000.0
+HIDDEN_SHARE_MIN = 0.25  # a file is rewritten at once if deletions hide this share of its points
 
 
 class Choice(NamedTuple):
@@ -34,10 +35,10 @@ class Choice(NamedTuple):
     thin: bool = False
 
 
-def hidden_upto(info: FileInfo, stones: Sequence[Tombstone]) -> int | None:
-    """The last time that expiry hides in a file; None where there is none."""
+def hidden_upto(info: FileInfo, stones: Sequence[Tombstone], pattern: str | None = None) -> int | None:
+    """Return the last time that expiry hides in a file, for all series or for those of `pattern`; None if none."""
     since = settled_at(info)
-    return max((stone.high for stone in stones if stone.pattern is None and stone.position > since), default=None)
+    return max((stone.high for stone in stones if stone.pattern == pattern and stone.position > since), default=None)
 
 
 def expiry_pays(info: FileInfo, upto: int | None) -> bool:
@@ -50,37 +51,50 @@ def expiry_pays(info: FileInfo, upto: int | None) -> bool:
 
 def choose(unit: Unit, options: StoreOptions, now_ms: float) -> Choice | None:
     """The files of the unit that are rewritten next; `now_ms` is the time of any clock that does not go back."""
-    if len(unit.files) < min(2, options.compaction_files_min) and not (unit.tombstones or unit.merge or _is_thin(unit)):
+    if unit.abandoned and unit.files:
+        return Choice(list(unit.files), expired=True)
+    stranded = stranded_parts(unit)
+    few = len(unit.files) < min(2, options.compaction_files_min)
+    if few and not (unit.tombstones or unit.merge or stranded or _is_thin(unit)):
         unit.tidy = True
         return None
-    durable = [stone for stone in unit.tombstones if stone.position <= unit.flushed]
-    upto = {file: hidden_upto(file.info, durable) for file in unit.files}
+    # Unflushed tombstones count too: they are committed, and an idle or full node may not flush for a long time.
+    stones = unit.tombstones
+    upto = {file: hidden_upto(file.info, stones) for file in unit.files}
     dead = [file for file, bound in upto.items() if bound is not None and bound >= file.info.last_time]
     if dead:
         return Choice(dead, expired=True)
-    asked = _asked(unit, durable)
+    most_hidden = max(unit.hidden, key=lambda file: unit.hidden[file].share, default=None)
+    if most_hidden is not None and unit.hidden[most_hidden].share >= HIDDEN_SHARE_MIN and not unit.merge:
+        return Choice([most_hidden])
+    asked = _asked(unit, stones)
     if asked:
         return Choice(asked)
     joined = _of_like_size(unit.files, options)
     if joined:
         return Choice(joined)
     for file, bound in upto.items():
-        if expiry_pays(file.info, bound):
+        if expiry_pays(file.info, bound) or file in stranded:
             return Choice([file])
     oldest = min(unit.files, key=lambda file: settled_at(file.info), default=None)
     if oldest is None:
         unit.tidy = True
         return None
-    if len(durable) > options.tombstones_max:
+    if sum(stone.position <= unit.flushed for stone in stones) > options.tombstones_max:
         return Choice([oldest])
-    return _while_it_rests(unit, durable, oldest, options, now_ms)
+    return _while_it_rests(unit, stones, oldest, options, now_ms)
 
 
-def _asked(unit: Unit, durable: Sequence[Tombstone]) -> list[UnitFile]:
+def stranded_parts(unit: Unit) -> list[UnitFile]:
+    """Return the unit's parts that keep a mostly dead shared file on disk."""
+    return [file for file in unit.files if isinstance(file, FilePart) and file.shared.is_mostly_dead]
+
+
+def _asked(unit: Unit, stones: Sequence[Tombstone]) -> list[UnitFile]:
     """What a MERGE asks for; empty, and the request is forgotten, where it is fulfilled."""
     files: list[UnitFile] = []
     if unit.merge is MergeRequest.FULL:
-        hidden = any(stone.position > settled_at(file.info) for stone in durable for file in unit.files)
+        hidden = any(stone.position > settled_at(file.info) for stone in stones for file in unit.files)
         files = list(unit.files) if len(unit.files) > 1 or hidden else []
     elif unit.merge is MergeRequest.OVERLAPPING:
         files = _overlapping(unit.files, None)
@@ -126,19 +140,19 @@ def _overlapping(files: Sequence[UnitFile], bytes_max: int | None) -> list[UnitF
 
 
 def _while_it_rests(
-    unit: Unit, durable: Sequence[Tombstone], oldest: UnitFile, options: StoreOptions, now_ms: float
+    unit: Unit, stones: Sequence[Tombstone], oldest: UnitFile, options: StoreOptions, now_ms: float
 ) -> Choice | None:
     """Deletions folded in, late files joined with those that they overlap, thin units brought into a shared file."""
-    hidden = any(stone.pattern is not None and stone.position > settled_at(oldest.info) for stone in durable)
+    hidden = any(stone.pattern is not None and stone.position > settled_at(oldest.info) for stone in stones)
     files = [oldest] if hidden else _overlapping(unit.files, options.compaction_bytes_max)
     thin = not files and _is_thin(unit)
     if thin:
         files = list(unit.files)
     unit.tidy = not files
-    if not files or not unit.active.is_empty or unit.sealed:
+    if not files or any(memtable.has_rows for memtable in unit.memtables()):
         unit.rests_since_ms = None
         return None
-    mark = (unit.flushed, len(unit.files))
+    mark = (unit.position, len(unit.files))
     if unit.rests_since_ms is None or unit.rests_at != mark:
         unit.rests_since_ms, unit.rests_at = now_ms, mark
     wait_ms = REST_MS + REST_MS_PER_MIB * sum(file.info.bytes for file in files) / MIB

@@ -27,13 +27,19 @@ BLOCKS_BYTES = 300  # memory that remembered statistics take beside themselves
 
 
 class SharedFile:
-    """A chunk file with its parts. `users` counts these; `SharedFiles` alone changes it."""
+    """A chunk file with its parts. `users` counts these and `live_bytes` is their size; `SharedFiles` changes both."""
 
     def __init__(self, file: ChunkFile) -> None:
         self.file = file
         self.users = 0
+        self.live_bytes = 0
         self._spans: dict[int, int] = {}  # by the first time of each part that was ever seen, its last one
         self._bounds: tuple[Int64Array, Int64Array] | None = None
+
+    @property
+    def is_mostly_dead(self) -> bool:
+        """Whether more than half of the file belongs to parts that no unit has any more."""
+        return 2 * self.live_bytes < self.file.info.bytes
 
     def add(self, info: FileInfo) -> None:
         """A part; before anything is read of it."""
@@ -137,3 +143,8 @@ class FilePart:
 
 
 UnitFile: TypeAlias = ChunkFile | FilePart
+
+
+def whole_file(file: UnitFile) -> ChunkFile:
+    """Return the chunk file on disk that a unit's file is, or is a part of."""
+    return file.shared.file if isinstance(file, FilePart) else file

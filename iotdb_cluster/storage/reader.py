@@ -19,7 +19,7 @@ from iotdb_cluster.storage.grouping import SeriesKey
 from iotdb_cluster.storage.last_cache import LastCache, LastPoint
 from iotdb_cluster.storage.memtable import Memtable
 from iotdb_cluster.storage.merge import MemorySource, Source, in_batches, merged
-from iotdb_cluster.storage.parts import FilePart, UnitFile
+from iotdb_cluster.storage.parts import FilePart, UnitFile, whole_file
 from iotdb_cluster.storage.segments import Total, to_bits
 from iotdb_cluster.storage.series_statistics import statistics_of
 from iotdb_cluster.storage.tables import Table, finished, live_rows
@@ -312,6 +312,11 @@ class UnitReader:
         before = self._first_point(device, measurement, kind, before_low, time, False) if before_low <= time else None
         after = self._first_point(device, measurement, kind, time, after_high, True) if time <= after_high else None
         return before, after
+
+    def device_spans(self, path: str) -> list[tuple[str, int, int, int]]:
+        """Return `ChunkFile.device_spans` of the unit's file at `path`, with hidden rows and other units' parts."""
+        with self._guard():
+            return next(whole_file(file) for file in self.snapshot.files if file.info.path == path).device_spans()
 
     def digest(self) -> int:
         """See `digest_of`."""

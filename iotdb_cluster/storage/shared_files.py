@@ -48,6 +48,7 @@ class SharedFiles:
         self._lock = threading.Lock()  # guards what follows
         self._shared: dict[int, SharedFile] = {}
         self._next = 1
+        self._shrunk = False
 
     @classmethod
     def open(cls, files: FileSystem, store: str, cache: Cache) -> SharedFiles:
@@ -122,6 +123,10 @@ class SharedFiles:
         """The unit has a manifest of its own by now: what stands here does not count any more."""
         self.states.pop(name, None)
 
+    def records(self, name: str) -> bool:
+        """Whether forgetting this unit needs a write to the manifest."""
+        return name in self._recorded
+
     def forget(self, names: Iterable[str]) -> None:
         """Units that are gone, durably on return: before their own manifests go, or what stands here would count."""
         with self.publishing:
@@ -151,12 +156,15 @@ class SharedFiles:
             elif shared.file.info.bytes != size:
                 raise CorruptData(f"{info.path}: two manifests disagree on its size")
             shared.users += 1
+            shared.live_bytes += info.bytes
             shared.add(info)
         return FilePart(shared, info)
 
     def let_go(self, part: FilePart) -> list[str]:
         """Nobody needs a part any more: the file, if it was the last one, is to be removed."""
         with self._lock:
+            part.shared.live_bytes -= part.info.bytes
+            self._shrunk |= part.shared.is_mostly_dead
             part.shared.users -= 1
             if part.shared.users:
                 return []
@@ -164,6 +172,12 @@ class SharedFiles:
             del self._shared[number]
         part.shared.file.close()
         return [part.shared.file.info.path]
+
+    def take_shrunk(self) -> bool:
+        """Return whether a file has become mostly dead since the last call."""
+        with self._lock:
+            shrunk, self._shrunk = self._shrunk, False
+        return shrunk
 
     def sweep(self, all_whole: bool) -> None:
         """At the start, when all units are open: remove the files of which no unit has a part.

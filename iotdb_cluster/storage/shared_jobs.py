@@ -32,7 +32,7 @@ from iotdb_cluster.storage.jobs import (
 )
 from iotdb_cluster.storage.manifest import ManifestState
 from iotdb_cluster.storage.memtable import Memtable
-from iotdb_cluster.storage.parts import FilePart, UnitFile
+from iotdb_cluster.storage.parts import FilePart, UnitFile, whole_file
 from iotdb_cluster.storage.reader import UnitReader
 from iotdb_cluster.storage.tables import Table
 from iotdb_cluster.storage.types import FileInfo, Position, UnitId
@@ -283,7 +283,7 @@ class SharedCompactionJob(SteppedWork):
 
     def _merge(self, writer: ChunkWriter) -> Iterator[None]:
         files = {
-            file.info.path: file.shared.file if isinstance(file, FilePart) else file
+            file.info.path: whole_file(file)
             for member in self._members
             if member.reader is not None
             for file in member.files

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import posixpath
-from collections.abc import Iterable, Iterator, Sequence
-from itertools import groupby
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import groupby, islice
 from operator import attrgetter
 
 from iotdb_cluster.columns import Block
@@ -18,7 +18,7 @@ from iotdb_cluster.limits import (
 )
 from iotdb_cluster.storage.caches import CacheFigures
 from iotdb_cluster.storage.chunk_reader import ChunkFile
-from iotdb_cluster.storage.compaction import Choice, choose, expiry_pays, hidden_upto
+from iotdb_cluster.storage.compaction import Choice, choose, expiry_pays, hidden_upto, stranded_parts
 from iotdb_cluster.storage.copies import PinnedUnit
 from iotdb_cluster.storage.durable import disk_faults
 from iotdb_cluster.storage.filenames import parse_chunk_name
@@ -33,6 +33,7 @@ from iotdb_cluster.storage.shared_jobs import (
     SharedCompactionJob,
     SharedFlushJob,
 )
+from iotdb_cluster.storage.survey import SURVEY_UNITS_MAX, Subject, Survey, unsurveyed
 from iotdb_cluster.storage.tombstones import Tombstone
 from iotdb_cluster.storage.types import FileInfo, MergeRequest, Position, UnitId
 from iotdb_cluster.storage.unit import Sealed, Unit, in_force
@@ -218,6 +219,10 @@ class Store(UnitTable):
         found = self._whole_unit(unit)
         return self._reader(found, found.files, found.memtables())
 
+    def is_readable(self, unit: UnitId) -> bool:
+        """Whether a unit is open and not corrupt."""
+        return unit in self._units and unit not in self.corrupt
+
     def version(self, unit: UnitId) -> tuple[int, int]:
         """`UnitReader.version` of a reader that began now."""
         found = self._whole_unit(unit)
@@ -316,12 +321,28 @@ class Store(UnitTable):
 
     # --- compaction ---------------------------------------------------------------------------------------------------
 
+    def survey(self) -> Survey | None:
+        """Return a job that measures what new deletions hide, for `pick`; None if there are none."""
+        units = (unit for unit in self._units.values() if not (unit.tidy or unit.compacting or unit.id in self.corrupt))
+        due = ((unit, files) for unit in units if (files := unsurveyed(unit)))
+        subjects = [Subject(unit, self._reader(unit, files, ())) for unit, files in islice(due, SURVEY_UNITS_MAX)]
+        return Survey(subjects) if subjects else None
+
+    def abandon(self, is_dropped: Callable[[int], bool]) -> None:
+        """Let compaction delete the files of databases whose drop is committed but not yet applied by this replica."""
+        for unit in self._units.values():
+            if not unit.abandoned and is_dropped(unit.id.storage_group_id):
+                unit.abandoned, unit.tidy = True, False
+
     def pick(self, now_ms: float = 0.0) -> AnyCompactionJob | None:
         """The next files worth rewriting, if any; call `run` (or `step`s) on a worker, then `finish` on the loop.
 
         `now_ms` is the time of any clock that does not go back. Storage groups take turns, and so do a group's units;
         what is to be done with shared files is done for all units of the group together.
         """
+        if self.shared.take_shrunk():
+            for unit in self._units.values():
+                unit.tidy = unit.tidy and not stranded_parts(unit)
         for _, units in groupby(self._in_turn(), attrgetter("storage_group_id")):
             together: list[tuple[Unit, Choice]] = []
             waiting: tuple[Unit, Choice] | None = None  # the first that need not wait for others
@@ -417,12 +438,25 @@ class Store(UnitTable):
         with self._lock:
             self._garbage_paths.append(path)
 
+    @property
+    def has_garbage(self) -> bool:
+        """Whether `collect` has something to remove."""
+        with self._lock:
+            unused = any(not unit.busy and not unit.readers for unit in self._garbage_units)
+            return bool(unused or self._leaving or self._garbage_files or self._garbage_paths)
+
     def collect(self) -> int:
         """Remove files that nothing needs any more; returns how many. For a worker thread, after jobs and drops.
 
         What a crash leaves of them goes at the next start. SystemFault where the disk refuses.
         """
-        self.settle()
+        try:
+            self.settle()
+        finally:  # on a full disk, this makes the space that the next attempt to settle needs
+            removed = self._remove_garbage()
+        return removed
+
+    def _remove_garbage(self) -> int:
         with self._lock:
             paths, self._garbage_paths = self._garbage_paths, []
             files, self._garbage_files = self._garbage_files, []

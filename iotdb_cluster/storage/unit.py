@@ -6,7 +6,9 @@ import posixpath
 import threading
 from collections.abc import Collection, Iterable, Mapping
 from itertools import count
+from typing import NamedTuple
 
+from iotdb_cluster.limits import INT64_MIN
 from iotdb_cluster.storage.manifest import Manifest, ManifestState
 from iotdb_cluster.storage.memtable import Memtable
 from iotdb_cluster.storage.parts import UnitFile
@@ -22,26 +24,33 @@ def settled_at(info: FileInfo) -> Position:
 def in_force(stones: Iterable[Tombstone], infos: Iterable[FileInfo]) -> list[Tombstone]:
     """The tombstones, in the order of their positions, that still hide something of any of the files.
 
-    Of expiries the last one alone where it reaches furthest: it hides what those before it hide.
+    A tombstone without a lower bound, such as an expiry, supersedes earlier ones of its pattern that reach no further.
     """
     kept: list[Tombstone] = []
     stones = list(stones)
     oldest = min(map(settled_at, infos), default=None) if stones else None
     if oldest is None:
         return kept
-    expired: int | None = None
+    reach: dict[str | None, int] = {}
     for stone in reversed(stones):
         if stone.position <= oldest:
             break
-        if stone.pattern is None:
-            if expired is not None and stone.high <= expired:
-                continue
-            expired = stone.high
+        if stone.pattern in reach and stone.high <= reach[stone.pattern]:
+            continue
+        if stone.low == INT64_MIN:
+            reach[stone.pattern] = stone.high
         kept.append(stone)
     return kept[::-1]
 
 
 _NUMBERS = count(1)
+
+
+class HiddenShare(NamedTuple):
+    """The estimated share of a file's points that the tombstones up to `position` hide."""
+
+    position: Position
+    share: float
 
 
 class Sealed:
@@ -86,6 +95,8 @@ class Unit:
         self.settled = 0  # sequence of the last write that is in no memtable of the unit, or of the last deletion
         self.number = next(_NUMBERS)  # which unit of the running program, never used again
         self.files: list[UnitFile] = []
+        self.hidden: dict[UnitFile, HiddenShare] = {}  # see `survey`
+        self.abandoned = False  # its database is dropped, but this replica has not applied that yet
         self.active = Memtable()
         self.sealed: list[Sealed] = []
         self.tombstones: list[Tombstone] = list(state.tombstones)
@@ -118,6 +129,7 @@ class Unit:
         """After files came or went."""
         self.tidy = False
         self.files.sort(key=lambda file: file.info.high)
+        self.hidden = {file: share for file, share in self.hidden.items() if file in self.files}
 
     def forget_tombstones(self) -> None:
         """Drop those that hide nothing any more."""

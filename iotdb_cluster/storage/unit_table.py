@@ -257,9 +257,15 @@ class UnitTable:
         try:
             self.shared.forget([unit.name for unit in leaving])
         except SystemFault:
+            # The other units need no write, so they can go even if the disk is full.
+            recorded = {unit.name for unit in leaving if self.shared.records(unit.name)}
             with self._lock:
-                self._leaving[:0] = leaving
+                self._leaving[:0] = [unit for unit in leaving if unit.name in recorded]
+            self._remove_manifests([unit for unit in leaving if unit.name not in recorded])
             raise
+        self._remove_manifests(leaving)
+
+    def _remove_manifests(self, leaving: list[Unit]) -> None:
         while leaving:
             unit = leaving[-1]
             try:

@@ -192,7 +192,7 @@ def test_a_writer_waits_for_the_window() -> None:
 def test_a_follower_without_room_stands_aside_where_the_others_are_enough(free: dict[str, int], aside: bool) -> None:
     with Simulation(1) as simulation:
         fixture = Fixture(simulation, **free)
-        assert fixture.guard.declines_appends(fixture.group) is aside  # type: ignore[arg-type]
+        assert fixture.guard.declines_appends(fixture.group, [INSERT]) is aside  # type: ignore[arg-type]
 
 
 def test_free_space_is_that_of_the_fullest_directory() -> None:

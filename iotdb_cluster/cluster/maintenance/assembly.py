@@ -36,10 +36,10 @@ class Maintenance:
         gossip = self.gossip = Gossip(
             node, lambda: disk.free_bytes, checkpointer.low_water_for, checkpointer.take_low_water
         )
-        self.compaction = Compaction(node, checkpointer)
         self.sender, receiver = SnapshotSender(node, checkpointer.take), SnapshotReceiver(node)
         node.endings.push_async_callback(self.sender.close)
         guard = AdmissionControl(node.settings, checkpointer.memory_bytes, node.id, gossip.free_bytes)
+        self.compaction = Compaction(node, checkpointer, guard.lacks_space)
         WriteServing(node, guard)
         replicas.connect(self.sender, receiver, guard, ForcedRecovery(node, checkpointer.checkpoint))
         replicas.on_close(

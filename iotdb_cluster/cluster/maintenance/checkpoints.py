@@ -127,10 +127,16 @@ class Checkpointer:
                 waiter.set_exception(CallerError(Status.WRITE_PROCESS_REJECT, FULL))
 
     async def collect(self, number: int) -> None:
-        """Remove obsolete files of a group."""
+        """Remove obsolete files of a group. On a full disk some may have to wait for a later call."""
         async with self._status(number).busy:  # prevents that the directory is removed concurrently
-            if number in self._node.machines:
+            if number not in self._node.machines:
+                return
+            try:
                 await self._node.world.workers.run(self._node.machines[number].data.store.collect)
+            except SystemFault as error:
+                if not disk_is_full(error):
+                    raise
+                logger.warning("group %d: cannot remove all obsolete files yet: %s", number, error)
 
     async def forget(self, number: int) -> None:
         """The group's replica has left this node: wait for work on it to end. Later tasks find that it is gone."""
@@ -202,8 +208,12 @@ class Checkpointer:
             if now < status.not_before_ms:
                 continue
             rests = now - status.changed_ms > RESTING_MS and size > RESTING_BYTES and self._unpublished(number)
-            old = size and now - status.checkpointed_ms > self._node.settings.memtable_flush_age_ms
-            stale = log_full and now - status.checkpointed_ms > PINNED_PAUSE_MS and self._unpublished(number)
+            old = (
+                size or self._unpublished(number)
+            ) and now - status.checkpointed_ms > self._node.settings.memtable_flush_age_ms
+            data = self._node.machines[number].data
+            frees = log_full or data.last_drop > data.published  # the log, or the schema files of a dropped database
+            stale = frees and now - status.checkpointed_ms > PINNED_PAUSE_MS and self._unpublished(number)
             if size > self._node.settings.memtable_flush_bytes or old or rests or (size and pressed) or stale:
                 due.append(number)
                 pressed = False

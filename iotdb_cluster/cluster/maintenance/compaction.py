@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from iotdb_cluster.cluster.maintenance.checkpoints import Checkpointer
@@ -27,6 +28,7 @@ logger = logging.getLogger(__name__)
 PAUSE_MS = 200  # after a round with work
 IDLE_MS = 2_000  # after a round without
 STEP_BYTES = 1 * MIB
+SURVEY_PAUSE_FACTOR = 10  # surveys of deletions take at most about a tenth of the time
 
 
 @dataclass(slots=True)
@@ -38,7 +40,10 @@ class _Running:
 class Compaction:
     """Merges chunk files, and removes replaced ones once no reader uses them."""
 
-    def __init__(self, node: NodeContext, checkpoints: Checkpointer) -> None:
+    def __init__(self, node: NodeContext, checkpoints: Checkpointer, lacks_space: Callable[[int], bool]) -> None:
+        """`lacks_space(node)` tells whether a node is short of disk space."""
+        self._lacks_space = lacks_space
+        self._survey_from_ms: dict[int, float] = {}  # by group
         self._node = node
         self._checkpoints = checkpoints
         self._asked = asyncio.Event()
@@ -55,15 +60,39 @@ class Compaction:
             busy = False
             await self._take_request()
             for number, machine in list(self._node.machines.items()):
+                if self._node.machines.get(number) is machine:
+                    await self._survey(number, machine.data.store)
                 if self._node.machines.get(number) is not machine:
                     continue
                 store = machine.data.store
+                if self._lacks_space(self._node.id):  # it may be unable to accept the log up to the drop
+                    store.abandon(self._is_dropped)
                 job = store.pick(self._node.world.clock.monotonic_ms())
                 if job is not None:
                     busy = True
                     await self._carry_out(store, job)
+                if store.has_garbage:  # also after drops, and after the last reader of a replaced file has closed
                     await self._checkpoints.collect(number)
             await completes(self._asked.wait(), PAUSE_MS if busy else IDLE_MS)
+
+    def _is_dropped(self, storage_group: int) -> bool:
+        state = self._node.meta.state
+        return storage_group <= state.applied and state.storage_group(storage_group) is None
+
+    async def _survey(self, number: int, store: Store) -> None:
+        clock = self._node.world.clock
+        began_ms = clock.monotonic_ms()
+        survey = store.survey() if began_ms >= self._survey_from_ms.get(number, began_ms) else None
+        if survey is None:
+            return
+        try:
+            await self._node.world.workers.run(survey.run)
+        finally:
+            corrupt = survey.finish()
+        for unit, reason in corrupt.items():
+            store.note_damage(unit, reason)
+            logger.error("cannot compact corrupt unit %s: %s", unit, reason)
+        self._survey_from_ms[number] = began_ms + SURVEY_PAUSE_FACTOR * (clock.monotonic_ms() - began_ms)
 
     async def _take_request(self) -> None:
         """Apply a MERGE statement. FULL MERGE flushes first, because compaction only covers files."""

@@ -1,6 +1,8 @@
-"""Frees the space of points older than any TTL in their storage group, by entries that each leader proposes.
+"""Frees the space of expired points, by entries that each leader proposes.
 
-Reads hide such points from the moment they expire (`query/fragments.py`). An `EXPIRE` entry covers points before the
+`EXPIRE` covers points older than every TTL in their storage group, `EXPIRE_PATHS` the devices with one shorter TTL.
+
+Reads hide such points from the moment they expire (`query/fragments.py`). Either entry covers points before the
 median of the members' clocks minus the current TTL, so that one clock that runs ahead cannot delete points that are
 still valid. If the TTL is raised while such an entry is in flight, the new TTL applies to the points that the entry
 has left, and to all points written after the change was acknowledged.
@@ -10,18 +12,22 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from functools import partial
 
+from iotdb_cluster.cluster.maintenance.path_expiry import PathExpiry
 from iotdb_cluster.cluster.multiraft import Group
 from iotdb_cluster.cluster.replicas import SETTLE_MS, Gossip, NodeContext
-from iotdb_cluster.data import Expire, Header, encode
-from iotdb_cluster.errors import CallerError, OutcomeUnknown
-from iotdb_cluster.meta import StorageGroup
+from iotdb_cluster.data import Expire, ExpirePaths, Header, encode
+from iotdb_cluster.errors import CallerError, CorruptData, OutcomeUnknown
+from iotdb_cluster.meta import StorageGroup, TtlRules
 from iotdb_cluster.storage import UnitId
 
 logger = logging.getLogger(__name__)
 
 EXPIRY_MS = 5_000  # between two rounds
 PROPOSAL_MS = 5_000
+EXPIRE_PATHS_LEVEL = 4  # the cluster level from which on all replicas can apply `EXPIRE_PATHS`
+ENTRIES_MAX = 100  # proposed for one group in one round
 READ_TTL_MS = SETTLE_MS / 2  # at most from the start of reading the TTLs to proposing the entries based on them
 
 
@@ -31,40 +37,70 @@ class Expiry:
     def __init__(self, node: NodeContext, gossip: Gossip) -> None:
         self._node = node
         self._gossip = gossip
+        self._by_path: dict[int, dict[int, PathExpiry]] = {}  # by group that this node leads, and storage group id
 
     async def run(self) -> None:
         """Until cancelled."""
         while True:
             await asyncio.sleep(EXPIRY_MS / 1000)
-            for group in list(self._node.driver.groups.values()):
-                if group.id and group.leads and self._due(group):
-                    try:
+            led = [group for group in self._node.driver.groups.values() if group.id and group.leads]
+            self._by_path = {group.id: self._by_path.get(group.id, {}) for group in led}
+            for group in led:
+                try:
+                    await self._refresh(group)
+                    if group.leads and self._due(group):
                         await self._expire(group)
-                    except CallerError as error:
-                        logger.debug("group %d: expiry failed, will retry: %s", group.id, error)
+                except CallerError as error:
+                    logger.debug("group %d: expiry failed, will retry: %s", group.id, error)
+                except CorruptData as error:  # the unit is marked, and skipped until it is repaired
+                    logger.error("group %d: cannot look for expired points in a corrupt file: %s", group.id, error)
 
-    def _due(self, group: Group) -> list[tuple[StorageGroup, int]]:
-        """(storage group, time before which its points have expired) if deleting these frees space."""
-        clock = self._gossip.median_clock_ms(group.nodes.values())
-        if clock is None or self._node.meta.state.restoring:
-            return []
-        bounds: list[tuple[StorageGroup, int]] = []
-        for storage_group in self._node.meta.state.storage_groups():
-            state = self._node.meta.state
-            longest = state.ttl_rules.longest(storage_group.path, state.ttl_in_force(storage_group.ttl_ms))
-            if longest is not None:
-                bounds.append((storage_group, self._node.valid_from(clock, longest)))
-        if not bounds:
-            return []
-        data = self._node.machines[group.id].data
+    def _units(self, group: Group) -> dict[int, list[UnitId]]:
         units: dict[int, list[UnitId]] = {}
-        for number, partition in data.units():
+        for number, partition in self._node.machines[group.id].data.units():
             units.setdefault(number, []).append(UnitId(number, partition))
-        return [
-            (storage_group, before)
-            for storage_group, before in bounds
-            if any(data.store.expiry_pays(unit, before) for unit in units.get(storage_group.id, ()))
-        ]
+        return units
+
+    async def _refresh(self, group: Group) -> None:
+        """Update the estimates for TTLs that cover only some devices."""
+        state, clock = self._node.meta.state, self._gossip.median_clock_ms(group.nodes.values())
+        if not state.ttl_rules or state.level < EXPIRE_PATHS_LEVEL or clock is None:
+            self._by_path[group.id] = {}
+            return
+        rules, store = TtlRules.load(state.ttl_rules), self._node.machines[group.id].data.store
+        known, current = self._by_path[group.id], {}
+        for number, units in self._units(group).items():
+            database = state.storage_group(number)
+            if database is None or not group.leads:
+                continue
+            ttl, paths = state.ttl_in_force(database.ttl_ms), known.get(number)
+            if paths is None or not paths.follows(ttl, rules):
+                paths = await self._node.world.workers.run(PathExpiry, database.path, ttl, rules)
+            current[number] = paths
+            if group.leads:
+                await paths.refresh(self._node.world.workers, store, units, partial(self._node.valid_from, clock))
+        self._by_path[group.id] = current
+
+    def _due(self, group: Group) -> list[tuple[StorageGroup, Expire | ExpirePaths]]:
+        """Return the entries that would free space under the current TTLs, each with its storage group."""
+        state, clock = self._node.meta.state, self._gossip.median_clock_ms(group.nodes.values())
+        databases = [one for one in state.storage_groups() if state.ttl_rules or one.ttl_ms is not None]
+        if clock is None or state.restoring or not databases:
+            return []
+        store, all_units = self._node.machines[group.id].data.store, self._units(group)
+        valid_from = partial(self._node.valid_from, clock)
+        due: list[tuple[StorageGroup, Expire | ExpirePaths]] = []
+        for database in databases:
+            units, ttl = all_units.get(database.id, []), state.ttl_in_force(database.ttl_ms)
+            longest = state.ttl_rules.longest(database.path, ttl)
+            if longest is not None:
+                before = valid_from(longest)
+                if any(store.expiry_pays(unit, before) for unit in units):
+                    due.append((database, Expire(before)))
+            paths = self._by_path[group.id].get(database.id)
+            if paths is not None and paths.follows(ttl, state.ttl_rules):
+                due += [(database, entry) for entry in paths.due(store, units, valid_from)]
+        return due[:ENTRIES_MAX]
 
     async def _expire(self, group: Group) -> None:
         """Read the current TTLs behind a barrier, and append the entries at once, to this node's own log.
@@ -81,17 +117,17 @@ class Expiry:
         requests = [self._node.requests.take() for _ in due]
         try:
             heads = [Header(request, expired.id) for request, (expired, _) in zip(requests, due, strict=True)]
-            entries = [encode(head, Expire(before)) for head, (_, before) in zip(heads, due, strict=True)]
+            entries = [encode(head, body) for head, (_, body) in zip(heads, due, strict=True)]
             futures = self._node.driver.propose(group, entries) if entries else []
             if futures:
                 await asyncio.wait(futures, timeout=PROPOSAL_MS / 1000)
-            for (expired, before), future in zip(due, futures, strict=True):
+            for (expired, body), future in zip(due, futures, strict=True):
                 if not future.done():
                     raise OutcomeUnknown("the entries are not committed yet")
                 outcome = future.result()
                 if outcome.error is not None:
                     raise outcome.error
-                logger.info("group %d: deleted expired points of %s before %d", group.id, expired.path, before)
+                logger.info("group %d: deleted expired points of %s before %d", group.id, expired.path, body.before)
         finally:
             for request in requests:
                 self._node.requests.finish(request)

@@ -128,7 +128,7 @@ class FastPath:
         self._due: dict[int, Group] = {}  # groups with entries to apply, or commit notices to send
         self._notices: dict[int, Group] = {}  # groups that owe commit notices since this turn
         self._held_notices: deque[dict[int, Group]] = deque()  # the same for earlier, busy turns
-        self.declines_entries: Callable[[Group], bool] | None = None  # whether a group takes no appends at the moment
+        self.declines_entries: Callable[[Group, Sequence[bytes]], bool] | None = None  # whether to drop an append
         # Whether a member's replica is on a node.
         self.is_on: Callable[[Group, int, int], bool] = lambda group, replica, node: group.nodes.get(replica) == node
 
@@ -226,7 +226,7 @@ class FastPath:
         self._timers.heard(node)
         for row, payload in zip(message.rows, message.payloads, strict=True):
             group = self._group_of(node, row)
-            if group is None or (declines_entries is not None and declines_entries(group)):
+            if group is None or (declines_entries is not None and declines_entries(group, (payload,))):
                 continue
             _, _, replica, source, term, log_term, index, commit, _ = row
             entry = Entries(index + 1, [term], [_NORMAL], [payload])

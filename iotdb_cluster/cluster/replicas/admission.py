@@ -9,14 +9,15 @@ from collections.abc import Callable, Sequence
 from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.cluster.multiraft import Group
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.data import INSERTS, decode_header
+from iotdb_cluster.data import INSERTS, decode_header, has_points
 from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.limits import MIB
+from iotdb_cluster.limits import KIB, MIB
 from iotdb_cluster.world import World
 
 RETRY_MS = 50  # between two attempts of a write that waits for admission
 WAIT_MS_MAX = 10_000  # after which it is refused (max_waiting_time_when_insert_blocked)
 DISK_POLL_MS = 500
+APPEND_SLACK_BYTES = 64 * KIB  # free space beyond an entry's size that a full follower needs to accept it
 
 
 logger = logging.getLogger(__name__)
@@ -133,13 +134,16 @@ class AdmissionControl:
         free = self._free_bytes(node)
         return free is not None and free < self._settings.disk_free_min_bytes
 
-    def declines_appends(self, group: Group) -> bool:
-        """Whether this node, short of disk, takes no new entries of a group: a majority has space without it.
+    def declines_appends(self, group: Group, payloads: Sequence[bytes]) -> bool:
+        """Whether this node, short of disk, rejects these entries of a group: a majority has space without it.
 
         It does so once half of the reserve is used; the other half is for entries that need this node for a majority.
+        Entries without points are still accepted if they fit, because deletes and drops are what frees space.
         """
         free = self._free_bytes(self._me)
         if free is None or 2 * free >= self._settings.disk_free_min_bytes:
+            return False
+        if sum(map(len, payloads)) + APPEND_SLACK_BYTES <= free and not any(map(has_points, payloads)):
             return False
         voters = group.voter_nodes()
         return 2 * sum(node != self._me and not self.lacks_space(node) for node in voters) > len(voters)

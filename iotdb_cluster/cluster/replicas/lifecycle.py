@@ -470,7 +470,7 @@ class Replicas:
                 group = self._driver.groups.get(envelope.group)
                 if group is None or (group.generation, group.replica) != (envelope.generation, envelope.replica):
                     continue
-                declined = message.entries.terms and self._declines_entries(group)
+                declined = message.entries.terms and self._declines_entries(group, message.entries.data)
                 if self._is_on(group, message.source, node) and not declined:
                     self._driver.step(group, message)
         except CorruptData as error:
@@ -485,13 +485,13 @@ class Replicas:
         group.nodes.setdefault(node, node)
         return True
 
-    def _declines_entries(self, group: Group) -> bool:
+    def _declines_entries(self, group: Group, payloads: Sequence[bytes]) -> bool:
         """Whether a data group's replica takes no entries now, as many wait to be applied or the disk is short."""
         if not group.id or self._admission is None:
             return False
         if group.raw.commit - group.applied > self._settings.unapplied_entries_max:
             return True
-        return self._admission.declines_appends(group)
+        return self._admission.declines_appends(group, payloads)
 
 
 async def _until(reached: Callable[[], bool]) -> None:

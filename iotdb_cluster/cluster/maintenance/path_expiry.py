@@ -1,0 +1,103 @@
+"""Finds the time partitions in which a TTL that covers only some devices of a database would free space.
+
+The estimates here decide only when an entry is proposed. What it deletes follows from the TTL rules alone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from iotdb_cluster.data import ExpirePaths
+from iotdb_cluster.meta import TtlRules
+from iotdb_cluster.storage import FileInfo, Store, UnitId, UnitReader, hidden_upto
+from iotdb_cluster.world import Workers
+
+# A file is rewritten when newly expired points make up this share of it, ...
+FILE_SHARE_MIN = 0.5
+TTL_SHARE_MIN = 0.75  # ... or this share of what it holds under one TTL, which bounds the rewrites for a few devices
+
+
+class _Extent(NamedTuple):
+    """The time range of a file's rows under one TTL, and their share of all its rows."""
+
+    first: int
+    last: int
+    share: float
+
+
+@dataclass(slots=True)
+class PathExpiry:
+    """The state for one database in one group. `rules` is a private copy, which workers may read."""
+
+    database: str
+    database_ttl: int | None
+    rules: TtlRules
+    _patterns: Mapping[int, str] = field(init=False)
+    _extents: dict[str, dict[int, _Extent]] = field(default_factory=dict)  # by file path and TTL; current files only
+
+    def __post_init__(self) -> None:
+        patterns = self.rules.patterns(self.database, self.database_ttl)
+        longest = self.rules.longest(self.database, self.database_ttl)  # an `Expire` entry covers that one
+        self._patterns = {ttl: pattern for ttl, pattern in patterns.items() if ttl != longest}
+
+    def follows(self, database_ttl: int | None, rules: TtlRules) -> bool:
+        """Whether it was made for these TTLs."""
+        return self.database_ttl == database_ttl and self.rules == rules
+
+    async def refresh(
+        self, workers: Workers, store: Store, units: Sequence[UnitId], valid_from: Callable[[int], int]
+    ) -> None:
+        """Read the indexes of new files that are old enough to hold expired points. Raises SystemFault."""
+        if not self._patterns:
+            return
+        newest, paths = valid_from(min(self._patterns)), set()
+        for unit in units:
+            if not store.is_readable(unit):
+                continue
+            old = {info.path for info in store.files_of(unit) if info.first_time < newest}
+            paths |= old
+            if unknown := old.difference(self._extents):
+                with store.reader(unit) as reader:
+                    self._extents.update(await workers.run(self._measure, reader, sorted(unknown)))
+        self._extents = {path: self._extents[path] for path in paths}
+
+    def _measure(self, reader: UnitReader, paths: Sequence[str]) -> dict[str, dict[int, _Extent]]:
+        measured = {}
+        for path in paths:
+            spans = reader.device_spans(path)
+            total = sum(rows for *_, rows in spans)
+            extents = measured[path] = dict[int, _Extent]()
+            for device, first, last, rows in spans:
+                ttl = self.rules.of(device, self.database, self.database_ttl)
+                if ttl is not None and ttl in self._patterns:
+                    known = extents.get(ttl, _Extent(first, last, 0.0))
+                    extents[ttl] = _Extent(min(first, known.first), max(last, known.last), known.share + rows / total)
+        return measured
+
+    def due(self, store: Store, units: Sequence[UnitId], valid_from: Callable[[int], int]) -> list[ExpirePaths]:
+        """Return an entry for each TTL that would free space. `valid_from(ttl)` is the oldest timestamp to keep."""
+        partitions: dict[int, set[int]] = {}
+        for unit in units if self._extents else ():
+            for info in store.files_of(unit):
+                for ttl, extent in self._extents.get(info.path, {}).items():
+                    hidden = hidden_upto(info, store.tombstones_of(unit), self._patterns[ttl])
+                    if _pays(info, extent, valid_from(ttl) - 1, hidden):
+                        partitions.setdefault(ttl, set()).add(unit.partition)
+        return [
+            ExpirePaths(self._patterns[ttl], valid_from(ttl), tuple(sorted(due)))
+            for ttl, due in sorted(partitions.items())
+        ]
+
+
+def _pays(info: FileInfo, extent: _Extent, expired: int, hidden: int | None) -> bool:
+    """Whether enough has expired up to the time `expired`, beyond what is already deleted up to `hidden`."""
+    first, last = max(extent.first, info.first_time), min(extent.last, info.last_time)  # a part of a shared file
+    if first > last:
+        return False
+    start = first if hidden is None else max(first, hidden + 1)
+    if start > min(last, expired):
+        return False
+    gain = (expired - start + 1) / (last - first + 1)
+    return expired >= last or gain >= TTL_SHARE_MIN or gain * extent.share >= FILE_SHARE_MIN

@@ -1,0 +1,104 @@
+"""Estimates how much of each file is hidden by deletions, so that compaction frees large deletions at once."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+import numpy as np
+
+from iotdb_cluster.columns import BoolArray
+from iotdb_cluster.errors import CorruptData
+from iotdb_cluster.storage.chunk_reader import ChunkFile
+from iotdb_cluster.storage.parts import UnitFile, whole_file
+from iotdb_cluster.storage.reader import UnitReader
+from iotdb_cluster.storage.tombstones import Tombstone
+from iotdb_cluster.storage.types import FileInfo, UnitId
+from iotdb_cluster.storage.unit import HiddenShare, Unit, settled_at
+
+SURVEY_UNITS_MAX = 1_024  # units that one survey pins
+
+
+def _applying(info: FileInfo, stones: Sequence[Tombstone]) -> list[Tombstone]:
+    since = settled_at(info)
+    return [s for s in stones if s.position > since and s.low <= info.last_time and s.high >= info.first_time]
+
+
+def unsurveyed(unit: Unit) -> list[UnitFile]:
+    """Return the files that a deletion of some series has touched since their last survey."""
+    deletions = [stone for stone in unit.tombstones if stone.pattern is not None]
+    files = []
+    for file in unit.files if deletions else ():
+        stones, known = _applying(file.info, deletions), unit.hidden.get(file)
+        if stones and (known is None or known.position < stones[-1].position):
+            files.append(file)
+    return files
+
+
+class _Series:
+    """The time range and number of points of each series in each row group of a chunk file."""
+
+    def __init__(self, file: ChunkFile) -> None:
+        extents = list(file.extents())
+        self._paths = [path for path, *_ in extents]
+        # Floats, because differences of 64-bit timestamps can overflow.
+        self._first, self._last, self._points = np.array([numbers for _, *numbers in extents], float).reshape(-1, 3).T
+        self._covered: dict[str | None, BoolArray] = {}
+
+    def hidden_share(self, info: FileInfo, stones: Sequence[Tombstone]) -> float:
+        """Estimate the share of the points in `info`'s time range that are hidden, assuming evenly spaced points."""
+        first, last = np.maximum(self._first, float(info.first_time)), np.minimum(self._last, float(info.last_time))
+        length = np.maximum(last - first + 1, 0)
+        hidden = np.zeros_like(length)
+        for stone in stones:
+            if stone.pattern not in self._covered:
+                self._covered[stone.pattern] = np.fromiter(map(stone.covers, self._paths), np.bool_, len(self._paths))
+            overlap = np.minimum(last, float(stone.high)) - np.maximum(first, float(stone.low)) + 1
+            hidden += np.maximum(overlap, 0) * self._covered[stone.pattern]
+        density = self._points / (self._last - self._first + 1)
+        total = float((length * density).sum())
+        return float((np.minimum(hidden, length) * density).sum()) / total if total else 0.0
+
+
+class Subject(NamedTuple):
+    """A unit to survey; the reader pins the files concerned."""
+
+    unit: Unit
+    reader: UnitReader
+
+
+class Survey:
+    """Reads the indexes of some files. Call `run` on a worker, then `finish` on the loop, also after a failure."""
+
+    def __init__(self, subjects: Sequence[Subject]) -> None:
+        self._subjects = subjects
+        self._shares: list[tuple[Unit, UnitFile, HiddenShare]] = []
+        self._corrupt: list[tuple[Unit, str]] = []
+
+    def run(self) -> None:
+        """Raises SystemFault if the disk fails."""
+        by_file: dict[ChunkFile, list[tuple[Subject, UnitFile]]] = {}
+        for subject in self._subjects:
+            for file in subject.reader.snapshot.files:
+                by_file.setdefault(whole_file(file), []).append((subject, file))
+        for whole, members in by_file.items():
+            try:
+                series = _Series(whole)
+            except CorruptData as error:
+                self._corrupt += [(subject.unit, str(error)) for subject, _ in members]
+                continue
+            for (unit, reader), file in members:
+                stones = _applying(file.info, reader.snapshot.tombstones)
+                self._shares.append(
+                    (unit, file, HiddenShare(stones[-1].position, series.hidden_share(file.info, stones)))
+                )
+
+    def finish(self) -> dict[UnitId, str]:
+        """Record the results and unpin the files; return the corrupt units with the reason."""
+        for unit, file, share in self._shares:
+            if file in unit.files:
+                unit.hidden[file] = share
+                unit.tidy = False
+        for subject in self._subjects:
+            subject.reader.close()
+        return {unit.id: reason for unit, reason in self._corrupt if not unit.dropped}
