@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AsyncExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cache
 from typing import Protocol
 
@@ -26,6 +26,7 @@ from iotdb_cluster.cluster.transport import (
 )
 from iotdb_cluster.limits import INT64_MIN
 from iotdb_cluster.precision import from_ms
+from iotdb_cluster.query.budget import NodeBudget
 from iotdb_cluster.tasks import Tasks
 from iotdb_cluster.world import World
 
@@ -57,6 +58,7 @@ class NodeContext:
     addresses: dict[int, NodeAddress]  # of the members, also before this node's replica of meta knows them
     fault: Callable[[BaseException], None]  # stops the node with a failure
     endings: AsyncExitStack  # callbacks for the node's stop, run in reverse order
+    query_budget: NodeBudget = field(default_factory=NodeBudget)  # memory that queries and scans share
 
     @property
     def id(self) -> int:
