@@ -104,12 +104,24 @@ def parse_arguments(words: Sequence[str]) -> Arguments:
     return found
 
 
+def read_property_files(conf: Path) -> list[PropertyFile]:
+    """Read the property files that exist in a directory. Raises BadConfiguration."""
+    files = []
+    for name in FILES:
+        path = conf / name
+        try:
+            files.append(PropertyFile.decode(name, str(path), path.read_bytes()))
+        except (FileNotFoundError, NotADirectoryError):
+            continue
+        except OSError as error:
+            raise BadConfiguration(f"cannot read {path}: {error.strerror}") from None
+    return files
+
+
 def read_settings(arguments: Arguments) -> Loaded:
     """Read the property files; a directory that was named must hold at least one of them. Raises BadConfiguration."""
     conf = arguments.conf or arguments.home / "conf"
-    files = [
-        PropertyFile(name, str(conf / name), (conf / name).read_text()) for name in FILES if (conf / name).exists()
-    ]
+    files = read_property_files(conf)
     if arguments.conf is not None and not files:
         raise BadConfiguration(f"{conf} holds neither {FILES[0]} nor {FILES[1]}")
     usual = PropertyFile(FILES[1], "memory of this machine", f"memtable_memory_mb={default_memtable_mb()}")

@@ -23,8 +23,9 @@ from typing import Any
 
 import click
 
-from iotdb_cluster.cluster.config import CLUSTER_FILE, FILES, PropertyFile, shared_keys
+from iotdb_cluster.cluster.config import CLUSTER_FILE, BadConfiguration, PropertyFile, shared_keys
 from iotdb_cluster.tools.admin_client import AdminUnreachable, ask
+from iotdb_cluster.tools.arguments import read_property_files
 from iotdb_cluster.tools.exits import DATA_UNUSABLE, UNREACHABLE, CommandFailed
 from iotdb_cluster.tools.homes import CHECKOUT, REMOVED_FILE, closed_to_us, is_alive, running_node
 from iotdb_cluster.tools.memory import default_memtable_mb
@@ -170,6 +171,29 @@ class Loopback:
                     f"{self.directory} holds a cluster with {what} = {known}, not {given}: leave that out, "
                     f"or give another directory (--data); {name_of('start')} --add adds a node"
                 )
+
+    def move_ports(self, offset: int) -> None:
+        """Give a stopped cluster another port offset. Its members learn their new addresses at the next start."""
+        self.offset = offset
+        for member in self.present:
+            addresses = self._addresses(member, [founder.seed for founder in self.members[: self.founders]])
+            for file in _property_files(member):
+                if file.name == CLUSTER_FILE:
+                    kept = [line for line in file.text.split("\n") if line.partition("=")[0].strip() not in addresses]
+                    lines = [*kept, *(f"{key}={value}" for key, value in addresses.items())]
+                    Path(file.path).write_text("\n".join(lines) + "\n", encoding="utf-8")
+        self._remember()
+
+    @staticmethod
+    def _addresses(member: Member, seeds: Sequence[str]) -> dict[str, int | str]:
+        return {
+            "internal_meta_port": member.meta_port,
+            "internal_data_port": member.data_port,
+            "cluster_rpc_port": member.client_port,
+            "nodetool_port": member.nodetool_port,
+            "web_port": member.web_port,
+            "seed_nodes": ",".join(seeds),
+        }
 
     def start(self) -> list[Member]:
         """Start those that do not run; the ones started. Raises CannotStart, with nothing left running."""
@@ -347,17 +371,12 @@ class Loopback:
         member.directory.mkdir(0o700, exist_ok=True)
         member.conf.mkdir(exist_ok=True)
         (member.directory / "logs").mkdir(exist_ok=True)
-        seeds = ",".join(joins or [founder.seed for founder in self.members[: self.founders]])
+        seeds = joins or [founder.seed for founder in self.members[: self.founders]]
         lines = {
             **(self._keys_of_others(member) if joins else {}),
             "cluster_rpc_ip": "127.0.0.1",
             "rpc_address": "127.0.0.1",
-            "internal_meta_port": member.meta_port,
-            "internal_data_port": member.data_port,
-            "cluster_rpc_port": member.client_port,
-            "nodetool_port": member.nodetool_port,
-            "web_port": member.web_port,
-            "seed_nodes": seeds,
+            **self._addresses(member, seeds),
             "default_replica_num": self.replication,
             **({} if joins or self.precision == "ms" else {"timestamp_precision": self.precision}),
             "memtable_memory_mb": default_memtable_mb(len(self.members)),
@@ -366,8 +385,8 @@ class Loopback:
         file = member.conf / CLUSTER_FILE
         if not file.exists():
             head = "# Written at the first start; keys: docs/configuration.md of the source\n"
-            file.write_text(head + "".join(f"{key}={value}\n" for key, value in lines.items()))
-        elif "rpc_address" not in file.read_text():  # as earlier releases wrote it
+            file.write_text(head + "".join(f"{key}={value}\n" for key, value in lines.items()), encoding="utf-8")
+        elif not any("rpc_address" in each.text for each in _property_files(member)):  # as earlier releases wrote it
             click.echo(f"warning: {file} lacks rpc_address=127.0.0.1: clients connect from everywhere", err=True)
         command = [sys.executable, "-P", "-m", "iotdb_cluster", "node", "-c", str(member.conf)]
         with (member.directory / "logs" / "console.log").open("ab") as console, _signals_wait():
@@ -443,11 +462,16 @@ class Loopback:
         return member.pid is not None and port_taken(member.client_port)
 
 
+def _property_files(member: Member) -> list[PropertyFile]:
+    try:
+        return read_property_files(member.conf)
+    except BadConfiguration as error:
+        raise CannotStart(str(error)) from None
+
+
 def _shared_keys(member: Member) -> dict[str, str]:
-    """What its property files say for all nodes of the cluster."""
-    places = [(name, member.conf / name) for name in FILES]
-    files = [PropertyFile(name, str(path), path.read_text()) for name, path in places if path.exists()]
-    return shared_keys(files, str(member.directory))
+    """Return the keys of a node's property files that apply to the whole cluster."""
+    return shared_keys(_property_files(member), str(member.directory))
 
 
 @contextlib.contextmanager

@@ -4,7 +4,15 @@ from __future__ import annotations
 
 from iotdb_cluster.cluster.config.credentials import Credentials
 from iotdb_cluster.cluster.config.keys import CLUSTER_FILE, ENGINE_FILE, KEYS, RELOADED, Key
-from iotdb_cluster.cluster.config.property_files import FILES, BadConfiguration, Loaded, PropertyFile, load, shared_keys
+from iotdb_cluster.cluster.config.property_files import (
+    FILES,
+    BadConfiguration,
+    Loaded,
+    PropertyFile,
+    load,
+    parse_properties,
+    shared_keys,
+)
 from iotdb_cluster.cluster.config.settings import Settings, identifiers, is_loopback, seed_addresses
 from iotdb_cluster.cluster.config.values import comparable_values, honoured_keys, value_of
 from iotdb_cluster.meta import NodeAddress
@@ -27,6 +35,7 @@ __all__ = [
     "identifiers",
     "is_loopback",
     "load",
+    "parse_properties",
     "seed_addresses",
     "shared_keys",
     "value_of",

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import codecs
 import difflib
 import posixpath
+import re
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, fields
@@ -27,6 +29,11 @@ _FILES = {
 }
 _OPTIONAL = {"internal_security_optional", "rpc_tls_optional"}
 SEGMENT_BYTES_MAX = 256 * MIB
+_BYTE_ORDER_MARKS = {  # UTF-32 comes first: its little-endian mark begins with that of UTF-16
+    "UTF-32": (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE),
+    "UTF-16": (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE),
+}
+_LINE_END = re.compile(r"\r\n|\r|\n")  # str.splitlines also splits at characters that a comment may contain
 
 
 class BadConfiguration(Exception):
@@ -40,6 +47,30 @@ class PropertyFile:
     name: str  # CLUSTER_FILE or ENGINE_FILE
     path: str
     text: str
+
+    @classmethod
+    def decode(cls, name: str, path: str, data: bytes) -> PropertyFile:
+        """Decode a file as editors save it: Unicode with or without a byte order mark, or Latin-1.
+
+        Raises BadConfiguration if the content contradicts its byte order mark.
+        """
+        for encoding, marks in _BYTE_ORDER_MARKS.items():
+            if data.startswith(marks):
+                try:
+                    return cls(name, path, data.decode(encoding))
+                except UnicodeDecodeError as error:
+                    raise BadConfiguration(f"{path}: invalid {encoding} ({error.reason}); save it as UTF-8") from None
+        # NUL bytes come from UTF-16 without a mark, which `>>` in Windows PowerShell appends to any file.
+        return cls(name, path, "\n".join(map(_decode_line, data.replace(b"\0", b"").splitlines())))
+
+
+def _decode_line(line: bytes) -> str:
+    """Decode each line separately, so that a Latin-1 comment does not change the UTF-8 values of the same file."""
+    line = line.removeprefix(codecs.BOM_UTF8)
+    for encoding in ("utf-8", "cp1252"):
+        with suppress(UnicodeDecodeError):
+            return line.decode(encoding)
+    return line.decode("latin-1")
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,16 +115,18 @@ def parse_properties(text: str) -> list[tuple[int, str, str]]:
     `#` and `!` begin a comment, a backslash escapes or continues the line, surrounding blanks are dropped.
     """
     found = []
-    lines = text.splitlines()
+    lines = _LINE_END.split(text)
     at = 0
     while at < len(lines):
         number = at + 1
         line = lines[at].strip()
         at += 1
+        if line.startswith(("#", "!")):  # a comment never continues, even if it ends like C:\data\
+            continue
         while line.endswith("\\") and not line.endswith("\\\\") and at < len(lines):
             line = line[:-1] + lines[at].strip()
             at += 1
-        if not line or line[0] in "#!":
+        if not line:
             continue
         key, equals, value = line.partition("=")
         if not equals:

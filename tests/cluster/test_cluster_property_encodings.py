@@ -1,0 +1,62 @@
+"""Property files as editors save them: at startup, by LOAD CONFIGURATION, and when a local cluster is restarted."""
+
+import codecs
+from collections.abc import Callable
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from iotdb_cluster.cluster.config import CLUSTER_FILE, ENGINE_FILE, BadConfiguration
+from iotdb_cluster.tools.arguments import Arguments, read_settings
+from iotdb_cluster.tools.cli_connection import Connection, Refused
+from iotdb_cluster.tools.loopback import Loopback
+
+TEXT = "max_deduplicated_path_num=5000\n# Kühlung… slow_query_threshold=1\n# in C:\\data\\\nwal_dir=/srv/Kühlung\n"
+FILES = {
+    "UTF-8": TEXT.encode(),
+    "UTF-8 with a mark": TEXT.encode("utf-8-sig"),
+    "UTF-16 LE": codecs.BOM_UTF16_LE + TEXT.encode("utf-16-le"),
+    "UTF-16 BE": codecs.BOM_UTF16_BE + TEXT.encode("utf-16-be"),
+    "UTF-16 without a mark": TEXT.replace("…", "").encode("utf-16-le"),
+    "UTF-32": TEXT.encode("utf-32"),
+    "UTF-16 with CRLF": TEXT.replace("\n", "\r\n").encode("utf-16"),
+    "Windows-1252 with CRLF": TEXT.replace("\n", "\r\n").encode("cp1252"),
+    "Latin-1 with CR": TEXT.replace("…", "\x81\x85").replace("\n", "\r").encode("latin-1"),
+    "a Latin-1 comment in UTF-8": b"# K\xfchlung\n" + TEXT.encode(),
+    "two files joined": b"# first\n" + TEXT.encode("utf-8-sig"),
+}
+
+
+@pytest.mark.parametrize("data", FILES.values(), ids=FILES)
+def test_every_key_is_read_and_no_comment(tmp_path: Path, data: bytes) -> None:
+    (tmp_path / ENGINE_FILE).write_bytes(data)
+    loaded = read_settings(Arguments(conf=tmp_path, given_home=tmp_path))
+    assert loaded.notices == ()
+    assert (loaded.settings.query_series_max, loaded.settings.log_directory) == (5000, "/srv/Kühlung")
+
+
+def test_a_truncated_file_is_named(tmp_path: Path) -> None:
+    (tmp_path / ENGINE_FILE).write_bytes(TEXT.encode("utf-16")[:-1])
+    with pytest.raises(BadConfiguration, match=rf"{ENGINE_FILE}: invalid UTF-16 .*save it as UTF-8"):
+        read_settings(Arguments(conf=tmp_path, given_home=tmp_path))
+
+
+def test_a_node_starts_and_reloads_with_such_files(new_cluster: Callable[..., Any]) -> None:
+    cluster = new_cluster(nodes=1)
+    cluster.loopback.start()
+    conf = cluster.member(1).conf
+    cluster.kill(1)
+    (conf / CLUSTER_FILE).write_text((conf / CLUSTER_FILE).read_text(), encoding="utf-16", newline="\r\n")
+    Loopback(cluster.loopback.directory).settle(None, None, None)  # `iotdb start` reads the files too
+    cluster.launch(1)
+    cluster.wait()
+    with closing(Connection("127.0.0.1", cluster.ports[0])) as connection:
+        connection.open("root", "root", "UTC")
+        for number, encoding in enumerate(("utf-8-sig", "utf-16", "latin-1"), 5000):
+            (conf / ENGINE_FILE).write_text(f"max_deduplicated_path_num={number}\r\n# Kühlung\r\n", encoding=encoding)
+            assert connection.execute("LOAD CONFIGURATION") == "changed: max_deduplicated_path_num"
+        (conf / ENGINE_FILE).write_bytes(codecs.BOM_UTF16_LE + b"x")
+        with pytest.raises(Refused, match=r"^411: .*invalid UTF-16"):
+            connection.execute("LOAD CONFIGURATION")
