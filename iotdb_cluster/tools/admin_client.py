@@ -15,6 +15,7 @@ from iotdb_cluster.errors import Status
 from iotdb_cluster.places import place_text, plain_host
 from iotdb_cluster.tls import secured
 from iotdb_cluster.tools.exits import BAD_ARGUMENTS, REFUSED, UNREACHABLE
+from iotdb_cluster.tools.port_hints import with_port_hint
 
 ANSWER_BYTES_MAX = 64 * 1024 * 1024
 
@@ -39,7 +40,7 @@ def ask(
                 received += piece
         answer = json.loads(received)
     except (OSError, ValueError) as error:
-        raise AdminUnreachable(f"{place_text(plain_host(host), port)}: {error}") from None
+        raise AdminUnreachable(f"{place_text(plain_host(host), port)}: {with_port_hint(error, host, port)}") from None
     return dict(answer)
 
 

@@ -1,43 +1,42 @@
-"""`start-cli.sh`: the interactive shell, or statements from the command line, a file or a pipe."""
+"""`iotdb cli` and `start-cli.sh`: the shell with the dialect, options and messages of IoTDB 0.12."""
 
 from __future__ import annotations
 
-import os
 import ssl
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from getpass import getpass
 from pathlib import Path
 
 from thriftpy2.thrift import TApplicationException
 
+from iotdb_cluster.releases import Release
 from iotdb_cluster.tls import trusting
-from iotdb_cluster.tools.cli_connection import Connection, Disconnected, Refused
-from iotdb_cluster.tools.cli_shell import NOT_THERE, PROMPT, Quit, Shell
+from iotdb_cluster.tools.cli_connection import Disconnected, Refused
+from iotdb_cluster.tools.cli_running import FAILED, connector, exit_code_of, read_lines, run_shell
+from iotdb_cluster.tools.cli_shell import NOT_THERE, PROMPT, Shell
 from iotdb_cluster.tools.cli_tables import FORMATS, PROGRAM_FORMATS
-from iotdb_cluster.tools.cli_text import statements
+from iotdb_cluster.tools.cli_text import split_lines
 from iotdb_cluster.tools.exits import BAD_ARGUMENTS, DONE
 from iotdb_cluster.tools.local_zone import machine_zone
 from iotdb_cluster.tools.names import own_name
 
-INTERRUPTED = 130
-FAILED = 1  # a statement failed, or nobody could log in
 USAGE = """usage: {name} [-c] [-ca <file>] [-disableISO8601] [-e <execute>] [-f <file>]
        [-format <format>] [-h <host>] [-help] [-maxPRC <maxPrintRowCount>] [-p <port>] [-pw <password>]
        [-tls] [-u <username>]
  -c                           Compact Thrift protocol instead of binary
- -ca <file>                   TLS, with a server whose certificate is of this authority (PEM)
+ -ca <file>                   Use TLS and trust this certificate authority (PEM)
  -disableISO8601              Display timestamp in number(optional)
  -e <execute>                 Execute statements and exit; must be the last option
  -f <file>                    Execute the statements of a file and exit
  -format <format>             table (default), csv, json or vertical
  -h <host>                    Host Name (optional, default 127.0.0.1)
  -help                        Display help information(optional)
- -maxPRC <maxPrintRowCount>   Rows of one page (optional, default 1000; 0: all)
+ -maxPRC <maxPrintRowCount>   Rows per page (optional, default 1000; 0: all)
  -p <port>                    Port (optional, default 55560)
- -pw <password>               Password (optional, default root; without a value it is asked for)
- -tls                         TLS, with a server whose certificate this machine trusts
+ -pw <password>               Password (optional, default root; prompts if no value follows)
+ -tls                         Use TLS and trust the system's certificate authorities
  -u <username>                User name (optional, default root)"""
 HINT = "For more information, please check the following hint."
 TITLE = ("---------------------", "Starting IoTDB Cli", "---------------------")
@@ -132,31 +131,13 @@ def _unquoted(text: str) -> str:
 
 def main(words: Sequence[str] | None = None) -> int:
     """The exit code: 0, or 1 where the command line is wrong, nobody could log in, or a statement failed."""
-    try:
-        code = _main(sys.argv[1:] if words is None else words)
-        sys.stdout.flush()
-    except BrokenPipeError:  # whoever reads has enough
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # nor is anything said at the end
-        return DONE
-    except KeyboardInterrupt:
-        return INTERRUPTED
-    return code
-
-
-def _lines_of(path: Path) -> list[str]:
-    """Of a file in any usual encoding. Raises OSError, also where the encoding is not known."""
-    from iotdb_cluster.files import Unclear, text_of  # its libraries take a while to load
-
-    try:
-        return text_of(path).split("\n")
-    except Unclear as error:
-        raise OSError(f"{path}: {error.args[0].partition('; ')[0]}; save it as UTF-8") from None
+    return exit_code_of(lambda: _main(sys.argv[1:] if words is None else words))
 
 
 def _main(words: Sequence[str]) -> int:
     try:
         arguments = parse_arguments(words)
-        lines = None if arguments.file is None else _lines_of(arguments.file)
+        lines = None if arguments.file is None else read_lines(arguments.file)
     except BadUsage as error:
         print(error, HINT, usage(), sep="\n")
         return BAD_ARGUMENTS
@@ -167,7 +148,7 @@ def _main(words: Sequence[str]) -> int:
         print(usage())
         return DONE
     if arguments.text is not None:
-        lines = [*(lines or ()), *arguments.text.splitlines()]
+        lines = [*(lines or ()), *split_lines(arguments.text)]
     return _run(arguments, lines)
 
 
@@ -176,21 +157,16 @@ def _run(arguments: Arguments, lines: Sequence[str] | None) -> int:
     password = arguments.password
     if password is None:
         password = getpass("please input your password:")
-
-    def connect() -> Connection:
-        made = Connection(arguments.host, arguments.port, compact=arguments.compact, tls=arguments.tls)
-        try:
-            made.open(arguments.user, password, machine_zone())
-        except BaseException:
-            made.abandon()
-            raise
-        return made
-
+    connect = connector(
+        arguments.host, arguments.port, arguments.user, password, machine_zone(), arguments.compact, arguments.tls
+    )
     errors = sys.stderr if arguments.style in PROGRAM_FORMATS else sys.stdout
     shell = Shell(
         connect,
         sys.stdout,
         errors,
+        release=Release.V0_12,
+        fallback=True,
         page_rows=arguments.page_rows,
         time_kind="long" if arguments.numbers else "default",
         style=arguments.style,
@@ -206,26 +182,11 @@ def _run(arguments: Arguments, lines: Sequence[str] | None) -> int:
                 print(f"{PROMPT}can't execute sql because{reason}", file=errors)
             print(f"{PROMPT}{reason} Host is {arguments.host}, port is {arguments.port}.{cause}", file=errors)
             return FAILED
-        if not interactive:
-            return _all(shell, sys.stdin if lines is None else lines)
-        from iotdb_cluster.tools.cli_prompt import converse  # its libraries take a while to load
-
-        shell.say(*TITLE, f"IoTDB cluster shell, version {shell.version}", "", f"{PROMPT}login successfully")
-        converse(shell)
-        return DONE
+        if interactive:
+            shell.say(*TITLE, f"IoTDB cluster shell, version {shell.version}", "", f"{PROMPT}login successfully")
+        return run_shell(shell) if lines is None else run_shell(shell, lines)
     finally:
         shell.close()
-
-
-def _all(shell: Shell, lines: Iterable[str]) -> int:
-    """Every statement, also behind one that failed."""
-    failed = False
-    try:
-        for statement in statements(lines):
-            failed |= not shell.run(statement)
-    except Quit:
-        return FAILED if failed else DONE
-    return FAILED if failed else DONE
 
 
 if __name__ == "__main__":

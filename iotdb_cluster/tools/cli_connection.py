@@ -28,6 +28,7 @@ from iotdb_cluster.rpc.idl import client
 from iotdb_cluster.rpc.wire import BINARY, COMPACT, Malformed, MessageKind, guarded
 from iotdb_cluster.tls import secured
 from iotdb_cluster.tools.cli_blocks import decode_data_set, decode_ts_block, decode_values
+from iotdb_cluster.tools.port_hints import with_port_hint
 
 CONNECT_TIMEOUT_S = 10.0  # also of the first answer
 LOGIN_TIMEOUT_S = 60.0  # the server makes logins wait where many have failed
@@ -104,7 +105,7 @@ class Connection:
             plain = socket.create_connection((plain_host(host), port), CONNECT_TIMEOUT_S)
             self.socket = secured(plain, tls, plain_host(host))
         except OSError as error:
-            raise Disconnected(str(error)) from None
+            raise Disconnected(with_port_hint(error, host, port)) from None
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
     # --- calls --------------------------------------------------------------------------------------------------------

@@ -17,10 +17,11 @@ from prompt_toolkit.key_binding import KeyBindings
 from prompt_toolkit.key_binding.key_processor import KeyPressEvent
 from thriftpy2.thrift import TApplicationException
 
-from iotdb_cluster.sql.lexer import KEYWORDS
+from iotdb_cluster.releases import Release
 from iotdb_cluster.tools.cli_connection import Disconnected, Refused
+from iotdb_cluster.tools.cli_keywords import keywords
 from iotdb_cluster.tools.cli_shell import LOCAL_COMMANDS, PROMPT, Quit, Shell, completions
-from iotdb_cluster.tools.cli_text import is_open, statements
+from iotdb_cluster.tools.cli_text import is_open, split_lines, statements
 
 CONTINUED = "     > "
 _PATH = re.compile(r"root(?:\.[^\s.,;()='\"]*)*\Z", re.IGNORECASE)
@@ -49,7 +50,7 @@ class _Completer(Completer):
         if path is not None and "." in path[0]:
             yield from self._paths(path[0])
             return
-        yield from _words(before)
+        yield from complete_word(before, self._shell.release)
 
     def _paths(self, typed: str) -> Iterable[Completion]:
         try:
@@ -61,7 +62,8 @@ class _Completer(Completer):
                 yield Completion(name, start_position=-len(typed))
 
 
-def _words(before: str) -> Iterable[Completion]:
+def complete_word(before: str, release: Release) -> Iterable[Completion]:
+    """Yield the shell commands and keywords that continue the text before the cursor."""
     begun = before.lstrip().lower()
     for command in LOCAL_COMMANDS:
         if begun and command.startswith(begun):
@@ -69,17 +71,17 @@ def _words(before: str) -> Iterable[Completion]:
     word = _WORD.search(before)
     if word is None:
         return
-    for keyword in sorted(KEYWORDS):
+    for keyword in keywords(release):
         if keyword.startswith(word[0].upper()):
             yield Completion(keyword.lower() if word[0].islower() else keyword, start_position=-len(word[0]))
 
 
-def _keys(session: PromptSession[str]) -> KeyBindings:
+def _keys(session: PromptSession[str], release: Release) -> KeyBindings:
     """Enter sends what is whole and goes on with a new line where a quote or a bracket is open."""
     keys = KeyBindings()
 
     def open_() -> bool:
-        return is_open(session.default_buffer.text)
+        return is_open(session.default_buffer.text, release)
 
     for key in ("enter", "c-j"):  # the latter: typed before the editor took the terminal over
 
@@ -104,7 +106,7 @@ def _session(shell: Shell) -> PromptSession[str]:
         multiline=True,
         prompt_continuation=lambda _width, _line, is_soft_wrap: "" if is_soft_wrap else CONTINUED,
     )
-    session.key_bindings = _keys(session)
+    session.key_bindings = _keys(session, shell.release)
     return session
 
 
@@ -119,7 +121,7 @@ def converse(shell: Shell) -> None:
         except EOFError:
             return
         try:
-            for statement in statements(text.splitlines()):
+            for statement in statements(split_lines(text), shell.release):
                 shell.run(statement)
         except Quit:
             return

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -9,8 +10,10 @@ from typing import Any, TextIO
 
 from thriftpy2.thrift import TApplicationException
 
+from iotdb_cluster.releases import Release
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.tools.cli_connection import Connection, Disconnected, Refused, ResultPage, Results
+from iotdb_cluster.tools.cli_fallback import DialectFallback
 from iotdb_cluster.tools.cli_tables import lines_of, repaged
 from iotdb_cluster.tools.cli_times import TimeFormat, check_pattern
 from iotdb_cluster.tools.import_files import import_path
@@ -21,6 +24,7 @@ NOT_THERE = "Connection Error, please check whether the network is available or 
 DONE = "Msg: The statement is executed successfully."
 PLAIN_SUCCESS = "Execute successfully"
 FETCH_ROWS_MAX = 2_147_483_647
+_IMPORT = re.compile(r"\s*import\b", re.IGNORECASE)
 HELP = [
     ("<your-sql>", "Execute your sql statement"),
     ("show timeseries", "Show all time series"),
@@ -28,11 +32,11 @@ HELP = [
     ("show time_display_type", "Show time display type"),
     ("set time_zone=xxx", "+08:00, Asia/Shanghai"),
     ("show time_zone", "Show time zone"),
-    ("set fetch_size=xxx", "Rows of one call"),
+    ("set fetch_size=xxx", "Rows per request"),
     ("show fetch_size", "Show fetch size"),
-    ("set max_display_num=xxx", "Rows of one page, 0 for all without asking"),
-    ("import PATH", "Import a file: CSV and its kin, Parquet, JSON lines"),
-    ("quit, exit", "Leave"),
+    ("set max_display_num=xxx", "Rows per page; 0 prints all rows without asking"),
+    ("import PATH", "Import a file, as `iotdb import PATH` does"),
+    ("quit, exit", "Leave the shell"),
 ]
 LOCAL_COMMANDS = (*(command.partition("=")[0].partition(" PATH")[0] for command, _ in HELP[1:-1]), "quit", "exit")
 
@@ -46,19 +50,24 @@ class Shell:
 
     def __init__(
         self,
-        connect: Callable[[], Connection],
+        connect: Callable[[Release], Connection],
         out: TextIO,
         errors: TextIO,
         *,
+        release: Release,
+        fallback: bool,
         page_rows: int = 1_000,
         time_kind: str = "default",
         style: str = "table",
         ask: Callable[[str], str] | None = None,
     ) -> None:
-        """`connect` opens a connection and logs in; what fails is said on `errors`.
+        """`connect` opens a session in a dialect; failures are printed to `errors`.
 
-        `ask` asks before each further page, None never does.
+        With `fallback`, statements that 0.12 cannot parse run in the current dialect. `ask` prompts before each
+        further page; None prints all pages.
         """
+        self.release = release
+        self._fallback = DialectFallback() if fallback else None
         self._connect = connect
         self._out = out
         self._errors = errors
@@ -83,7 +92,6 @@ class Shell:
             ("set fetch_size", self._set_fetch_size),
             ("show fetch_size", self._show_fetch_size),
             ("set max_display_num", self._set_max_display_num),
-            ("import", self._import),
         ]
 
     # --- the connection -----------------------------------------------------------------------------------------------
@@ -97,7 +105,7 @@ class Shell:
     def connection(self) -> Connection:
         """Opened anew where it was lost; raises Disconnected or Refused."""
         if self._connection is None:
-            made = self._connect()
+            made = self._connect(self.release)
             made.fetch_rows = self._fetch_rows
             known = made.properties
             self._version, self._precision = known.version, known.timestampPrecision
@@ -107,11 +115,15 @@ class Shell:
         return self._connection
 
     def close(self) -> None:
+        if self._fallback is not None:
+            self._fallback.close()
         if self._connection is not None:
             self._connection.close()
             self._connection = None
 
     def _lost(self, reason: object) -> None:
+        if self._fallback is not None:
+            self._fallback.abandon()
         if self._connection is not None:
             self._connection.abandon()
             self._connection = None
@@ -132,6 +144,8 @@ class Shell:
 
     def run(self, statement: str) -> bool:
         """Carry out one statement or command and print its answer; Quit where the user leaves."""
+        if (command_word := _IMPORT.match(statement)) is not None:  # white space in a file name is significant
+            return self._guarded(lambda: self._import(statement[command_word.end() :].strip()))
         words = " ".join(statement.split())
         for command, act in self._local:
             rest = words[len(command) :]
@@ -154,7 +168,10 @@ class Shell:
 
     def _execute(self, statement: str) -> bool:
         began = time.monotonic()
-        found = self.connection.execute(statement)
+        connection = self.connection
+        found = (
+            connection.execute(statement) if self._fallback is None else self._fallback.execute(connection, statement)
+        )
         if isinstance(found, Results):
             return self._print(found, began)
         if self._style == "table":
@@ -285,7 +302,7 @@ class Shell:
         if not Path(path).exists():
             return self._bad("File not found!")
         zone = self.connection.zone() if self._zone else machine_zone()
-        return import_path(self._connect, path, self._precision, zone, self.say)
+        return import_path(lambda: self._connect(Release.V0_12), path, self._precision, zone, self.say)
 
 
 def completions(connection: Connection, text: str) -> list[str]:

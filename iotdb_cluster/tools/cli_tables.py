@@ -4,20 +4,21 @@ from __future__ import annotations
 
 import csv
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from math import isfinite
 from types import SimpleNamespace
 from typing import Any
 
 from rich.cells import cell_len
 
-from iotdb_cluster.columns import DataType, concat_columns
+from iotdb_cluster.columns import ClientType, DataType, concat_columns
 from iotdb_cluster.schema.javatext import java_texts
 from iotdb_cluster.tools.cli_connection import PageColumn, ResultPage
 from iotdb_cluster.tools.cli_times import TimeFormat
 
 FORMATS = ("table", "csv", "json", "vertical")
 PROGRAM_FORMATS = ("csv", "json")  # for other programs to read: what fails is said elsewhere
+_TIME_TYPES = (ClientType.TIMESTAMP, ClientType.DATE)
 _CONTROLS = {code: repr(chr(code))[1:-1] for code in (*range(32), 127)}  # they would break the lines of a table
 
 
@@ -43,7 +44,7 @@ def _joined(pages: Sequence[ResultPage]) -> ResultPage:
     if len(pages) == 1:
         return pages[0]
     columns = [
-        PageColumn(same[0].name, concat_columns([one.cells for one in same]), same[0].is_time)
+        same[0].with_cells(concat_columns([column.cells for column in same]))
         for same in zip(*(page.columns for page in pages), strict=True)
     ]
     return ResultPage(columns, sum(page.rows for page in pages))
@@ -51,20 +52,26 @@ def _joined(pages: Sequence[ResultPage]) -> ResultPage:
 
 def _split(page: ResultPage, rows: int) -> tuple[ResultPage, ResultPage]:
     def part(where: slice, count: int) -> ResultPage:
-        return ResultPage([PageColumn(one.name, one.cells[where], one.is_time) for one in page.columns], count)
+        return ResultPage([column.with_cells(column.cells[where]) for column in page.columns], count)
 
     return part(slice(0, rows), rows), part(slice(rows, None), page.rows - rows)
 
 
 def _cells(column: PageColumn, times: TimeFormat) -> list[str | None]:
-    if not column.is_time:
+    formats: dict[ClientType, Callable[[Any], str]] = {
+        ClientType.TIMESTAMP: times.text,
+        ClientType.DATE: lambda day: f"{day // 10_000:04}-{day // 100 % 100:02}-{day % 100:02}",
+        ClientType.BLOB: lambda data: f"0x{data.hex()}",
+    }
+    text_of = times.text if column.is_time else formats.get(column.client_type)
+    if text_of is None:
         return java_texts(column.cells)
-    return [None if time is None else times.text(time) for time in column.cells.tolist()]
+    return [None if value is None else text_of(value) for value in column.cells.tolist()]
 
 
 def _json_values(column: PageColumn, texts: list[str | None]) -> list[Any]:
     """Numbers and booleans as such; what JSON cannot say (NaN, infinities), times and texts as text."""
-    if column.is_time or column.cells.type is DataType.TEXT:
+    if column.is_time or column.cells.type is DataType.TEXT or column.client_type in _TIME_TYPES:
         return list(texts)
     if column.cells.type in (DataType.FLOAT, DataType.DOUBLE):
         return [_json_number(text) for text in texts]

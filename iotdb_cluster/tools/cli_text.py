@@ -1,8 +1,8 @@
-"""From what is typed, pasted or piped to single statements.
+"""Splits typed, pasted or piped text into statements.
 
-A statement ends at a `;` outside quotes, or with its line; the next line belongs to it where a quote or a bracket is
-open, the line ends with a comma or an operator, or the next one begins with a word that begins no statement, such as
-FROM or WHERE. What stands behind ` -- ` on a line is a comment.
+A statement ends at a `;` outside quotes, or at the end of its line. It continues on the next line if a quote or a
+bracket is open, if the line ends with a comma or an operator, or if the next line begins with a word that cannot start
+a statement, such as FROM or WHERE. ` -- ` starts a comment.
 """
 
 from __future__ import annotations
@@ -10,51 +10,79 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator
 
-_BEGUN = re.compile(r"""(?:[^'";()]|'(?:\\.|[^'\\])*'|"(?:\\.|[^"\\])*")""", re.DOTALL)
+from iotdb_cluster.releases import Release
+
 _FIRST_WORD = re.compile(r"\s*([A-Za-z_]+|\S)?")
 # Words with which a line goes on with the statement of the line before.
 _WORDS = """
 FROM WHERE AND OR NOT VALUES GROUP ORDER LIMIT OFFSET SLIMIT SOFFSET FILL ALIGN DISABLE WITHOUT WITH TO ON TAGS
 ATTRIBUTES USING BY AS IN LIKE REGEXP PRIVILEGES INTO LEVEL DATATYPE ENCODING COMPRESSOR COMPRESSION
-) ( , . = + - * [ ] < >
+HAVING ALIGNED UPSERT CASE WHEN THEN ELSE END BETWEEN IS NULLS
+) ( , . = + - * / % [ ] < >
 """
 _GOES_ON = frozenset(_WORDS.split())
 _WANTS_MORE = re.compile(
     r"(?:[,(=+\-<>.]|(?<![\w.])(?:SELECT|FROM|WHERE|AND|OR|NOT|INTO|VALUES|BY|TO|ON|WITH|IN))\s*\Z", re.IGNORECASE
 )
-_COMMENTS = re.compile(
-    r"""('(?:\\.|[^'\\])*(?:'|\Z)|"(?:\\.|[^"\\])*(?:"|\Z))|(?:^|(?<=\s))--(?=\s|\Z)[^\n]*""", re.DOTALL | re.MULTILINE
-)
+_OPEN_SELECT = r"(?:SELECT|EXPLAIN)\b.*(?:[/%]|(?<![\w.])(?:HAVING|CASE|WHEN|THEN|ELSE|BETWEEN))"
+_OPEN_EXPLAIN = r"EXPLAIN(?:\s+ANALYZE)?(?:\s+VERBOSE)?"
+_OPEN_CQ = r"CREATE\s+(?:CQ|CONTINUOUS\s+QUERY)\b(?!.*\sEND\s*\Z).*"
+_INCOMPLETE = re.compile(rf"\s*(?:{_OPEN_SELECT}|{_OPEN_EXPLAIN}|{_OPEN_CQ})\s*", re.IGNORECASE | re.DOTALL)
+# Quotes and brackets in an unquoted file name are ordinary characters.
+_IMPORT = r"""\s*(?i:import)[ \t]+[^'"\s;](?:(?!\s--(?:\s|\Z))[^;\n])*"""
+_PLAIN_IMPORT = re.compile(_IMPORT)
+_LINE_END = re.compile(r"\r\n|\r|\n")
 
 
-def _without_comments(text: str) -> str:
-    return _COMMENTS.sub(r"\1", text) if "--" in text else text
+class _Quoting:
+    """The patterns that depend on how a dialect quotes. A backslash escapes only in 0.12."""
 
+    def __init__(self, release: Release) -> None:
+        inside = r"(?:\\.|[^{0}\\])*+" if release is Release.V0_12 else r"[^{0}]*+"
+        opened = [quote + inside.format(quote) for quote in "'\""]
+        name = r"`[^`\n]*+`"
+        self.plain = re.compile(rf"""[^'"`;()]++|{opened[0]}'|{opened[1]}"|{name}|`""", re.DOTALL)
+        kept = rf"""(?:\A|(?<=;)){_IMPORT}|{opened[0]}(?:'|\Z)|{opened[1]}(?:"|\Z)|{name}"""
+        self.comments = re.compile(rf"({kept})|(?:^|(?<=\s))--(?=\s|\Z)[^\n]*", re.DOTALL | re.MULTILINE)
 
-def _cut(text: str) -> tuple[list[str], str, int, bool]:
-    """(pieces that a `;` ends, the rest, its open brackets, whether it ends within a quote)."""
-    pieces: list[str] = []
-    start = at = depth = 0
-    while at < len(text):
-        found = _BEGUN.match(text, at)
-        if found is not None:
-            at = found.end()
-        elif text[at] in "'\"":
-            return pieces, text[start:], depth, True
-        else:
-            if text[at] == ";":
-                pieces.append(text[start:at])
-                start, depth = at + 1, 0
+    def without_comments(self, text: str) -> str:
+        return self.comments.sub(r"\1", text) if "--" in text else text
+
+    def cut(self, text: str) -> tuple[list[str], str, int, bool]:
+        """Return the pieces that end at a `;`, the rest, its open brackets, and whether it ends inside a quote."""
+        pieces: list[str] = []
+        start = position = depth = 0
+        while position < len(text):
+            skipped = (position == start and _PLAIN_IMPORT.match(text, start)) or self.plain.match(text, position)
+            if skipped:
+                position = skipped.end()
+            elif text[position] in "'\"":
+                return pieces, text[start:], depth, True
             else:
-                depth = max(0, depth + (1 if text[at] == "(" else -1))
-            at += 1
-    return pieces, text[start:], depth, False
+                if text[position] == ";":
+                    pieces.append(text[start:position])
+                    start, depth = position + 1, 0
+                else:
+                    depth = max(0, depth + (1 if text[position] == "(" else -1))
+                position += 1
+        return pieces, text[start:], depth, False
 
 
-def is_open(text: str) -> bool:
-    """Whether what was typed so far surely goes on."""
-    _, rest, depth, quoted = _cut(_without_comments(text))
-    return quoted or depth > 0 or _WANTS_MORE.search(rest) is not None
+_QUOTING = {release: _Quoting(release) for release in Release}
+
+
+def split_lines(text: str) -> list[str]:
+    """Split at line ends only; `str.splitlines` also splits at characters that a string literal may contain."""
+    return _LINE_END.split(text)
+
+
+def is_open(text: str, release: Release = Release.V0_12) -> bool:
+    """Return whether the text ends in a statement that is certainly incomplete."""
+    quoting = _QUOTING[release]
+    _, rest, depth, quoted = quoting.cut(quoting.without_comments(text))
+    if _PLAIN_IMPORT.fullmatch(rest):
+        return False
+    return quoted or depth > 0 or _WANTS_MORE.search(rest) is not None or _INCOMPLETE.fullmatch(rest) is not None
 
 
 def _goes_on(line: str) -> bool:
@@ -62,18 +90,20 @@ def _goes_on(line: str) -> bool:
     return found is not None and (found[1] or "").upper() in _GOES_ON
 
 
-def statements(lines: Iterable[str]) -> Iterator[str]:
-    """The statements of a text, one after another, as early as its lines allow; blank ones are left out."""
-    rest = ""
-    for line in lines:
-        text = _without_comments(f"{rest}\n{line}" if rest.strip() else line)
+def statements(lines: Iterable[str], release: Release = Release.V0_12) -> Iterator[str]:
+    """Yield the non-blank statements of a text, each as soon as its end is known."""
+    quoting, rest = _QUOTING[release], ""
+    for raw_line in lines:
+        line = raw_line.rstrip("\r\n")
+        text = quoting.without_comments(f"{rest}\n{line}" if rest.strip() else line)
         if line.strip() and text.rstrip() == rest.rstrip():
             continue  # a comment alone does not end a statement
-        if rest.strip() and not is_open(rest) and not _goes_on(_without_comments(line)):
+        if rest.strip() and not is_open(rest, release) and not _goes_on(quoting.without_comments(line)):
             yield rest.strip()
-            text = _without_comments(line)
-        pieces, rest, _, _ = _cut(text)
-        rest = rest.rstrip("\r\n")
+            text = quoting.without_comments(line)
+        pieces, rest, _, quoted = quoting.cut(text)
+        if not quoted:
+            rest = rest.rstrip("\r\n")
         for piece in pieces:
             if piece.strip():
                 yield piece.strip()

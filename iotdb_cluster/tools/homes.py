@@ -14,6 +14,7 @@ PID_FILE = "node.pid"
 REMOVED_FILE = "removed"  # why the node is no member any more: start-cluster leaves it out
 LOCK_TRIES = 10
 DATA = "iotdb-data"  # below the current directory: where the command `iotdb` keeps data unless it is told otherwise
+DEMO_DATA = "iotdb-demo"  # the same for `iotdb demo`, which keeps its sample data apart
 _SOURCE = Path(__file__).parents[2]
 CHECKOUT = _SOURCE if (_SOURCE / "sbin" / "start-node.sh").exists() else None  # None: an installed package
 

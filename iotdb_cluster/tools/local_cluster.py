@@ -10,10 +10,11 @@ from pathlib import Path
 from shlex import quote
 
 import click
+from click.core import ParameterSource
 
 from iotdb_cluster.precision import PER_SECOND
 from iotdb_cluster.tools.exits import DONE, TERMINATED, CommandFailed
-from iotdb_cluster.tools.homes import CHECKOUT, DATA, running_homes, running_node
+from iotdb_cluster.tools.homes import CHECKOUT, DATA, DEMO_DATA, running_homes, running_node
 from iotdb_cluster.tools.loopback import CannotStart, Loopback
 from iotdb_cluster.tools.names import name_of
 from iotdb_cluster.tools.stop import end_node, node_on_port
@@ -100,7 +101,7 @@ def _start(cluster: Loopback, usual: int, given: Given, suffix: str) -> None:
     last = f" .. node{cluster.nodes}" if cluster.nodes > 1 else ""
     click.echo(f"replication {cluster.replication}; data and logs in {cluster.directory}/node1{last}")
     steps = [
-        name_of("cli") + (f" -p {first.client_port}" if cluster.offset else ""),
+        name_of("sql") + (f" --port {first.client_port}" if cluster.offset else ""),
         f"{name_of('nodetool')} -p {first.nodetool_port} status",
         name_of("stop") + suffix,
     ]
@@ -126,6 +127,10 @@ def _existing(data: Path) -> Loopback:
     return cluster
 
 
+def _runs(data: Path) -> bool:
+    return running_node(data) is not None or any(member.pid is not None for member in Loopback(data).members)
+
+
 def _stop_cluster(cluster: Loopback) -> None:
     count = cluster.stop(cluster.members)
     click.echo(f"{count} node{'s' * (count > 1)} stopped" if count else "nothing runs there")
@@ -143,7 +148,13 @@ def stop_cluster(data: Path) -> None:
 @click.option("-p", "--port", type=int, help="In place of --data: the nodetool port of one node.")
 @click.option("-t", "--seconds", type=float, default=30.0, show_default=True, help="Wait for one node at most so long.")
 def stop(data: Path, port: int | None, seconds: float) -> int:
-    """Stop a cluster of `iotdb start`, or one node of `iotdb node`. The data stay."""
+    """Stop a cluster of `iotdb start`, the node of `iotdb demo`, or one node of `iotdb node`. The data is kept.
+
+    Without --data or --port, the demo node is stopped if nothing runs in the default directory.
+    """
+    given = click.get_current_context().get_parameter_source("data") is not ParameterSource.DEFAULT
+    if not given and port is None and not _runs(data) and _runs(Path(DEMO_DATA)):
+        data = Path(DEMO_DATA)
     pid = running_node(data) if port is None else node_on_port(port)
     if pid is not None:
         return end_node(pid, seconds)

@@ -18,20 +18,22 @@ from iotdb_cluster.tools.names import COMMAND, called_as
 TOOLS = "iotdb_cluster.tools"
 # Each with its module, and there a click command, or a function of the words behind the name that gives the exit code.
 COMMANDS = {
+    "demo": ("demo:demo", "Start a node with sample data and run a first query"),
     "start": ("local_cluster:start", "Start a cluster on this machine: one node, or --nodes 3"),
-    "stop": ("local_cluster:stop", "Stop what runs in a directory; the data stay"),
-    "cli": ("cli:main", "Open the SQL shell, or run statements and exit"),
-    "import": ("import_files:import_command", "Write the rows of files into series"),
-    "export": ("export_files:export_command", "Write the result of a query into a file"),
-    "nodetool": ("nodetool:run", "Look at a running cluster, back it up, move its data"),
-    "node": ("foreground:node", "Run one node in the foreground: for clusters of several machines"),
+    "stop": ("local_cluster:stop", "Stop the nodes of a directory; the data is kept"),
+    "sql": ("sql:sql", "Open the SQL shell, or run statements and exit"),
+    "cli": ("cli:main", "The same shell with the dialect and options of IoTDB 0.12"),
+    "import": ("import_files:import_command", "Import files into time series"),
+    "export": ("export_files:export_command", "Write the result of a query to a file"),
+    "nodetool": ("nodetool:run", "Inspect, back up, restore or rebalance a running cluster"),
+    "node": ("foreground:node", "Run one node in the foreground, for clusters of several machines"),
     "add": ("foreground:add", "Add a node to a running cluster"),
     "remove": ("remove:main", "Remove a node from a running cluster"),
     "top": ("top:top", "Watch a running cluster: rates, latencies, the busiest devices"),
-    "doctor": ("doctor:doctor", "Look for what is wrong with a cluster and its machines, and say what to do"),
-    "raft-log": ("raft_log:main", "Print the records of a durable log"),
-    "chunk-file": ("chunk_file:main", "Print what stands in a chunk file, or check it"),
-    "completion": ("main:completion", "Print the script by which a shell completes these commands"),
+    "doctor": ("doctor:doctor", "Check a cluster and its machines for problems and suggest fixes"),
+    "raft-log": ("raft_log:main", "Print the records of a write-ahead log"),
+    "chunk-file": ("chunk_file:main", "Print or verify the content of a chunk file"),
+    "completion": ("main:completion", "Print a shell completion script"),
 }
 SCRIPTS = {  # run by scripts alone: they have other defaults than the commands
     "start-cluster": "local_cluster:start_cluster",
@@ -100,7 +102,8 @@ def _command(name: str, completes: bool = False) -> click.Command:
 def commands() -> None:
     """A distributed time-series database.
 
-    `iotdb start` starts it on this machine, `iotdb cli` asks it, `iotdb stop` stops it. Each command has --help.
+    Try `iotdb demo` first. `iotdb start` starts an empty node, `iotdb sql` queries it and `iotdb stop` stops it.
+    Every command has --help.
     """
 
 

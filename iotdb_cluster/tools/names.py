@@ -43,7 +43,7 @@ def name_of(command: str) -> str:
     """Another command, for a hint."""
     called = called_as()
     directory, name = os.path.split(called)
-    return f"{called} {command}" if name == COMMAND else f"{directory}/{SCRIPTS[command]}"
+    return f"{called} {command}" if name == COMMAND else f"{directory}/{SCRIPTS.get(command, f'{COMMAND} {command}')}"
 
 
 def wants_help(words: Sequence[str]) -> bool:

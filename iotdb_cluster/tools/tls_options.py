@@ -34,7 +34,7 @@ def tls_options(command: _Command) -> _Command:
         metavar="FILE",
         expose_value=False,
         callback=_take,
-        help="TLS, with a server whose certificate is of this authority (PEM).",
+        help="Use TLS and trust this certificate authority (PEM).",
     )
     tls = click.option(
         "--tls",
@@ -42,7 +42,7 @@ def tls_options(command: _Command) -> _Command:
         is_flag=True,
         expose_value=False,
         callback=_take,
-        help="TLS, with a server whose certificate this machine trusts.",
+        help="Use TLS and trust the system's certificate authorities.",
     )
     return tls(ca(command))
 

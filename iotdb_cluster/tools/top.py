@@ -242,12 +242,12 @@ def _show(watch: Watch, order: str, interval_s: float) -> None:
 @click.option("-p", "--port", type=int, default=31999, show_default=True, help="The nodetool port of any node.")
 @click.option("--interval", type=click.FloatRange(0.2, 60), default=2.0, show_default=True, help="Seconds.")
 @click.option("--sort", type=click.Choice(list(ORDERS)), default="node", show_default=True)
-@click.option("--json", "as_json", is_flag=True, help="Print one look as a line of JSON.")
+@click.option("--json", "as_json", is_flag=True, help="Print one sample as JSON and exit.")
 @tls_options
 def top(host: str, port: int, interval: float, sort: str, as_json: bool) -> int:
-    """Watch a running cluster: rates, latencies, lag of its groups, the devices that get most points.
+    """Watch a running cluster: rates, latencies, replication lag and the busiest devices.
 
-    Keys: q quits, s sorts by the next column. Where the output is no terminal, one look is printed.
+    Keys: q quits, s sorts by the next column. If the output is not a terminal, one sample is printed.
     """
     watch = Watch(Asker(host, port, as_json, wanted_tls()))
     if not as_json and sys.stdin.isatty() and sys.stdout.isatty():

@@ -274,13 +274,13 @@ def test_tables_of_all_kinds_and_pages(port: str) -> None:
 def test_statements_from_a_pipe_and_from_a_file(port: str, tmp_path: Path) -> None:
     text = (
         "set time_display_type=yyyy-MM-dd\nset fetch_size=1\nselect i\n  from root.cli.d\n"
-        "show cluster\nset time_zone=+08:00\nshow time_zone\nset time_zone=bogus\nset max_display_num=x\nhelp\n"
+        "show nonsense\nset time_zone=+08:00\nshow time_zone\nset time_zone=bogus\nset max_display_num=x\nhelp\n"
     )
     code, out = cli("-p", port, given=text + "quit\nnever reached\n")
     assert code == 1
     assert "IoTDB>" not in out
     assert "|1970-01-01|" in out
-    assert "Msg: 401:" in out, "show cluster is the server's affair"
+    assert "Msg: 401:" in out, "an unknown SHOW goes to the server"
     assert "Current time zone: +08:00\n" in out
     assert "Time zone format error: 403: [SET_TIME_ZONE_ERROR]" in out
     assert 'Max display number format error, For input string: "x"' in out

@@ -12,7 +12,20 @@ import iotdb_cluster
 ROOT = Path(__file__).parents[2]
 SBIN = ROOT / "sbin"
 SCRIPTS = sorted(path.name for path in SBIN.glob("*.sh") if path.name != "env.sh")
-COMMANDS = ("start", "stop", "cli", "import", "nodetool", "node", "add", "remove", "raft-log", "chunk-file")
+COMMANDS = (
+    "demo",
+    "sql",
+    "start",
+    "stop",
+    "cli",
+    "import",
+    "nodetool",
+    "node",
+    "add",
+    "remove",
+    "raft-log",
+    "chunk-file",
+)
 
 
 def run(name: str, *words: str, cwd: Path = ROOT, **variables: str) -> subprocess.CompletedProcess[str]:

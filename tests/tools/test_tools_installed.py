@@ -71,7 +71,7 @@ def test_the_installed_package_does_its_job(tmp_path: Path, processes: ModuleTyp
     try:
         said = run(iotdb, "start", "--port-offset", offset)
         assert "1 of 1 nodes started" in said
-        assert f"{iotdb} cli -p {55_560 + offset}" in said
+        assert f"{iotdb} sql --port {55_560 + offset}" in said
         assert "sbin/" not in said
         assert run(python, "-P", "-c", CLIENT, 55_560 + offset) == "2000 2.0\n"
         (away / "sensors.csv").write_text("time,level\n2026-12-01 00:00,1\n2026-12-01 00:30,4\n2026-12-01 01:00,7\n")

@@ -1,0 +1,258 @@
+"""`iotdb sql`, the tools' connection in the current dialect, and the fallback from 0.12 to it."""
+
+import io
+import json
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from pathlib import Path
+from types import ModuleType, SimpleNamespace
+from typing import Any
+
+import pytest
+
+from iotdb_cluster.releases import Release
+from iotdb_cluster.tools.cli_connection import Connection, Refused, Results, first_bad
+from iotdb_cluster.tools.cli_fallback import NOTICE, DialectFallback
+from iotdb_cluster.tools.cli_prompt import complete_word
+from iotdb_cluster.tools.cli_text import is_open, split_lines, statements
+from iotdb_cluster.tools.main import main
+
+Run = Callable[..., tuple[int, str, str]]
+VALUES = {
+    "BOOLEAN": ("true", True),
+    "INT32": ("-7", -7),
+    "INT64": ("9007199254740993", 9007199254740993),
+    "FLOAT": ("1.5", 1.5),
+    "DOUBLE": ("0.1", 0.1),
+    "TEXT": ("'é'", "é".encode()),
+    "TIMESTAMP": ("86400000", 86_400_000),
+    "DATE": ("'2024-02-29'", 20240229),
+    "BLOB": ("X'00ff'", b"\x00\xff"),
+    "STRING": ("''", b""),
+}
+
+
+@pytest.fixture(scope="module")
+def port(processes: ModuleType, tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
+    with processes.Processes(tmp_path_factory.mktemp("dialects"), nodes=1) as node:
+        yield node.ports[0]
+    assert node.complaints() == []
+
+
+def login(port: int, release: Release, user: str = "root", password: str = "root") -> closing[Connection]:
+    connection = Connection("127.0.0.1", port)
+    connection.open(user, password, "UTC", release)
+    return closing(connection)
+
+
+def rows_of(result: Results | str) -> list[tuple[Any, ...]]:
+    assert isinstance(result, Results)
+    return [
+        row for page in result.pages() for row in zip(*(column.cells.tolist() for column in page.columns), strict=True)
+    ]
+
+
+def insert_all_types(connection: Connection, device: str) -> str:
+    """Write a full row at time 1 and one value in each later row. Return the select list."""
+    for kind, (literal, _) in VALUES.items():
+        connection.execute(f"CREATE TIMESERIES {device}.v_{kind} WITH DATATYPE={kind}")
+        connection.execute(f"INSERT INTO {device}(time, v_{kind}) VALUES (1, {literal})")
+    for time, (kind, (literal, _)) in enumerate(VALUES.items(), 2):
+        connection.execute(f"INSERT INTO {device}(time, v_{kind}) VALUES ({time}, {literal})")
+    return ", ".join(f"v_{kind}" for kind in VALUES)
+
+
+@pytest.mark.parametrize("fetch_rows", [1, 3, 1_000])
+def test_results_have_all_ten_types_and_their_nulls(port: int, fetch_rows: int) -> None:
+    with login(port, Release.V1_0) as connection:
+        device = f"root.types.d{fetch_rows}"
+        names = insert_all_types(connection, device)
+        connection.fetch_rows = fetch_rows
+        result = connection.execute(f"SELECT {names} FROM {device}")
+        assert isinstance(result, Results)
+        assert [column.client_type.name for column in result.empty().columns[1:]] == list(VALUES)
+        values = [value for _, value in VALUES.values()]
+        single = [(2 + row, *(value if row == at else None for at, value in enumerate(values))) for row in range(10)]
+        assert rows_of(result) == [(1, *values), *single]
+
+
+def test_columns_of_the_same_name_keep_their_own_values(port: int) -> None:
+    with login(port, Release.V1_0) as connection:
+        connection.execute("INSERT INTO root.twins.d(time, a, b) VALUES (1, 10, 20)")
+        result = connection.execute("SELECT a AS b, b FROM root.twins.d ALIGN BY DEVICE")
+        assert rows_of(result) == [(1, b"root.twins.d", 10.0, 20.0)]
+
+
+def test_status_400_is_a_success_only_from_1_0() -> None:
+    status = SimpleNamespace(code=400, subStatus=None)
+    assert first_bad(status, Release.V1_0) is None
+    assert first_bad(status, Release.V0_12) is status
+
+
+def test_fallback_runs_a_statement_once_and_only_after_a_parse_error(port: int) -> None:
+    notes: list[str] = []
+    with login(port, Release.V0_12) as connection, closing(DialectFallback(notes.append)) as fallback:
+        fallback.execute(connection, "CREATE DATABASE root.once")  # a second execution would fail
+        fallback.execute(connection, "INSERT INTO root.once.line.motor(time, v) VALUES (1, 1), (2, 2)")
+        assert notes == [NOTICE] * 2
+        # In 0.12 a path includes everything below it; in the current dialect this query has no columns.
+        assert rows_of(fallback.execute(connection, "SELECT * FROM root.once")) == [(1, 1.0), (2, 2.0)]
+        with pytest.raises(Refused, match=r"^401: "):
+            fallback.execute(connection, "SELECT FROM")
+        with pytest.raises(Refused, match=r"^300: "):
+            fallback.execute(connection, "SET STORAGE GROUP TO root.once")
+        assert notes == [NOTICE] * 2
+        with pytest.raises(Refused, match="already"):
+            fallback.execute(connection, "CREATE DATABASE root.once")
+        assert notes == [NOTICE] * 3
+
+
+def test_fallback_follows_the_time_zone_of_the_session(port: int) -> None:
+    with login(port, Release.V0_12) as connection, closing(DialectFallback(lambda _: None)) as fallback:
+        for zone, value in (("+00:00", 1), ("+01:00", 2)):
+            connection.set_zone(zone)
+            fallback.execute(connection, f"INSERT INTO root.zones.d(time, `a-b`) VALUES (1970-01-01T02:00:00, {value})")
+        assert rows_of(fallback.execute(connection, "SELECT ** FROM root.zones")) == [(3_600_000, 2), (7_200_000, 1)]
+
+
+def test_fallback_reports_a_failed_second_login(port: int) -> None:
+    notes: list[str] = []
+    with login(port, Release.V1_0) as admin:
+        admin.execute("CREATE USER fallback_user 'first_password'")
+        with login(port, Release.V0_12, "fallback_user", "first_password") as connection:
+            admin.execute("ALTER USER fallback_user SET PASSWORD 'second_password'")
+            with pytest.raises(Refused, match=r"^401: "):
+                DialectFallback(notes.append).execute(connection, "SHOW DATABASES")
+    assert len(notes) == 1
+    assert "a second login failed" in notes[0]
+
+
+# --- the commands -----------------------------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def iotdb(port: int, capsys: pytest.CaptureFixture[str]) -> Run:
+    """Run a command against the node; return its exit code, standard output and standard error."""
+
+    def run(command: str, *words: str) -> tuple[int, str, str]:
+        code = main([command, "--port" if command == "sql" else "-p", str(port), *words])
+        return code, *capsys.readouterr()
+
+    return run
+
+
+def test_sql_prints_all_ten_types(port: int, iotdb: Run) -> None:
+    with login(port, Release.V1_0) as connection:
+        query = f"SELECT {insert_all_types(connection, 'root.shown.d')} FROM root.shown.d LIMIT 3"
+    code, out, _ = iotdb("sql", "--format", "csv", "--zone", "+01:00", "--page-rows", "2", "-e", query)
+    assert code == 0
+    assert out.splitlines()[1:] == [
+        "1970-01-01T01:00:00.001+01:00,true,-7,9007199254740993,1.5,0.1,é,1970-01-02T01:00:00.000+01:00,2024-02-29,0x00ff,",
+        "1970-01-01T01:00:00.002+01:00,true,,,,,,,,,",
+        "1970-01-01T01:00:00.003+01:00,,-7,,,,,,,,",
+    ]
+    _, out, _ = iotdb("sql", "--format", "json", "--numbers", "-e", query)
+    assert list(json.loads(out.splitlines()[0]).values()) == [
+        "1", True, -7, 9007199254740993, 1.5, 0.1, "é", "86400000", "2024-02-29", "0x00ff", "",
+    ]  # fmt: skip
+
+
+def test_a_star_is_one_level_in_sql_and_all_levels_in_cli(iotdb: Run) -> None:
+    fill = "INSERT INTO root.a.line.d(time, v) VALUES (1, 1); INSERT INTO root.a.line.d.motor(time, v) VALUES (1, 2)"
+    count = ("--format", "csv", "-e", "SELECT count(v) FROM root.a.line.d; SELECT count(v) FROM root.a.line.d.motor")
+    assert iotdb("sql", "-e", fill, "-e", "DELETE FROM root.a.line.d.*")[0] == 0
+    assert iotdb("sql", *count)[1].splitlines()[1::2] == ["0", "1"]
+    assert iotdb("cli", "-e", "DELETE FROM root.a.line.d.*")[::2] == (0, "")
+    assert iotdb("sql", *count)[1].splitlines()[1::2] == ["0", "0"]
+
+
+@pytest.mark.parametrize(("dialect", "version"), [("current", "2.0.1"), ("0.13", "0.13.0"), ("0.12", "0.12.5")])
+def test_sql_speaks_the_chosen_dialect(iotdb: Run, dialect: str, version: str) -> None:
+    code, out, _ = iotdb("sql", "--dialect", dialect, "--format", "csv", "-e", "SHOW VERSION")
+    assert code == 0
+    assert out.splitlines()[1].startswith(version)
+
+
+def test_sql_reports_errors_on_standard_error_and_continues(iotdb: Run) -> None:
+    code, out, errors = iotdb("sql", "--dialect", "0.12", "-e", "SHOW DATABASES; show fetch_size")
+    assert (code, out) == (1, "Current fetch size: 1000\n")
+    assert errors.startswith("Msg: 401: ")
+
+
+def test_sql_reads_a_file_standard_input_and_the_password_variable(
+    iotdb: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    script = "INSERT INTO root.script.d(time, `it's;`) VALUES (1, 'C:\\')\nSELECT *\nFROM root.script.d\n"
+    (tmp_path / "script.sql").write_text(script, encoding="utf-16")
+    expected = (0, "Time,root.script.d.`it's;`\n1,C:\\\n", "")
+    for source in (["-f", str(tmp_path / "script.sql")], ["-f", "-"], []):
+        monkeypatch.setattr(sys, "stdin", io.StringIO(script))
+        assert iotdb("sql", "--format", "csv", "--numbers", *source) == expected
+    assert "cannot read the statements" in iotdb("sql", "-f", str(tmp_path / "missing.sql"))[2]
+    monkeypatch.setenv("IOTDB_PASSWORD", "wrong")
+    code, out, errors = iotdb("sql", "-e", "SHOW VERSION")
+    assert (code, out) == (1, "")
+    assert "cannot log in" in errors
+    assert iotdb("sql", "--user", "root", "--password", "root", "-e", "SHOW VERSION")[0] == 0
+
+
+def test_cli_falls_back_and_says_so_on_standard_error(iotdb: Run) -> None:
+    script = (
+        "CREATE DATABASE root.fell; INSERT INTO root.fell.d(time, `a;b`) VALUES (1, 1), (2, 2); "
+        "SELECT `a;b` * 2 AS twice FROM root.fell.**; SHOW DATABASES root.fell; SHOW CQS"
+    )
+    code, out, errors = iotdb("cli", "-format", "csv", "-disableISO8601", "-e", script)
+    assert (code, errors) == (0, f"{NOTICE}\n" * 5)
+    assert out.startswith("Time,twice\n1,2.0\n2,4.0\nDatabase,")
+
+
+@pytest.mark.parametrize(
+    ("name", "typed"),
+    [
+        ("my  data.csv", "my  data.csv"),
+        ("my  data.csv", '"my  data.csv"'),
+        ("my\tdata.csv", "my\tdata.csv -- a comment"),
+        ("ann's data (1.csv", "ann's data (1.csv"),
+        ("my; data.csv", "'my; data.csv'"),
+    ],
+)
+@pytest.mark.parametrize("command", ["sql", "cli"])
+def test_import_takes_the_file_name_as_typed(
+    iotdb: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, command: str, name: str, typed: str
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    device = f"root.named.{tmp_path.name}"
+    (tmp_path / "my data.csv").write_text(f"Time,{device}.v(INT32)\n1,1\n")
+    (tmp_path / name).write_text(f"Time,{device}.v(INT32)\n1,222\n")
+    code, out, _ = iotdb(command, "-e", f"import {typed}\nSELECT v FROM {device}")
+    assert code == 0, out
+    assert out.startswith(f"{name}\n")
+    assert " 222|" in out
+
+
+# --- text -------------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "CREATE CQ c\nRESAMPLE EVERY 1h\nBEGIN\n  SELECT avg(t) INTO root.b.d(t)\n  FROM root.a.d GROUP BY(1h)\nEND",
+        "SELECT count(t) FROM root.a.d GROUP BY LEVEL=1\nHAVING count(t) > 1",
+        "SELECT CASE\nWHEN t > 1 THEN\nt\nELSE 0\nEND FROM root.a.d",
+        "EXPLAIN ANALYZE\nSELECT t FROM root.a.d",
+        "INSERT INTO root.a.d(time, t)\nALIGNED VALUES (1, 'a\\', 'it''s;\n\nso\u2028')",
+        "SELECT `a -- b`, `(` FROM root.a.d",
+        "DROP ROLE explain",
+    ],
+)
+def test_statements_of_the_current_dialect_stay_whole(statement: str) -> None:
+    lines = split_lines(f"{statement}\nSHOW VERSION")
+    assert list(statements(lines, Release.V1_0)) == [statement, "SHOW VERSION"]
+    assert list(statements([f"{line}\n" for line in lines], Release.V1_0)) == [statement, "SHOW VERSION"]
+    assert not is_open(statement, Release.V1_0)
+
+
+@pytest.mark.parametrize(("typed", "word"), [("show datab", "databases"), ("CREATE C", "CQ"), ("... HAV", "HAVING")])
+def test_current_keywords_are_completed(typed: str, word: str) -> None:
+    assert word in [completion.text for completion in complete_word(typed, Release.V1_0)]
