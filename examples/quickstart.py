@@ -1,12 +1,14 @@
-"""The stock Python client against a cluster: series, records, tablets, texts, a query, printed row by row.
+"""A first program with the Python client: creates series, inserts rows in four ways, and queries them.
 
-    ./sbin/start-cluster.sh
+    sbin/iotdb start
+    .venv/bin/pip install apache-iotdb
     .venv/bin/python examples/quickstart.py
 
-Needs the stock client beside the server; README.md, "The Python client", has the line that installs it.
+It replaces the database root.quickstart. Works with apache-iotdb 0.12 to 2.0. The exit code is 1 if any step fails.
 """
 
 import argparse
+import logging
 import sys
 
 try:
@@ -14,9 +16,10 @@ try:
     from iotdb.utils.IoTDBConstants import Compressor, TSDataType, TSEncoding
     from iotdb.utils.Tablet import Tablet
 except ImportError as missing:
-    sys.exit(f"{missing}: install the stock client first: .venv/bin/pip install apache-iotdb")
+    sys.exit(f"{missing}: install the Python client first: {sys.executable} -m pip install apache-iotdb")
 
-DEVICE = "root.quickstart.wf01.wt01"
+DATABASE = "root.quickstart"
+DEVICE = f"{DATABASE}.wf01.wt01"
 
 
 def print_table(result) -> int:
@@ -33,24 +36,27 @@ def print_table(result) -> int:
     return len(rows)
 
 
-def require(status: int, what: str) -> None:
+def has_database(session: Session) -> bool:
+    result = session.execute_query_statement("SHOW STORAGE GROUP")
+    names = []
+    while result.has_next():
+        names.append(result.next().get_fields()[0].get_string_value())
+    result.close_operation_handle()
+    return DATABASE in names
+
+
+def require(status: int | None, what: str) -> None:
+    """Check the result of a call: old clients return -1 on failure, new ones raise an exception."""
     if status not in (None, 0):
         sys.exit(f"{what} failed with status {status}: see the line above")
     print(f"ok: {what}")
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--host", default="127.0.0.1")
-    parser.add_argument("--port", type=int, default=55560)
-    options = parser.parse_args()
+def run(session: Session) -> None:
+    if has_database(session) and session.delete_storage_group(DATABASE) not in (None, 0):
+        sys.exit(f"cannot delete {DATABASE}, which an earlier run created: see the line above")
 
-    session = Session(options.host, options.port, "root", "root")
-    session.open(False)
-    if session.check_time_series_exists(f"{DEVICE}.temperature"):
-        session.delete_storage_group("root.quickstart")
-
-    require(session.set_storage_group("root.quickstart"), "set storage group root.quickstart")
+    require(session.set_storage_group(DATABASE), f"set storage group {DATABASE}")
     status = session.create_time_series(
         f"{DEVICE}.temperature", TSDataType.FLOAT, TSEncoding.GORILLA, Compressor.SNAPPY
     )
@@ -73,16 +79,37 @@ def main() -> None:
     rows = [[21.25, False, "fourth"], [21.5, True, "fifth"]]
     require(session.insert_tablet(Tablet(DEVICE, measurements, types, rows, [4, 5])), "insert a tablet of two rows")
     status = session.insert_str_record(DEVICE, 6, measurements, ["21.75", "true", "'sixth'"])
-    require(status, "insert a record of texts")
+    require(status, "insert a record of strings")
 
     count = print_table(session.execute_query_statement(f"SELECT * FROM {DEVICE}"))
     print()
     print_table(session.execute_query_statement(f"SELECT count(temperature), avg(temperature) FROM {DEVICE}"))
     print()
     print_table(session.execute_query_statement(f"SELECT LAST * FROM {DEVICE}"))
-    session.close()
     if count != 6:
         sys.exit(f"6 rows were inserted and {count} came back")
+
+
+def one_line(record: logging.LogRecord) -> bool:
+    """Shorten the log records of the 0.12 client, which otherwise prints a traceback for each failure."""
+    record.msg, record.args, record.exc_info = f"{record.msg} {record.args or ''}", (), None
+    return True
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--host", default="127.0.0.1")
+    parser.add_argument("--port", type=int, default=55560)
+    options = parser.parse_args()
+    logging.getLogger("IoTDB").addFilter(one_line)
+
+    session = Session(options.host, options.port, "root", "root")
+    try:
+        session.open(False)
+        run(session)
+        session.close()
+    except Exception as error:  # each client version has its own exception classes
+        sys.exit(f"a request to {options.host}:{options.port} failed: {error}")
 
 
 if __name__ == "__main__":

@@ -53,10 +53,7 @@ def test_the_quickstart_runs_to_its_end_through_every_node_and_again(cluster: An
         assert "sixth" in run.stdout
 
 
-def test_the_demo_client_runs_to_its_end(cluster: Any, replay: ModuleType) -> None:
-    peer = replay.Peer("127.0.0.1", cluster.ports[0], {})
-    peer.answer("DELETE STORAGE GROUP root.quickstart")  # the demo asks for the average of all that is there
-    peer.close()
+def test_the_demo_client_runs_to_its_end(cluster: Any) -> None:
     run = example("client_main.py", "-ip", str(cluster.ports[0]), "-qp", ",".join(map(str, cluster.ports)))
     assert run.returncode == 0, run.stderr
     assert "Failed queries" not in run.stdout
