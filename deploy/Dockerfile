@@ -1,27 +1,32 @@
-# A node in a container. From the top of the source tree:
+# One node in a container; see docs/deployment.md. From the top of the source tree:
 #   docker build -t iotdb-cluster -f deploy/Dockerfile .
-#   docker run -d --name iotdb -p 127.0.0.1:55560:55560 -v iotdb:/var/lib/iotdb iotdb-cluster
-#   docker exec -it iotdb iotdb cli
-# Three nodes: deploy/compose.yaml
+#   docker run -d --name iotdb -p 127.0.0.1:55560:55560 -p 127.0.0.1:18080:18080 -v iotdb:/var/lib/iotdb iotdb-cluster
+#   docker exec -it iotdb iotdb sql
 FROM python:3.14-slim
+
+# The dependency versions that are tested, in a layer of their own
+COPY requirements/server.lock /source/requirements/
+RUN pip install --no-cache-dir --require-hashes --requirement /source/requirements/server.lock
 
 COPY pyproject.toml setup.py README.md LICENSE /source/
 COPY iotdb_cluster /source/iotdb_cluster
-RUN pip install --no-cache-dir /source \
+RUN pip install --no-cache-dir --no-deps /source \
+ && pip check \
  && rm -r /source \
  && useradd --uid 5556 --no-create-home --home-dir /var/lib/iotdb --shell /usr/sbin/nologin iotdb \
- && install -d -o iotdb -m 700 /var/lib/iotdb
+ && install -d -o iotdb -m 700 /var/lib/iotdb /var/lib/iotdb/conf
+COPY --chown=iotdb deploy/container.properties /var/lib/iotdb/conf/iotdb-cluster.properties
 
 USER iotdb
 WORKDIR /var/lib/iotdb
 VOLUME /var/lib/iotdb
 ENV IOTDB_HOME=/var/lib/iotdb
-# Clients; between nodes: the meta and the data groups, each with its heartbeats
-EXPOSE 55560 9003 9004 40010 40011
+# Clients, web, MQTT (if enabled); between nodes: the meta and data ports, each with its heartbeat port
+EXPOSE 55560 18080 1883 9003 9004 40010 40011
 
 HEALTHCHECK --start-period=60s --interval=10s --timeout=5s \
   CMD ["python", "-c", "import urllib.request as r; r.urlopen('http://127.0.0.1:18080/health', timeout=4)"]
 
 ENTRYPOINT ["iotdb"]
-# One node that is a cluster of its own; clients reach it by whatever address its port is published on
+# A single-node cluster
 CMD ["node", "-seed_nodes", "127.0.0.1:9003:40010:55560", "-default_replica_num", "1"]
