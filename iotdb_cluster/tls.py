@@ -46,7 +46,7 @@ def trusting(purpose: ssl.Purpose, authority: str) -> ssl.SSLContext:
     except OSError as error:  # also of TLS
         reason = "no certificates in PEM form" if isinstance(error, ssl.SSLError) else error.strerror
         raise ValueError(f"{authority}: {reason}") from None
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # authorities made by hand lack what it asks for
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # existing authorities may lack the keyUsage extension
     return context
 
 

@@ -1,16 +1,27 @@
-"""The Python client that pip installs today, in an environment of its own, against three nodes."""
+"""The Python client that pip installs today, in an environment of its own, and the examples with both clients."""
 
 from __future__ import annotations
 
 import importlib.util
+import re
+import shutil
+import subprocess
 import sys
+from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 from types import ModuleType
+from typing import Any
 
 import pytest
 
+from iotdb_cluster.releases import Release
+from iotdb_cluster.tools.cli_connection import Connection
+from tests.security.certificates import PAGE, make_authority, make_certificate
+
 HERE = Path(__file__).parent
-EXAMPLE = HERE.parents[1] / "examples" / "quickstart.py"
+EXAMPLES = sorted((HERE.parents[1] / "examples").glob("*.py"))
+pytestmark = pytest.mark.timeout(600)
 
 
 def runner() -> ModuleType:
@@ -24,15 +35,83 @@ def runner() -> ModuleType:
     return module
 
 
-@pytest.mark.timeout(600)
-def test_the_newest_client_and_the_programs_of_the_documents(processes: ModuleType, tmp_path: Path) -> None:
+@pytest.fixture(scope="module")
+def newest(tmp_path_factory: pytest.TempPathFactory) -> str:
+    return str(runner().newest_python(tmp_path_factory.mktemp("newest")))
+
+
+@pytest.fixture(params=["0.12", "newest"])
+def python(request: pytest.FixtureRequest) -> str:
+    """An interpreter that has the Python client of that version."""
+    return sys.executable if request.param == "0.12" else str(request.getfixturevalue("newest"))
+
+
+@pytest.fixture
+def admin(cluster: Any) -> Iterator[Connection]:
+    with closing(Connection("127.0.0.1", cluster.ports[0])) as connection:
+        connection.open("root", "root", "UTC", Release.V1_0)
+        yield connection
+
+
+def run_example(python: str, example: Path, ports: list[int], *switches: str) -> subprocess.CompletedProcess[str]:
+    addresses = ["--port", str(ports[-1])]
+    if example.name == "client_main.py":
+        addresses = ["-ip", str(ports[0]), "-qp", ",".join(map(str, ports))]
+    command = [python, str(example), *addresses, *switches]
+    return subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+
+
+def test_the_newest_client_and_the_programs_of_the_documents(cluster: Any, newest: str) -> None:
     run = runner()
-    with processes.Processes(tmp_path / "cluster") as cluster:
-        python = run.newest_python(tmp_path)
-        outcome = run.run([str(python), str(HERE / "newest_python.py"), run.HOST, run.ports(cluster)], cluster)
-        assert outcome["ok"], "\n".join(outcome["said"])
-        for program in run.programs("python", cluster.ports[0], "README.md", "docs/clients.md"):
-            assert run.differences(program, [str(python), "-c", program.text]) == []
-        outcome = run.run([str(python), str(EXAMPLE), "--port", str(cluster.ports[1])], cluster)
-        assert outcome["ok"], "\n".join(outcome["said"])
-        assert cluster.complaints() == []
+    outcome = run.run([newest, str(HERE / "newest_python.py"), run.HOST, run.ports(cluster)], cluster)
+    assert outcome["ok"], "\n".join(outcome["said"])
+    for program in run.programs("python", cluster.ports[0], "README.md", "docs/clients.md"):
+        assert run.differences(program, [newest, "-c", program.text]) == []
+
+
+@pytest.mark.skipif(shutil.which("openssl") is None, reason="openssl is not installed")
+def test_the_documented_tls_session(new_cluster: Callable[..., Any], newest: str, tmp_path: Path) -> None:
+    make_authority(tmp_path)
+    secured = new_cluster(nodes=1, **{f"rpc_tls_{name}": path for name, path in make_certificate(tmp_path).items()})
+    secured.loopback.start()
+    (program,) = re.findall(r"```python\n([^`]*use_ssl=True[^`]*)```", PAGE.read_text())
+    program = program.replace("55560", str(secured.ports[0]))
+    program += "print(session.execute_query_statement('SHOW CURRENT_USER').next().get_fields()[0])"
+    done = subprocess.run(
+        [newest, "-c", program], cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False
+    )
+    assert (done.returncode, done.stdout) == (0, "root\n"), done.stderr
+
+
+def test_every_example_works_after_the_others_and_again(cluster: Any, python: str) -> None:
+    outputs = {}
+    for example in [*EXAMPLES, *reversed(EXAMPLES)]:
+        done = run_example(python, example, cluster.ports[:2])
+        assert (done.returncode, done.stderr) == (0, ""), example.name
+        outputs[example.name] = done.stdout
+    assert outputs["quickstart.py"].count("sixth") == 2  # in all rows, and as the last value
+    rows = outputs["client_main.py"].split("> SELECT s1 FROM root.beijing.d1\n")[1].splitlines()[1:11]
+    assert rows == [f"{day * 86_400_000} | {day * 0.1}" for day in range(10)]
+
+
+def test_steps_of_the_cluster_demo_can_be_repeated(cluster: Any, python: str) -> None:
+    example = HERE.parents[1] / "examples" / "client_main.py"
+    for switches in (["-i"], ["-i", "-dsg"], ["-q", "-ds", "-dsg"]):
+        done = run_example(python, example, cluster.ports[:1], *switches)
+        assert (done.returncode, done.stderr) == (0, ""), switches
+
+
+@pytest.mark.parametrize("example", EXAMPLES, ids=lambda path: path.name)
+def test_examples_exit_with_1_if_a_step_fails(cluster: Any, admin: Connection, python: str, example: Path) -> None:
+    admin.execute("SET SYSTEM TO READONLY")
+    try:
+        done = run_example(python, example, cluster.ports[:1])
+    finally:
+        admin.execute("SET SYSTEM TO RUNNING")
+    assert done.returncode == 1
+    assert "read-only" in done.stderr.lower()
+    assert "Traceback" not in done.stderr
+
+
+def test_the_nodes_logged_no_errors(cluster: Any) -> None:
+    assert cluster.complaints() == []

@@ -1,0 +1,91 @@
+"""Static checks of deploy/: the settings that its commands produce must match the ports and paths it declares."""
+
+import json
+import re
+import shutil
+import tomllib
+from pathlib import Path
+
+import pytest
+import yaml
+
+from iotdb_cluster.cluster.config import Settings
+from iotdb_cluster.tools.arguments import parse_arguments, read_settings
+from iotdb_cluster.tools.main import COMMANDS
+
+ROOT = Path(__file__).parents[2]
+DOCKERFILE = (ROOT / "deploy/Dockerfile").read_text().replace("\\\n", "")
+SERVICES = yaml.safe_load((ROOT / "deploy/compose.yaml").read_text())["services"]
+
+
+def instructions(name: str) -> list[str]:
+    return re.findall(rf"^{name} (.*)$", DOCKERFILE, re.MULTILINE)
+
+
+def copies() -> list[list[str]]:
+    return [[word for word in line.split() if not word.startswith("--")] for line in instructions("COPY")]
+
+
+def container_settings(command: list[str], home: Path) -> Settings:
+    """Return the settings of a container with this command; `home` stands for its volume."""
+    (volume,) = instructions("VOLUME")
+    assert instructions("ENV") == [f"IOTDB_HOME={volume}"]
+    for source, *_, target in copies():
+        if target.startswith(volume):
+            path = home / Path(target).relative_to(volume)
+            path.parent.mkdir(exist_ok=True)
+            shutil.copy(ROOT / source, path)
+    assert command[0] == "node"
+    loaded = read_settings(parse_arguments([*command[1:], "-home", str(home)]))
+    assert loaded.notices == ()
+    return loaded.settings
+
+
+def reachable_ports(settings: Settings) -> set[int]:
+    listeners = {
+        settings.address.client_port: settings.client_listen_host,
+        settings.web_port: settings.web_listen_host,
+        settings.mqtt_port: settings.mqtt_listen_host,
+    }
+    return {port for port, host in listeners.items() if host in ("", "0.0.0.0")}
+
+
+def test_the_image_installs_the_lock_file_which_has_every_dependency() -> None:
+    assert all((ROOT / source).exists() for *sources, _ in copies() for source in sources)
+    assert "--require-hashes --requirement /source/requirements/server.lock" in instructions("RUN")[0]
+    assert "--no-deps /source " in instructions("RUN")[1]
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    required = {re.split(r"[<>=]", line)[0] for line in project["dependencies"]}
+    assert required <= set(re.findall(r"^([\w-]+)==", (ROOT / "requirements/server.lock").read_text(), re.MULTILINE))
+
+
+def test_the_exposed_ports_of_the_image_are_reachable(tmp_path: Path) -> None:
+    settings = container_settings(json.loads(instructions("CMD")[0]), tmp_path)
+    assert reachable_ports(settings) == {55_560, 18_080, 1883}
+    assert reachable_ports(settings) <= set(map(int, instructions("EXPOSE")[0].split()))
+    assert settings.web_plain_passwords  # a browser on the host does not come from the container's loopback
+
+
+@pytest.mark.parametrize("name", SERVICES)
+def test_compose_publishes_those_ports_on_loopback(tmp_path: Path, name: str) -> None:
+    settings = container_settings(SERVICES[name]["command"], tmp_path)
+    assert settings.address.host == name
+    published = [mapping.split(":") for mapping in SERVICES[name]["ports"]]
+    assert {(host, int(port)) for host, _, port in published} == {
+        ("127.0.0.1", port) for port in reachable_ports(settings)
+    }
+    everything = [mapping.split(":")[1] for service in SERVICES.values() for mapping in service["ports"]]
+    assert all(everything.count(port) == 1 for _, port, _ in published)
+
+
+@pytest.mark.parametrize("target", ["/mnt/share/backup", "/var/backups/iotdb/monday", "/tmp/backup"])
+def test_the_service_can_write_a_backup_that_outlives_it(target: str) -> None:
+    unit = dict(re.findall(r"^(\w+)=(.*)$", (ROOT / "deploy/iotdb.service").read_text(), re.MULTILINE))
+    assert unit["ProtectSystem"] == "strict"
+    assert "PrivateTmp" not in unit
+    assert any(Path(target).is_relative_to(path.removeprefix("-")) for path in unit["ReadWritePaths"].split())
+
+
+@pytest.mark.parametrize("command", COMMANDS)
+def test_every_command_is_documented(command: str) -> None:
+    assert f"`iotdb {command}`" in (ROOT / "docs/tools.md").read_text().partition("\n## ")[0]
