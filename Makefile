@@ -35,13 +35,18 @@ package: env     ## build the package, install it into an environment of its own
 test-clients: env ## the stock Java, Go and Python clients against a cluster (builds what is installed)
 	$(PY) tests/clients/run.py
 
-check: env       ## formatting, lint, types, arrows, tidiness, generated documents, planted bugs that still apply
-	$(PY) -m ruff format --check .
-	$(PY) -m ruff check .
-	$(PY) -m mypy
+define LINT
+$(PY) -m ruff format --check .
+$(PY) -m ruff check .
+$(PY) -m mypy
+endef
+
+check: env       ## formatting, lint, types, import rules, generated documents, mutant patches that still apply
+	$(LINT)
 	$(PY) -m pytest -q tests/repo tests/mutants
 
-ci: check        ## what CI runs
+ci: env          ## what CI runs: the linters of `check`, then all tests, which include those of `check`
+	$(LINT)
 	$(MAKE) test
 
 format: env      ## format the code

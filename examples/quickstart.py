@@ -1,8 +1,8 @@
 """A first program with the Python client: creates series, inserts rows in four ways, and queries them.
 
     sbin/iotdb start
-    .venv/bin/pip install apache-iotdb
-    .venv/bin/python examples/quickstart.py
+    pip install apache-iotdb
+    python examples/quickstart.py
 
 It replaces the database root.quickstart. Works with apache-iotdb 0.12 to 2.0. The exit code is 1 if any step fails.
 """
