@@ -69,6 +69,11 @@ class MetaState:
         """The cluster level: one that the programs of all members know. 0 before the bootstrap."""
         return self.cluster.level
 
+    def level_of(self, identifier: int) -> int:
+        """Return the level that a node's release knows; this release's level if the node has not registered."""
+        node = self.cluster.nodes.get(identifier)
+        return node.level if node is not None and node.registered else LEVEL
+
     @property
     def settings(self) -> Mapping[str, Any]:
         """The settings fixed at the bootstrap, and the current replication number."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect
 from typing import Final
 
 from iotdb_cluster.raft.core import Core
@@ -9,6 +10,7 @@ from iotdb_cluster.raft.message import NO_NODE, Message, MessageType, Role
 from iotdb_cluster.raft.quorum import VoteResult
 
 TRANSFER: Final = b"transfer"  # context of a vote request that the leader asked for: no lease rejects it
+GONE_TICKS = 2  # between the elections of two voters that know that the leader's process has ended
 _RESPONSES: Final = {MessageType.VOTE: MessageType.VOTE_RESP, MessageType.PRE_VOTE: MessageType.PRE_VOTE_RESP}
 
 
@@ -19,6 +21,13 @@ def hup(core: Core, *, pre: bool, context: bytes = b"") -> None:
     if core.promised_ticks and context != TRANSFER:
         return
     _campaign(core, pre=pre, context=context)
+
+
+def ordered_timeout(core: Core, busy: bool) -> int:
+    """Return an election timeout by this voter's place after the leader in the order of ids; the longest if `busy`."""
+    voters, ticks = core.configuration.voters, core.config.election_tick
+    place = (bisect(voters, core.id) - bisect(voters, core.leader) - 1) % len(voters)
+    return 2 * ticks if busy else min(2 * ticks, ticks + 1 + GONE_TICKS * place)
 
 
 def _campaign(core: Core, *, pre: bool, context: bytes = b"") -> None:

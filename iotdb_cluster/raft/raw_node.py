@@ -13,13 +13,13 @@ carries out its contents. There are two modes:
 
 from __future__ import annotations
 
-from bisect import bisect
 from dataclasses import dataclass, field
 from typing import Final
 
 from iotdb_cluster.errors import check
 from iotdb_cluster.raft import fast_path
 from iotdb_cluster.raft.config import Config
+from iotdb_cluster.raft.election import ordered_timeout
 from iotdb_cluster.raft.leader import answer_read
 from iotdb_cluster.raft.membership import Configuration
 from iotdb_cluster.raft.message import (
@@ -44,7 +44,6 @@ from iotdb_cluster.raft.message import (
 from iotdb_cluster.raft.progress import Progress, ProgressState
 from iotdb_cluster.raft.raft import Raft
 
-GONE_TICKS = 2  # between the elections of two voters that know that the leader's process has ended
 _RESPONSES: Final = frozenset(
     (
         MessageType.APP_RESP.value,
@@ -273,11 +272,12 @@ class RawNode:
         raft = self.core
         if raft.election_elapsed >= raft.config.election_tick or not raft.promotable:
             return
-        voters = raft.configuration.voters
-        place = (bisect(voters, raft.id) - bisect(voters, raft.leader) - 1) % len(voters)
         raft.election_elapsed = raft.config.election_tick
-        first, last = raft.election_elapsed + 1, 2 * raft.config.election_tick
-        raft.election_timeout = raft.promised_ticks + (last if busy else min(last, first + GONE_TICKS * place))
+        raft.election_timeout = raft.promised_ticks + ordered_timeout(raft, busy)
+
+    def expect_election(self, busy: bool) -> None:
+        """On a follower whose leader may step down: take turns as in `leader_is_gone`, once the heartbeats stop."""
+        self.core.election_timeout = ordered_timeout(self.core, busy)
 
     def commit_known(self, commit: int) -> None:
         """On a follower: the leader of this term has committed up to an index; counts as a heartbeat.

@@ -26,6 +26,7 @@ SLOW_DISK_MS: Final = (20.0, 300.0)
 SLOW_SYNC_MS: Final = (80.0, 250.0)
 MAJORITY_MS: Final = (600.0, 1_500.0)  # how long a leader has just one follower, before both lose power
 AWAY_MS: Final = (3_000.0, 5_000.0)  # how long the leader does
+FIREWALL_MS: Final = (2_000.0, 8_000.0)
 OF_LEADERS: Final = ("transfer", "power cut of a majority")
 
 
@@ -144,6 +145,7 @@ class Nemesis:
             "partition": lambda victim, others: self._cut(_ways(victim, others)),
             "bridge": self._cut_one_link,
             "some ports": self._cut_some_ports,
+            "all but heartbeats": self._cut_all_but_heartbeats,
             "drop": lambda victim, _: self._drop(victim),
             "slow network": lambda _, __: self._slow(),
             "slow link": self._slow_link,
@@ -189,6 +191,11 @@ class Nemesis:
         ports = self._ports[self._random.choice(sorted(self._ports))]
         pairs = _ways(victim, others)
         self._cut(self._random.choice((pairs, pairs[:2], pairs[:1])), ports)
+
+    def _cut_all_but_heartbeats(self, victim: str, others: Sequence[str]) -> None:
+        """A firewall blocks the meta and data ports, for long enough that a leader has to step down."""
+        undo = self._blocked(_ways(victim, others), (*self._ports["meta"], *self._ports["data log"]))
+        self._undoing.append((self._simulation.now_ms + self._random.uniform(*FIREWALL_MS), undo))
 
     def _drop(self, victim: str) -> None:
         self._say("drop connections of", victim)

@@ -14,7 +14,7 @@ KINDS: Final = (
     "crash", "leader crash", "crash at a disk call", "all crash", "pause", "leader pause", "stutter", "one way",
     "partition", "leader partition", "leader one way", "bridge", "some ports", "drop", "slow network", "slow link",
     "transfer", "clock", "disk error", "full disk", "slow disk", "flip", "stale leader",
-    "power cut of a majority",
+    "power cut of a majority", "leader all but heartbeats",
 )  # fmt: skip
 LEFT_OUT: Final = ("down", "cut off", "deaf", "mute", "paused")
 STALE: Final = ("cut off", "deaf", "data ports", "paused", "stutter")  # how a leader is kept from hearing of another

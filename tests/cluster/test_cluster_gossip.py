@@ -10,6 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from iotdb_cluster.cluster.multiraft.outbox import Channel
+from iotdb_cluster.cluster.replicas import Links
 from iotdb_cluster.cluster.replicas.gossip import APPLIED_STALE_MS, GOSSIP_MS, STALE_MS, Gossip, LowWaterMarks
 from iotdb_cluster.cluster.transport.calls import Calls, Deadline
 from iotdb_cluster.cluster.transport.messages import GOSSIP, GossipUpdate
@@ -35,12 +36,13 @@ class Telling:
             context = context_of(
                 simulation.world(f"node{node}"),
                 calls=self.calls[node],
-                driver=SimpleNamespace(groups={7: self.groups[node]}),
+                driver=SimpleNamespace(groups={7: self.groups[node]}, running_ms=0.0),
                 leaders=SimpleNamespace(members=lambda _: range(1, nodes + 1)),
                 fault=self.faults.append,
             )
             self.gossip[node] = Gossip(
                 context,
+                Links(context),
                 lambda node=node: self.free[node],
                 lambda to, node=node: {"7": (node, to)},
                 lambda water, node=node: self.heard.update({node: water}),

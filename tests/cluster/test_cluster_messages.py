@@ -185,6 +185,7 @@ QUESTIONS: list[tuple[str, str | bytes, Any]] = [
         m.Whereabouts([(2, 102, 5, "b", 9003, 40010, 55560)]),
     ),
     ("reach", '{"node":3}', m.OfNode(3)),
+    ("ping", '{"node":3}', m.OfNode(3)),
     ("exile", '{"node":3}', m.Exile(3)),
     ("slots held", '{"group":3}', m.OfGroup(3)),
     ("configured", '{"group":0,"index":13,"replica":1}', m.Configured(0, 1, 13)),
@@ -199,7 +200,7 @@ QUESTIONS: list[tuple[str, str | bytes, Any]] = [
 WITHOUT_ANSWER = (
     *("retired", "scan close", "copy end", "move fence", "snapshot piece", "snapshot finish", "marks"),
     *("flush", "merge", "clear cache", "tracing", "schema snapshot", "meta applied", "exile", "configured"),
-    "force meta",
+    *("force meta", "ping"),
 )
 ANSWERS: list[tuple[str, str | bytes, Any]] = [
     *((name, "null", None) for name in WITHOUT_ANSWER),

@@ -13,11 +13,13 @@ from iotdb_cluster.cluster.replicas import (
     ForcedRecovery,
     Gossip,
     Leadership,
+    Links,
     MetaMachine,
     NodeContext,
     Replicas,
     SnapshotReceiver,
     SnapshotSender,
+    StepDown,
 )
 from iotdb_cluster.cluster.serving import PointServing, SchemaServing, WriteServing
 
@@ -33,8 +35,9 @@ class Maintenance:
         SchemaServing(node)
         checkpointer = self.checkpointer = Checkpointer(node, machine, self.points)
         disk = DiskSpace(node.world, node.settings, lambda: node.log.lacks_spares)
+        links = Links(node)
         gossip = self.gossip = Gossip(
-            node, lambda: disk.free_bytes, checkpointer.low_water_for, checkpointer.take_low_water
+            node, links, lambda: disk.free_bytes, checkpointer.low_water_for, checkpointer.take_low_water
         )
         self.sender, receiver = SnapshotSender(node, checkpointer.take), SnapshotReceiver(node)
         node.endings.push_async_callback(self.sender.close)
@@ -50,5 +53,5 @@ class Maintenance:
         )
         leadership = Leadership(node.world, node.driver, node.id, guard.lacks_space, gossip.has_applied, leaves)
         expiry = Expiry(node, gossip)
-        parts = (checkpointer, gossip, self.compaction, leadership, expiry, receiver)
+        parts = (checkpointer, gossip, self.compaction, leadership, expiry, receiver, links, StepDown(node, links))
         self.loops = [part.run for part in parts]

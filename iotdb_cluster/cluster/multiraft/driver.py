@@ -40,6 +40,7 @@ from iotdb_cluster.raft import (
     Ready,
     UnknownPeer,
     decode_conf_change,
+    step_down,
 )
 from iotdb_cluster.world import World
 
@@ -326,7 +327,19 @@ class Driver:
         group.raw.transfer_leader(target)
         self.wake(group)
 
+    def step_down(self, group: Group) -> None:
+        """Give up leadership without a successor."""
+        self.timers.touch(group)
+        if group.leads:
+            step_down(group.raw.core)
+            self.wake(group)
+
     # --- time ---------------------------------------------------------------------------------------------------------
+
+    @property
+    def running_ms(self) -> float:
+        """Time as counted in ticks, which stands still while the process is stalled."""
+        return self.timers.ticks * self._tick_s * 1000
 
     def _tick_later(self) -> None:
         """Schedule the next tick. Ticks missed while the loop was blocked are not made up for: messages waited too."""

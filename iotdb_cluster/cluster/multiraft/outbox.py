@@ -42,6 +42,7 @@ class Channel(Enum):
     DATA = "data"
     DATA_HEARTBEAT = "data heartbeat"
     SNAPSHOT = "snapshot"  # carries calls only, to the data port
+    PING = "ping"  # the same
 
 
 class Envelope(NamedTuple):

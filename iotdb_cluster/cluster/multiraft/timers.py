@@ -256,6 +256,13 @@ class Timers:
                 raw.leader_is_gone(group.behind)
                 self.schedule(group)
 
+    def expect_election(self, group: Group) -> None:
+        """Order the election timers of a group's followers, so that they do not split the vote."""
+        self.touch(group)
+        if group.raw.role is Role.FOLLOWER and group.raw.leader:
+            group.raw.expect_election(group.behind)
+            self.schedule(group)
+
     def commit_known(self, group: Group, pair: Quiesced) -> bool:
         """Take a leader's commit index; returns False where the replica does not follow it in that term."""
         self.touch(group)

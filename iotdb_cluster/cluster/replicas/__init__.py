@@ -18,9 +18,11 @@ from iotdb_cluster.cluster.replicas.forced_recovery import ForcedRecovery
 from iotdb_cluster.cluster.replicas.gossip import Gossip, LowWaterMarks
 from iotdb_cluster.cluster.replicas.leadership import Leadership
 from iotdb_cluster.cluster.replicas.lifecycle import TICK_PART, Replicas, promise_ms
+from iotdb_cluster.cluster.replicas.links import Links
 from iotdb_cluster.cluster.replicas.meta_access import SETTLE_MS, MetaAccess
 from iotdb_cluster.cluster.replicas.meta_replica import MetaMachine
 from iotdb_cluster.cluster.replicas.snapshots import SnapshotProgress, SnapshotReceiver, SnapshotSender
+from iotdb_cluster.cluster.replicas.step_down import StepDown
 
 __all__ = [
     "SETTLE_MS",
@@ -31,6 +33,7 @@ __all__ = [
     "ForcedRecovery",
     "Gossip",
     "Leadership",
+    "Links",
     "LowWaterMarks",
     "Machines",
     "MetaAccess",
@@ -40,6 +43,7 @@ __all__ = [
     "SnapshotProgress",
     "SnapshotReceiver",
     "SnapshotSender",
+    "StepDown",
     "applied_here",
     "barrier_at_leader",
     "current_here",

@@ -13,6 +13,7 @@ from typing import TypeAlias
 
 from iotdb_cluster.cluster.multiraft import Channel
 from iotdb_cluster.cluster.replicas.context import NodeContext
+from iotdb_cluster.cluster.replicas.links import Links
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import GOSSIP, GossipUpdate
 from iotdb_cluster.errors import CallerError
@@ -44,11 +45,13 @@ class Gossip:
     def __init__(
         self,
         node: NodeContext,
+        links: Links,
         free_bytes: Callable[[], int],
         low_water_for: Callable[[int], LowWaterMarks],
         take_low_water: Callable[[LowWaterMarks], None],
     ) -> None:
         self._node = node
+        self._links = links
         self._free_bytes = free_bytes
         self._low_water_for = low_water_for
         self._take_low_water = take_low_water
@@ -118,6 +121,7 @@ class Gossip:
         update = GossipUpdate(wall_ms, self._free_bytes(), self._node.id, marks, self._applied())
         try:
             await self._node.ask(node, GOSSIP, update, GOSSIP_MS, Channel.META)
+            self._links.reached(node, Channel.META)
         except CallerError as error:
             logger.debug("node %d did not take the gossip: %s", node, error)
         finally:
@@ -126,4 +130,5 @@ class Gossip:
     async def _receive(self, update: GossipUpdate, _: Deadline) -> None:
         now = self._node.world.clock.monotonic_ms()
         self._facts[update.node] = NodeFacts(update.wall_ms, update.free_bytes, frozenset(update.applied), now)
+        self._links.heard(update.node, Channel.META)
         self._take_low_water(update.water)

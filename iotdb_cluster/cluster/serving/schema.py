@@ -10,6 +10,7 @@ from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader
 from iotdb_cluster.cluster.transport import Deadline, packed
 from iotdb_cluster.cluster.transport.messages import SCHEMA, SchemaAnswer, SchemaQuestion
 from iotdb_cluster.data import DataGroup
+from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.packing import Buffer
 from iotdb_cluster.schema import Glob, PathPattern, SchemaTree, Selection
 from iotdb_cluster.world import Pool
@@ -32,6 +33,11 @@ class SchemaServing:
 
     async def answer(self, asked: SchemaQuestion, deadline: Deadline) -> list[SchemaAnswer] | Buffer:
         node = self._node
+        if asked.question not in _QUESTIONS:
+            raise CallerError(
+                Status.UNSUPPORTED_OPERATION,
+                f"node {node.id} does not know the request {asked.question!r}: finish the upgrade of all nodes",
+            )
         await barrier_at_leader(node.driver, asked.group, asked.consistency, deadline, node.settings.read_lag_max)
         data = node.machines[asked.group].data
         items = [_Item.of(data, *item) for item in asked.storage_groups]

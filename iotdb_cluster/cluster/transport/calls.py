@@ -13,13 +13,15 @@ from typing import Protocol, TypeAlias
 from iotdb_cluster.cluster.multiraft import Channel
 from iotdb_cluster.cluster.transport.methods import Answer, Method, Question, packed
 from iotdb_cluster.cluster.transport.wait_report import SLOW_MS, Waits
-from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.errors import CallerError, CorruptData, Status
+from iotdb_cluster.meta import LEVEL
 from iotdb_cluster.packing import Buffer
 from iotdb_cluster.world import Pool, Workers, World
 
 logger = logging.getLogger(__name__)
 
 READ_INLINE_BYTES = 64 * 1024  # longer answers are decoded on a worker thread
+_NOT_UNDERSTOOD = (Status.UNSUPPORTED_OPERATION, Status.INTERNAL_SERVER_ERROR)  # how nodes refuse what they do not know
 Handler: TypeAlias = Callable[[memoryview, "Deadline"], Awaitable[Buffer]]
 
 
@@ -67,6 +69,12 @@ class Deadline:
         return took_ms
 
 
+def _upgrade_incomplete(node: int, code: Status, reason: str) -> CallerError:
+    return CallerError(
+        code, f"node {node} runs an older release ({reason}): finish the upgrade of all nodes, then retry"
+    )
+
+
 class Peers(Protocol):
     """The connections to the other nodes."""
 
@@ -84,6 +92,7 @@ class Calls:
         self._workers = workers
         self._peers = peers
         self.handlers: dict[str, Handler] = {}
+        self.level_of: Callable[[int], int] = lambda _: LEVEL  # the cluster level that a node's release knows
 
     def serve(
         self, method: Method[Question, Answer], handler: Callable[[Question, Deadline], Awaitable[Answer | Buffer]]
@@ -127,12 +136,25 @@ class Calls:
         deadline: Deadline,
         channel: Channel,
     ) -> Answer:
-        body = packed(question)
         if node == self.node:
-            answer = memoryview(await self.answer(method.name, memoryview(body), deadline))
-        else:
-            deadline.check(f"contacting node {node}")
-            answer = await self._peers.call(node, channel, method.name, body, deadline.left_ms)
+            answer = await self.answer(method.name, memoryview(packed(question)), deadline)
+            return await self._decoded(method, memoryview(answer))
+        if method.level is not None and self.level_of(node) < method.level(question):
+            raise _upgrade_incomplete(node, Status.UNSUPPORTED_OPERATION, "it does not support this request")
+        deadline.check(f"contacting node {node}")
+        try:
+            answer = await self._peers.call(node, channel, method.name, packed(question), deadline.left_ms)
+            return await self._decoded(method, answer)
+        except CallerError as error:
+            if type(error) is CallerError and error.code in _NOT_UNDERSTOOD and self.level_of(node) < LEVEL:
+                raise _upgrade_incomplete(node, error.code, error.message) from None
+            raise
+        except CorruptData as error:
+            if self.level_of(node) < LEVEL:
+                raise _upgrade_incomplete(node, Status.INTERNAL_SERVER_ERROR, str(error)) from None
+            raise
+
+    async def _decoded(self, method: Method[Question, Answer], answer: memoryview) -> Answer:
         if len(answer) <= READ_INLINE_BYTES or self._workers is None:
             return method.read_answer(answer)
         return await self._workers.run(method.read_answer, answer, pool=Pool.SHORT)

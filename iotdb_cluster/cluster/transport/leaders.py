@@ -27,6 +27,7 @@ _RETRIED = (
 RESPONSE_WEIGHT = 0.2  # of the newest measurement in the moving average
 RESPONSE_HALF_LIFE_MS = 10_000  # of a measurement
 ATTEMPT_MS_MAX = 5_000  # of one attempt without a sign of life: a dead node must not use up the whole deadline
+SUSPECT_MS = 600  # the same for a node whose data port is known to be cut
 _FORMING = "the cluster is still forming, try again"
 
 
@@ -111,6 +112,7 @@ class Leaders:
         self._alive = alive
         self.members = members
         self._hints: dict[int, int] = {}
+        self._suspects: set[int] = set()
         self._running: dict[int, dict[_Attempt, None]] = {}  # by group: attempts in progress
         self._pausing: dict[int, dict[asyncio.Future[None], None]] = {}  # by group: requests waiting for a leader, FIFO
         self.response_times = ResponseTimes(world)
@@ -129,6 +131,18 @@ class Leaders:
             for attempt in self._running.get(group, ()):
                 if attempt.node != leader and not attempt.at_work:
                     attempt.give_up()
+
+    def suspect(self, nodes: set[int]) -> None:
+        """Set the nodes whose data port is cut. Requests that `changed` will not redirect stop waiting for them."""
+        fresh, self._suspects = nodes - self._suspects, nodes
+        for group, attempts in self._running.items() if fresh else ():
+            for attempt in attempts:
+                if attempt.node in fresh and self._is_doubtful(group, attempt.node) and not attempt.at_work:
+                    attempt.give_up()
+
+    def _is_doubtful(self, group: int, node: int) -> bool:
+        """Whether a node is cut off, and others may have elected a leader without this node learning of it."""
+        return node in self._suspects and not self._known(group) and len(self.members(group)) > 2
 
     async def _attempt(
         self,
@@ -202,7 +216,8 @@ class Leaders:
                 try:
                     if repeatable:
                         running = self._running.setdefault(group, {})
-                        answer = await self._attempt(node, attempt, deadline, running, search_ms)
+                        patience_ms = min(search_ms, SUSPECT_MS) if self._is_doubtful(group, node) else search_ms
+                        answer = await self._attempt(node, attempt, deadline, running, patience_ms)
                     else:
                         answer = await attempt(node, deadline)
                     self._hints[group] = node

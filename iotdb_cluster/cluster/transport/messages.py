@@ -1,7 +1,8 @@
 """Every call between nodes: its name, its question and its answer.
 
 Names of calls and fields are part of the protocol: during an upgrade nodes of the first release may be in the same
-cluster. A new field therefore needs a default; unknown fields are ignored.
+cluster. A new field therefore needs a default; unknown fields are ignored. If an older node would give a
+wrong result by ignoring one, the method's `level` must name the cluster level that introduced it.
 """
 
 from __future__ import annotations
@@ -99,6 +100,10 @@ class SchemaQuestion(Message, frozen=True):
     key: str = ""
     choice: Choice = EVERYTHING
 
+    def needed_level(self) -> int:
+        """Return the cluster level that a node must know to handle this request."""
+        return 2 if self.question.startswith("selected") or self.choice != EVERYTHING else 1
+
 
 class SchemaAnswer(Message, frozen=True):
     """The answer for one storage group."""
@@ -114,7 +119,7 @@ PROPOSE: Method[memoryview, Any] = Method("propose", memoryview, object)
 PROPOSE_TOGETHER = Method("propose together", memoryview, list[tuple[Any, Failure | None]])
 RESOLVE = Method("resolve", Resolve, Resolved)
 RETIRED = Method("retired", Retired, NoneType)
-SCHEMA = Method("schema", SchemaQuestion, list[SchemaAnswer], read=True)
+SCHEMA = Method("schema", SchemaQuestion, list[SchemaAnswer], read=True, level=SchemaQuestion.needed_level)
 
 
 # --- points, at the leader of a group ---------------------------------------------------------------------------------
@@ -416,6 +421,7 @@ class OfQuery(Message, frozen=True):
 
 
 GOSSIP = Method("marks", GossipUpdate, NoneType)
+PING = Method("ping", OfNode, NoneType)  # names the sender
 STATE = Method("state", NoneType, list[GroupState])
 SNAPSHOTS = Method("snapshots", NoneType, list[SentSnapshot])
 ACTIVITY = Method("activity", NoneType, Activity)

@@ -5,7 +5,7 @@ A body is a packed message (`packing`): JSON, followed by the buffers if the typ
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, ClassVar, Generic, TypeVar
 
 import msgspec
@@ -32,12 +32,24 @@ class WithBuffers(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True)
 class Method(Generic[_Asked, _Answered]):
     """One kind of call. Of its two types `memoryview` means raw bytes, not a packed message, and `object` any JSON."""
 
-    __slots__ = ("_answer", "_question", "name")
+    __slots__ = ("_answer", "_question", "level", "name")
     names: ClassVar[set[str]] = set()  # of all methods
     reads: ClassVar[set[str]] = set()  # ... of those that are cancelled when nobody waits for the answer any more
 
-    def __init__(self, name: str, question: type[_Asked], answer: type[_Answered], *, read: bool = False) -> None:
-        """`name` is sent on the wire. `read`: it changes nothing, and may take long."""
+    def __init__(
+        self,
+        name: str,
+        question: type[_Asked],
+        answer: type[_Answered],
+        *,
+        read: bool = False,
+        level: Callable[[Any], int] | None = None,
+    ) -> None:
+        """`name` is sent on the wire. `read`: it changes nothing, and may take long.
+
+        `level(request)` returns the cluster level that the receiver must know; older nodes are not asked.
+        """
+        self.level = level
         self.name = name
         self.names.add(name)
         if read:

@@ -30,6 +30,7 @@ _PORTS: dict[Channel, Callable[[NodeAddress], int]] = {
     Channel.DATA: lambda address: address.data_port,
     Channel.DATA_HEARTBEAT: lambda address: address.data_port + 1,
     Channel.SNAPSHOT: lambda address: address.data_port,
+    Channel.PING: lambda address: address.data_port,
 }
 _SERVED = (Channel.META, Channel.META_HEARTBEAT, Channel.DATA, Channel.DATA_HEARTBEAT)
 

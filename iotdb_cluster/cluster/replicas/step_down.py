@@ -1,0 +1,100 @@
+"""Makes a leader that cannot commit step down, although its heartbeats still get through.
+
+Raft's quorum check counts heartbeat responses, and followers do not campaign while heartbeats arrive. So a leader whose
+other ports are cut would keep its group unavailable. It cannot win again while the cut lasts, because votes use the
+ports that are cut.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from dataclasses import dataclass
+
+from iotdb_cluster.cluster.multiraft import Channel, Group
+from iotdb_cluster.cluster.replicas.context import NodeContext
+from iotdb_cluster.cluster.replicas.links import Links
+from iotdb_cluster.raft import ProgressState
+
+logger = logging.getLogger(__name__)
+
+ROUND_MS = 250
+VOTERS_MIN = 3  # with fewer voters the others cannot elect a leader
+STALL_FACTOR = 6  # times `Links.cut_ms`: how long a log may make no progress at all over links that work
+
+
+@dataclass(slots=True)
+class _Progress:
+    """What a leader last saw of its group, and since when."""
+
+    term: int
+    commit: int
+    committed_ms: float
+    indexes: tuple[int, ...] = ()
+    advanced_ms: float = 0.0
+
+
+class StepDown:
+    """Watches the groups that one node leads, and prepares its followers for their leaders' stepping down."""
+
+    def __init__(self, node: NodeContext, links: Links) -> None:
+        self._node = node
+        self._links = links
+        self._progress: dict[int, _Progress] = {}
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        while True:
+            await asyncio.sleep(ROUND_MS / 1000)
+            self._round()
+
+    def _round(self) -> None:
+        driver, links = self._node.driver, self._links
+        data_silence = {peer: links.silent_ms(peer, Channel.DATA) for peer in links.peers()}
+        # The meta group's entries use the meta port, but proposals reach its leader through the data port.
+        meta_silence = {peer: max(ms, links.silent_ms(peer, Channel.META)) for peer, ms in data_silence.items()}
+        self._node.leaders.suspect({peer for peer, ms in data_silence.items() if ms > links.cut_ms})
+        self._progress = {group.id: self._observe(group) for group in driver.groups.values() if group.leads}
+        for group in list(driver.groups.values()):
+            silence = data_silence if group.id else meta_silence
+            if group.id in self._progress:
+                reason = self._reason(group, {peer for peer, ms in silence.items() if ms > links.cut_ms})
+                if reason:
+                    logger.warning("group %d: stepping down as leader because %s", group.id, reason)
+                    driver.step_down(group)
+            elif silence.get(group.leader_node, 0.0) > links.cut_ms / 2:
+                driver.timers.expect_election(group)
+
+    def _observe(self, group: Group) -> _Progress:
+        raw, now = group.raw, self._node.driver.running_ms
+        known = self._progress.get(group.id)
+        if known is None or known.term != raw.term:
+            known = _Progress(raw.term, raw.commit, now, advanced_ms=now)
+        if known.commit != raw.commit:
+            known.commit, known.committed_ms = raw.commit, now
+        indexes: tuple[int, ...] = ()
+        if group.applied < raw.last_index:
+            members = raw.status().progress.values()
+            # Snapshots and catching up count as progress; a minority that runs ahead of the commit index does not.
+            if group.applied < raw.commit:
+                indexes = (group.applied,)
+            elif not any(member.state is ProgressState.SNAPSHOT for member in members):
+                indexes = (group.applied, *(min(member.match, raw.commit) for member in members))
+        if not indexes or indexes != known.indexes:
+            known.indexes, known.advanced_ms = indexes, now
+        return known
+
+    def _reason(self, group: Group, cut: set[int]) -> str:
+        """Return why the leader must step down, or an empty string."""
+        members, progress = group.raw.configuration, self._progress[group.id]
+        now, cut_ms = self._node.driver.running_ms, self._links.cut_ms
+        if len(members.voters) < VOTERS_MIN:
+            return ""
+        if cut and now - progress.committed_ms > cut_ms:
+            for voters in filter(None, (members.incoming, members.outgoing)):
+                lost = sorted(group.nodes[voter] for voter in voters if group.nodes.get(voter) in cut)
+                if 2 * len(lost) >= len(voters):
+                    return f"the meta or data port does not work between this node and nodes {lost}; check the firewall"
+        if now - progress.advanced_ms > STALL_FACTOR * cut_ms:
+            return f"its log has made no progress for {(now - progress.advanced_ms) / 1000:.0f} s"
+        return ""

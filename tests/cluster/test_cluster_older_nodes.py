@@ -1,0 +1,58 @@
+"""A request that an older node does not understand fails with an error that names the unfinished upgrade."""
+
+from __future__ import annotations
+
+import pytest
+
+from iotdb_cluster.cluster.serving import schema
+from iotdb_cluster.cluster.transport import messages
+from iotdb_cluster.cluster.transport.methods import Method
+from iotdb_cluster.errors import CallerError
+from iotdb_cluster.meta import LEVEL
+from iotdb_cluster.simulation.client import SimulatedClient
+from iotdb_cluster.simulation.nodes import CLIENT_PORT, node_name
+from tests.cluster.trial import Trial
+
+
+def mixed_cluster(monkeypatch: pytest.MonkeyPatch, level: int) -> tuple[Trial, int, int]:
+    """Return a cluster whose nodes registered with this level, the leader of root.a's schema, and another node."""
+    monkeypatch.setattr("iotdb_cluster.cluster.membership.registration.LEVEL", level)
+    trial = Trial(1)
+    trial.execute("INSERT INTO root.a.d(timestamp, v) VALUES (1, 1.5)")
+    state = trial.state()
+    leader = trial.leader(state.owner_of_slot(state.slot_map.schema_slot_of("root.a"))[0].id)
+    return trial, leader, leader % 3 + 1
+
+
+def select(trial: Trial, node: int, version: str | None) -> dict[int, float]:
+    client = SimulatedClient(trial.world, node_name(node), CLIENT_PORT, version=version)
+    return dict(trial.run(client.points("root.a.d.v")))
+
+
+def test_a_first_release_leader_is_not_sent_requests_of_the_current_dialect(monkeypatch: pytest.MonkeyPatch) -> None:
+    trial, leader, other = mixed_cluster(monkeypatch, 1)
+    with trial:
+        with pytest.raises(CallerError, match=f"node {leader} runs an older release.*finish the upgrade"):
+            select(trial, other, "V_1_0")
+        assert select(trial, other, None) == {1: 1.5}
+
+
+def test_a_leader_of_the_previous_release_serves_both_dialects(monkeypatch: pytest.MonkeyPatch) -> None:
+    trial, _, other = mixed_cluster(monkeypatch, LEVEL - 1)
+    with trial:
+        assert select(trial, other, "V_1_0") == select(trial, other, None) == {1: 1.5}
+
+
+@pytest.mark.parametrize("unknown", ["call", "request", "response"])
+def test_what_an_older_node_does_not_know_names_the_upgrade(unknown: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    if unknown == "call":
+        monkeypatch.setattr(Method, "names", Method.names - {messages.SCHEMA.name})
+    trial, leader, other = mixed_cluster(monkeypatch, LEVEL - 1)
+    with trial:
+        if unknown == "request":
+            monkeypatch.delitem(schema._QUESTIONS, "selected series")
+        elif unknown == "response":
+            monkeypatch.setattr(schema, "_answered", lambda *_: {"another": "form"})
+        asked = messages.SchemaQuestion(1, "weak", "selected series", [])
+        with pytest.raises(CallerError, match=f"node {leader} runs an older release.*finish the upgrade"):
+            trial.run(trial.nodes[other].context.ask(leader, messages.SCHEMA, asked, 1_000))
