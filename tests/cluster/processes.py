@@ -25,7 +25,8 @@ ROOT = Path(__file__).parents[2]
 # The distance of two offsets: no test has nodes for more ports of a kind. Ports for clients lie above those that the
 # system usually gives to connections, see also _held.
 PORTS_OF_A_KIND = 20
-OFFSETS = range(5_440, 9_000, PORTS_OF_A_KIND)
+RELEASED_OFFSET = 6_000  # the data of release 51cbfc0 in tests/released uses these ports
+OFFSETS = [offset for offset in range(5_440, 9_000, PORTS_OF_A_KIND) if offset != RELEASED_OFFSET]
 PORTS_S_MAX = 120  # another run of the same test may have them
 KEYS = {"max_raft_log_persist_data_size_per_file": 8_388_608, "disk_free_min_bytes": 1_048_576}
 ELSEWHERE = (9003, 18080, 55560)  # meta, web, clients

@@ -5,10 +5,14 @@
     git worktree remove /tmp/release
 
 makes `tests/released/COMMIT/`: `data.tar.xz` with the directories of the stopped nodes and the questions, and
-`answers.csv`, what the cluster had answered to them. `test_released.py` takes every such directory, so nothing else is
-needed for a new release. Where it stores something new, write that, and questions about it, into this file and
+`answers.csv`, what the cluster had answered to them. `test_released.py` takes every such directory.
+Where a new release stores something new, write that, and questions about it, into this file and
 `questions.sql` first. Never make the directory of an earlier release again: it is what that release's users have. An
 answer that was wrong is corrected by hand (d08a80a rounded 2.55 to 2.5 where the original reads 2.6).
+
+The directory of 51cbfc0 was made by another script, which also used the 2.0 client. Its `current.sql` has queries in
+the current dialect, with their results in `current.csv` and, for the user `viewer`, in `viewer.csv`. `backup.tar.xz` is
+a `nodetool backup` of the same cluster. A new release also needs a line in `READERS` of `test_released.py`.
 
 `store.py /tmp/release us` (or ns) makes `us.tar.xz` and `us.csv` there: a node whose timestamps have that unit.
 

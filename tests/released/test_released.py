@@ -1,7 +1,8 @@
-"""What a release has stored opens whole in the present program; `store.py` tells how the data are made."""
+"""Data and backups of earlier releases open in full; `store.py` describes the files."""
 
+import subprocess
+import sys
 import tarfile
-from collections.abc import Iterator
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -9,28 +10,65 @@ from typing import Any
 import pytest
 
 HERE = Path(__file__).parent
+# By release: the password of the user `reader`, and a query that this user may run.
+READERS = {
+    "d08a80a": ("secret2", "SELECT * FROM root.rounded.d1"),
+    "51cbfc0": ("secret1", "SELECT COUNT(d), MAX_VALUE(i) FROM root.alpha.d1 GROUP BY ([0, 2000000), 100s)"),
+}
 
 
-@pytest.fixture(params=sorted(HERE.glob("*/data.tar.xz")), ids=lambda path: path.parent.name)
-def cluster(request: pytest.FixtureRequest, tmp_path: Path, processes: ModuleType) -> Iterator[Any]:
-    """The present program on a copy of the data of a release."""
-    with tarfile.open(request.param) as archive:
-        archive.extractall(tmp_path, filter="data")
-    with processes.Processes(tmp_path) as made:
-        yield made
+def extract(archive: Path, directory: Path) -> None:
+    with tarfile.open(archive) as opened:
+        opened.extractall(directory, filter="data")
 
 
-def test_data_of_a_release_open_whole(request: pytest.FixtureRequest, cluster: Any, processes: ModuleType) -> None:
-    def ask(*words: object) -> str:
-        port = cluster.loopback.present[-1].client_port
-        run = processes.run_tool("cli", *map(str, ("-p", port, "-format", "csv", "-disableISO8601", *words)))
-        assert run.returncode == 0, run.stdout
+def check_content(release: Path, questions: Path, cluster: Any, processes: ModuleType) -> None:
+    """Compare the cluster's results with those that the release gave."""
+    port = cluster.loopback.present[-1].client_port
+
+    def output(tool: str, *words: object) -> str:
+        command = [sys.executable, "-m", "iotdb_cluster", tool, *map(str, ("-p", port, *words))]
+        run = subprocess.run(command, cwd=processes.ROOT, capture_output=True, text=True, timeout=60, check=False)
+        assert run.returncode == 0, run.stdout + run.stderr
         return run.stdout
 
-    wanted = request.node.callspec.params["cluster"].with_name("answers.csv").read_text()
-    assert ask("-f", cluster.directory / "questions.sql") == wanted
-    assert ask("-u", "reader", "-pw", "secret2", "-e", "SELECT * FROM root.rounded.d1") in wanted
-    run = cluster.nodetool("digest")
-    assert run.returncode == 0, run.stdout
-    assert [line.split()[2:4] for line in run.stdout.splitlines()[1:]] == [["3", "yes"]] * 3
+    def old_dialect(*words: object) -> str:
+        return output("cli", "-format", "csv", "-disableISO8601", *words)
+
+    def current_dialect(*words: object) -> str:
+        return output("sql", "--format", "csv", "--numbers", "--zone", "UTC", *words)
+
+    expected = (release / "answers.csv").read_text()
+    assert old_dialect("-f", questions) == expected
+    password, query = READERS[release.name]
+    rows = old_dialect("-u", "reader", "-pw", password, "-e", query)
+    assert rows.count("\n") > 1
+    assert rows in expected
+    if (release / "current.sql").exists():
+        assert current_dialect("-f", release / "current.sql") == (release / "current.csv").read_text()
+        last = current_dialect(
+            "-u", "viewer", "-pw", "secret22", "-e", "SELECT LAST * FROM root.now.** ORDER BY TIMESERIES"
+        )
+        assert last == (release / "viewer.csv").read_text()
     assert not cluster.complaints()
+
+
+@pytest.mark.parametrize("archive", sorted(HERE.glob("*/data.tar.xz")), ids=lambda path: path.parent.name)
+def test_data_of_a_release_open_whole(archive: Path, tmp_path: Path, processes: ModuleType) -> None:
+    extract(archive, tmp_path)
+    with processes.Processes(tmp_path) as cluster:
+        check_content(archive.parent, tmp_path / "questions.sql", cluster, processes)
+        run = cluster.nodetool("digest")
+        assert run.returncode == 0, run.stdout
+        assert [line.split()[2:4] for line in run.stdout.splitlines()[1:]] == [["3", "yes"]] * 3
+        assert not cluster.complaints()
+
+
+@pytest.mark.parametrize("archive", sorted(HERE.glob("*/backup.tar.xz")), ids=lambda path: path.parent.name)
+def test_a_backup_of_a_release_restores_in_full(archive: Path, tmp_path: Path, processes: ModuleType) -> None:
+    extract(archive, tmp_path)
+    with processes.Processes(tmp_path / "cluster", nodes=1) as cluster:
+        run = cluster.nodetool("restore", str(tmp_path / "backup"))
+        assert run.returncode == 0, run.stderr
+        assert "content equal to the backup's: yes" in run.stdout
+        check_content(archive.parent, tmp_path / "questions.sql", cluster, processes)
