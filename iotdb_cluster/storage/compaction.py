@@ -1,6 +1,6 @@
 """Which files of a unit are worth rewriting. Pure functions of what the unit consists of.
 
-Only neighbours in the order of writes may be joined. What is dear waits until the unit rests: it was neither flushed
+Only neighbours in the order of writes may be joined. What is dear waits until the unit rests: it was neither written
 nor deleted from for a minute, and a second more for each MiB that would be rewritten, so that a unit which never rests
 costs nothing and one that is changed now and then a bounded rate. Files that are largely dead do not wait.
 """

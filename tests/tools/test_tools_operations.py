@@ -12,7 +12,7 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 BLOCK = re.compile(r"^```sh\n(.*?)^```", re.MULTILINE | re.DOTALL)
-PORT = re.compile(r"(?<![\d.])(9009|32099)(?!\d)")
+PORT = re.compile(r"(?<![\d.])(9009|31999|32099)(?!\d)")
 TOOL_PORT = 31_999
 BLOCK_S_MAX = 300
 
@@ -28,14 +28,14 @@ class Shell:
         """A command of the document with the ports and the properties of tests."""
         line = PORT.sub(lambda found: str(int(found[1]) + self.offset), line)
         words = line.split()
-        if words[0] == "sbin/nodetool.sh" and "-p" not in words:
-            line = line.replace("sbin/nodetool.sh", f"sbin/nodetool.sh -p {TOOL_PORT + self.offset}")
-        elif words[0] == "sbin/start-cli.sh":
-            line = line.replace("sbin/start-cli.sh", f"sbin/start-cli.sh -p {55_560 + self.offset}")
-        elif words[:2] == ["sbin/start-cluster.sh", "3"]:
+        if words[:2] == ["iotdb", "nodetool"] and "-p" not in words:
+            line = line.replace("iotdb nodetool", f"iotdb nodetool -p {TOOL_PORT + self.offset}")
+        elif words[:2] == ["iotdb", "sql"]:
+            line = line.replace("iotdb sql", f"iotdb sql --port {55_560 + self.offset}")
+        elif words[:3] == ["iotdb", "start", "3"]:
             line += f" --port-offset {self.offset}"
         line = line.replace("--port-offset 100", f"--port-offset {self.offset + 100}")
-        return re.sub(r"\bsbin/", f"{ROOT}/sbin/", line)
+        return re.sub(r"^iotdb ", f"{ROOT}/sbin/iotdb ", line)
 
     def run(self, block: str) -> subprocess.CompletedProcess[str]:
         lines = [self.translated(line) for line in block.splitlines() if line]
