@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 import numpy as np
 
 from iotdb_cluster.columns import Column, DataType, Int64Array, RowBatch
 from iotdb_cluster.query import partials
-from iotdb_cluster.query.filters import Filter, bounds, cut_windows, is_time_only
+from iotdb_cluster.query.budget import Reservation, scaled
+from iotdb_cluster.query.filters import Filter, Intervals, bounds, cut_windows, is_time_only
 from iotdb_cluster.query.operators import Operator, batch_rows_for
+from iotdb_cluster.query.panes import Panes
 from iotdb_cluster.query.partials import Gatherer, Partials
 from iotdb_cluster.query.requests import Aggregate, Needs, SeriesInfo, Steps
 from iotdb_cluster.query.scans import rows_of
@@ -18,6 +20,44 @@ from iotdb_cluster.query.windows import WindowRuns, Windows
 
 STATES_MAX = 100_000  # states (series times windows) of one request
 WINDOWS_MAX = 10_000  # windows of one request
+STATE_COPIES = 2  # of the states of a request that exist at a time: encoded and merged
+
+
+def windows_per_run(series: int) -> int:
+    """Return how many windows of so many series are computed at a time."""
+    return max(1, min(scaled(WINDOWS_MAX), scaled(STATES_MAX) // (series or 1)))
+
+
+def reserve_states(needs: Iterable[Needs], windows: int) -> Reservation:
+    """Reserve the states of one series for each of `needs`."""
+    return Reservation("aggregation states", STATE_COPIES * windows * sum(map(partials.state_bytes, needs)))
+
+
+def stored_states(
+    series: Sequence[SeriesInfo], needs: Sequence[Needs], starts: Int64Array, ends: Int64Array, intervals: Intervals
+) -> Steps[list[Partials]]:
+    """Ask the data groups for the states of each series over the parts of disjoint windows within the intervals."""
+    lows, highs, owner = cut_windows(starts, ends, intervals)
+    if not len(owner) or not series:
+        return [partials.empty(one.type, need, len(starts)) for one, need in zip(series, needs, strict=True)]
+    with reserve_states(needs, max(len(owner), len(starts))) as reservation:
+        pieces: list[Partials] = yield Aggregate(tuple(series), tuple(needs), lows, highs)
+        reservation.add(STATE_COPIES * sum(map(partials.text_bytes, pieces)))
+        if len(owner) == len(starts) and (len(owner) == 1 or bool((owner == np.arange(len(starts))).all())):
+            return list(pieces)
+        return [partials.reduce_windows(piece, owner, len(starts)) for piece in pieces]
+
+
+def over_windows(states: Sequence[Partials], panes: Panes) -> list[Partials]:
+    """Return the states of the windows, given those of their panes."""
+    if not panes.overlap:
+        return list(states)
+    combined = []
+    with Reservation("aggregated strings") as reservation:
+        for state in states:
+            combined.append(panes.combine(state, partials.reduce_pieces))
+            reservation.add(partials.text_bytes(combined[-1]))
+    return combined
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,23 +81,18 @@ def aggregate(
 
     `opened` holds the scan while it is read: where that fails, or is given up, the caller is to close it.
     """
-    lows, highs, owner = cut_windows(starts, ends, bounds(node))
-    if not len(owner) or not series:
-        return [partials.empty(one.type, need, len(starts)) for one, need in zip(series, needs, strict=True)]
     if is_time_only(node):
-        pieces = yield Aggregate(tuple(series), tuple(needs), lows, highs)
-        if len(owner) == len(starts) and bool((owner == np.arange(len(starts))).all()):
-            return list(pieces)
-        return [partials.reduce_windows(piece, owner, len(starts)) for piece in pieces]
-    gathered = [Gatherer(one.type, need, len(starts)) for one, need in zip(series, needs, strict=True)]
-    source = rows_of(series, node, batch_rows_for(series), within=(int(lows[0]), int(highs[-1])))
-    opened.append(source)
-    while (rows := (yield from source.pull())) is not None:
-        for one, column in zip(gathered, rows.columns, strict=True):
-            one.add(rows.times, column, starts, ends)
-    yield from source.close()
-    opened.remove(source)
-    return [one.result() for one in gathered]
+        return (yield from stored_states(series, needs, starts, ends, bounds(node)))
+    with reserve_states(needs, len(starts)):
+        gathered = [Gatherer(one.type, need, len(starts)) for one, need in zip(series, needs, strict=True)]
+        source = rows_of(series, node, batch_rows_for(series), within=(int(starts[0]), int(ends[-1])))
+        opened.append(source)
+        while (rows := (yield from source.pull())) is not None:
+            for one, column in zip(gathered, rows.columns, strict=True):
+                one.add(rows.times, column, starts, ends)
+        yield from source.close()
+        opened.remove(source)
+        return [one.result() for one in gathered]
 
 
 class AggregateRows(Operator):
@@ -82,7 +117,7 @@ class AggregateRows(Operator):
         for output in outputs:
             for one in output.series:
                 self._needs[one] = self._needs.get(one, Needs.COUNT) | partials.needs_of(output.function)
-        size = min(WINDOWS_MAX, batch_rows, STATES_MAX // (len(self._needs) or 1))
+        size = min(batch_rows, windows_per_run(max(len(self._needs), len(outputs))))
         self._runs = WindowRuns(windows, size, descending=descending, low=low, high=high)
 
     def pull(self) -> Steps[RowBatch | None]:
@@ -90,9 +125,9 @@ class AggregateRows(Operator):
         if run is None or not self._outputs:
             return None
         starts, ends, times = run
-        series = list(self._needs)
-        states = yield from aggregate(series, list(self._needs.values()), starts, ends, self._node, self._opened)
-        known = dict(zip(series, states, strict=True))
+        series, needs, panes = list(self._needs), list(self._needs.values()), Panes(starts, ends)
+        states = yield from aggregate(series, needs, panes.starts, panes.ends, self._node, self._opened)
+        known = dict(zip(series, over_windows(states, panes), strict=True))
         columns = [self._finish(output, [known[one] for one in output.series]) for output in self._outputs]
         rows = RowBatch(times, columns)
         if self._descending:

@@ -14,9 +14,9 @@ from contextvars import ContextVar
 from typing import Any, Protocol, TypeVar
 
 from iotdb_cluster.columns import Array, Column, RowBatch, TextColumn
+from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.interruption import Abandoned, counter_lock, is_brief
 from iotdb_cluster.limits import MIB, QUERY_MEMORY_BYTES, SMALL_QUERY_BYTES, SMALL_QUERY_PART
-from iotdb_cluster.query.errors import refuse
 
 T = TypeVar("T")
 
@@ -78,13 +78,13 @@ class Account:
         if needed > SMALL_QUERY_BYTES:  # large queries must not lock out small ones
             available -= node_limit // SMALL_QUERY_PART
         if needed > query_limit:
-            key = QUERY_KEY
+            key, status = QUERY_KEY, Status.QUERY_PROCESS_ERROR
             text = (
                 f"the query needs more than {query_limit // MIB} MiB of memory for {purpose}: select fewer series or "
                 f"a shorter time range, add a LIMIT, or raise {QUERY_KEY}"
             )
         elif self._node.reserved_bytes + size > available:
-            key = NODE_KEY
+            key, status = NODE_KEY, Status.WRITE_PROCESS_REJECT  # the retryable status for a node short of memory
             text = (
                 f"the node's queries together need more than {node_limit // MIB} MiB of memory, and this one needs "
                 f"more for {purpose}: retry later, close unused result sets, or raise {NODE_KEY}"
@@ -94,7 +94,14 @@ class Account:
         if is_brief():
             raise Abandoned  # the distributed path repeats the query, and counts the refusal
         self._node.refusals[key] += 1
-        raise refuse(text)
+        raise CallerError(status, text)
+
+    @property
+    def available_bytes(self) -> int:
+        """The most that this query could use, given what other queries have reserved."""
+        node_limit = self.limits.node_query_memory_bytes
+        others = self._node.reserved_bytes - self.reserved_bytes
+        return min(self.limits.query_memory_bytes, node_limit - node_limit // SMALL_QUERY_PART - others)
 
     def has_spare(self, size: int) -> bool:
         """Return whether `size` more bytes leave most of both budgets free."""
@@ -155,11 +162,10 @@ class Reservation:
 
 
 def scaled(amount: int) -> int:
-    """Scale a batch size, chosen for the default budget, down to a smaller budget of the current query."""
+    """Scale a batch size, chosen for the default budget, to the memory that the current query can still get."""
     account = _current.get()
-    if account is None or account.limits.query_memory_bytes >= QUERY_MEMORY_BYTES:
-        return amount
-    return max(1, amount * account.limits.query_memory_bytes // QUERY_MEMORY_BYTES)
+    available = QUERY_MEMORY_BYTES if account is None else min(account.available_bytes, QUERY_MEMORY_BYTES)
+    return max(1, amount * max(available, MIB) // QUERY_MEMORY_BYTES)
 
 
 def column_bytes(column: Column) -> int:

@@ -13,7 +13,7 @@ from iotdb_cluster.query import partials
 from iotdb_cluster.query.aggregation import Output, aggregate
 from iotdb_cluster.query.errors import refuse
 from iotdb_cluster.query.filters import Filter, bounds, compile_condition, is_time_only
-from iotdb_cluster.query.operators import Limit, Operator, Pick, WithoutNull
+from iotdb_cluster.query.operators import Limit, Operator, Pick, Slices, WithoutNull, rows_for_width
 from iotdb_cluster.query.plan import Plan, QueryContext, header_of, in_memory
 from iotdb_cluster.query.requests import MatchSeries, Needs, SeriesInfo, Steps
 from iotdb_cluster.query.select import (
@@ -241,6 +241,8 @@ class _DeviceRows(Operator):
         self.types = (DataType.TEXT, *(column.kind for column in columns))
         self._columns, self._devices, self._build = tuple(columns), list(reversed(devices)), build
         self._open: tuple[str, tuple[int, ...], Operator] | None = None
+        self._width = sum(1 + len(column.constant or "") // 8 for column in columns)
+        self._slices = Slices()
 
     def pull(self) -> Steps[RowBatch | None]:
         while True:
@@ -250,7 +252,7 @@ class _DeviceRows(Operator):
                 device = self._devices.pop()
                 self._open = (device, *self._build(device))
             device, where, source = self._open
-            rows = yield from source.pull()
+            rows = yield from self._slices.pull(source, rows_for_width(self._width + len(device) // 8))
             if rows is not None:
                 return _widen(self._columns, device, where, rows)
             self._open = None
@@ -258,6 +260,7 @@ class _DeviceRows(Operator):
 
     def close(self) -> Steps[None]:
         self._devices.clear()
+        self._slices.close()
         current, self._open = self._open, None
         if current is not None:
             yield from current[2].close()

@@ -8,6 +8,7 @@ import numpy as np
 
 from iotdb_cluster.columns import BoolArray, Column, DataType, RowBatch, concat_values
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.query.budget import Reservation, column_bytes, repeated
 from iotdb_cluster.query.errors import refuse_statement
 from iotdb_cluster.query.filters import parse_literal
 from iotdb_cluster.query.operators import Operator, Stage
@@ -127,12 +128,14 @@ class FillWindows(Stage):
             self._carry = yield from self._before(int(rows.times[0]))
         columns = []
         carry = self._carry or []
-        for at, column in enumerate(rows.columns):
-            allowed = np.full(len(rows), self._filled[at])
-            if at in self._last:
-                allowed &= rows.times <= self._last[at]
-            columns.append(_fill_forward(column, carry[at], allowed))
-            carry[at] = _last_value(column, carry[at])
+        with Reservation("FILL") as reservation:
+            for at, column in enumerate(rows.columns):
+                allowed = np.full(len(rows), self._filled[at])
+                if at in self._last:
+                    allowed &= rows.times <= self._last[at]
+                columns.append(_fill_forward(column, carry[at], allowed))
+                reservation.add(column_bytes(columns[-1]))
+                carry[at] = _last_value(column, carry[at])
         out = RowBatch(rows.times, columns)
         if self._descending:
             out = RowBatch(np.ascontiguousarray(rows.times[::-1]), [column[::-1] for column in columns])
@@ -173,4 +176,4 @@ def _fill_forward(column: Column, before: Column, allowed: BoolArray) -> Column:
         concat_values([before.values, column.values]),
         np.concatenate([before.mask(), column.valid]),
     )
-    return joined[source]
+    return repeated(joined, source, "FILL")

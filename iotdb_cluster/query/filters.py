@@ -9,19 +9,19 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
+from functools import reduce
 from typing import Any, TypeAlias
 
 import numpy as np
 import numpy.typing as npt
-import regex
 
 from iotdb_cluster.columns import BoolArray, Column, DataType, Int64Array, TextColumn
 from iotdb_cluster.errors import check
-from iotdb_cluster.interruption import interruption_point, thread_seconds
+from iotdb_cluster.interruption import interruptible
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.query.errors import refuse, refuse_statement
+from iotdb_cluster.query.patterns import compile_regex, like_pattern, search_texts
 from iotdb_cluster.query.requests import SeriesInfo
 from iotdb_cluster.sql.statements import (
     TIME,
@@ -37,14 +37,12 @@ from iotdb_cluster.sql.statements import (
     Or,
     Regexp,
 )
+from iotdb_cluster.sql.times import integer_of
 
 Intervals: TypeAlias = tuple[tuple[int, int], ...]
 """Inclusive intervals of time: ascending, disjoint, and with a gap between neighbours."""
 
-REGEX_SECONDS_MAX = 1.0  # of one text, in CPU time of its thread; what is usual takes microseconds
-REGEX_LONGER_MAX = 4.0  # times as much time as before, where other threads used that up
-REGEX_CHARS_MAX = 4_096
-REGEX_INLINE_SECONDS = 0.001  # of one text, with all other threads waiting
+SHOWN_CHARS_MAX = 200  # of a constant in an error message
 EVER: Intervals = ((INT64_MIN, INT64_MAX),)
 
 
@@ -173,9 +171,8 @@ def evaluate(node: Filter, times: Int64Array, columns: dict[SeriesInfo, Column])
         column = columns[node.series]
         held = node.holds(column)
         return held if column.valid is None else held & column.valid
-    parts = [evaluate(child, times, columns) for child in node.children]
     combine = np.logical_and if isinstance(node, AllOf) else np.logical_or
-    out: BoolArray = combine.reduce(parts)
+    out: BoolArray = reduce(combine, (evaluate(child, times, columns) for child in interruptible(node.children)))
     return out
 
 
@@ -241,7 +238,6 @@ def _time_intervals(condition: Comparison | In) -> Intervals:
     return ((low, INT64_MAX),) if low <= INT64_MAX else ()
 
 
-_INTEGER = re.compile(r"[+-]?[0-9]+")
 _REAL = re.compile(r"\s*[+-]?(NaN|Infinity|([0-9]+\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]+)?)[fFdD]?\s*")
 
 
@@ -256,13 +252,14 @@ def parse_literal(literal: Literal, kind: DataType, name: str) -> bool | int | f
         return text.lower() == "true"
     if kind in (DataType.INT32, DataType.INT64):
         limit = 1 << (31 if kind is DataType.INT32 else 63)
-        if _INTEGER.fullmatch(text) and -limit <= int(text) < limit:
-            return int(text)
+        integer = integer_of(text)
+        if integer is not None and -limit <= integer < limit:
+            return integer
     elif _REAL.fullmatch(text):
         number = float(text.strip().rstrip("fFdD") if text.strip()[-1] in "fFdD" else text)
         with np.errstate(over="ignore"):
             return float(np.float32(number)) if kind is DataType.FLOAT else number
-    raise refuse(f'For input string: "{text}"')
+    raise refuse(f'For input string: "{text[:SHOWN_CHARS_MAX]}"')
 
 
 def _compare_test(series: SeriesInfo, op: CompareOp, literal: Literal) -> Test:
@@ -312,7 +309,7 @@ def _in_test(series: SeriesInfo, literals: Sequence[Literal], wanted: bool) -> T
 
         def holds_text(column: Column) -> BoolArray:
             cells = _texts(column)
-            found: BoolArray = np.logical_or.reduce([cells.equal_to(text) for text in texts])
+            found: BoolArray = reduce(np.logical_or, map(cells.equal_to, interruptible(texts)))
             return found if wanted else ~found
 
         return Test(series, holds_text)
@@ -330,89 +327,6 @@ def _in_test(series: SeriesInfo, literals: Sequence[Literal], wanted: bool) -> T
 
 
 # --- LIKE and REGEXP --------------------------------------------------------------------------------------------------
-def like_pattern(pattern: str) -> str:
-    """The regular expression of a LIKE pattern: % any run, _ one character, a backslash escapes.
-
-    What stands between two % is looked for once, at its first place, so that no text takes long.
-    """
-    runs: list[list[str]] = [[]]
-    at = 0
-    while at < len(pattern):
-        char = pattern[at]
-        if char == "%":
-            runs.append([])
-        elif char == "\\" and at + 1 < len(pattern):
-            at += 1
-            runs[-1].append(re.escape(pattern[at]))
-        else:
-            runs[-1].append("." if char == "_" else re.escape(char))
-        at += 1
-    first, *between = ("".join(run) for run in runs)
-    if not between:
-        return rf"\A{first}\Z"
-    last = between.pop()
-    return rf"\A{first}{''.join(f'(?>.*?{run})' for run in between if run)}.*{last}\Z"
-
-
-@dataclass(frozen=True, slots=True)
-class TextPattern:
-    """A regular expression that gives up where a text takes too long, and does not hold up other threads meanwhile."""
-
-    text: str
-    compiled: Any
-
-    def search(self, text: str) -> bool:
-        return self._within(self.compiled.search, text)
-
-    def fullmatch(self, text: str) -> bool:
-        return self._within(self.compiled.fullmatch, text)
-
-    def _within(self, match: Callable[..., object], text: str) -> bool:
-        """Raises CallerError where matching takes too long: some expressions are exponential in the text."""
-        try:
-            return match(text, timeout=REGEX_INLINE_SECONDS) is not None
-        except TimeoutError:
-            pass
-        # Once more, with the interpreter left to other threads. `regex` counts the CPU time of the whole process, so
-        # where others compute too the time may be up too early: it is tried with as much as it lacked.
-        limit, spent = REGEX_SECONDS_MAX, 0.0
-        while spent < REGEX_SECONDS_MAX:
-            interruption_point()
-            began = thread_seconds()
-            found: bool | None = None
-            with suppress(TimeoutError):
-                found = match(text, timeout=limit, concurrent=True) is not None
-            spent = thread_seconds() - began
-            if found is not None and spent < REGEX_SECONDS_MAX:
-                return found
-            limit *= min(REGEX_LONGER_MAX, 1.1 * REGEX_SECONDS_MAX / max(spent, REGEX_INLINE_SECONDS))
-        raise refuse(
-            f"The regular expression [{self.text[:100]}] takes more than {REGEX_SECONDS_MAX} s on one text: "
-            "write it without nested repetitions"
-        )
-
-
-def compile_regex(pattern: str) -> TextPattern:
-    """Raises CallerError where the pattern is not one, or is too long."""
-    if len(pattern) > REGEX_CHARS_MAX:
-        raise refuse(f"A regular expression has at most {REGEX_CHARS_MAX} characters, this one {len(pattern)}")
-    try:
-        return TextPattern(pattern, regex.compile(pattern))
-    except (regex.error, RecursionError, OverflowError) as error:
-        raise refuse(f"Illegal regular expression [{pattern[:100]}]: {error}") from None
-
-
-def search_texts(texts: TextColumn, matches: Callable[[str], object]) -> BoolArray:
-    """bool[n]: which texts match; equal texts are tried once."""
-    known: dict[bytes, bool] = {}
-    cells = texts.tolist()
-    for cell in cells:
-        if cell not in known:
-            interruption_point()
-            known[cell] = bool(matches(cell.decode("utf-8", "replace")))
-    return np.fromiter((known[cell] for cell in cells), np.bool_, len(cells))
-
-
 def _text_test(series: SeriesInfo, condition: Like | Regexp, negated: bool) -> Test:
     word = "Like" if isinstance(condition, Like) else "Regexp"
     if series.type is not DataType.TEXT:

@@ -8,22 +8,28 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import pairwise
 
 import numpy as np
 
-from iotdb_cluster.columns import Column, DataType, Int64Array, RowBatch, TextColumn
+from iotdb_cluster.columns import Column, DataType, Int64Array, RowBatch
 from iotdb_cluster.interruption import interruptible
-from iotdb_cluster.limits import INT64_MAX, INT64_MIN, SCAN_BATCH_BYTES
+from iotdb_cluster.limits import INT64_MAX, INT64_MIN, KIB, SCAN_BATCH_BYTES
 from iotdb_cluster.query import partials
-from iotdb_cluster.query.joining import Source, next_rows
+from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
+from iotdb_cluster.query.device_rows import device_batches
+from iotdb_cluster.query.joining import Source, concat_rows, next_rows, row_sizes
 from iotdb_cluster.query.partials import Partials
 from iotdb_cluster.query.requests import Needs, Point, SeriesInfo
 from iotdb_cluster.storage import ReadInterface, Statistics, round_values, statistics_of
 
 DEVICE_ROWS_MIN = 256  # rows of one device that are read ahead at least, where a batch has so many
+REFILL_BYTES_MAX = 4 * KIB  # a device with more rows left is not read ahead
 
-WINDOWS_TOGETHER = 1 << 18  # of several series that are computed together
+WINDOWS_TOGETHER = 1 << 16  # of several series that are computed together
+STATISTICS_BYTES = 200  # working memory of storage for one window of one series
+TEXT_WINDOWS_FIRST = 8  # windows of a TEXT series that are computed before the length of its strings is known
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,27 +76,49 @@ def _scan_unit(
         if max(low, visible) <= high:
             wanted = [(series[at].measurement, series[at].type) for at in where]
             sources.append(Source(tuple(where)))
-            readers.append(reader.read_device(device, wanted, max(low, visible), high, ascending, rows_each))
-    while True:
-        for source, batches in zip(sources, readers, strict=True):
-            if source.rows is None and not source.done:
-                source.rows = next(batches, None)
-                source.done = source.rows is None
-        rows = next_rows(sources, types, ascending)
-        if rows is None:
-            return
-        rows = RowBatch(rows.times, [_rounded(one, column) for one, column in zip(series, rows.columns, strict=True)])
-        yield from cut(rows, batch_rows)
+            read = partial(_read, reader, device, wanted, ascending, rows_each)
+            readers.append(device_batches(read, max(low, visible), high, ascending, rows_each, len(devices)))
+    with Reservation("the rows of a scan") as reservation:
+        while True:
+            for source, batches in zip(sources, readers, strict=True):
+                _refill(source, batches, rows_each)
+            rows = next_rows(sources, types, ascending)
+            if rows is None:
+                return
+            if len(sources) > 1:  # otherwise they are a view of the device's page
+                reservation.resize(batch_bytes(rows))
+            columns = [_rounded(one, column) for one, column in zip(series, rows.columns, strict=True)]
+            yield from cut(RowBatch(rows.times, columns), batch_rows)
+
+
+def _read(
+    reader: ReadInterface,
+    device: str,
+    wanted: Sequence[tuple[str, DataType]],
+    ascending: bool,
+    rows: int,
+    low: int,
+    high: int,
+) -> Iterator[RowBatch]:
+    return reader.read_device(device, wanted, low, high, ascending, rows)
+
+
+def _refill(source: Source, batches: Iterator[RowBatch], batch_rows: int) -> None:
+    """Read the next batch, also if a few rows are left: they would end the next join almost at once."""
+    left = source.rows
+    if source.done or (left is not None and (len(left) > batch_rows // 8 or left.nbytes > REFILL_BYTES_MAX)):
+        return
+    rows = next(batches, None)
+    source.done = rows is None
+    if rows is not None:
+        source.rows = rows if left is None else concat_rows([left, rows])
 
 
 def cut(rows: RowBatch, batch_rows: int) -> Iterator[RowBatch]:
     """In pieces of at most so many rows, and of about `SCAN_BATCH_BYTES` where there are more than one."""
-    if rows.nbytes > SCAN_BATCH_BYTES:
-        sizes = np.full(len(rows), 8 * (1 + len(rows.columns)), np.int64)
-        for column in rows.columns:
-            if isinstance(column.values, TextColumn):
-                sizes += column.values.lengths
-        batches = np.cumsum(sizes) // SCAN_BATCH_BYTES
+    batch_size = scaled(SCAN_BATCH_BYTES)
+    if rows.nbytes > batch_size:
+        batches = np.cumsum(row_sizes(rows)) // batch_size
         cuts = [0, *(np.flatnonzero(np.diff(batches)) + 1).tolist(), len(rows)]
     else:
         cuts = [0, len(rows)]
@@ -109,18 +137,41 @@ def aggregate(
     alike: dict[tuple[DataType, Needs, int | None, int], list[int]] = {}
     for at, (one, need) in enumerate(zip(series, needs, strict=True)):
         alike.setdefault((one.type, need, one.decimals, one.visible_from), []).append(at)
-    together = max(1, WINDOWS_TOGETHER // (len(starts) or 1))
-    for (kind, need, _, visible), places in alike.items():
-        met = _units_met(units, np.maximum(starts, visible), ends)
-        for begin in range(0, len(places), together):
-            some = places[begin : begin + together]
-            if need & Needs.SUM and kind is DataType.BOOLEAN:
-                states = [_of_truth_values(met, series[at], need, starts, ends) for at in some]
-            else:
-                states = _states([unit.reader for unit in met], [series[at] for at in some], need, starts, ends)
-            for at, state in zip(some, states, strict=True):
-                out[at] = state
+    together = max(1, scaled(WINDOWS_TOGETHER) // (len(starts) or 1))
+    window_bytes = sum(map(partials.state_bytes, needs)) + STATISTICS_BYTES * min(together, len(series))
+    with Reservation("aggregation states", len(starts) * window_bytes) as reservation:
+        for (kind, need, _, visible), places in alike.items():
+            met = _units_met(units, np.maximum(starts, visible), ends)
+            readers = [unit.reader for unit in met]
+            for begin in range(0, len(places), together):
+                some = places[begin : begin + together]
+                if need & Needs.SUM and kind is DataType.BOOLEAN:
+                    states = [_of_truth_values(met, series[at], need, starts, ends) for at in some]
+                elif need & Needs.ENDS and kind is DataType.TEXT and len(starts):
+                    states = [_of_texts(readers, series[at], need, starts, ends, reservation) for at in some]
+                else:
+                    states = _states(readers, [series[at] for at in some], need, starts, ends)
+                for at, state in zip(some, states, strict=True):
+                    out[at] = state
     return out
+
+
+def _of_texts(
+    readers: Sequence[ReadInterface],
+    series: SeriesInfo,
+    need: Needs,
+    starts: Int64Array,
+    ends: Int64Array,
+    reservation: Reservation,
+) -> Partials:
+    """Compute first and last strings in steps of about `SCAN_BATCH_BYTES`, each charged before the next begins."""
+    parts, first, count = [], 0, TEXT_WINDOWS_FIRST
+    while first < len(starts):
+        parts += _states(readers, [series], need, starts[first : first + count], ends[first : first + count])
+        size = partials.text_bytes(parts[-1])
+        reservation.add(2 * size)
+        first, count = first + count, max(1, min(4 * count, count * SCAN_BATCH_BYTES // max(size, 1)))
+    return partials.concat(parts)
 
 
 def _units_met(units: Sequence[Unit], starts: Int64Array, ends: Int64Array) -> list[Unit]:
@@ -186,16 +237,23 @@ def _from_statistics(kind: DataType, need: Needs, found: Statistics) -> Partials
 def last(units: Sequence[Unit], series: Sequence[SeriesInfo], low: int) -> list[Point | None]:
     """The newest visible point of each series at or after `low`, exact."""
     out: list[Point | None] = []
-    for one in series:
-        lowest = max(low, one.visible_from)
-        found = None
-        for unit in interruptible(reversed(units)):
-            if unit.high >= lowest:
-                found = unit.reader.last(one.device, one.measurement, one.type, lowest)
-                if found is not None:
-                    break
-        out.append(None if found is None else Point(*found))
+    with Reservation("the last values") as reservation:
+        for one in series:
+            lowest = max(low, one.visible_from)
+            found = None
+            for unit in interruptible(reversed(units)):
+                if unit.high >= lowest:
+                    found = unit.reader.last(one.device, one.measurement, one.type, lowest)
+                    if found is not None:
+                        break
+            out.append(None if found is None else Point(*found))
+            _charge(reservation, out[-1])
     return out
+
+
+def _charge(reservation: Reservation, point: Point | None) -> None:
+    if point is not None and isinstance(point.value, bytes):
+        reservation.add(2 * len(point.value))  # and its copy in the response
 
 
 def nearest(
@@ -203,6 +261,7 @@ def nearest(
 ) -> list[tuple[Point | None, Point | None]]:
     """For each series the newest point in [low, time] and the oldest in [time, high]."""
     out: list[tuple[Point | None, Point | None]] = []
+    reservation = Reservation("the values for FILL")
     for one in series:
         lowest = max(low, one.visible_from)
         previous = following = None
@@ -218,6 +277,9 @@ def nearest(
                 if following is not None:
                     break
         out.append((_point(one, previous), _point(one, following)))
+        for point in out[-1]:
+            _charge(reservation, point)
+    reservation.release()
     return out
 
 

@@ -7,7 +7,21 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from iotdb_cluster.columns import BoolArray, Column, DataType, Int64Array, RowBatch, TextColumn, Values, concat_values
+from iotdb_cluster.columns import (
+    BoolArray,
+    Column,
+    DataType,
+    Int64Array,
+    RowBatch,
+    TextColumn,
+    Values,
+    concat_columns,
+    concat_values,
+)
+from iotdb_cluster.errors import InvariantViolation
+from iotdb_cluster.query.budget import scaled
+
+JOINED_CELLS_MAX = 1_000_000  # of one joined batch; if the sources share no times, most of them are null
 
 
 def drop_empty_rows(batch: RowBatch) -> RowBatch:
@@ -18,6 +32,23 @@ def drop_empty_rows(batch: RowBatch) -> RowBatch:
     return batch if some.all() else batch[some]
 
 
+def concat_rows(parts: Sequence[RowBatch]) -> RowBatch:
+    """Return the rows of the parts (at least one), one after another."""
+    if len(parts) == 1:
+        return parts[0]
+    columns = [concat_columns(cells) for cells in zip(*(part.columns for part in parts), strict=True)]
+    return RowBatch(np.concatenate([part.times for part in parts]), columns)
+
+
+def row_sizes(rows: RowBatch) -> Int64Array:
+    """Return the approximate bytes of each row."""
+    sizes = np.full(len(rows), 8 * (1 + len(rows.columns)), np.int64)
+    for column in rows.columns:
+        if isinstance(column.values, TextColumn):
+            sizes += column.values.lengths
+    return sizes
+
+
 @dataclass(slots=True)
 class Source:
     """A source of a join: which of the join's columns it gives, its rows not yet given, whether it gives no more."""
@@ -26,9 +57,21 @@ class Source:
     rows: RowBatch | None = None
     done: bool = False
 
+    def take(self, count: int) -> RowBatch:
+        """Remove and return the first rows."""
+        rows, self.rows = self.rows, None
+        if rows is None:
+            raise InvariantViolation("rows are taken from an empty source")
+        if count == len(rows):
+            return rows
+        self.rows = rows[count:]
+        return rows[:count]
 
-def _until(times: Int64Array, horizon: int, ascending: bool) -> int:
+
+def _until(times: Int64Array, horizon: int | None, ascending: bool) -> int:
     """How many of the first rows lie at the horizon or before it in the order of the rows."""
+    if horizon is None:
+        return len(times)
     if ascending:
         return int(np.searchsorted(times, horizon, "right"))
     return len(times) - int(np.searchsorted(times[::-1], horizon, "left"))
@@ -57,17 +100,10 @@ def _scatter(kind: DataType, count: int, cells: list[tuple[Int64Array, Column]])
     return Column(kind, values, None if valid.all() else valid)
 
 
-def join_rows(
-    parts: Sequence[tuple[tuple[int, ...], RowBatch]], types: Sequence[DataType], ascending: bool
+def _join_rows(
+    parts: Sequence[tuple[tuple[int, ...], RowBatch]], times: Int64Array, types: Sequence[DataType], ascending: bool
 ) -> RowBatch:
-    """Rows of several sources, each in order, joined by time; a column that a source does not have is null there."""
-    if len(parts) == 1 and parts[0][0] == tuple(range(len(types))):
-        return parts[0][1]
-    if len(parts) == 1:
-        times = parts[0][1].times
-    else:
-        times = np.unique(np.concatenate([rows.times for _, rows in parts]))
-        times = times if ascending else np.ascontiguousarray(times[::-1])
+    """Join the rows of several sources at their united times; a column that a source does not have is null there."""
     cells: list[list[tuple[Int64Array, Column]]] = [[] for _ in types]
     for columns, rows in parts:
         if len(rows) == len(times):
@@ -92,17 +128,31 @@ def join_rows(
 def next_rows(sources: Sequence[Source], types: Sequence[DataType], ascending: bool) -> RowBatch | None:
     """The next rows, once every source that is not done has some; None where none has any.
 
-    Given are the rows up to the horizon: the least of the last times of the sources that may still give more.
+    Given are the rows up to the horizon: the least of the last times of the sources that may still give more. The
+    batch ends earlier if it would exceed `JOINED_CELLS_MAX`.
     """
     lasts = [int(source.rows.times[-1]) for source in sources if source.rows is not None and not source.done]
     horizon = (min(lasts) if ascending else max(lasts)) if lasts else None
-    parts = []
-    for source in sources:
-        rows = source.rows
-        if rows is None:
-            continue
-        count = len(rows) if horizon is None else _until(rows.times, horizon, ascending)
-        if count:
-            parts.append((source.columns, rows if count == len(rows) else rows[:count]))
-        source.rows = None if count == len(rows) else rows[count:]
-    return join_rows(parts, types, ascending) if parts else None
+    ready = [(source, _until(source.rows.times, horizon, ascending)) for source in sources if source.rows is not None]
+    ready = [(source, count) for source, count in ready if count]
+    if not ready:
+        return None
+    if len(ready) == 1 and ready[0][0].columns == tuple(range(len(types))):
+        return ready[0][0].take(ready[0][1])
+    rows_max = max(1, scaled(JOINED_CELLS_MAX) // len(types))
+    heads = [source.rows.times[: min(count, rows_max)] for source, count in ready if source.rows is not None]
+    times = _united(heads, ascending)
+    if len(times) >= rows_max:
+        times = times[:rows_max]
+        ready = [
+            (source, _until(head, int(times[-1]), ascending)) for (source, _), head in zip(ready, heads, strict=True)
+        ]
+    parts = [(source.columns, source.take(count)) for source, count in ready if count]
+    return _join_rows(parts, times, types, ascending)
+
+
+def _united(times: Sequence[Int64Array], ascending: bool) -> Int64Array:
+    if len(times) == 1:
+        return times[0]
+    united = np.unique(np.concatenate(times))
+    return united if ascending else np.ascontiguousarray(united[::-1])

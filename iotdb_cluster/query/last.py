@@ -7,6 +7,7 @@ from collections.abc import Sequence
 import numpy as np
 
 from iotdb_cluster.columns import Column, DataType, RowBatch
+from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.errors import refuse
 from iotdb_cluster.query.filters import Filter, Intervals, bounds, is_time_only, times_within
 from iotdb_cluster.query.operators import Operator
@@ -36,9 +37,12 @@ class LastRows(Operator):
 
     def pull(self) -> Steps[RowBatch | None]:
         rows: list[tuple[str, SeriesInfo, Point]] = []
-        while self._series and self._intervals and (self._order or not rows):
-            series, self._series = self._series[:SERIES_MAX], self._series[SERIES_MAX:]
-            rows += yield from self._newest(series)
+        with Reservation("the last values") as reservation:
+            while self._series and self._intervals and (self._order or not rows):
+                series, self._series = self._series[:SERIES_MAX], self._series[SERIES_MAX:]
+                newest = yield from self._newest(series)
+                reservation.add(3 * sum(len(point.value) for _, one, point in newest if one.type is DataType.TEXT))
+                rows += newest
         if not rows:
             return None
         if self._order:

@@ -6,25 +6,31 @@ may be called at any time, more than once.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import numpy as np
 
 from iotdb_cluster.columns import Column, DataType, RowBatch
 from iotdb_cluster.limits import SCAN_BATCH_ROWS
+from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
 from iotdb_cluster.query.filters import Filter, evaluate
 from iotdb_cluster.query.joining import Source, drop_empty_rows, next_rows
 from iotdb_cluster.query.requests import CloseScan, OpenScan, Pull, SeriesInfo, Steps
 
 CELLS_MAX = 1_000_000  # cells of one batch: a wide query gets fewer rows at once
 BATCH_ROWS_MIN = 64
+TEXT_STREAMS_MAX = 8  # pulled in one request: the size of their batches is known only when they arrive
 
 
 def batch_rows_for(series: Sequence[SeriesInfo]) -> int:
     """Rows of one batch of each stream, so that what is held of all streams stays bounded."""
     groups = len({one.storage_group_id for one in series}) or 1
-    rows = min(SCAN_BATCH_ROWS // groups, CELLS_MAX // (len(series) or 1))
-    return min(max(rows, BATCH_ROWS_MIN), SCAN_BATCH_ROWS)
+    return max(min(SCAN_BATCH_ROWS // groups, rows_for_width(len(series))), BATCH_ROWS_MIN)
+
+
+def rows_for_width(cells: int) -> int:
+    """Return the rows of one batch whose rows have so many cells of 8 bytes."""
+    return max(1, min(SCAN_BATCH_ROWS, scaled(CELLS_MAX) // (cells or 1)))
 
 
 class Operator:
@@ -37,6 +43,32 @@ class Operator:
 
     def close(self) -> Steps[None]:
         yield from ()
+
+
+class Slices:
+    """Pulls batches in slices, for an operator whose rows are much larger than those of its source."""
+
+    def __init__(self) -> None:
+        self.rest: RowBatch | None = None  # of the current batch
+        self._reservation = Reservation("a batch of rows")
+
+    def pull(self, source: Operator, rows_max: int | Callable[[RowBatch], int]) -> Steps[RowBatch | None]:
+        """Return the next rows; `rows_max` may depend on the rows that are left of the batch."""
+        rows, self.rest = self.rest, None
+        if rows is None and (rows := (yield from source.pull())) is None:
+            return None
+        count = rows_max if isinstance(rows_max, int) else rows_max(rows)
+        if len(rows) <= count:
+            self._reservation.release()
+            return rows
+        if not self._reservation.size:
+            self._reservation.resize(batch_bytes(rows))
+        self.rest = rows[count:]
+        return rows[:count]
+
+    def close(self) -> None:
+        self.rest = None
+        self._reservation.release()
 
 
 class Memory(Operator):
@@ -60,6 +92,18 @@ class _Join(Operator):
         self.types = tuple(types)
         self._ascending = ascending
         self._sources: list[Source] = []
+        self._reservation = Reservation("the rows of a scan")
+        self._charged: dict[int, int] = {}  # bytes of the latest batch, by the index of its source
+
+    def _receive(self, index: int, rows: RowBatch | None) -> None:
+        size = batch_bytes(rows)
+        self._reservation.add(size - self._charged.get(index, 0))
+        self._charged[index] = size
+        self._sources[index].rows, self._sources[index].done = rows, rows is None
+
+    def _release(self) -> None:
+        self._charged.clear()
+        self._reservation.release()
 
     def _refill(self) -> Steps[None]:
         raise NotImplementedError
@@ -92,14 +136,16 @@ class Scan(_Join):
                 self._streams = [stream.id for stream in streams]
                 self._sources = [Source(tuple(stream.columns)) for stream in streams]
         hungry = [at for at, source in enumerate(self._sources) if source.rows is None and not source.done]
-        if not hungry:
-            return
-        batches = yield Pull(tuple(self._streams[at] for at in hungry))
-        for at, rows in zip(hungry, batches, strict=True):
-            self._sources[at].rows, self._sources[at].done = rows, rows is None
+        together = TEXT_STREAMS_MAX if DataType.TEXT in self.types else len(hungry)
+        while hungry:
+            some, hungry = hungry[:together], hungry[together:]
+            batches = yield Pull(tuple(self._streams[at] for at in some))
+            for at, rows in zip(some, batches, strict=True):
+                self._receive(at, rows)
 
     def close(self) -> Steps[None]:
         streams, self._streams, self._sources, self._opened = self._streams, [], [], True
+        self._release()
         if streams:
             yield CloseScan(tuple(streams))
 
@@ -116,12 +162,12 @@ class Union(_Join):
             base += len(operator.types)
 
     def _refill(self) -> Steps[None]:
-        for source, operator in zip(self._sources, self._operators, strict=True):
+        for index, (source, operator) in enumerate(zip(self._sources, self._operators, strict=True)):
             if source.rows is None and not source.done:
-                source.rows = yield from operator.pull()
-                source.done = source.rows is None
+                self._receive(index, (yield from operator.pull()))
 
     def close(self) -> Steps[None]:
+        self._release()
         for source, operator in zip(self._sources, self._operators, strict=True):
             source.done = True
             yield from operator.close()
@@ -156,6 +202,18 @@ class Stage(Operator):
         self._source = source
 
     def close(self) -> Steps[None]:
+        return self._source.close()
+
+
+class SlicedStage(Stage):
+    """A stage that takes its source's batches through `Slices`."""
+
+    def __init__(self, source: Operator, types: Sequence[DataType] | None = None) -> None:
+        super().__init__(source, types)
+        self._slices = Slices()
+
+    def close(self) -> Steps[None]:
+        self._slices.close()
         return self._source.close()
 
 
@@ -250,13 +308,13 @@ class LimitEach(Stage):
         return None
 
 
-class Pick(Stage):
-    """Some of the columns, in any order."""
+class Pick(SlicedStage):
+    """Some of the columns, in any order; a column may appear many times."""
 
     def __init__(self, source: Operator, columns: Sequence[int]) -> None:
         super().__init__(source, [source.types[at] for at in columns])
         self._columns = tuple(columns)
 
     def pull(self) -> Steps[RowBatch | None]:
-        rows = yield from self._source.pull()
+        rows = yield from self._slices.pull(self._source, rows_for_width(len(self._columns)))
         return None if rows is None else RowBatch(rows.times, [rows.columns[at] for at in self._columns])

@@ -9,7 +9,7 @@ Values are ordered as Java's Double.compare orders them: NaN above every other n
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, TypeAlias
 
 import numpy as np
@@ -17,7 +17,8 @@ import numpy.typing as npt
 
 from iotdb_cluster.columns import BoolArray, Column, DataType, Int64Array, TextColumn, Values, concat_values, spread
 from iotdb_cluster.errors import check
-from iotdb_cluster.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.limits import INT64_MAX, INT64_MIN, SCAN_BATCH_BYTES
+from iotdb_cluster.query.budget import Reservation, repeated
 from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.storage import merged_sums, segment_bounds
 
@@ -276,6 +277,34 @@ def reduce_windows(part: Partials, owner: Int64Array, windows: int) -> Partials:
     return out
 
 
+def reduce_pieces(pieces: Sequence[Partials], index: Int64Array | None, owner: Int64Array, windows: int) -> Partials:
+    """As `reduce_windows` over the concatenated pieces; `index` selects among them, with repetitions (None: all)."""
+    part = pieces[0] if len(pieces) == 1 else concat(pieces)
+    if index is None:
+        return reduce_windows(part, owner, windows)
+    if not isinstance(part.first, TextColumn) or part.last is None:
+        return reduce_windows(take(part, index), owner, windows)
+    # Reduce positions in place of strings, so that only the chosen strings are copied.
+    positions = np.arange(len(part))
+    numbered = replace(part, type=DataType.INT64, first=positions, last=positions)
+    out = reduce_windows(take(numbered, index), owner, windows)
+    full = np.flatnonzero(out.count)
+    first, last = (
+        spread(repeated(Column(part.type, texts), np.asarray(chosen)[full], "aggregated strings").values, full, windows)
+        for texts, chosen in ((part.first, out.first), (part.last, out.last))
+    )
+    return replace(out, type=part.type, first=first, last=last)
+
+
+def state_bytes(needs: Needs) -> int:
+    """Return the size of the state of one window, without the bytes of strings."""
+    return 24 + 16 * needs.bit_count()
+
+
+def text_bytes(part: Partials) -> int:
+    return sum(values.nbytes for values in (part.first, part.last) if isinstance(values, TextColumn))
+
+
 # --- batch by batch ---------------------------------------------------------------------------------------------------
 class Gatherer:
     """The states of one series over w windows, gathered batch by batch in order of time."""
@@ -284,6 +313,8 @@ class Gatherer:
         self._kind, self._needs, self._windows = kind, needs, windows
         self._parts: list[Partials] = []
         self._owners: list[Int64Array] = []
+        self._texts = Reservation("aggregated strings")
+        self._reduce_at = SCAN_BATCH_BYTES
 
     def add(self, times: Int64Array, column: Column, starts: Int64Array, ends: Int64Array) -> None:
         low = int(np.searchsorted(ends, times[0], "left"))
@@ -291,9 +322,10 @@ class Gatherer:
         part = of_points(times, column, starts[low:high], ends[low:high], self._needs)
         full = np.flatnonzero(part.count)
         if len(full):
+            self._texts.add(2 * text_bytes(part))
             self._parts.append(take(part, full))
             self._owners.append(full + low)
-        if len(self._parts) >= PIECES_MAX:
+        if len(self._parts) >= PIECES_MAX or (len(self._parts) > 1 and self._texts.size > self._reduce_at):
             self._reduce()
 
     def _reduce(self) -> None:
@@ -302,8 +334,12 @@ class Gatherer:
         place = np.cumsum(np.concatenate(([0], owner[1:] != owner[:-1])))
         self._parts = [reduce_windows(joined, place, len(begin))]
         self._owners = [owner[begin]]
+        self._texts.resize(2 * text_bytes(self._parts[0]))
+        self._reduce_at = max(SCAN_BATCH_BYTES, 2 * self._texts.size)
 
     def result(self) -> Partials:
+        """Return the states; the caller accounts for their memory from here on."""
+        self._texts.release()
         if not self._parts:
             return empty(self._kind, self._needs, self._windows)
         return reduce_windows(concat(self._parts), np.concatenate(self._owners), self._windows)

@@ -7,8 +7,12 @@ from dataclasses import dataclass
 from datetime import UTC, tzinfo
 from typing import Any, TypeVar
 
-from iotdb_cluster.columns import Column, DataType, RowBatch, concat_columns
+import numpy as np
+
+from iotdb_cluster.columns import Column, DataType, RowBatch
 from iotdb_cluster.limits import QUERY_SERIES_MAX, RESPONSE_BYTES_MAX, SCAN_BATCH_ROWS
+from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
+from iotdb_cluster.query.joining import concat_rows
 from iotdb_cluster.query.operators import Memory, Operator
 from iotdb_cluster.query.requests import Request, Steps
 from iotdb_cluster.releases import Release
@@ -95,6 +99,7 @@ class Plan:
         self._source = source
         self._rest: RowBatch | None = None
         self._ended = False
+        self._reservation = Reservation("a block of results")
 
     def fetch(self, rows: int) -> Steps[RowBatch]:
         """The next `rows` rows (at least one), or fewer; no rows at all behind the end of the result.
@@ -104,7 +109,8 @@ class Plan:
         runs: list[RowBatch] = []  # each of `PARTS_JOINED_MAX` parts: joining all at the end could hold up the loop
         parts: list[RowBatch] = []
         have = held = 0
-        while have < rows and held < RESPONSE_BYTES_MAX:
+        size_max = scaled(RESPONSE_BYTES_MAX)
+        while have < rows and held < size_max:
             batch, self._rest = self._rest, None
             if batch is None:
                 batch = None if self._ended else (yield from self._source.pull())
@@ -116,12 +122,16 @@ class Plan:
             parts.append(batch)
             have += len(batch)
             held += batch.nbytes
+            self._reservation.resize(2 * held + batch_bytes(self._rest))  # the parts and their concatenation
             if len(parts) == PARTS_JOINED_MAX:
                 runs.append(_joined(parts, self._types))
                 parts = []
         if self._ended:
             yield from self._source.close()
-        return _joined([*runs, *parts], self._types)
+        block = _joined([*runs, *parts], self._types)
+        # What a response cannot carry of a full block waits in the client's cursor.
+        self._reservation.resize(batch_bytes(self._rest) + (held if held >= RESPONSE_BYTES_MAX else 0))
+        return block
 
     def look_ahead(self) -> Steps[None]:
         """Have `ended` say for certain whether rows are left, which may read the next ones."""
@@ -144,18 +154,12 @@ class Plan:
     def close(self) -> Steps[None]:
         """Give back what the query holds open; may be called more than once."""
         self._ended, self._rest = True, None
+        self._reservation.release()
         yield from self._source.close()
 
 
 def _joined(parts: list[RowBatch], types: Sequence[DataType]) -> RowBatch:
-    if len(parts) == 1:
-        return parts[0]
-    if not parts:
-        nothing = [Column.nulls(kind, 0) for kind in types]
-        return RowBatch(Column.nulls(DataType.INT64, 0).values, nothing)  # type: ignore[arg-type]
-    times = concat_columns([Column(DataType.INT64, part.times) for part in parts]).values
-    columns = [concat_columns(list(cells)) for cells in zip(*(part.columns for part in parts), strict=True)]
-    return RowBatch(times, columns)  # type: ignore[arg-type]
+    return concat_rows(parts) if parts else RowBatch(np.zeros(0, np.int64), [Column.nulls(kind, 0) for kind in types])
 
 
 def in_memory(header: Header, rows: RowBatch | None) -> Plan:

@@ -13,7 +13,16 @@ from iotdb_cluster.query.errors import refuse, refuse_statement
 from iotdb_cluster.query.fill import FillRow, FillWindows
 from iotdb_cluster.query.filters import Filter, compile_condition, is_time_only
 from iotdb_cluster.query.last import LAST_COLUMNS, LastRows, last_times
-from iotdb_cluster.query.operators import Limit, LimitEach, Operator, Pick, Union, WithoutNull
+from iotdb_cluster.query.operators import (
+    BATCH_ROWS_MIN,
+    Limit,
+    LimitEach,
+    Operator,
+    Pick,
+    Union,
+    WithoutNull,
+    rows_for_width,
+)
 from iotdb_cluster.query.partials import NUMERIC, RESULT_TYPES
 from iotdb_cluster.query.plan import Header, Plan, QueryContext, header_of, in_memory
 from iotdb_cluster.query.requests import MatchSeries, SeriesInfo, Steps
@@ -418,6 +427,7 @@ def _udtf_source(
     common = [at for at, (_, call) in enumerate(columns) if call is None or not call.own_scan]
     operators: list[Operator] = []
     order: list[int] = []
+    rows = min(context.batch_rows, max(BATCH_ROWS_MIN, rows_for_width(2 * len(columns))))  # of each scan
     if common:
         series = list(dict.fromkeys(columns[at][0] for at in common))
         source = raw_source(select, context, series, node)
@@ -426,7 +436,7 @@ def _udtf_source(
     for at, (one, call) in enumerate(columns):
         if call is not None and call.own_scan:
             descending = select.descending and not call.ascending_source
-            source = rows_of([one], node, context.batch_rows, descending=descending)
+            source = rows_of([one], node, rows, descending=descending)
             operators.append(call.operator(source, select.descending))
             order.append(at)
     joined = operators[0] if len(operators) == 1 else Union(operators, ascending=not select.descending)

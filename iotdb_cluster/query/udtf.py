@@ -16,10 +16,13 @@ import numpy.typing as npt
 
 from iotdb_cluster.columns import Column, DataType, Int64Array, RowBatch, TextColumn, concat_columns
 from iotdb_cluster.errors import check
+from iotdb_cluster.query.budget import Reservation, batch_bytes
 from iotdb_cluster.query.errors import refuse
-from iotdb_cluster.query.filters import compile_regex, search_texts
-from iotdb_cluster.query.operators import Operator, Stage
+from iotdb_cluster.query.joining import concat_rows
+from iotdb_cluster.query.operators import Operator, SlicedStage, Stage, rows_for_width
+from iotdb_cluster.query.patterns import TextPattern, compile_regex, search_texts
 from iotdb_cluster.query.requests import SeriesInfo, Steps
+from iotdb_cluster.sql.times import integer_of
 
 Array: TypeAlias = npt.NDArray[Any]
 NUMBERS = (DataType.INT32, DataType.INT64, DataType.FLOAT, DataType.DOUBLE)
@@ -66,6 +69,7 @@ class Call:
     name: str
     type: DataType
     argument: str = ""
+    pattern: TextPattern | None = None  # of STRING_MATCHES
 
     @property
     def own_scan(self) -> bool:
@@ -76,10 +80,10 @@ class Call:
         check(not self.own_scan, "%s is no function of one cell", self.name)
         values = column.values
         if isinstance(values, TextColumn):
-            if self.name == "STRING_CONTAINS":
+            if self.pattern is None:
                 found = search_texts(values, lambda text: self.argument in text)
             else:
-                found = search_texts(values, compile_regex(self.argument).fullmatch)
+                found = search_texts(values, self.pattern.fullmatch)
             return Column(DataType.BOOLEAN, found, column.valid)
         with np.errstate(all="ignore"):
             if self.name == "ABS":
@@ -139,20 +143,20 @@ def bind(name: str, one: SeriesInfo, pairs: Sequence[tuple[str, str]]) -> Call:
         return Call(key, DataType.BOOLEAN, _attribute(attributes, "s"))
     if key == "STRING_MATCHES":
         regex = _attribute(attributes, "regex")
-        compile_regex(regex)
-        return Call(key, DataType.BOOLEAN, regex)
+        return Call(key, DataType.BOOLEAN, regex, compile_regex(regex))
     if key in ("TOP_K", "BOTTOM_K"):
         k = _attribute(attributes, "k")
-        if not (k.strip("+-").isdecimal() and 0 < int(k) <= K_MAX):
+        number = integer_of(k) or 0
+        if not 0 < number <= K_MAX:
             raise refuse(f"k has to be greater than 0 and less than or equal to {K_MAX}.")
-        return Call(key, one.type, k)
+        return Call(key, one.type, str(number))
     if key == "TIME_DIFFERENCE":
         return Call(key, DataType.INT64)
     same = key in ("ABS", "DIFFERENCE", "NON_NEGATIVE_DIFFERENCE")
     return Call(key, one.type if same else DataType.DOUBLE)
 
 
-class Compute(Stage):
+class Compute(SlicedStage):
     """Each output is a column of the source as it is, or a function of one."""
 
     def __init__(self, source: Operator, outputs: Sequence[tuple[int, Call | None]]) -> None:
@@ -160,7 +164,7 @@ class Compute(Stage):
         self._outputs = tuple(outputs)
 
     def pull(self) -> Steps[RowBatch | None]:
-        rows = yield from self._source.pull()
+        rows = yield from self._slices.pull(self._source, rows_for_width(len(self._outputs)))
         if rows is None:
             return None
         columns = [rows.columns[at] if call is None else call.apply(rows.columns[at]) for at, call in self._outputs]
@@ -221,12 +225,11 @@ class _Best(Stage):
             return None
         self._done = True
         best: RowBatch | None = None
-        while (rows := (yield from self._source.pull())) is not None:
-            if best is not None:
-                times = np.concatenate([best.times, rows.times])
-                rows = RowBatch(times, [concat_columns([best.columns[0], rows.columns[0]])])
-            where = self._choose(rows.columns[0])
-            best = rows[where]
+        with Reservation("TOP_K and BOTTOM_K") as reservation:
+            while (rows := (yield from self._source.pull())) is not None:
+                reservation.resize(3 * (batch_bytes(best) + batch_bytes(rows)))
+                rows = rows if best is None else concat_rows([best, rows])
+                best = rows[self._choose(rows.columns[0])]
         if best is not None and self._descending:
             best = best[::-1]
         return best

@@ -8,6 +8,8 @@ from typing import Protocol, TypeAlias
 import numpy as np
 
 from iotdb_cluster.columns import Int64Array
+from iotdb_cluster.errors import CallerError
+from iotdb_cluster.interruption import interruptible
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.precision import PER_SECOND
 from iotdb_cluster.query.errors import refuse
@@ -18,7 +20,7 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class Windows(Protocol):
-    """Windows in ascending order, disjoint."""
+    """Windows in ascending order of their starts; they may overlap."""
 
     def __len__(self) -> int: ...
 
@@ -116,12 +118,17 @@ def add_months(time: int, months: int, zone: tzinfo, precision: str = "ms") -> i
 
 
 class MonthWindows:
-    """As `FixedWindows`, where interval or step count calendar months, each from `start` on."""
+    """As `FixedWindows`, where interval or step count calendar months, each from `start` on.
+
+    Left-open windows are shifted by one unit after the months are added.
+    """
 
     def __init__(self, start: int, end: int, interval: tuple[int, int], step: tuple[int, int], left_open: bool,
                  zone: tzinfo, precision: str = "ms") -> None:  # fmt: skip
         self._start, self._end, self._interval, self._step = start, end, interval, step
         self._left_open, self._zone, self._precision = left_open, zone, precision
+        for time in (start, end):
+            add_months(time, 1, zone, precision)  # refuses a range beyond the calendar
         low, high = 0, 1
         while self._begin(high) < end:
             low, high = high, high * 2
@@ -141,28 +148,28 @@ class MonthWindows:
         return self._later(self._begin(k), months) + fixed
 
     def _later(self, time: int, months: int) -> int:
-        return add_months(time, months, self._zone, self._precision)
+        try:
+            return add_months(time, months, self._zone, self._precision)
+        except CallerError:  # beyond the calendar, and so after the end of the range
+            return self._end
 
     def __len__(self) -> int:
-        return self._count
+        return min(self._count, INT64_MAX)
 
     def slice(self, low: int, high: int) -> Bounds:
-        which = range(low, min(high, self._count))
-        starts = np.array([self._begin(k) for k in which], np.int64)
-        ends = np.array([min(self._stop(k), self._end) - 1 for k in which], np.int64)
-        # A clamped day (31 January, 28 February) may make one window reach into the next: it ends before it.
-        ends[:-1] = np.minimum(ends[:-1], starts[1:] - 1)
+        which, shift = range(low, min(high, self._count)), int(self._left_open)
+        starts = np.array([self._begin(k) + shift for k in interruptible(which)], np.int64)
+        ends = np.array([min(self._stop(k), self._end) - 1 + shift for k in interruptible(which)], np.int64)
         return starts, ends, _row_times(starts, ends, self._left_open)
 
 
 def windows_of(group_by: GroupByTime, zone: tzinfo, precision: str = "ms") -> Windows:
     """Raises CallerError for an empty interval."""
-    shift = 1 if group_by.left_open else 0
-    start, end = group_by.start + shift, group_by.end + shift
-    interval, step = group_by.interval, group_by.step
+    start, end, interval, step = group_by.start, group_by.end, group_by.interval, group_by.step
     if interval.total <= 0 or step.total <= 0:
         raise refuse("The second parameter time interval should be a positive integer.")
     if interval.months or step.months:
         lengths = (interval.months, interval.fixed), (step.months, step.fixed)
         return MonthWindows(start, end, *lengths, group_by.left_open, zone, precision)
-    return FixedWindows(start, end, interval.fixed, step.fixed, group_by.left_open)
+    shift = 1 if group_by.left_open else 0
+    return FixedWindows(start + shift, end + shift, interval.fixed, step.fixed, group_by.left_open)

@@ -12,6 +12,7 @@ from lark.lexer import Lexer
 from iotdb_cluster.errors import CallerError, check
 from iotdb_cluster.sql.lexer import Source, syntax_error
 from iotdb_cluster.sql.statements import Statement
+from iotdb_cluster.sql.times import too_deep
 
 
 def soft(rule: Callable[..., Any]) -> Callable[[list[Any]], Any]:
@@ -48,6 +49,8 @@ def statement_by(grammar: Lark, source: Source, complaint: Callable[[UnexpectedT
         at_end = error.token.type == "$END"
         position = len(source.text) if at_end else (error.token.start_pos or 0)
         raise syntax_error(source.text, position, complaint(error)) from None
+    except RecursionError:
+        raise too_deep() from None
     if isinstance(statement, CallerError):
         raise statement
     check(isinstance(statement, Statement), "the grammar made a %s", type(statement).__name__)

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, tzinfo
 
 from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.limits import EXPRESSION_DEPTH_MAX, INT64_MAX, INT64_MIN
 from iotdb_cluster.precision import PER_MS, PER_SECOND
 from iotdb_cluster.sql.statements import Duration
 
@@ -25,6 +25,7 @@ _UNIT_NS = {
     "us": 1_000,
     "ns": 1,
 }
+_INTEGER = re.compile(r"([+-]?)([0-9]+)")
 _GROUP = re.compile(r"([0-9]+)(mo|ms|us|ns|[ywdhms])")
 _DATETIME = re.compile(
     r"([0-9]{4})([-/])([0-9]{1,2})\2([0-9]{1,2})"
@@ -47,6 +48,12 @@ def semantic_error(text: str) -> CallerError:
     return CallerError(Status.METADATA_ERROR, f"Check metadata error: {text}", later=SEMANTIC_ERROR)
 
 
+def too_deep() -> CallerError:
+    return semantic_error(
+        f"an expression is nested more than {EXPRESSION_DEPTH_MAX} levels deep: group its terms with parentheses"
+    )
+
+
 @dataclass(frozen=True, slots=True)
 class ParseContext:
     """What the meaning of a text depends on besides the text: the session's zone, the moment, the server's precision.
@@ -65,6 +72,19 @@ class ParseContext:
         """The moment in units of the precision."""
         per_ms = PER_MS[self.precision]
         return self.now_ms * per_ms + self.beyond_ns * per_ms // 1_000_000
+
+
+def integer_of(text: str) -> int | None:
+    """Return the value of a decimal integer with an optional sign, None for any other text.
+
+    A number of more than 40 digits becomes 10**40 with its sign: it is out of every range, and slow to convert.
+    """
+    match = _INTEGER.fullmatch(text)
+    if match is None:
+        return None
+    digits = match[2].lstrip("0") or "0"
+    number: int = int(digits) if len(digits) <= _INT_DIGITS_MAX else 10**_INT_DIGITS_MAX
+    return -number if match[1] == "-" else number
 
 
 def int64_of(text: str) -> int:

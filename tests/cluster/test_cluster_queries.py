@@ -19,6 +19,7 @@ from iotdb_cluster.columns import Column, DataType, RowBatch
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import CURSOR_IDLE_MS_MAX
 from iotdb_cluster.query import codec
+from iotdb_cluster.query.budget import Account, NodeBudget
 from iotdb_cluster.query.requests import (
     Last,
     MatchSeries,
@@ -64,6 +65,7 @@ def slow_world(seconds: float) -> tuple[Any, SlowWorkers]:
 
 
 LIMIT_MS = 1_000
+LIMITS = SimpleNamespace(query_memory_bytes=1 << 28, node_query_memory_bytes=1 << 29)
 
 
 class Reader:
@@ -93,7 +95,8 @@ class Serving:
             world,
             driver=SimpleNamespace(groups={7: SimpleNamespace(id=7)}),
             machines={7: SimpleNamespace(data=data)},
-            settings=SimpleNamespace(read_lag_max=None),
+            settings=SimpleNamespace(read_lag_max=None, **vars(LIMITS)),
+            query_budget=NodeBudget(),
         )
         self.points = PointServing(self.node)
 
@@ -227,7 +230,7 @@ class FakeReads:
 def runner(world: Any, reads: FakeReads, text: str = "select s1 from root.sg.d1", user: str = "root") -> _Runner:
     statement = parse(text, ParseContext())
     entry = _Running(RunningQuery(0, 1, text), None)  # type: ignore[arg-type]
-    return _Runner(world, reads, entry, user, statement, 500)  # type: ignore[arg-type]
+    return _Runner(world, reads, entry, user, statement, Deadline(world, 500), Account(NodeBudget(), LIMITS))  # type: ignore[arg-type]
 
 
 def test_a_time_out_waits_for_the_worker_before_it_closes_the_generator() -> None:
@@ -322,7 +325,7 @@ def test_a_killed_query_ends_at_its_next_step() -> None:
         assert queries.kill(8) == 0
         assert queries.kill(None) == 1
         statement = parse("select s1 from root.sg.d1", ParseContext())
-        one = _Runner(world, FakeReads(), entry, "root", statement, 500)  # type: ignore[arg-type]
+        one = _Runner(world, FakeReads(), entry, "root", statement, Deadline(world, 500), Account(NodeBudget(), LIMITS))  # type: ignore[arg-type]
         with pytest.raises(CallerError, match="killed"):
             await one.run(asks("root.sg.d1.s1"))
 

@@ -14,7 +14,7 @@ from iotdb_cluster.columns import Column, DataType
 from iotdb_cluster.errors import CallerError
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.query import filters
-from iotdb_cluster.query.filters import compile_regex, like_pattern
+from iotdb_cluster.query.patterns import compile_regex, like_pattern
 from iotdb_cluster.query.requests import SeriesInfo
 from iotdb_cluster.sql.statements import (
     TIME,

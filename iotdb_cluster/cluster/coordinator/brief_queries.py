@@ -22,6 +22,7 @@ from iotdb_cluster.interruption import Abandoned, interruption_point
 from iotdb_cluster.limits import BRIEF_LONG_MAX, BRIEF_LONG_SKIPS_FIRST, BRIEF_LONG_SKIPS_MAX
 from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.query import Plan, QueryContext, Steps, prepare
+from iotdb_cluster.query.budget import Account
 from iotdb_cluster.query.requests import Request
 from iotdb_cluster.sql.statements import Select, Statement
 from iotdb_cluster.sql.tree.statements import Query
@@ -149,7 +150,7 @@ class BriefQueries:
                     return found
         except Abandoned:
             self._long.add(text)
-        except (CallerError, CorruptData, NotHere):
+        except (CallerError, CorruptData, NotHere, RecursionError):
             pass  # the long way knows what to do, and what to say
         return None
 
@@ -189,8 +190,9 @@ class BriefQueries:
         reads = ReadsHere(node, self._catalog, self._matches, context.now_ms, reader)
         steps = _all_rows(statement, context, rows)
         run = _Run(steps, reads, privileges)
+        account = Account(node.query_budget, node.settings)
         try:
-            while not node.world.workers.brief(run.advance):
+            while not node.world.workers.brief(lambda: account.run(run.advance)):
                 await current_here(node.driver, reads.unconfirmed, node.deadline(CONFIRM_MS_MAX))
                 reads.confirm()
                 if not reads.stands:
@@ -203,5 +205,6 @@ class BriefQueries:
                 self.results.keep(key, statement, grounds, header, first)
             return ReadyResult(header, first)
         finally:
+            account.close()
             steps.close()
             reads.close()

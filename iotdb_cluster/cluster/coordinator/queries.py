@@ -22,8 +22,9 @@ from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.columns import Column, Int64Array, RowBatch
 from iotdb_cluster.durations import Durations
 from iotdb_cluster.errors import CallerError, Moved, StaleSchema, Status, check
-from iotdb_cluster.limits import STATEMENT_SHOWN_CHARS_MAX
+from iotdb_cluster.limits import CURSOR_IDLE_MS_MAX, KIB, SMALL_QUERY_BYTES, STATEMENT_SHOWN_CHARS_MAX
 from iotdb_cluster.query import Plan, QueryContext, Steps, prepare
+from iotdb_cluster.query.budget import Account
 from iotdb_cluster.query.requests import (
     Aggregate,
     ListQueries,
@@ -35,7 +36,8 @@ from iotdb_cluster.query.requests import (
 )
 from iotdb_cluster.rpc.handler import MetadataKind, ResultHeader, ResultSet, Session
 from iotdb_cluster.schema import PathPattern, Series, split_path
-from iotdb_cluster.sql.statements import Statement
+from iotdb_cluster.sql.statements import GroupByTime, Statement
+from iotdb_cluster.sql.times import too_deep
 from iotdb_cluster.world import Pool, World
 
 T = TypeVar("T")
@@ -45,6 +47,7 @@ HEAVY = (Pull, Aggregate)  # processing the answers to these requests may take l
 ITEMS_INLINE_MAX = 500  # ... like processing an answer with more series, devices or points than this
 CHECKED_INLINE_MAX = 500  # series whose privileges are checked before yielding to the event loop
 STATEMENT_INLINE_CHARS = 4_096  # longer statements are planned on a worker thread
+RESERVED_INLINE_BYTES = 256 * KIB  # a query that holds more runs all its steps on a worker thread
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,9 +71,11 @@ class _Running:
 
     info: RunningQuery
     session: Session
+    timeout_ms: int = 0  # of each execute or fetch call
     worked_ms: float = 0.0
     rows: int = 0
     killed: bool = False
+    expired: bool = False  # closed because it held memory while idle
     scope: asyncio.Timeout | None = None
     result: QueryResult | None = None
     trace: Trace | None = None
@@ -84,6 +89,12 @@ class _Running:
     def check(self) -> None:
         if self.killed:
             raise CallerError(Status.QUERY_PROCESS_ERROR, f"query {self.info.id} was killed")
+        if self.expired:
+            raise CallerError(
+                Status.QUERY_PROCESS_ERROR,
+                f"query {self.info.id} was closed to free its memory after {CURSOR_IDLE_MS_MAX // 1000} s without a "
+                "fetch: run it again",
+            )
 
 
 class Queries:
@@ -111,10 +122,18 @@ class Queries:
         for entry in ended:
             entry.kill()
             if entry.result is not None and entry.scope is None:  # idle between two fetches
-                task = asyncio.get_running_loop().create_task(entry.result.close())
-                self._ending.add(task)
-                task.add_done_callback(self._ending.discard)
+                self.close_later(entry.result)
         return len(ended)
+
+    def close_later(self, result: QueryResult) -> None:
+        task = asyncio.get_running_loop().create_task(result.close())
+        self._ending.add(task)
+        task.add_done_callback(self._ending.discard)
+
+    @property
+    def is_short_of_memory(self) -> bool:
+        node = self._services.node
+        return node.query_budget.reserved_bytes > node.settings.node_query_memory_bytes // 2
 
     def leader_address(self, group: int) -> NodeAddress | None:
         """The address of the leader of a data group; None if it is unknown or this node."""
@@ -130,6 +149,8 @@ class Queries:
         """Plan a query and read its first rows, the short way if that is possible. Fetches read the others."""
         clock = self._world.clock
         began_ms = clock.monotonic_ms()
+        timeout_ms = call.timeout_ms or self._services.node.settings.query_timeout_ms
+        deadline = Deadline(self._world, timeout_ms)
         try:
             if not self.tracing and len(call.text) <= STATEMENT_INLINE_CHARS:
                 context = self._context(call, clock.wall_ms())
@@ -137,7 +158,7 @@ class Queries:
                 if found is not None:
                     self.slow.ended(call.session, call.text, clock.monotonic_ms() - began_ms, found.rows)
                     return found
-            return await self._execute(call, statement)
+            return await self._execute(call, statement, deadline, timeout_ms)
         finally:
             self.took.add(clock.monotonic_ms() - began_ms)
 
@@ -151,12 +172,13 @@ class Queries:
             user=call.session.user,
         )
 
-    async def _execute(self, call: StatementCall, statement: Statement) -> QueryResult:
+    async def _execute(
+        self, call: StatementCall, statement: Statement, deadline: Deadline, timeout_ms: int
+    ) -> QueryResult:
         """The long way: a process that can be listed and killed. Up to its first rows it can be restarted."""
         shown = call.text[:STATEMENT_SHOWN_CHARS_MAX]
-        entry = _Running(RunningQuery(self._world.clock.wall_ms(), call.query_id, shown), call.session)
+        entry = _Running(RunningQuery(self._world.clock.wall_ms(), call.query_id, shown), call.session, timeout_ms)
         self._running[call.query_id] = entry
-        deadline = self._services.node.deadline(call.timeout_ms or self._services.node.settings.query_timeout_ms)
         if self.tracing:
             entry.trace = Trace(self._world.clock, call.query_id, call.session.user, call.text, deadline.waits)
         try:
@@ -181,23 +203,23 @@ class Queries:
         session = call.session
         context = self._context(call, entry.info.start_ms)
         reader = session.user if session.release.exact_patterns else ""
-        limit_ms, now_ms = deadline.left_ms, entry.info.start_ms
+        node = self._services.node
         for attempt in range(REPLANS_MAX):
-            within = Deadline(self._world, limit_ms, deadline.waits)
-            reads = StatementReads(self._services, within, now_ms, session.client, reader)
+            reads = StatementReads(self._services, deadline, entry.info.start_ms, session.client, reader)
+            account = Account(node.query_budget, node.settings)
+            runner = _Runner(self._world, reads, entry, session.user, statement, deadline, account)
             try:
-                runner = _Runner(self._world, reads, entry, call.session.user, statement, limit_ms)
                 await runner.bounded(reads.begin)
                 if only_reads_points(statement):
                     runner.witness = Witness(self._services.node, self._services.catalog)
                 plan = await runner.run(prepare(statement, context))
-                first = await runner.run(plan.fetch(call.fetch_rows))
+                first = await runner.run(plan.fetch(call.fetch_rows), inline=not _by_months(statement))
                 witness, runner.witness = runner.witness, None
                 grounds = witness.grounds() if witness is not None and plan.ended else None
                 if grounds is not None:
                     self._brief.remember(call.text, statement, context, call.fetch_rows, grounds, plan, first)
             except (Moved, StaleSchema, Interrupted) as refusal:
-                await reads.close()
+                await runner.close()
                 if attempt == REPLANS_MAX - 1 or deadline.passed:
                     if isinstance(refusal, Interrupted):
                         raise
@@ -208,9 +230,9 @@ class Queries:
                 await asyncio.sleep(0.02 * (attempt + 1))
                 continue
             except BaseException:
-                await reads.close()
+                await runner.close()
                 raise
-            return QueryResult(self, plan, runner, reads, entry, first)
+            return QueryResult(self, plan, runner, entry, first)
         raise CallerError(Status.QUERY_PROCESS_ERROR, "the query could not be planned")
 
     def clear_cache(self) -> None:
@@ -273,35 +295,52 @@ class _Runner:
     """Runs a query's generators: answers their requests within the timeout, and checks the user's privileges."""
 
     def __init__(
-        self, world: World, reads: StatementReads, entry: _Running, user: str, statement: Statement, limit_ms: float
+        self,
+        world: World,
+        reads: StatementReads,
+        entry: _Running,
+        user: str,
+        statement: Statement,
+        deadline: Deadline,
+        account: Account,
     ) -> None:
         self._world = world
         self._reads = reads
         self._entry = entry
-        self._limit_ms = limit_ms
+        self._deadline = deadline
+        self._account = account
         self._privileges = QueryPrivileges(reads.auth, user, statement)
         self.witness: Witness | None = None  # while it is of use to know what the answers rest on
 
-    async def run(self, steps: Steps[T]) -> T:
-        """The generator's result; 701 if it takes longer than the timeout."""
-        self._reads.extend(self._limit_ms)
+    @property
+    def reserved_bytes(self) -> int:
+        return self._account.reserved_bytes
+
+    async def run(self, steps: Steps[T], *, inline: bool = True) -> T:
+        """Return the generator's result; 701 at the deadline. `inline`: its first step may run on the event loop."""
         try:
-            return await self.bounded(lambda: self._run(steps))
+            return await self.bounded(lambda: self._run(steps, inline))
         finally:
             steps.close()
 
-    async def timed(self, steps: Steps[T]) -> T:
-        """As `run`, and the query's account gets the time."""
-        began_ms = self._world.clock.monotonic_ms()
+    async def fetch(self, steps: Steps[T], timeout_ms: float) -> T:
+        """As `run`, under a new deadline: the time between two fetches does not count."""
+        self._deadline = Deadline(self._world, timeout_ms, self._deadline.waits)
+        self._reads.extend(timeout_ms)
         try:
-            return await self.run(steps)
+            return await self.run(steps, inline=False)
         finally:
-            self._entry.worked_ms += self._world.clock.monotonic_ms() - began_ms
+            self._entry.worked_ms += self._deadline.elapsed_ms
+
+    async def close(self) -> None:
+        """Release the query's memory, and close its cursors on all nodes."""
+        self._account.close()
+        await self._reads.close()
 
     async def bounded(self, work: Callable[[], Awaitable[T]]) -> T:
         """The result of `work`; 701 after the timeout, 411 if the query is killed."""
         try:
-            async with asyncio.timeout(self._limit_ms / 1000) as self._entry.scope:
+            async with self._deadline.timeout() as self._entry.scope:
                 self._entry.check()
                 return await work()
         except TimeoutError:
@@ -313,11 +352,9 @@ class _Runner:
         finally:
             self._entry.scope = None
 
-    async def _run(self, steps: Steps[T]) -> T:
-        if len(self._entry.info.statement) <= STATEMENT_INLINE_CHARS:
-            ended, found = _step(steps, None)
-        else:
-            ended, found = await self._on_worker(steps, None)
+    async def _run(self, steps: Steps[T], inline: bool) -> T:
+        long_text = len(self._entry.info.statement) > STATEMENT_INLINE_CHARS
+        ended, found = await self._advance(steps, None, long_text or not inline)
         while not ended:
             self._entry.check()
             request: Request = found
@@ -330,22 +367,23 @@ class _Runner:
             try:
                 answer = await self._reads.answer(request)
             except CallerError as error:
-                ended, found = _throw(steps, error)
+                ended, found = self._account.run(_throw, steps, error)
                 continue
             if self._entry.trace is not None:
                 self._entry.trace.asked(request, answer, self._world.clock.monotonic_ms() - began_ms)
             await self._check(self._privileges.answered(request, answer))
             if isinstance(request, ListQueries) and not self._reads.of_later_client:  # these list themselves, too
                 answer = [query for query in answer if query.id != self._entry.info.id]
-            if isinstance(request, HEAVY) or _items(answer) > ITEMS_INLINE_MAX:
-                ended, found = await self._on_worker(steps, answer)
-            else:
-                ended, found = _step(steps, answer)
+            heavy = long_text or isinstance(request, HEAVY) or _items(answer) > ITEMS_INLINE_MAX
+            ended, found = await self._advance(steps, answer, heavy)
         result: T = found
         return result
 
-    async def _on_worker(self, steps: Steps[T], answer: Any) -> tuple[bool, Any]:
-        return await self._world.workers.run(_step, steps, answer, pool=Pool.LONG)
+    async def _advance(self, steps: Steps[T], answer: Any, heavy: bool) -> tuple[bool, Any]:
+        """Run one step: on a worker if it is `heavy`, or if the query holds enough rows to make any step long."""
+        if heavy or self._account.reserved_bytes > RESERVED_INLINE_BYTES:
+            return await self._world.workers.run(self._account.run, _step, steps, answer, pool=Pool.LONG)
+        return self._account.run(_step, steps, answer)
 
     async def _check(self, paths: Sequence[str]) -> None:
         for at, path in enumerate(paths):
@@ -354,12 +392,20 @@ class _Runner:
             self._privileges.require(path)
 
 
+def _by_months(statement: Statement) -> bool:
+    """Return whether the query has calendar windows, whose bounds are slow to compute."""
+    grouping = getattr(statement, "grouping", None) or getattr(statement, "group_by", None)
+    return isinstance(grouping, GroupByTime) and bool(grouping.interval.months or grouping.step.months)
+
+
 def _step(steps: Steps[T], answer: Any) -> tuple[bool, Any]:
     """(True, the result), or (False, the next request)."""
     try:
         return False, steps.send(answer)
     except StopIteration as stop:
         return True, stop.value
+    except RecursionError:
+        raise too_deep() from None
 
 
 def _items(answer: Any) -> int:
@@ -384,18 +430,34 @@ class QueryResult:
         queries: Queries,
         plan: Plan,
         runner: _Runner,
-        reads: StatementReads,
         entry: _Running,
         first: RowBatch,
     ) -> None:
         self._queries = queries
-        self._plan = plan
+        self._plan: Plan | None = plan  # None once closed, so that its buffers are freed
         self._runner = runner
-        self._reads = reads
         self._entry = entry
         self._first = first if len(first) else None
-        self._closed = False
         self._header = result_header(plan.header)
+        self._idle_timer: asyncio.TimerHandle | None = None
+        self._watch_idle()
+
+    def _watch_idle(self) -> None:
+        if self._plan is not None and self._runner.reserved_bytes:
+            self._idle_timer = asyncio.get_running_loop().call_later(CURSOR_IDLE_MS_MAX / 1000, self._on_idle)
+
+    def _stop_idle_timer(self) -> None:
+        if self._idle_timer is not None:
+            self._idle_timer.cancel()
+            self._idle_timer = None
+
+    def _on_idle(self) -> None:
+        """Close an idle result, unless it holds little memory and the node has enough."""
+        if self._runner.reserved_bytes > SMALL_QUERY_BYTES or self._queries.is_short_of_memory:
+            self._entry.expired = True
+            self._queries.close_later(self)
+        else:
+            self._watch_idle()
 
     @property
     def header(self) -> ResultHeader:
@@ -403,16 +465,16 @@ class QueryResult:
 
     @property
     def done(self) -> bool:
-        return self._closed or (self._plan.ended and self._first is None)
+        return self._plan is None or (self._plan.ended and self._first is None)
 
     async def fetch(self, rows: int) -> RowBatch | None:
         """The next rows, beginning with those that `execute` has read; None at the end. 411 if the query was killed."""
         self._entry.check()
-        if self._closed:
+        if self._plan is None:
             return None
         batch, self._first = self._first, None
         if batch is None:
-            batch = await self._next(rows)
+            batch = await self._next(self._plan, rows)
         check(len(batch) <= rows, "a block of %d rows for a fetch of %d", len(batch), rows)
         if not len(batch):
             await self.close()
@@ -420,9 +482,10 @@ class QueryResult:
         self._entry.rows += len(batch)
         return batch
 
-    async def _next(self, rows: int) -> RowBatch:
+    async def _next(self, plan: Plan, rows: int) -> RowBatch:
+        self._stop_idle_timer()
         try:
-            return await self._runner.timed(self._plan.fetch(rows))
+            batch = await self._runner.fetch(plan.fetch(rows), self._entry.timeout_ms)
         except (Moved, StaleSchema) as refusal:
             await self.close()
             raise CallerError(
@@ -431,6 +494,8 @@ class QueryResult:
         except BaseException:
             await self.close()
             raise
+        self._watch_idle()
+        return batch
 
     async def fetch_columns(self, rows: int) -> list[tuple[Int64Array, Column]] | None:
         """The next points of each series, None at the end."""
@@ -440,8 +505,9 @@ class QueryResult:
         return [present(batch.times, column) for column in batch.columns]
 
     async def close(self) -> None:
-        if self._closed:
+        if self._plan is None:
             return
-        self._closed = True
+        self._plan = self._first = None
+        self._stop_idle_timer()
         self._queries.finished(self._entry.info.id)
-        await self._reads.close()  # closes the plan's cursors on all nodes
+        await self._runner.close()

@@ -21,6 +21,7 @@ from iotdb_cluster.data import NotReady
 from iotdb_cluster.errors import CallerError, CorruptData, Status
 from iotdb_cluster.limits import CURSOR_IDLE_MS_MAX, CURSORS_MAX
 from iotdb_cluster.query import codec
+from iotdb_cluster.query.budget import Account
 from iotdb_cluster.query.fragments import Unit, aggregate, last, nearest, scan
 from iotdb_cluster.query.requests import Aggregate, Last, Nearest, OpenScan, Pull, Request
 from iotdb_cluster.world import Pool
@@ -34,7 +35,8 @@ _ONE_PULL = Pull((0,))
 
 @dataclass(slots=True)
 class _Cursor:
-    pins: ExitStack
+    pins: ExitStack  # also closes the account
+    account: Account
     rows: Iterator[RowBatch]
     used_ms: float
     group: int
@@ -90,9 +92,17 @@ class PointServing:
         with ExitStack() as pins:
             units = await self._units(asked, pins, deadline)
             try:
-                return await self._node.world.workers.run(_compute, units, request, pool=Pool.LONG)
+                return await self._node.world.workers.run(
+                    self._account(pins).run, _compute, units, request, pool=Pool.LONG
+                )
             except CorruptData as damage:
                 raise self._unreadable(asked.group, damage) from None
+
+    def _account(self, pins: ExitStack) -> Account:
+        """Open an account in the node's query budget, which is closed together with the pins."""
+        account = Account(self._node.query_budget, self._node.settings)
+        pins.callback(account.close)
+        return account
 
     def _unreadable(self, number: int, damage: CorruptData) -> CallerError:
         """The error for damaged data: the caller retries until another member leads, or the unit is repaired."""
@@ -115,7 +125,9 @@ class PointServing:
         rows = scan(units, request.series, request.low, request.high, request.ascending, request.batch_rows)
         number = self._next
         self._next += 1
-        self._cursors[number] = _Cursor(pins, rows, self._node.world.clock.monotonic_ms(), asked.group, asked.client)
+        self._cursors[number] = _Cursor(
+            pins, self._account(pins), rows, self._node.world.clock.monotonic_ms(), asked.group, asked.client
+        )
         return messages.Cursor(number)
 
     async def pull(self, asked: messages.Cursor, _: Deadline) -> memoryview | bytes:
@@ -125,8 +137,11 @@ class PointServing:
             why = self._ended.get(number, "it was idle too long, or its node restarted")
             raise CallerError(Status.QUERY_ID_NOT_EXIST, f"the query's cursor has ended ({why}): run the query again")
         cursor.busy = True
+        encoded: bytes
         try:
-            encoded, more = await self._node.world.workers.run(_pull_one, cursor.rows, pool=Pool.LONG)
+            encoded, more = await self._node.world.workers.run(
+                cursor.account.run, _pull_one, cursor.rows, pool=Pool.LONG
+            )
         except CorruptData as damage:
             self._end(number)
             # With other copies, the coordinator starts the statement again if the client has no rows yet.

@@ -11,11 +11,13 @@ import numpy as np
 from iotdb_cluster.columns import Column, DataType, TextColumn, bytes_of_text, text_of_bytes
 from iotdb_cluster.errors import CallerError
 from iotdb_cluster.precision import PER_MS
+from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.tree.values import BLOB, DATE, EXECUTE_ERROR, TEXT, TIMESTAMP, Kind, refuse, texts
 from iotdb_cluster.schema import java_texts, read_date
 from iotdb_cluster.sql import ParseContext
 from iotdb_cluster.sql.tree.times import moment_of
 
+RECODING_BYTES = 12  # working memory for each byte that is converted to or from BLOB
 _LIMITS = {DataType.INT32: 31, DataType.INT64: 63}
 
 
@@ -24,10 +26,12 @@ def cast(column: Column, source: Kind, target: Kind, precision: str) -> Column:
     if source == target or (source.is_text and target.is_text):
         return column
     if source == BLOB:
-        cells = [cell.decode("utf-8", "replace").encode() for cell in bytes_of_text(_texts(column)).tolist()]
+        with Reservation("CAST", RECODING_BYTES * column.values.nbytes):
+            cells = [cell.decode("utf-8", "replace").encode() for cell in bytes_of_text(_texts(column)).tolist()]
         return cast(Column(DataType.TEXT, TextColumn.of(cells), column.valid), TEXT, target, precision)
     if target == BLOB:
-        return Column(DataType.TEXT, text_of_bytes(_bytes(column)), column.valid)
+        with Reservation("CAST", RECODING_BYTES * column.values.nbytes):
+            return Column(DataType.TEXT, text_of_bytes(_bytes(column)), column.valid)
     if source in (DATE, TIMESTAMP) and (target.is_text or target in (DATE, TIMESTAMP)):
         return _from_moments(column, _moments(column, source, precision), target, precision)
     if target.is_text:

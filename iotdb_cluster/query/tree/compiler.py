@@ -11,7 +11,10 @@ from typing import Any, TypeAlias
 import numpy as np
 
 from iotdb_cluster.columns import Column, DataType
-from iotdb_cluster.query.filters import compile_regex, like_pattern
+from iotdb_cluster.interruption import interruption_point
+from iotdb_cluster.limits import INT64_MAX
+from iotdb_cluster.query.budget import Reservation
+from iotdb_cluster.query.patterns import compile_regex, like_pattern
 from iotdb_cluster.query.requests import SeriesInfo
 from iotdb_cluster.query.tree import arithmetic, functions
 from iotdb_cluster.query.tree.aggregates import AGGREGATIONS, aggregate_call, kind_of
@@ -33,11 +36,13 @@ from iotdb_cluster.query.tree.values import (
     Kind,
     Leaf,
     Value,
+    compute_all,
     doubles,
     refuse,
     wrong_type,
 )
 from iotdb_cluster.sql import ParseContext
+from iotdb_cluster.sql.times import integer_of
 from iotdb_cluster.sql.tree import parse
 from iotdb_cluster.sql.tree.expressions import (
     Between,
@@ -67,6 +72,7 @@ _RANKS = {"|": 20, "&": 30, "+": 70, "-": 70, "*": 80, "/": 80, "%": 80} | dict.
 _TEST, _PREFIX = 50, 90  # how tightly IN, BETWEEN, LIKE and IS NULL bind, and a sign
 _LAMBDA = re.compile(r"\s*\(?([\w\s,]*?)\)?\s*->\s*\{(.*)\}\s*", re.DOTALL)
 SUBSTITUTES_MAX = 10_000  # values that the wildcards of one expression may become
+LONG_NAME_CHARS = 1_000  # longer names of columns count against the memory budget
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,10 +132,14 @@ class Compiler:
         Raises CallerError (701).
         """
         found = []
-        for value in self._values(node):
-            found.append(value)
-            if len(found) > SUBSTITUTES_MAX:
-                raise refuse(f"the wildcards of one expression stand for more than {SUBSTITUTES_MAX} columns")
+        with Reservation("the names of its columns") as reservation:
+            for value in self._values(node):
+                found.append(value)
+                if len(found) > SUBSTITUTES_MAX:
+                    raise refuse(f"the wildcards of one expression stand for more than {SUBSTITUTES_MAX} columns")
+                if len(value.name) > LONG_NAME_CHARS:
+                    interruption_point()
+                    reservation.add(len(value.name))
         return found
 
     def _values(self, node: Expression) -> Iterator[Value]:
@@ -399,7 +409,7 @@ def _keep(node: Expression) -> tuple[str, int]:
         op, number = node.op, node.right
     if not isinstance(number, Constant) or not number.text.isdecimal():
         raise refuse("The second argument of count_if is a whole number, or keep in a relation to one: keep >= 2")
-    return op, int(number.text)
+    return op, min(integer_of(number.text) or 0, INT64_MAX)
 
 
 def _alike(left: Kind, right: Kind) -> bool:
@@ -429,7 +439,7 @@ def _derived(
     leaves = tuple(dict.fromkeys(leaf for one in inputs for leaf in one.leaves))
     reads_time = any(one.reads_time for one in inputs)
     parts = tuple(one.compute for one in inputs)
-    return Value(name, kind, lambda frame: compute([part(frame) for part in parts]), leaves, rank, None, reads_time)
+    return Value(name, kind, lambda frame: compute(compute_all(parts, frame)), leaves, rank, None, reads_time)
 
 
 def _null_test(value: Value, negated: bool) -> Value:
@@ -451,8 +461,10 @@ def _match(value: Value, pattern: str, like: bool, negated: bool) -> Value:
 
 
 def _cast(value: Value, name: str, target: Kind, precision: str, how: Callable[..., Column]) -> Value:
+    source = value.kind
+
     def compute(columns: Sequence[Column]) -> Column:
-        return how(columns[0], value.kind, target, precision)
+        return how(columns[0], source, target, precision)
 
     return _derived(name, target, (value,), compute)
 
@@ -494,9 +506,10 @@ def _plain(node: Call, at: int) -> Constant:
 
 def _whole_number(node: Call, at: int) -> int:
     constant = _plain(node, at)
-    if not constant.text.lstrip("+-").isdecimal():
+    number = integer_of(constant.text)
+    if number is None:
         raise refuse(f"{node.name.upper()}: {constant.text} is no whole number")
-    return int(constant.text)
+    return number
 
 
 def _round(value: Value, node: Call) -> Value:

@@ -7,6 +7,7 @@ from typing import Any
 import numpy as np
 
 from iotdb_cluster.errors import CallerError
+from iotdb_cluster.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.query.tree.values import (
     BLOB,
     BOOLEAN,
@@ -21,6 +22,7 @@ from iotdb_cluster.query.tree.values import (
     refuse,
 )
 from iotdb_cluster.schema import read_binary, read_date
+from iotdb_cluster.sql.times import integer_of
 from iotdb_cluster.sql.tree.expressions import Constant, ConstantKind
 
 
@@ -36,21 +38,21 @@ def constant_value(node: Constant) -> Value:
         case ConstantKind.NULL:
             raise refuse(f"Unsupported constant operand: {node.text}")
         case _:
-            whole = node.text.lstrip("+-").isdecimal()
-            number: Any = int(node.text) if whole else float(node.text)
-            return _fixed(INT64 if whole else DOUBLE, number, node.text, node.text)
+            integer = integer_of(node.text)
+            if integer is not None and INT64_MIN <= integer <= INT64_MAX:
+                return _fixed(INT64, integer, node.text, node.text)
+            return _fixed(DOUBLE, float(node.text), node.text, node.text)
     return _fixed(kind, cell, name, node.text)
 
 
 def _fixed(kind: Kind, cell: Any, name: str, text: str) -> Value:
-    if kind == INT64 and not -(1 << 63) <= cell < 1 << 63:
-        kind, cell = DOUBLE, float(cell)
     return Value(name, kind, lambda frame: full(kind, cell, len(frame)), constant=text)
 
 
 def single(value: Value) -> Value:
     """The constant as a 32-bit number would hold it."""
-    number = float(np.float32(value.constant or 0))
+    with np.errstate(over="ignore"):
+        number = float(np.float32(value.constant or 0))
     return _fixed(DOUBLE, number, value.name, value.constant or "")
 
 

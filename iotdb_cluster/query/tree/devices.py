@@ -12,7 +12,7 @@ from iotdb_cluster.query.plan import Plan, QueryContext, header_of, in_memory
 from iotdb_cluster.query.requests import SeriesInfo, Steps
 from iotdb_cluster.query.tree.absent import settled
 from iotdb_cluster.query.tree.compiler import Compiler, Find
-from iotdb_cluster.query.tree.output import Sort, SortKey, filled
+from iotdb_cluster.query.tree.filling import filled, reread_all
 from iotdb_cluster.query.tree.parts import Key, Layout, Part, common_columns, rows_of_parts
 from iotdb_cluster.query.tree.plain import is_aggregation
 from iotdb_cluster.query.tree.planner import (
@@ -24,6 +24,7 @@ from iotdb_cluster.query.tree.planner import (
     patterns_of,
     rows_wanted,
 )
+from iotdb_cluster.query.tree.sorting import Sort, SortKey
 from iotdb_cluster.query.tree.values import TEXT, Kind, Value, refuse
 from iotdb_cluster.releases import Release
 from iotdb_cluster.schema import split_path
@@ -42,12 +43,27 @@ def prepare_by_device(query: Query, context: QueryContext) -> Steps[Plan]:
     columns = common_columns(query, devices, absent=context.release < Release.V1_0)
     if not columns:
         return in_memory(header_of([], query.operation), None)
-    devices = [device for device in devices if _answers(query, device, columns)]
+
+    def answering(parts: list[Part]) -> list[Part]:
+        return [device for device in parts if _answers(query, device, columns)]
+
     named = [("Device", TEXT), *((name, kind) for (_, name), kind in columns.items())]
     timeless = is_aggregation(query) and query.grouping is None
     held, places = _distinct(query, columns)
     header = header_of_kinds(named, query.operation, ignore_time=timeless, places=(0, *(at + 1 for at in places)))
-    return Plan(header, _rows(query, context, devices, held))
+    source = _rows(query, context, answering(devices), held)
+    reread = None
+    if _is_by_device(query):  # compiled again, because functions such as DIFF keep state between batches
+        reread = reread_all(lambda: _rows(query, context, answering(devices_of(query, known, context.precision)), held))
+    source = filled(source, query.fill, [TEXT, *held.values()], reread)
+    return Plan(
+        header, source if query.limit is None and not query.offset else Limit(source, query.limit, query.offset)
+    )
+
+
+def _is_by_device(query: Query) -> bool:
+    """Return whether rows come device by device, each in order of time, so that nothing has to be sorted."""
+    return not query.order or (_is_device(query.order[0].expression) and all(map(_is_plain, query.order)))
 
 
 def _distinct(query: Query, columns: dict[Key, Kind]) -> tuple[dict[Key, Kind], list[int]]:
@@ -73,20 +89,15 @@ def _answers(query: Query, device: Part, columns: dict[Key, Kind]) -> bool:
 def _rows(query: Query, context: QueryContext, devices: list[Part], columns: dict[Key, Kind]) -> Operator:
     kinds = list(columns.values())
     layout = Layout(1, tuple(columns), (*(kind.type for kind in kinds), *_key_types(devices)))
-    first = query.order[0] if query.order else None
-    if first is None or (_is_device(first.expression) and all(map(_is_plain, query.order))):
-        # Device by device, each in order of time: nothing has to be sorted.
-        if first is not None and first.descending:
+    if _is_by_device(query):
+        if query.order and query.order[0].descending:
             devices.reverse()
         descending = len(query.order) > 1 and query.order[1].descending
         source = rows_of_parts(query, context, devices, layout, descending=descending)
     else:
         keys = _sort_keys(query.order, len(kinds))
         source = Sort(rows_of_parts(query, context, devices, layout), keys, rows_wanted(query))
-    if len(source.types) > len(kinds) + 1:
-        source = Pick(source, range(len(kinds) + 1))
-    source = filled(source, query.fill, [TEXT, *kinds])
-    return source if query.limit is None and not query.offset else Limit(source, query.limit, query.offset)
+    return Pick(source, range(len(kinds) + 1)) if len(source.types) > len(kinds) + 1 else source
 
 
 def devices_of(query: Query, known: dict[str, Sequence[SeriesInfo]], precision: str) -> list[Part]:

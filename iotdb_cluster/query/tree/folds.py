@@ -6,23 +6,25 @@ from points in order of time; `reduce` joins pieces: piece i belongs to window o
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
-from itertools import pairwise
 from typing import Any, Protocol, TypeAlias
 
 import numpy as np
 import numpy.typing as npt
 
-from iotdb_cluster.columns import Column, DataType, Int64Array, TextColumn, concat_columns, offsets_of
+from iotdb_cluster.columns import Column, DataType, Int64Array
 from iotdb_cluster.query import partials
+from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.partials import Partials
 from iotdb_cluster.query.requests import Needs
-from iotdb_cluster.query.tree.aggregates import BEST_BY, VARIANCES, AggregateCall
-from iotdb_cluster.query.tree.arithmetic import RELATIONS, compare
+from iotdb_cluster.query.tree.aggregates import VARIANCES, AggregateCall
+from iotdb_cluster.query.tree.row_folds import BestFold, CountIfFold, CountTimeFold, ModeFold, rows_in_windows
 from iotdb_cluster.query.tree.values import doubles
 
 _OF_ROWS = VARIANCES | {"mode", "max_by", "min_by", "count_if", "count_time"}
+PIECE_BYTES = 1_000  # the Python objects of one piece
+PIECES_UNCOMPACTED = 32  # small pieces that are collected before they are reduced
 Array: TypeAlias = npt.NDArray[Any]
 
 
@@ -35,6 +37,7 @@ class Fold(Protocol):
         ...
 
     def finish(self, state: Any) -> Column: ...
+    def nbytes(self, state: Any) -> int: ...
 
 
 def needs_of(function: str) -> Needs:
@@ -52,8 +55,10 @@ class PartialFold:
         return partials.merge(states)
 
     def reduce(self, pieces: Sequence[Partials], index: Int64Array | None, owner: Int64Array, windows: int) -> Partials:
-        joined = partials.concat(pieces)
-        return partials.reduce_windows(joined if index is None else partials.take(joined, index), owner, windows)
+        return partials.reduce_pieces(pieces, index, owner, windows)
+
+    def nbytes(self, state: Partials) -> int:
+        return partials.state_bytes(self._needs) * len(state) + partials.text_bytes(state)
 
     def finish(self, state: Partials) -> Column:
         return finished(self._function, state)
@@ -93,10 +98,9 @@ class VarianceFold:
     @staticmethod
     def _of(times: Int64Array, column: Column, starts: Int64Array, ends: Int64Array) -> _Moments:
         numbers, windows = doubles(column), len(starts)
-        at = np.searchsorted(ends, times, "left")
-        inside = (at < windows) & column.mask()
-        inside[inside] = times[inside] >= starts[at[inside]]
-        at, numbers = at[inside], numbers[inside]
+        rows, at = rows_in_windows(times, starts, ends)
+        present = column.mask()[rows]
+        at, numbers = at[present], numbers[rows[present]]
         count = np.bincount(at, minlength=windows)
         with np.errstate(all="ignore"):
             mean = np.bincount(at, numbers, windows) / np.maximum(count, 1)
@@ -122,109 +126,8 @@ class VarianceFold:
             found = np.sqrt(found) if self._root else found
         return Column(DataType.DOUBLE, found, divisor > 0)
 
-
-@dataclass(slots=True)
-class _Held:
-    """The rows of w windows: those of window i are offsets[i] to offsets[i + 1]."""
-
-    times: Int64Array
-    columns: list[Column]
-    offsets: Int64Array
-
-
-class RowsFold:
-    """Functions that look at all rows of a window."""
-
-    def __init__(self, call: AggregateCall) -> None:
-        self._call = call
-        self._of_window: Callable[[Int64Array, list[Column]], Any] = {
-            "mode": _mode,
-            "max_by": lambda _, columns: _best(columns, greatest=True),
-            "min_by": lambda _, columns: _best(columns, greatest=False),
-            "max_value": lambda _, columns: _best([columns[0]] * 2, greatest=True),
-            "min_value": lambda _, columns: _best([columns[0]] * 2, greatest=False),
-            "count_if": self._count_if,
-            "count_time": lambda times, _: len(times),
-        }[call.function]
-
-    def piece(self, times: Int64Array, columns: Sequence[Column], starts: Int64Array, ends: Int64Array) -> _Held:
-        if self._call.merged and self._call.function != "count_if":  # the cells of all calls, row by row
-            width = 2 if self._call.function in BEST_BY else 1
-            times = np.repeat(times, len(columns) // width)
-            columns = [_interleaved(columns[at::width]) for at in range(width)]
-        begin = np.searchsorted(times, starts, "left")
-        end = np.maximum(np.searchsorted(times, ends, "right"), begin)
-        kept = _ranges(begin, end - begin)
-        return _Held(times[kept], [column[kept] for column in columns], offsets_of(end - begin))
-
-    def reduce(self, pieces: Sequence[_Held], index: Int64Array | None, owner: Int64Array, windows: int) -> _Held:
-        times = np.concatenate([piece.times for piece in pieces])
-        columns = [concat_columns(list(parts)) for parts in zip(*(piece.columns for piece in pieces), strict=True)]
-        lengths = np.concatenate([np.diff(piece.offsets) for piece in pieces])
-        begin = offsets_of(lengths)[:-1]
-        if index is not None:
-            begin, lengths = begin[index], lengths[index]
-        kept = _ranges(begin, lengths)
-        totals = np.bincount(owner, lengths, windows).astype(np.int64)
-        return _Held(times[kept], [column[kept] for column in columns], offsets_of(totals))
-
-    def finish(self, state: _Held) -> Column:
-        bounds = state.offsets.tolist()
-        cells = [
-            self._of_window(state.times[low:high], [column[low:high] for column in state.columns])
-            for low, high in pairwise(bounds)
-        ]
-        return Column.of(self._call.kind.type, cells)
-
-    def _count_if(self, _: Int64Array, columns: list[Column]) -> int:
-        """Runs of true whose length stands in the relation that was asked for."""
-        return sum(map(self._runs_of, columns))
-
-    def _runs_of(self, column: Column) -> int:
-        there, true = column.mask(), np.asarray(column.values)
-        held = true[there] if self._call.ignore_null else true & there
-        edges = np.flatnonzero(np.diff(np.concatenate(([False], held, [False])).astype(np.int8)))
-        lengths = edges[1::2] - edges[::2]
-        op, number = self._call.keep or (">=", 1)
-        wanted = compare(op, Column(DataType.INT64, lengths), Column(DataType.INT64, np.full(len(lengths), number)))
-        return int(np.count_nonzero(np.asarray(wanted.values))) if op in RELATIONS else 0
-
-
-def _interleaved(columns: Sequence[Column]) -> Column:
-    count = len(columns[0])
-    index = np.arange(count * len(columns)).reshape(len(columns), count).T.ravel()
-    return concat_columns(list(columns))[index]
-
-
-def _ranges(begin: Array, lengths: Array) -> Int64Array:
-    """The whole numbers from begin[i] on, lengths[i] of them, one range after another."""
-    ends = np.cumsum(lengths)
-    found: Int64Array = np.arange(int(ends[-1]) if len(ends) else 0) + np.repeat(begin - (ends - lengths), lengths)
-    return found
-
-
-def _mode(_: Int64Array, columns: list[Column]) -> Any:
-    """The value that stands there most often; of equal ones the first."""
-    cells = [cell for cell in columns[0].tolist() if cell is not None]
-    counts: dict[Any, int] = {}
-    for cell in cells:
-        counts[cell] = counts.get(cell, 0) + 1
-    return max(counts, key=counts.__getitem__) if counts else None
-
-
-def _best(columns: list[Column], *, greatest: bool) -> Any:
-    """The first column's cell in the row in which the second is greatest, or least; the first of several."""
-    where = np.flatnonzero(columns[1].mask())
-    if not len(where):
-        return None
-    keys = columns[1].values[where]
-    if isinstance(keys, TextColumn):
-        texts = keys.tolist()
-        best = (max if greatest else min)(range(len(texts)), key=texts.__getitem__)
-    else:
-        best = int(np.argmax(keys) if greatest else np.argmin(keys))
-    at = int(where[best])
-    return columns[0][at : at + 1].tolist()[0]
+    def nbytes(self, state: _Moments) -> int:
+        return 3 * state.count.nbytes
 
 
 def is_partial(call: AggregateCall) -> bool:
@@ -237,4 +140,67 @@ def is_partial(call: AggregateCall) -> bool:
 def fold_of(call: AggregateCall) -> Fold:
     if is_partial(call):
         return PartialFold(call)
-    return VarianceFold(call) if call.function in VARIANCES else RowsFold(call)
+    if call.function in VARIANCES:
+        return VarianceFold(call)
+    match call.function:
+        case "mode":
+            return ModeFold()
+        case "count_if":
+            return CountIfFold(call)
+        case "count_time":
+            return CountTimeFold()
+    return BestFold(call)
+
+
+class Accumulator:
+    """The states of one aggregation over numbered windows or groups, built batch by batch in order of time."""
+
+    def __init__(self, call: AggregateCall) -> None:
+        self.fold = fold_of(call)
+        self._call = call
+        self._pieces: list[Any] = []
+        self._owners: list[Int64Array] = []
+        self._reservation = Reservation(f"the state of {call.function.upper()}")
+        self._compacted_bytes = 0
+
+    @property
+    def nbytes(self) -> int:
+        return self._reservation.size
+
+    def add(
+        self, times: Int64Array, columns: Sequence[Column], starts: Int64Array, ends: Int64Array, numbers: Int64Array
+    ) -> None:
+        """Add rows to the disjoint windows with these bounds and ascending numbers."""
+        self._append(self.fold.piece(times, columns, starts, ends), numbers)
+        # Compacting only after the size has doubled keeps the total work linear.
+        if len(self._pieces) > 1 and self.nbytes > 2 * self._compacted_bytes + PIECES_UNCOMPACTED * PIECE_BYTES:
+            self._keep_from(0)
+
+    def _append(self, piece: Any, numbers: Int64Array) -> None:
+        self._reservation.add(self.fold.nbytes(piece) + PIECE_BYTES)
+        self._pieces.append(piece)
+        self._owners.append(numbers)
+
+    def take(self, numbers: Int64Array) -> Any:
+        """Remove and return the states of these windows, which must include all earlier windows that have rows."""
+        if not self._pieces:
+            no_cells = [Column.nulls(argument.kind.type, 0) for argument in self._call.arguments]
+            self._append(self.fold.piece(numbers[:0], no_cells, numbers[:0], numbers[:0]), numbers[:0])
+        owners = np.concatenate(self._owners)
+        stop = int(np.searchsorted(owners, numbers[-1], "right"))
+        state = self.fold.reduce(self._pieces, np.arange(stop), np.searchsorted(numbers, owners[:stop]), len(numbers))
+        self._keep_from(stop)
+        return state
+
+    def _keep_from(self, first: int) -> None:
+        """Drop the first states, and reduce the others to one for each window."""
+        owners = np.concatenate(self._owners)
+        numbers, owner = np.unique(owners[first:], return_inverse=True)
+        rest = (
+            self.fold.reduce(self._pieces, np.arange(first, len(owners)), owner, len(numbers)) if len(owner) else None
+        )
+        self._pieces, self._owners = [], []
+        self._reservation.release()
+        if rest is not None:
+            self._append(rest, numbers)
+        self._compacted_bytes = self.nbytes

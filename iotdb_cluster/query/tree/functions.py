@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeAlias
 
 import numpy as np
 
 from iotdb_cluster.columns import Column, DataType, TextColumn
-from iotdb_cluster.query.filters import compile_regex
+from iotdb_cluster.interruption import interruptible
+from iotdb_cluster.query.budget import Reservation
+from iotdb_cluster.query.patterns import compile_regex
 from iotdb_cluster.query.tree.values import (
     BOOLEAN,
     DOUBLE,
@@ -32,6 +35,7 @@ Function: TypeAlias = tuple[Kind, Compute]
 _UDF = "Error occurred during inferring UDF data type: "
 
 _MATH = MATH | {"SINH": np.sinh, "COSH": np.cosh, "TANH": np.tanh}
+PLACES_MAX = 308  # a larger power of ten is not a DOUBLE
 _CONSTANTS = {"PI": math.pi, "E": math.e}
 
 
@@ -52,7 +56,7 @@ def number_of(attributes: Mapping[str, str], key: str, read: Callable[[str], Any
     try:
         return read(text)
     except ValueError:
-        raise refuse(f'{_UDF}attribute "{key}" is no number: "{text}"') from None
+        raise refuse(f'{_UDF}attribute "{key}" is no number: "{text[:100]}"') from None
 
 
 def require(arguments: Sequence[Value], count: int, *kinds: str) -> None:
@@ -67,19 +71,23 @@ def require(arguments: Sequence[Value], count: int, *kinds: str) -> None:
             )
 
 
-def _each_text(column: Column, change: Callable[[str], str]) -> Column:
-    """The texts changed; equal ones once."""
-    known: dict[bytes, bytes] = {}
+def _each_text(column: Column, change: Callable[[str], str], growth: Callable[[str], int] | None = None) -> Column:
+    """Change each distinct string once. `growth` tells beforehand by how many bytes a string becomes longer."""
+    changed: dict[bytes, bytes] = {}
     cells = texts(column)
-    for cell in set(cells):
-        known[cell] = change(cell.decode("utf-8", "replace")).encode()
-    return Column(DataType.TEXT, TextColumn.of([known[cell] for cell in cells]), column.valid)
+    with Reservation("string functions", 2 * column.values.nbytes) as reservation:
+        for cell, count in interruptible(Counter(cells).items()):
+            text = cell.decode("utf-8", "replace")
+            if growth is not None and (added := growth(text)) > 0:
+                reservation.add(added * (count + (2 if text.isascii() else 5)))  # the rows, and the temporary copies
+            changed[cell] = change(text).encode()
+        return Column(DataType.TEXT, TextColumn.of([changed[cell] for cell in cells]), column.valid)
 
 
 def _of_texts(kind: Kind, column: Column, tell: Callable[[str], Any]) -> Column:
     """What is told of each text; of equal ones once."""
     cells = texts(column)
-    known = {cell: tell(cell.decode("utf-8", "replace")) for cell in set(cells)}
+    known = {cell: tell(cell.decode("utf-8", "replace")) for cell in interruptible(set(cells))}
     return Column(kind.type, np.array([known[cell] for cell in cells], kind.type.dtype), column.valid)
 
 
@@ -139,12 +147,14 @@ def _difference(left: bytes, right: bytes) -> int:
 def _joined(columns: Sequence[Column], targets: str, behind: bool) -> Column:
     """Null is the empty text."""
     added = targets.encode()
-    known = [
-        [text if there else b"" for text, there in zip(texts(column), column.mask().tolist(), strict=True)]
-        for column in columns
-    ]
-    cells = [b"".join(row) for row in zip(*known, strict=True)]
-    return Column(DataType.TEXT, TextColumn.of([added + one if behind else one + added for one in cells]))
+    size = len(added) * len(columns[0]) + sum(column.values.nbytes + 16 * len(column) for column in columns)
+    with Reservation("CONCAT", 4 * size):
+        known = [
+            [text if there else b"" for text, there in zip(texts(column), column.mask().tolist(), strict=True)]
+            for column in interruptible(columns)
+        ]
+        cells = [b"".join(row) for row in zip(*known, strict=True)]
+        return Column(DataType.TEXT, TextColumn.of([added + one if behind else one + added for one in cells]))
 
 
 def _constant(name: str, arguments: Sequence[Value], attributes: Mapping[str, str]) -> Function:
@@ -159,8 +169,13 @@ def _constant(name: str, arguments: Sequence[Value], attributes: Mapping[str, st
     cell: Any = text.encode()
     if kind is BOOLEAN:
         cell = text.lower() == "true"
-    elif kind is not TEXT:
+    elif kind.type is not DataType.TEXT:
         cell = number_of(attributes, "value", int if kind.name.startswith("INT") else float)
+        try:
+            with np.errstate(over="ignore"):
+                cell = kind.type.dtype.type(cell)
+        except (OverflowError, ValueError):
+            raise refuse(f"{_UDF}{text[:100]} is out of the range of {kind.name}") from None
     return kind, lambda columns: Column(kind.type, full(kind, cell, len(columns[0])).values, columns[0].valid)
 
 
@@ -202,12 +217,14 @@ def _within(column: Column, low: float, high: float) -> Column:
 def rounded(column: Column, places: int) -> Column:
     """Half to even."""
     with np.errstate(all="ignore"):
-        scale = 10.0**places
+        scale = 10.0 ** max(-PLACES_MAX, min(places, PLACES_MAX))
         return Column(DataType.DOUBLE, np.rint(doubles(column) * scale) / scale, column.valid)
 
 
 def replaced(column: Column, old: str, new: str) -> Column:
-    return _each_text(column, lambda text: text.replace(old, new))
+    # In a Python string with one wide character, every character takes four bytes.
+    added = max((len(new) if new.isascii() else 4 * len(new)) - len(old), 0)
+    return _each_text(column, lambda text: text.replace(old, new), lambda text: added * text.count(old))
 
 
 def cut(column: Column, start: int, length: int | None) -> Column:

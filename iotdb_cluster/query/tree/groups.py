@@ -10,23 +10,28 @@ import numpy as np
 import numpy.typing as npt
 
 from iotdb_cluster.columns import Column, DataType, Int64Array, RowBatch, TextColumn
+from iotdb_cluster.interruption import interruption_point
+from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.operators import Operator
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.query.tree.aggregates import AggregateCall
 from iotdb_cluster.query.tree.arithmetic import compare
-from iotdb_cluster.query.tree.folds import fold_of
-from iotdb_cluster.query.tree.output import gathered
+from iotdb_cluster.query.tree.folds import Accumulator
+from iotdb_cluster.query.tree.sorting import gathered
 from iotdb_cluster.query.tree.sources import Condition, frame_of, leaf_rows
-from iotdb_cluster.query.tree.values import Value, doubles
+from iotdb_cluster.query.tree.values import Value, compute_all, doubles
 from iotdb_cluster.sql.tree.statements import ByCondition, ByCount, BySession, ByVariation
 
 Array: TypeAlias = npt.NDArray[Any]
 DROPPED = -1
+ROW_WORK_BYTES = 100  # working memory to assign one row to its group and fold it
 _LOOK_AHEAD = 64  # rows that are compared with a group's first at once; doubled as long as they belong to it
 
 
 class Rule(Protocol):
     """Says to which group each row belongs; batches come in order of time."""
+
+    symmetric: bool  # whether it finds the same groups from the last row backwards
 
     def assign(self, times: Int64Array, key: Column | None) -> Int64Array:
         """int64[n]: the number of each row's group, ascending, or DROPPED."""
@@ -38,6 +43,8 @@ class Rule(Protocol):
 
 
 class _BySession:
+    symmetric = True
+
     def __init__(self, rule: BySession) -> None:
         self._gap = rule.gap.total
         self._group, self._last = 0, None
@@ -56,6 +63,8 @@ class _BySession:
 
 
 class _ByCount:
+    symmetric = False
+
     def __init__(self, rule: ByCount) -> None:
         self._size, self._ignore_null = rule.size, rule.ignore_null
         self._seen = 0
@@ -72,6 +81,8 @@ class _ByCount:
 
 
 class _ByCondition:
+    symmetric = True
+
     def __init__(self, rule: ByCondition) -> None:
         self._rule = rule
         self._group, self._inside = 0, False
@@ -103,6 +114,7 @@ class _ByVariation:
 
     def __init__(self, rule: ByVariation) -> None:
         self._delta, self._ignore_null = rule.delta, rule.ignore_null
+        self.symmetric = not rule.delta
         self._group = -1
         self._first: Any = None  # the open group's first key; None for null
 
@@ -130,12 +142,15 @@ class _ByVariation:
         out = np.empty(len(numbers), np.int64)
         at = 0
         while at < len(numbers):
-            if self._group < 0 or not self._belongs(numbers[at : at + 1], known[at : at + 1])[0]:
+            interruption_point()
+            starts_group = self._group < 0 or not self._belongs(numbers[at : at + 1], known[at : at + 1])[0]
+            if starts_group:
                 self._group += 1
                 self._first = float(numbers[at]) if known[at] else None
             length = _LOOK_AHEAD
             while True:
                 held = self._belongs(numbers[at : at + length], known[at : at + length])
+                held[0] |= starts_group  # NaN and infinity are not within any distance of themselves
                 stop = len(held) if held.all() else int(np.argmin(held))
                 if stop < len(held) or at + length >= len(numbers):
                     break
@@ -156,6 +171,8 @@ class _ByVariation:
 
 class _FromNewest:
     """Groups counted from the last row on, as descending queries count them; gets all rows at once."""
+
+    symmetric = False
 
     def __init__(self, rule: Rule) -> None:
         self._rule = rule
@@ -187,70 +204,54 @@ class GroupRows(Operator):
     ) -> None:  # fmt: skip
         self.types = (DataType.INT64, *(call.kind.type for call in calls))
         self._calls, self._key = tuple(calls), key
-        self._rule: Rule = _FromNewest(rule) if from_newest else rule
-        self._at_once = from_newest
-        self._folds = [fold_of(call) for call in calls]
+        self._at_once = from_newest and not rule.symmetric
+        self._rule: Rule = _FromNewest(rule) if self._at_once else rule
+        self._states = [Accumulator(call) for call in calls]
         leaves = [leaf for call in calls for leaf in call.leaves] + list(key.leaves if key is not None else ())
         self._leaves, self._source = leaf_rows(tuple(dict.fromkeys(leaves)), condition)
-        self._pieces: list[list[Any]] = [[] for _ in calls]
-        self._owners: list[Int64Array] = []
-        self._rows: list[tuple[Int64Array, Int64Array, Int64Array]] = []  # size, first and last time of the pieces
+        self._groups = np.zeros((4, 0), np.int64)  # of each unfinished group: number, rows, first and last time
         self._done = False
 
     def pull(self) -> Steps[RowBatch | None]:
         while not self._done:
-            rows = yield from (gathered(self._source) if self._at_once else self._source.pull())
-            if rows is None:
-                self._done = True
-                found = self._finished(None)
-            else:
-                found = self._finished(self._add(rows))
-            if found is not None and len(found):
-                return found
+            with Reservation("groups in descending order") as reservation:
+                rows = yield from (gathered(self._source, reservation) if self._at_once else self._source.pull())
+                self._done = rows is None or self._at_once
+                if rows is not None:
+                    if self._at_once:
+                        reservation.add(ROW_WORK_BYTES * len(rows))
+                    self._add(rows)
+                complete = self._groups.shape[1] - (0 if self._done else 1)
+                if complete > 0 and len(result := self._finished(complete)):
+                    return result
         return None
 
-    def _add(self, rows: RowBatch) -> int | None:
-        """Take a batch; the number of the group that is still open."""
+    def _add(self, rows: RowBatch) -> None:
         frame = frame_of(self._leaves, rows)
         groups = self._rule.assign(rows.times, None if self._key is None else self._key.compute(frame))
         kept = groups != DROPPED
         if not kept.any():
-            return int(self._owners[-1][-1]) if self._owners else None
+            return
         times, groups = rows.times[kept], groups[kept]
         begin = np.flatnonzero(np.concatenate(([True], groups[1:] != groups[:-1])))
         end = np.append(begin[1:], len(groups))
-        starts, ends = times[begin], times[end - 1]
-        for call, fold, held in zip(self._calls, self._folds, self._pieces, strict=True):
-            columns = [argument.compute(frame)[kept] for argument in call.arguments]
-            held.append(fold.piece(times, columns, starts, ends))
-        self._owners.append(groups[begin])
-        self._rows.append((end - begin, starts, ends))
-        return int(groups[-1])
+        numbers, starts, ends = groups[begin], times[begin], times[end - 1]
+        for call, states in zip(self._calls, self._states, strict=True):
+            columns = compute_all([argument.compute for argument in call.arguments], frame)
+            states.add(times, [column[kept] for column in columns], starts, ends, numbers)
+        added, earlier = np.stack([numbers, end - begin, starts, ends]), self._groups
+        if earlier.shape[1] and earlier[0, -1] == numbers[0]:  # the open group continues
+            added[1, 0] += earlier[1, -1]
+            added[2, 0] = earlier[2, -1]
+            earlier = earlier[:, :-1]
+        self._groups = np.concatenate([earlier, added], axis=1)
 
-    def _finished(self, open_group: int | None) -> RowBatch | None:
-        """The groups before the open one (None: all); they are forgotten."""
-        if not self._owners:
-            return None
-        owners = np.concatenate(self._owners)
-        stop = len(owners) if open_group is None else int(np.searchsorted(owners, open_group, "left"))
-        if not stop:
-            return None
-        names, owner = np.unique(owners[:stop], return_inverse=True)
-        sizes, starts, ends = (np.concatenate(parts) for parts in zip(*self._rows, strict=True))
-        first = np.searchsorted(owners[:stop], names, "left")
-        last = np.searchsorted(owners[:stop], names, "right") - 1
-        total = np.bincount(owner, sizes[:stop], len(names)).astype(np.int64)
-        columns = []
-        rest_owner = np.arange(len(owners) - stop)
-        for at, fold in enumerate(self._folds):
-            held = self._pieces[at]
-            columns.append(fold.finish(fold.reduce(held, np.arange(stop), owner, len(names))))
-            rest = fold.reduce(held, np.arange(stop, len(owners)), rest_owner, len(rest_owner))
-            self._pieces[at] = [rest] if len(rest_owner) else []
-        self._owners = [owners[stop:]] if len(rest_owner) else []
-        self._rows = [(sizes[stop:], starts[stop:], ends[stop:])] if len(rest_owner) else []
-        rows = RowBatch(starts[first], [Column(DataType.INT64, ends[last]), *columns])
-        kept = self._rule.keeps(total)
+    def _finished(self, count: int) -> RowBatch:
+        """Remove the first groups, and return the rows of those that the rule keeps."""
+        (numbers, sizes, starts, ends), self._groups = self._groups[:, :count], self._groups[:, count:].copy()
+        columns = [states.fold.finish(states.take(numbers)) for states in self._states]
+        rows = RowBatch(starts, [Column(DataType.INT64, ends), *columns])
+        kept = self._rule.keeps(sizes)
         return rows if kept.all() else rows[kept]
 
     def close(self) -> Steps[None]:

@@ -13,8 +13,8 @@ from iotdb_cluster.query.last import SERIES_MAX
 from iotdb_cluster.query.operators import Limit, Operator
 from iotdb_cluster.query.plan import Plan, QueryContext, header_of
 from iotdb_cluster.query.requests import Aggregate, Last, Needs, Point, SeriesInfo, Steps
-from iotdb_cluster.query.tree.output import Sort, SortKey
-from iotdb_cluster.query.tree.planner import finder, match_all
+from iotdb_cluster.query.tree.planner import finder, match_all, rows_wanted
+from iotdb_cluster.query.tree.sorting import Sort, SortKey
 from iotdb_cluster.query.tree.sources import times_of
 from iotdb_cluster.query.tree.values import refuse
 from iotdb_cluster.releases import Release
@@ -42,7 +42,7 @@ def prepare_last(query: Query, context: QueryContext) -> Steps[Plan]:
     by_device = sorted(series.items(), key=lambda pair: pair[0].device)
     source: Operator = LastRows(by_device, intervals)
     if query.order:
-        source = Sort(source, [_key(one) for one in query.order])
+        source = Sort(source, [_key(one) for one in query.order], rows_wanted(query))
     if query.limit is not None or query.offset:
         source = Limit(source, query.limit, query.offset)
     names = COLUMNS if context.release >= Release.V1_0 else COLUMNS_0_13
@@ -61,7 +61,7 @@ def _key(key: OrderKey) -> SortKey:
 
 def _text(series: SeriesInfo, point: Point) -> str:
     if series.declared_type == "BLOB":
-        return bytes_of_text(TextColumn.of([point.value]))[0].decode("utf-8", "replace")
+        return "0x" + bytes_of_text(TextColumn.of([point.value]))[0].hex()
     return java_text(point.value, series.type)
 
 

@@ -10,13 +10,14 @@ from dataclasses import dataclass
 from typing import TypeAlias
 
 from iotdb_cluster.columns import Column, DataType, RowBatch, TextColumn
-from iotdb_cluster.query.aggregation import STATES_MAX, WINDOWS_MAX
-from iotdb_cluster.query.operators import Memory, Operator, Stage
+from iotdb_cluster.query.aggregation import STATES_MAX, windows_per_run
+from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
+from iotdb_cluster.query.operators import Memory, Operator, SlicedStage, rows_for_width
 from iotdb_cluster.query.plan import QueryContext
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.query.tree.aggregates import AggregateCall
 from iotdb_cluster.query.tree.compiler import Compiler, Find
-from iotdb_cluster.query.tree.output import Calculate, Sort, SortKey
+from iotdb_cluster.query.tree.output import Calculate
 from iotdb_cluster.query.tree.plain import END_TIME, is_aggregation
 from iotdb_cluster.query.tree.planner import (
     END,
@@ -28,6 +29,7 @@ from iotdb_cluster.query.tree.planner import (
     end_column,
     raw_rows,
 )
+from iotdb_cluster.query.tree.sorting import Sort, SortKey
 from iotdb_cluster.query.tree.sources import times_of
 from iotdb_cluster.query.tree.values import TEXT, Kind, Value, refuse
 from iotdb_cluster.query.tree.windows import WindowRows, is_direct
@@ -123,8 +125,9 @@ def _operators(
     for part in parts:
         values, places = layout.of(part)
         if is_aggregation(query):
-            source = aggregated_rows(query, context, part.compiler, part.find, values)
-            if descending:
+            by_windows = isinstance(query.grouping, GroupByTime)
+            source = aggregated_rows(query, context, part.compiler, part.find, values, descending=descending)
+            if descending and not by_windows:
                 source = Sort(source, [SortKey(None, descending=True)])
         else:
             condition = condition_of(query, part.find)
@@ -161,7 +164,7 @@ class _Chained(Operator):
             yield from now.close()
 
 
-class _Placed(Stage):
+class _Placed(SlicedStage):
     """The rows of one part: its labels, its columns at their places, null in the others."""
 
     def __init__(
@@ -172,7 +175,8 @@ class _Placed(Stage):
         self._columns, self._places = tuple(types), tuple(places)
 
     def pull(self) -> Steps[RowBatch | None]:
-        rows = yield from self._source.pull()
+        width = len(self.types) + sum(map(len, self._labels)) // 8
+        rows = yield from self._slices.pull(self._source, rows_for_width(width))
         if rows is None:
             return None
         count = len(rows)
@@ -182,6 +186,11 @@ class _Placed(Stage):
         return RowBatch(rows.times, [*labels, *columns])
 
 
+def _width(part: Part) -> int:
+    leaves = (leaf for value in part.values for leaf in value.leaves)
+    return sum(len(leaf.arguments) for leaf in leaves if isinstance(leaf, AggregateCall)) or 1
+
+
 @dataclass(frozen=True, slots=True)
 class _Together:
     """Aggregations of many parts that the stores compute: one request for as many as fit."""
@@ -189,6 +198,7 @@ class _Together:
     query: Query
     windows: Windows
     descending: bool
+    width: int  # series that the widest part aggregates
 
     @classmethod
     def of(cls, query: Query, context: QueryContext, parts: Sequence[Part], descending: bool) -> _Together | None:
@@ -204,13 +214,13 @@ class _Together:
         condition = condition_of(query, parts[0].find)
         leaves = (leaf for part in parts for value in part.values for leaf in value.leaves)
         calls = (leaf for leaf in leaves if isinstance(leaf, AggregateCall))
-        if len(windows) > WINDOWS_MAX or not all(is_direct(call, condition) for call in calls):
+        if not all(is_direct(call, condition) for call in calls):
             return None
-        return cls(query, windows, descending)
+        width = max(map(_width, parts))
+        return cls(query, windows, descending, width) if len(windows) <= windows_per_run(width) else None
 
     def operators(self, parts: Sequence[Part], layout: Layout) -> Iterable[Operator]:
-        calls = max(len(part.values) for part in parts)
-        some = max(1, STATES_MAX // (calls * max(1, len(self.windows))))
+        some = max(1, scaled(STATES_MAX) // (self.width * max(1, len(self.windows))))
         for at in range(0, len(parts), some):
             yield _Batch(self, parts[at : at + some], layout)
 
@@ -225,22 +235,31 @@ class _Batch(Operator):
         leaves = (leaf for part in parts for value in part.values for leaf in value.leaves)
         self._calls = list(dict.fromkeys(leaf for leaf in leaves if isinstance(leaf, AggregateCall)))
         condition = condition_of(together.query, parts[0].find)
-        self._source = WithEnds(WindowRows(self._calls, together.windows, condition, descending=together.descending))
+        windows = together.windows
+        rows = WindowRows(self._calls, windows, condition, descending=together.descending, run_size=len(windows))
+        self._source = WithEnds(rows)
         self._rows: RowBatch | None = None
+        self._reservation = Reservation("aggregation results")
+        self._placed: Operator = Memory(self.types, None)  # the rows of the current part
 
     def pull(self) -> Steps[RowBatch | None]:
         if self._rows is None:
             self._rows = yield from self._source.pull()
-        if self._rows is None or not self._waiting:
-            return None
-        part = self._waiting.pop()
+            self._reservation.resize(batch_bytes(self._rows))
+        while (rows := (yield from self._placed.pull())) is None and self._rows is not None and self._waiting:
+            self._placed = self._rows_of(self._waiting.pop(), self._rows)
+        return rows
+
+    def _rows_of(self, part: Part, rows: RowBatch) -> Operator:
         values, places = self._layout.of(part)
-        given = dict(zip((END, *self._calls), self._rows.columns, strict=True))
+        given = dict(zip((END, *self._calls), rows.columns, strict=True))
         leaves = list(dict.fromkeys(leaf for value in values for leaf in value.leaves))
-        own = RowBatch(self._rows.times, [given[leaf] for leaf in leaves if isinstance(leaf, str | AggregateCall)])
+        own = RowBatch(rows.times, [given[leaf] for leaf in leaves if isinstance(leaf, str | AggregateCall)])
         calculated = Calculate(Memory([column.type for column in own.columns], own), leaves, values)
-        return (yield from _Placed(calculated, part.labels, self._layout.types, places).pull())
+        return _Placed(calculated, part.labels, self._layout.types, places)
 
     def close(self) -> Steps[None]:
         self._waiting = []
+        self._reservation.release()
+        yield from self._placed.close()
         yield from self._source.close()

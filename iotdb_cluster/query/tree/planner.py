@@ -7,17 +7,22 @@ from dataclasses import dataclass, replace
 from typing import TypeAlias
 
 from iotdb_cluster.columns import Column, DataType, RowBatch
-from iotdb_cluster.limits import MATCHED_REMEMBERED_MAX
+from iotdb_cluster.interruption import interruptible
+from iotdb_cluster.limits import INT64_MAX, INT64_MIN, MATCHED_REMEMBERED_MAX
+from iotdb_cluster.query.budget import Reservation
+from iotdb_cluster.query.filters import intersect
 from iotdb_cluster.query.operators import Limit, Operator, Pick, Stage, WithoutNull
 from iotdb_cluster.query.plan import Header, Plan, QueryContext, header_of, in_memory
 from iotdb_cluster.query.requests import MatchSeries, SeriesInfo, Steps
 from iotdb_cluster.query.tree import arithmetic
 from iotdb_cluster.query.tree.absent import settled
 from iotdb_cluster.query.tree.aggregates import AggregateCall
-from iotdb_cluster.query.tree.compiler import Compiler, Find, Merge, aggregates_in, is_aggregate
+from iotdb_cluster.query.tree.compiler import LONG_NAME_CHARS, Compiler, Find, Merge, aggregates_in, is_aggregate
+from iotdb_cluster.query.tree.filling import Reread, filled, reread_all
 from iotdb_cluster.query.tree.groups import GroupRows, rule_of
-from iotdb_cluster.query.tree.output import Calculate, Sort, SortKey, filled
+from iotdb_cluster.query.tree.output import Calculate
 from iotdb_cluster.query.tree.plain import END_TIME, is_aggregation, is_usual, plain_of
+from iotdb_cluster.query.tree.sorting import Sort, SortKey
 from iotdb_cluster.query.tree.sources import Condition, leaf_rows, times_of
 from iotdb_cluster.query.tree.values import (
     BLOB,
@@ -50,6 +55,7 @@ from iotdb_cluster.sql.tree.names import shown_node, shown_path
 from iotdb_cluster.sql.tree.statements import ByCondition, ByCount, ByVariation, OrderKey, Query
 
 _ENDS = Path(END_TIME)
+COLUMN_BYTES = 600  # one compiled column
 END = "the last instant of a window"
 
 
@@ -253,13 +259,19 @@ def _is_constant(node: Expression) -> bool:
 def columns_of(query: Query, compiler: Compiler) -> list[ResultColumn]:
     """The result's columns, after SLIMIT and SOFFSET. Raises CallerError."""
     found = []
-    for at, item in enumerate(query.items):
+    substitutes = Reservation("the columns that its wildcards match")
+    for at, item in enumerate(interruptible(query.items)):
         if isinstance(item.expression, Path) and item.expression == _ENDS and is_aggregation(query):
             continue
         values = [value for value in compiler.values(item.expression) if value.leaves]
         if item.alias is not None and len(values) > 1:
             raise refuse(f"alias '{item.alias}' can only be matched with one time series")
+        if long_names := sum(len(value.name) for value in values if len(value.name) > LONG_NAME_CHARS):
+            Reservation("the names of its columns", 4 * long_names)  # until the query ends; the header copies them
+        if len(values) > 1:
+            substitutes.add(COLUMN_BYTES * len(values))
         found += [ResultColumn(item.alias or value.name, value, at) for value in values]
+    substitutes.release()
     stop = None if query.slimit is None else query.soffset + query.slimit
     return found[query.soffset : stop]
 
@@ -360,16 +372,19 @@ def key_value(key: OrderKey, compiler: Compiler, prefix: str) -> Value:
 
 def rows_wanted(query: Query) -> int | None:
     """How many of the first rows decide the result; None: all."""
-    return None if query.limit is None or query.fill is not None else query.limit + query.offset
+    looks_ahead = query.fill is not None and query.fill.method in ("linear", "until_last")
+    return None if query.limit is None or looks_ahead else query.limit + query.offset
 
 
-def finish(query: Query, header: Header, source: Operator, ordering: Ordering, columns: Sequence[ResultColumn]) -> Plan:
-    """ORDER BY, FILL, LIMIT and OFFSET over rows of the physical columns and the keys."""
+def finish(
+    query: Query, header: Header, source: Operator, ordering: Ordering, columns: Sequence[ResultColumn], reread: Reread
+) -> Plan:
+    """ORDER BY, FILL, LIMIT and OFFSET over rows of the physical columns and the keys; `reread` repeats `source`."""
     if ordering.keys:
         source = Sort(source, ordering.keys, rows_wanted(query))
     if len(source.types) > len(columns):
         source = Pick(source, range(len(columns)))
-    source = filled(source, query.fill, [column.value.kind for column in columns])
+    source = filled(source, query.fill, [column.value.kind for column in columns], None if ordering.keys else reread)
     if query.limit is not None or query.offset:
         source = Limit(source, query.limit, query.offset)
     return Plan(header, source)
@@ -431,13 +446,34 @@ def prepare_by_time(query: Query, context: QueryContext) -> Steps[Plan]:
     header, held = _selected(query, context, compiler, known)
     if not held:
         return in_memory(header, None)
-    if is_aggregation(query):
-        return aggregation_plan(query, context, compiler, find_condition, header, held)
     ordering = ordering_of(query.order, compiler, len(held), query.from_)
-    condition = condition_of(query, find_condition)
-    values = [*(column.value for column in held), *ordering.values]
-    source = raw_rows(query, values, condition, ordering)
-    return finish(query, header, source if later else WithoutNull(source, "all"), ordering, held)
+
+    def rows(columns: Sequence[ResultColumn]) -> Operator:
+        values = [*(column.value for column in columns), *ordering.values]
+        if is_aggregation(query):
+            return aggregated_rows(query, context, compiler, find_condition, values)
+        source = raw_rows(query, values, condition_of(query, find_condition), ordering)
+        return source if later else WithoutNull(source, "all")
+
+    def reread(count: int, time: int, columns: Sequence[int]) -> Operator:
+        values = [held[index].value for index in columns]
+        if all(value.series is not None for value in values) and not _has_call(query.where):
+            condition = condition_of(query, find_condition)
+            after = ((INT64_MIN, time - 1) if ordering.descending else (time + 1, INT64_MAX),)
+            return raw_rows(
+                query, values, replace(condition, intervals=intersect([condition.intervals, after])), ordering
+            )
+        # Compiled again, because functions such as DIFF keep state between batches.
+        return reread_all(lambda: rows(_selected(query, context, compiler, known)[1]))(count, time, columns)
+
+    source = rows(held)
+    if is_aggregation(query) and not isinstance(query.grouping, GroupByTime) and ordering.descending:
+        return finish(query, header, source, Ordering(keys=(SortKey(None, descending=True),)), held, reread)
+    return finish(query, header, source, ordering, held, reread)
+
+
+def _has_call(node: Expression | None) -> bool:
+    return node is not None and (isinstance(node, Call) or any(map(_has_call, children_of(node))))
 
 
 Selected: TypeAlias = tuple[Header, list[ResultColumn]]
@@ -494,20 +530,16 @@ def end_column() -> ResultColumn:
     return ResultColumn(END_TIME, Value(END_TIME, INT64, lambda frame: frame.columns[END], (END,)))
 
 
-def aggregation_plan(
-    query: Query, context: QueryContext, compiler: Compiler, find: Find, header: Header, held: list[ResultColumn]
-) -> Plan:
-    ordering = ordering_of(query.order, compiler, len(held), query.from_)
-    source = aggregated_rows(query, context, compiler, find, [*(one.value for one in held), *ordering.values])
-    if not isinstance(query.grouping, GroupByTime) and ordering.descending:
-        ordering = Ordering(keys=(SortKey(None, descending=True),))
-    return finish(query, header, source, ordering, held)
-
-
 def aggregated_rows(
-    query: Query, context: QueryContext, compiler: Compiler, find: Find, values: Sequence[Value]
+    query: Query,
+    context: QueryContext,
+    compiler: Compiler,
+    find: Find,
+    values: Sequence[Value],
+    *,
+    descending: bool = False,
 ) -> Operator:
-    """The values over the groups that the statement asks for, after HAVING."""
+    """The values over the groups that the statement asks for, after HAVING. `descending`: windows newest first."""
     having = None
     if query.having is not None:
         tests = compiler.values(query.having) if all(map(find, paths_of(query.having))) else []
@@ -524,7 +556,7 @@ def aggregated_rows(
         windows = WholeWindow() if grouping is None else windows_of(grouping, context.zone, context.precision)
         limited = having is None and query.fill is None and not query.order[1:] and query.limit is not None
         limited = limited and (not query.order or isinstance(query.order[0].expression, TimeOperand))
-        descending = descending_by_time(query) and grouping is not None
+        descending = (descending or descending_by_time(query)) and grouping is not None
         high = query.limit + query.offset if limited and query.limit is not None else None
         rows = WindowRows(calls, windows, condition, descending=descending, high=high)
         if as_they_stand:

@@ -9,8 +9,10 @@ from typing import TypeAlias
 
 import numpy as np
 
-from iotdb_cluster.columns import Column, DataType, Int64Array, RowBatch, TextColumn, concat_columns
-from iotdb_cluster.limits import GATHERED_ROWS_MAX, INT64_MAX, INT64_MIN
+from iotdb_cluster.columns import Column, DataType, Int64Array, RowBatch, TextColumn
+from iotdb_cluster.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.query.budget import Reservation, batch_bytes
+from iotdb_cluster.query.joining import concat_rows
 from iotdb_cluster.query.operators import Operator, Stage
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.query.tree.functions import number_of, require
@@ -22,6 +24,11 @@ Array: TypeAlias = np.ndarray[tuple[int], np.dtype[np.float64]]
 Distance: TypeAlias = Callable[[Array, Array, Int64Array], Array]
 """How far rows lie off, by times, numbers and the bucket of each."""
 Whole: TypeAlias = Callable[[Int64Array, Column], Rows]
+Bucketed: TypeAlias = Callable[[RowBatch, bool], tuple[RowBatch, RowBatch | None]]
+"""(rows, whether they are the last) -> (results, rows to put in front of the next batch)."""
+
+ROW_WORK_BYTES = 100  # working memory of a function for one row
+ROWS_MAX = 1 << 62  # sizes of buckets are clamped to it
 
 _DELTAS = ("DIFFERENCE", "NON_NEGATIVE_DIFFERENCE", "TIME_DIFFERENCE", "DERIVATIVE", "NON_NEGATIVE_DERIVATIVE")
 _RUNS = ("ZERO_COUNT", "NON_ZERO_COUNT", "ZERO_DURATION", "NON_ZERO_DURATION")
@@ -38,30 +45,51 @@ class SeriesFunction:
     over: Callable[[Operator], Operator]
 
 
-class _Gathered(Stage):
-    """A function that sees all rows at once."""
+class _Buckets(Stage):
+    """Applies a function to complete buckets of rows; the rows of the open bucket wait for the next batch."""
 
-    def __init__(self, source: Operator, kind: Kind, whole: Whole) -> None:
+    def __init__(self, source: Operator, kind: Kind, function: Callable[[], Bucketed]) -> None:
         super().__init__(source, [kind.type])
-        self._whole = whole
+        self._function = function()
+        self._open: RowBatch | None = None
+        self._reservation = Reservation("a bucket of a series function")
         self._done = False
 
     def pull(self) -> Steps[RowBatch | None]:
-        if self._done:
-            return None
-        self._done = True
-        parts: list[RowBatch] = []
-        held = 0
-        while (rows := (yield from self._source.pull())) is not None:
-            parts.append(rows)
-            held += len(rows)
-            if held > GATHERED_ROWS_MAX:
-                raise refuse(f"the function takes at most {GATHERED_ROWS_MAX:,} rows: ask for a shorter time")
-        if not parts:
-            return None
-        times = np.concatenate([part.times for part in parts])
-        times, column = self._whole(times, concat_columns([part.columns[0] for part in parts]))
-        return RowBatch(times, [column]) if len(times) else None
+        while not self._done:
+            rows = yield from self._source.pull()
+            self._done = rows is None
+            parts = [part for part in (self._open, rows) if part is not None]
+            if not parts:
+                break
+            with Reservation("a bucket of a series function", ROW_WORK_BYTES * sum(map(len, parts))):
+                result, self._open = self._function(concat_rows(parts), self._done)
+            self._reservation.resize(batch_bytes(self._open))
+            if len(result):
+                return result
+        return None
+
+    def close(self) -> Steps[None]:
+        self._done, self._open = True, None
+        self._reservation.release()
+        return self._source.close()
+
+
+def _by_size(size: int, whole: Whole) -> Callable[[], Bucketed]:
+    """Apply `whole` to buckets of `size` rows."""
+
+    def bucketed(rows: RowBatch, last: bool) -> tuple[RowBatch, RowBatch | None]:
+        count = len(rows) if last else len(rows) - len(rows) % size
+        if not count:
+            return rows[:0], rows
+        times, column = whole(rows.times[:count], rows.columns[0][:count])
+        return RowBatch(times, [column]), rows[count:] if count < len(rows) else None
+
+    return lambda: bucketed
+
+
+def _bucket_size(rows: int, proportion: float) -> int:
+    return int(min(rows / proportion, ROWS_MAX))
 
 
 def sequence_of(name: str, arguments: Sequence[Value], attributes: Mapping[str, str]) -> SeriesFunction | None:
@@ -81,19 +109,20 @@ def sequence_of(name: str, arguments: Sequence[Value], attributes: Mapping[str, 
         return SeriesFunction(kind, lambda source: _call(name, kind, str(k)).operator(source, descending=False))
     if name == "EQUAL_SIZE_BUCKET_OUTLIER_SAMPLE":
         require(arguments, 1, *NUMBERS)
-        return SeriesFunction(arguments[0].kind, partial(_Gathered, kind=arguments[0].kind, whole=outliers(attributes)))
-    whole = _whole_of(name, arguments, attributes)
-    if whole is None:
+        kind = arguments[0].kind
+        return SeriesFunction(kind, partial(_Buckets, kind=kind, function=outliers(attributes)))
+    bucketed = _bucketed_of(name, arguments, attributes)
+    if bucketed is None:
         return None
-    kind, function = whole
-    return SeriesFunction(kind, lambda source: _Gathered(source, kind, function))
+    kind, function = bucketed
+    return SeriesFunction(kind, partial(_Buckets, kind=kind, function=function))
 
 
 def _call(name: str, kind: Kind, argument: str = "") -> Call:
     return Call(name, kind.type, argument)
 
 
-def outliers(attributes: Mapping[str, str]) -> Whole:
+def outliers(attributes: Mapping[str, str]) -> Callable[[], Bucketed]:
     """Of each bucket of rows those that lie farthest off."""
     proportion = number_of({"proportion": "0.1", **attributes}, "proportion")
     number = _positive({"number": "3", **attributes}, "number")
@@ -102,7 +131,7 @@ def outliers(attributes: Mapping[str, str]) -> Whole:
         raise refuse(_PROPORTION)
     if method not in _DISTANCES:
         raise refuse(f"Illegal outlier method. Outlier type should be one of {', '.join(_DISTANCES)}.")
-    size = int(number / proportion)
+    size = _bucket_size(number, proportion)
 
     def farthest(times: Int64Array, column: Column) -> Rows:
         bucket = np.arange(len(times)) // size
@@ -112,7 +141,7 @@ def outliers(attributes: Mapping[str, str]) -> Whole:
         chosen = np.sort(order[rank < number])
         return times[chosen], column[chosen]
 
-    return farthest
+    return _by_size(size, farthest)
 
 
 def _from_mean(_: Array, numbers: Array, bucket: Int64Array) -> Array:
@@ -149,13 +178,15 @@ _DISTANCES: dict[str, Distance] = {
 }
 
 
-def _whole_of(name: str, arguments: Sequence[Value], attributes: Mapping[str, str]) -> tuple[Kind, Whole] | None:
+def _bucketed_of(
+    name: str, arguments: Sequence[Value], attributes: Mapping[str, str]
+) -> tuple[Kind, Callable[[], Bucketed]] | None:
     if name == "CHANGE_POINTS":
         require(arguments, 1)
-        return arguments[0].kind, _change_points
+        return arguments[0].kind, _ChangePoints
     if name in _RUNS:
         require(arguments, 1, *NUMBERS, "BOOLEAN")
-        return INT64, lambda times, column: _runs(times, column, zero=not name.startswith("NON"), count="COUNT" in name)
+        return INT64, partial(_Runs, zero=not name.startswith("NON"), count="COUNT" in name)
     if name == "M4":
         require(arguments, 1, *NUMBERS)
         return arguments[0].kind, _windows_of_m4(attributes)
@@ -165,18 +196,18 @@ def _whole_of(name: str, arguments: Sequence[Value], attributes: Mapping[str, st
         if not 0 < proportion <= 1:
             raise refuse(_PROPORTION)
         if name.endswith("M4_SAMPLE"):
-            size = int(4 / proportion)
-            return arguments[0].kind, lambda times, column: _m4(
-                times, column, np.arange(len(times)) // size, inner=True
+            size = _bucket_size(4, proportion)
+            return arguments[0].kind, _by_size(
+                size, lambda times, column: _m4(times, column, np.arange(len(times)) // size, inner=True)
             )
-        size = int(1 / proportion)
+        size = _bucket_size(1, proportion)
         if name.endswith("RANDOM_SAMPLE"):  # any one of a bucket will do: the first
-            return arguments[0].kind, lambda times, column: (times[::size], column[::size])
+            return arguments[0].kind, _by_size(size, lambda times, column: (times[::size], column[::size]))
         aggregation = attributes.get("type", "avg").lower()
         if aggregation not in _BUCKET_TYPES:
             raise refuse(f'attribute "type" is one of {", ".join(_BUCKET_TYPES)}, not "{aggregation}"')
         kind = DOUBLE if aggregation in ("avg", "variance") else arguments[0].kind
-        return kind, lambda times, column: _bucket_values(times, column, size, aggregation, kind)
+        return kind, _by_size(size, lambda times, column: _bucket_values(times, column, size, aggregation, kind))
     return None
 
 
@@ -184,7 +215,7 @@ def _positive(attributes: Mapping[str, str], key: str) -> int:
     number = int(number_of(attributes, key, int))
     if number <= 0:
         raise refuse(f'attribute "{key}" has to be greater than 0')
-    return number
+    return min(number, ROWS_MAX)
 
 
 def _differ(column: Column) -> np.ndarray[tuple[int], np.dtype[np.bool_]]:
@@ -196,20 +227,38 @@ def _differ(column: Column) -> np.ndarray[tuple[int], np.dtype[np.bool_]]:
     return np.concatenate(([True], values[1:] != values[:-1]))
 
 
-def _change_points(times: Int64Array, column: Column) -> Rows:
-    where = np.flatnonzero(_differ(column))
-    return times[where], column[where]
+class _ChangePoints:
+    """The rows whose value differs from the previous one."""
+
+    def __init__(self) -> None:
+        self._started = False
+
+    def __call__(self, rows: RowBatch, _last: bool) -> tuple[RowBatch, RowBatch | None]:
+        changes = _differ(rows.columns[0])
+        changes[0] = not self._started  # later, the first row is the last one of the previous batch
+        self._started = True
+        return rows[changes], rows[-1:]
 
 
-def _runs(times: Int64Array, column: Column, *, zero: bool, count: bool) -> Rows:
-    """Of each run of zeros (or of others) its length, or how long it lasts, at the time of its first row."""
-    is_zero = np.asarray(column.values) == 0
-    begin = np.flatnonzero(np.concatenate(([True], is_zero[1:] != is_zero[:-1])))
-    end = np.append(begin[1:], len(times))
-    wanted = is_zero[begin] == zero
-    begin, end = begin[wanted], end[wanted]
-    found = end - begin if count else np.abs(times[end - 1] - times[begin])
-    return times[begin], Column(DataType.INT64, found.astype(np.int64))
+class _Runs:
+    """The length or the duration of each run of zeros (or of other values), at the time of its first row."""
+
+    def __init__(self, *, zero: bool, count: bool) -> None:
+        self._zero, self._count = zero, count
+        self._omitted = 0  # rows between the first and the last one of the open run
+
+    def __call__(self, rows: RowBatch, last: bool) -> tuple[RowBatch, RowBatch | None]:
+        is_zero = np.asarray(rows.columns[0].values) == 0
+        begin = np.flatnonzero(np.concatenate(([True], is_zero[1:] != is_zero[:-1])))
+        end = np.append(begin[1:], len(rows))
+        lengths = end - begin
+        lengths[0] += self._omitted
+        edges = np.unique([begin[-1], end[-1] - 1])
+        self._omitted = int(lengths[-1]) - len(edges)
+        wanted = is_zero[begin] == self._zero
+        wanted[-1] &= last
+        values = lengths if self._count else np.abs(rows.times[end - 1] - rows.times[begin])
+        return RowBatch(rows.times[begin], [Column(DataType.INT64, values)])[wanted], rows[edges]
 
 
 def _m4(times: Int64Array, column: Column, bucket: Int64Array, *, inner: bool = False) -> Rows:
@@ -228,7 +277,7 @@ def _m4(times: Int64Array, column: Column, bucket: Int64Array, *, inner: bool = 
     return times[kept], column[kept]
 
 
-def _windows_of_m4(attributes: Mapping[str, str]) -> Whole:
+def _windows_of_m4(attributes: Mapping[str, str]) -> Callable[[], Bucketed]:
     """M4 over windows of rows, or of time from `displayWindowBegin` (else the first row) to `displayWindowEnd`."""
     of_rows = "windowSize" in attributes
     length = _positive(attributes, "windowSize" if of_rows else "timeInterval")
@@ -236,21 +285,40 @@ def _windows_of_m4(attributes: Mapping[str, str]) -> Whole:
     if step < length:
         raise refuse("M4 takes no windows that overlap: slidingStep has to be as long as a window, or longer")
     low, high = (
-        int(number_of({key: str(default), **attributes}, key, int))
+        max(INT64_MIN, min(int(number_of({key: str(default), **attributes}, key, int)), INT64_MAX))
         for key, default in (("displayWindowBegin", INT64_MIN), ("displayWindowEnd", INT64_MAX))
     )
+    return partial(_M4, length, step, None if of_rows else (low, high))
 
-    def whole(times: Int64Array, column: Column) -> Rows:
-        if of_rows:
-            place = np.arange(len(times))
+
+class _M4:
+    """M4 over windows of time within `shown`, or of rows if that is None. Only the M4 of the open window is kept."""
+
+    def __init__(self, length: int, step: int, shown: tuple[int, int] | None) -> None:
+        self._length, self._step, self._shown = length, step, shown
+        self._origin = None if shown is None or shown[0] == INT64_MIN else shown[0]
+        self._seen = 0  # rows
+        self._carried = np.zeros(0, np.int64)  # the window of each row kept from the previous batch
+
+    def __call__(self, rows: RowBatch, last: bool) -> tuple[RowBatch, RowBatch | None]:
+        times = rows.times[len(self._carried) :]
+        if self._shown is None:
+            position, inside = self._seen + np.arange(len(times)), np.ones(len(times), np.bool_)
+            self._seen += len(times)
         else:
-            shown = slice(*np.searchsorted(times, (low, high)).tolist())
-            times, column = times[shown], column[shown]
-            place = times - (times[:1] if low == INT64_MIN else low)
-        kept = place % step < length
-        return _m4(times[kept], column[kept], place[kept] // step) if kept.any() else (times[:0], column[:0])
-
-    return whole
+            inside = (times >= self._shown[0]) & (times < self._shown[1])
+            if self._origin is None and inside.any():
+                self._origin = int(times[inside][0])
+            position = times - (self._origin or 0)
+        inside &= position % self._step < self._length
+        windows = np.concatenate([self._carried, position[inside] // self._step])
+        rows = rows[np.concatenate([np.ones(len(self._carried), np.bool_), inside])]
+        if not len(rows):
+            return rows, None
+        kept, _ = _m4(np.arange(len(rows)), rows.columns[0], windows)
+        is_open = (windows[kept] == windows[-1]) & (not last)
+        self._carried = windows[kept[is_open]]
+        return rows[kept[~is_open]], rows[kept[is_open]]
 
 
 def _bucket_values(times: Int64Array, column: Column, size: int, aggregation: str, kind: Kind) -> Rows:

@@ -10,11 +10,21 @@ import numpy as np
 from iotdb_cluster.columns import BoolArray, RowBatch
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.query.filters import EVER, Intervals, complement, intersect, times_within, unite
-from iotdb_cluster.query.operators import Chain, Operator, Scan, Stage, Union, batch_rows_for
+from iotdb_cluster.query.operators import (
+    BATCH_ROWS_MIN,
+    Chain,
+    Operator,
+    Scan,
+    Stage,
+    Union,
+    batch_rows_for,
+    rows_for_width,
+)
 from iotdb_cluster.query.requests import SeriesInfo, Steps
 from iotdb_cluster.query.scans import SCANS_MAX
 from iotdb_cluster.query.tree.compiler import SequenceCall
 from iotdb_cluster.query.tree.values import Frame, Leaf, Value
+from iotdb_cluster.sql.times import integer_of
 from iotdb_cluster.sql.tree.expressions import (
     Between,
     Binary,
@@ -43,7 +53,8 @@ class Condition:
 
 def _moment(node: Expression) -> int | None:
     if isinstance(node, Constant) and node.kind in (ConstantKind.NUMBER, ConstantKind.TIME):
-        return int(node.text) if node.text.lstrip("+-").isdecimal() else None
+        time = integer_of(node.text)
+        return time if time is not None and INT64_MIN <= time <= INT64_MAX else None
     return None
 
 
@@ -187,10 +198,11 @@ def leaf_rows(
     if not calls:
         return tuple(series), series_rows(series, condition, descending=descending, rows=rows, within=within)
     operators: list[Operator] = []
+    rows = max(BATCH_ROWS_MIN, rows_for_width(2 * len(leaves)))  # each scan has its own times
     if series:
-        operators.append(series_rows(series, condition, descending=descending, within=within))
+        operators.append(series_rows(series, condition, descending=descending, rows=rows, within=within))
     for call in calls:
-        inner, source = leaf_rows(call.argument.leaves, condition, descending=descending, within=within)
+        inner, source = leaf_rows(call.argument.leaves, condition, descending=descending, rows=rows, within=within)
         operators.append(call.function.over(_Argument(source, inner, call.argument)))
     joined = operators[0] if len(operators) == 1 else Union(operators, ascending=not descending)
     return (*series, *calls), joined

@@ -8,9 +8,17 @@ from iotdb_cluster.query.operators import Limit
 from iotdb_cluster.query.plan import Plan, QueryContext, header_of, in_memory
 from iotdb_cluster.query.requests import SeriesInfo, Steps
 from iotdb_cluster.query.tree.compiler import Compiler, Find, Named
-from iotdb_cluster.query.tree.output import Sort, SortKey, filled
+from iotdb_cluster.query.tree.filling import filled
 from iotdb_cluster.query.tree.parts import ENDS, Layout, Part, common_columns, held_columns, rows_of_parts
-from iotdb_cluster.query.tree.planner import columns_of, descending_by_time, finder, header_of_kinds, match_all
+from iotdb_cluster.query.tree.planner import (
+    columns_of,
+    descending_by_time,
+    finder,
+    header_of_kinds,
+    match_all,
+    rows_wanted,
+)
+from iotdb_cluster.query.tree.sorting import Sort, SortKey
 from iotdb_cluster.query.tree.values import TEXT
 from iotdb_cluster.schema import split_path
 from iotdb_cluster.sql.tree.names import shown_node
@@ -45,7 +53,7 @@ def prepare_by_tags(query: Query, context: QueryContext) -> Steps[Plan]:
     layout = Layout(len(query.tags), tuple(columns), tuple(kind.type for kind in columns.values()))
     source = rows_of_parts(query, context, parts, layout)
     if query.grouping is not None:
-        source = Sort(source, [SortKey(None, descending_by_time(query))])
+        source = Sort(source, [SortKey(None, descending_by_time(query))], rows_wanted(query))
     kinds = [*(TEXT for _ in query.tags), *columns.values()]
     source = filled(source, query.fill, kinds)
     return Plan(header, Limit(source, query.limit, query.offset))

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Mapping
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple, TypeAlias
 
 import numpy as np
 
-from iotdb_cluster.columns import BoolArray, ClientType, Column, DataType, Int64Array, TextColumn, Values
+from iotdb_cluster.columns import BoolArray, ClientType, Column, DataType, Int64Array, TextColumn
 from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.interruption import interruption_point
+from iotdb_cluster.query.budget import Reservation, column_bytes
 from iotdb_cluster.query.requests import SeriesInfo
 
 SEMANTIC_ERROR, EXECUTE_ERROR = 701, 301  # of clients of 1.0 and later
+TEXT_OBJECT_BYTES = 160  # a string as a Python object in a list and a dict, without its characters
 
 
 class Kind(NamedTuple):
@@ -74,6 +77,19 @@ class Value:
     whole: Leaf | None = None
 
 
+def compute_all(computations: Sequence[Callable[[Frame], Column]], frame: Frame) -> list[Column]:
+    """Compute several columns; each result counts against the budget while the others are computed."""
+    interruption_point()
+    if len(computations) == 1:
+        return [computations[0](frame)]
+    columns = []
+    with Reservation("computed columns") as reservation:
+        for compute in computations:
+            columns.append(compute(frame))
+            reservation.add(column_bytes(columns[-1]))
+    return columns
+
+
 def refuse(message: str, later: int = SEMANTIC_ERROR) -> CallerError:
     """An error of meaning (701 for clients of 1.0 and later, 411 before)."""
     return CallerError(Status.QUERY_PROCESS_ERROR, message, later=later)
@@ -103,8 +119,17 @@ def texts(column: Column) -> list[bytes]:
     return values.tolist() if isinstance(values, TextColumn) else [b""] * len(column)
 
 
+def text_ranks(column: TextColumn) -> Int64Array:
+    """Return the rank of each string among the distinct ones."""
+    with Reservation("sorting strings", 2 * column.nbytes + TEXT_OBJECT_BYTES * len(column)):
+        cells = column.tolist()
+        rank = {cell: index for index, cell in enumerate(sorted(set(cells)))}
+        return np.fromiter(map(rank.__getitem__, cells), np.int64, len(cells))
+
+
 def full(kind: Kind, cell: Any, count: int) -> Column:
     """`count` cells of one value."""
-    values: Values
-    values = TextColumn.full(count, cell) if kind.type is DataType.TEXT else np.full(count, cell, kind.type.dtype)
-    return Column(kind.type, values)
+    if kind.type is not DataType.TEXT:
+        return Column(kind.type, np.full(count, cell, kind.type.dtype))
+    with Reservation("string constants", count * len(cell)):
+        return Column(kind.type, TextColumn.full(count, cell))

@@ -6,31 +6,22 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from iotdb_cluster.columns import Column, Int64Array, RowBatch
+from iotdb_cluster.columns import Column, Int64Array, RowBatch, concat_columns
+from iotdb_cluster.limits import KIB
 from iotdb_cluster.query import partials
-from iotdb_cluster.query.aggregation import STATES_MAX, WINDOWS_MAX
-from iotdb_cluster.query.filters import cut_windows
+from iotdb_cluster.query.aggregation import over_windows, stored_states, windows_per_run
+from iotdb_cluster.query.budget import Reservation, column_bytes
 from iotdb_cluster.query.operators import Operator
+from iotdb_cluster.query.panes import Panes
 from iotdb_cluster.query.partials import Partials
-from iotdb_cluster.query.requests import Aggregate, Needs, SeriesInfo, Steps
+from iotdb_cluster.query.requests import Needs, SeriesInfo, Steps
 from iotdb_cluster.query.tree.aggregates import AggregateCall
-from iotdb_cluster.query.tree.folds import finished, fold_of, is_partial, needs_of
+from iotdb_cluster.query.tree.folds import Accumulator, finished, is_partial, needs_of
 from iotdb_cluster.query.tree.sources import Condition, frame_of, leaf_rows
-from iotdb_cluster.query.tree.values import Frame, Leaf
+from iotdb_cluster.query.tree.values import Frame, Leaf, compute_all
 from iotdb_cluster.query.windows import WindowRuns, Windows
 
-
-def panes_of(starts: Int64Array, ends: Int64Array) -> tuple[Int64Array, Int64Array, Int64Array, Int64Array]:
-    """(starts, ends, index, owner): disjoint pieces of ascending windows; piece index[i] belongs to window owner[i]."""
-    windows = np.arange(len(starts))
-    if (starts[1:] > ends[:-1]).all():
-        return starts, ends, windows, windows
-    edges = np.unique(np.concatenate([starts, ends + 1]))
-    low, high = edges[:-1], edges[1:] - 1
-    first, stop = np.searchsorted(low, starts, "left"), np.searchsorted(low, ends, "right")
-    lengths = stop - first
-    owner = np.repeat(windows, lengths)
-    return low, high, np.arange(len(owner)) - np.repeat(np.cumsum(lengths) - lengths, lengths) + first[owner], owner
+FINISH_BYTES = 256 * KIB  # of one aggregation's states; beyond it, complete windows are reduced to their results
 
 
 def is_direct(call: AggregateCall, condition: Condition) -> bool:
@@ -62,7 +53,9 @@ class WindowRows(Operator):
         descending: bool = False,
         low: int = 0,
         high: int | None = None,
+        run_size: int | None = None,
     ) -> None:
+        """`run_size`: the windows of one batch; by default as many as fit in memory."""
         self.types = tuple(call.kind.type for call in calls)
         self._calls, self._condition = tuple(calls), condition
         self._direct: list[int] = []  # the places of calls that the stores compute, ...
@@ -71,7 +64,7 @@ class WindowRows(Operator):
             (self._direct if is_direct(call, condition) else self._others).append(at)
         self._descending = descending
         self._opened: list[Operator] = []
-        size = min(WINDOWS_MAX, STATES_MAX // (len(self._calls) or 1))
+        size = run_size or windows_per_run(sum(len(call.arguments) for call in calls))
         self._runs = WindowRuns(windows, size, descending=descending, low=low, high=high)
         self.ends: Int64Array = np.zeros(0, np.int64)  # the last instants of the windows pulled last
 
@@ -80,12 +73,13 @@ class WindowRows(Operator):
         if run is None:
             return None
         starts, ends, times = run
+        panes = Panes(starts, ends)
         found: dict[int, Column] = {}
         if self._direct:
-            columns = yield from self._asked([self._calls[at] for at in self._direct], starts, ends)
+            columns = yield from self._asked([self._calls[at] for at in self._direct], panes)
             found |= zip(self._direct, columns, strict=True)
         if self._others:
-            columns = yield from self._gathered([self._calls[at] for at in self._others], starts, ends)
+            columns = yield from self._gathered([self._calls[at] for at in self._others], panes)
             found |= zip(self._others, columns, strict=True)
         rows = RowBatch(times, [found[at] for at in range(len(self._calls))])
         self.ends = ends
@@ -94,7 +88,7 @@ class WindowRows(Operator):
             self.ends = ends[::-1]
         return rows
 
-    def _asked(self, calls: Sequence[AggregateCall], starts: Int64Array, ends: Int64Array) -> Steps[list[Column]]:
+    def _asked(self, calls: Sequence[AggregateCall], panes: Panes) -> Steps[list[Column]]:
         """What the stores compute: the states of each series over the pieces of the windows."""
         needs: dict[SeriesInfo, Needs] = {}
         of_calls = []
@@ -104,55 +98,31 @@ class WindowRows(Operator):
             of_calls.append((call.function, need, series))
             for one in series:
                 needs[one] = needs.get(one, need) | need
-        pane_starts, pane_ends, index, owner = panes_of(starts, ends)
-        lows, highs, pane = cut_windows(pane_starts, pane_ends, self._condition.intervals)
-        states: dict[SeriesInfo, Partials] = {}
-        if len(pane):
-            answers = yield Aggregate(tuple(needs), tuple(needs.values()), lows, highs)
-            for one, state in zip(needs, answers, strict=True):
-                if len(pane) != len(pane_starts):
-                    state = partials.reduce_windows(state, pane, len(pane_starts))
-                if index is not owner:
-                    state = partials.reduce_windows(partials.take(state, index), owner, len(starts))
-                states[one] = state
-        out = []
-        for function, need, series in of_calls:
-            parts = [states.get(one) or partials.empty(one.type, need, len(starts)) for one in series]
-            out.append(finished(function, partials.merge(_only(need, parts))))
-        return out
+        intervals = self._condition.intervals
+        answers = yield from stored_states(tuple(needs), tuple(needs.values()), panes.starts, panes.ends, intervals)
+        states = dict(zip(needs, over_windows(answers, panes), strict=True))
+        return [
+            finished(function, partials.merge(_only(need, [states[one] for one in series])))
+            for function, need, series in of_calls
+        ]
 
-    def _gathered(self, calls: Sequence[AggregateCall], starts: Int64Array, ends: Int64Array) -> Steps[list[Column]]:
+    def _gathered(self, calls: Sequence[AggregateCall], panes: Panes) -> Steps[list[Column]]:
         """What is computed here, from rows."""
-        folds = [fold_of(call) for call in calls]
-        pieces: list[list[object]] = [[] for _ in calls]
-        owners: list[Int64Array] = []
-        pane_starts, pane_ends, index, owner = panes_of(starts, ends)
         read = self._calls if any(map(_sees_all_rows, calls)) else calls
         leaves = tuple(dict.fromkeys(leaf for call in read for leaf in call.leaves))
-        order, source = leaf_rows(leaves, self._condition, within=(int(starts[0]), int(ends.max())))
+        order, source = leaf_rows(leaves, self._condition, within=(int(panes.starts[0]), int(panes.ends[-1])))
         self._opened.append(source)
-        while (rows := (yield from source.pull())) is not None:
-            frame = frame_of(order, rows)
-            low = int(np.searchsorted(pane_ends, rows.times[0], "left"))
-            high = max(low, int(np.searchsorted(pane_starts, rows.times[-1], "right")))
-            for fold, call, held in zip(folds, calls, pieces, strict=True):
-                columns = [argument.compute(frame) for argument in call.arguments]
-                held.append(fold.piece(rows.times, columns, pane_starts[low:high], pane_ends[low:high]))
-            owners.append(np.arange(low, high))
-        yield from source.close()
-        self._opened.remove(source)
-        out = []
-        for fold, call, held in zip(folds, calls, pieces, strict=True):
-            if not held:
-                held.append(fold.piece(np.zeros(0, np.int64), _no_cells(call), pane_starts, pane_ends))
-                owners_of = np.arange(len(pane_starts))
-            else:
-                owners_of = np.concatenate(owners)
-            state = fold.reduce(held, None, owners_of, len(pane_starts))
-            if index is not owner:
-                state = fold.reduce([state], index, owner, len(starts))
-            out.append(fold.finish(state))
-        return out
+        with Reservation("aggregation results") as reservation:
+            results = [_Result(call, panes, reservation) for call in calls]
+            while (rows := (yield from source.pull())) is not None:
+                frame = frame_of(order, rows)
+                low = int(np.searchsorted(panes.ends, rows.times[0], "left"))
+                high = int(np.searchsorted(panes.starts, rows.times[-1], "right"))
+                for result in results:
+                    result.add(frame, low, max(low, high))
+            yield from source.close()
+            self._opened.remove(source)
+            return [result.column() for result in results]
 
     def close(self) -> Steps[None]:
         self._runs.stop()
@@ -160,8 +130,33 @@ class WindowRows(Operator):
             yield from self._opened.pop().close()
 
 
-def _no_cells(call: AggregateCall) -> list[Column]:
-    return [Column.nulls(argument.kind.type, 0) for argument in call.arguments]
+class _Result:
+    """One aggregation over a run of windows, computed from rows. Finished cells are charged to `reservation`."""
+
+    def __init__(self, call: AggregateCall, panes: Panes, reservation: Reservation) -> None:
+        self._call, self._panes, self._reservation = call, panes, reservation
+        self._states = Accumulator(call)
+        self._parts: list[Column] = []
+        self._finished = 0  # panes
+
+    def add(self, frame: Frame, low: int, high: int) -> None:
+        """Add rows, which touch the panes low <= k < high."""
+        panes = self._panes
+        columns = compute_all([argument.compute for argument in self._call.arguments], frame)
+        self._states.add(frame.times, columns, panes.starts[low:high], panes.ends[low:high], np.arange(low, high))
+        if not panes.overlap and self._states.nbytes > FINISH_BYTES and high - 1 > self._finished:
+            self._finish(high - 1)
+
+    def _finish(self, stop: int) -> None:
+        fold = self._states.fold
+        state = self._panes.combine(self._states.take(np.arange(self._finished, stop)), fold.reduce)
+        self._parts.append(fold.finish(state))
+        self._reservation.add(2 * column_bytes(self._parts[-1]))
+        self._finished = stop
+
+    def column(self) -> Column:
+        self._finish(len(self._panes))
+        return self._parts[0] if len(self._parts) == 1 else concat_columns(self._parts)
 
 
 def _only(needs: Needs, states: list[Partials]) -> list[Partials]:

@@ -33,6 +33,7 @@ from iotdb_cluster.sql.tree.expressions import (
     Unary,
 )
 from iotdb_cluster.sql.tree.names import IDENTIFIER, check_plain, node_of, unquoted
+from iotdb_cluster.sql.tree.nesting import chained, check_nesting
 from iotdb_cluster.sql.tree.statements import (
     ByCondition,
     ByCount,
@@ -141,7 +142,7 @@ class ExpressionRules:
             if shift is not None:
                 moment = int(left.text) + (shift.total if op == "+" else -shift.total)
                 return Constant(ConstantKind.TIME, str(int64_of(str(moment))))
-        return Binary(op, left, right)
+        return chained(op, left, right) if op in "&|" else Binary(op, left, right)
 
     def not_(self, _: Token) -> bool:
         return True
@@ -397,7 +398,11 @@ class SelectRules:
         for part in parts:
             if isinstance(part, dict):
                 fields |= part
-        return Query(**fields)
+        query = Query(**fields)
+        keys = [getattr(query.grouping, name, None) for name in ("key", "condition")]
+        clauses = [query.where, query.having, *keys, *(key.expression for key in query.order)]
+        check_nesting([*(item.expression for item in query.items), *(node for node in clauses if node is not None)])
+        return query
 
 
 class DataRules:
@@ -492,6 +497,7 @@ def _range_of(condition: Expression | None) -> tuple[int, int]:
     """The inclusive range of times that a DELETE names."""
     if condition is None:
         return INT64_MIN, INT64_MAX
+    check_nesting([condition])
     low, high = INT64_MIN, INT64_MAX
     atoms = _atoms(condition)
     for atom in atoms:

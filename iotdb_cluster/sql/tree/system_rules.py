@@ -15,6 +15,7 @@ from iotdb_cluster.sql.tree.schema_rules import release
 from iotdb_cluster.sql.tree.schema_statements import ChangePrivileges, ShowSystem
 
 NAME_CHARS_MIN = 4
+_ID_DIGITS_MAX = 20  # a longer number is not the id of a query
 
 
 def _new(word: Token) -> str:
@@ -151,7 +152,7 @@ class SystemRules:
         if query is None:
             return st.Kill()
         text = unquoted(query)
-        return st.Kill(int(text) if text.isdecimal() else text)
+        return st.Kill(int(text) if text.isdecimal() and len(text) <= _ID_DIGITS_MAX else text)
 
     def here(self, *_: Token) -> bool:
         return True

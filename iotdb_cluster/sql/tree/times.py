@@ -22,7 +22,7 @@ def moment_of(text: str, context: ParseContext) -> int:
     match = _DATE.fullmatch(text)
     if match is not None:
         year, _, month, day, rest = match.groups()
-        if day in ("29", "30", "31") and 1 <= int(month) <= 12 and 1 <= int(year) <= 9999:
+        if day in ("29", "30", "31") and len(year + month) <= 6 and 1 <= int(month) <= 12 and 1 <= int(year) <= 9999:
             day = str(min(int(day), monthrange(int(year), int(month))[1]))
         text = f"{year}-{month}-{day}" + re.sub(r"^[tT\s]+", "T", rest)
         text = _FRACTION.sub(lambda found: "." + found[1].ljust(-(-len(found[1]) // 3) * 3, "0"), text, count=1)

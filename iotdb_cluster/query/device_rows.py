@@ -1,0 +1,75 @@
+"""The rows of one device in one unit, read for a scan that may cover a thousand devices.
+
+An open storage reader keeps a decoded page, often 100 times larger than the batch that the scan needs next. Pages are
+kept while the budget has memory to spare. Otherwise a few rows are copied, and the page is decoded again later.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterator
+from itertools import chain
+
+import numpy as np
+
+from iotdb_cluster.columns import Array, RowBatch, TextColumn
+from iotdb_cluster.limits import COMPACTED_PAGE_ROWS, MIB
+from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
+from iotdb_cluster.query.joining import concat_rows, row_sizes
+
+COPIED_BYTES = 32 * MIB  # of all devices of a scan whose pages are not kept
+DECODINGS_MAX = 8  # of one page, if the copies fit
+
+
+def device_batches(
+    read: Callable[[int, int], Iterator[RowBatch]], low: int, high: int, ascending: bool, batch_rows: int, devices: int
+) -> Iterator[RowBatch]:
+    """Yield the rows of `read(low, high)`, which gives batches of at most `batch_rows` rows, in a scan of `devices`."""
+    with Reservation("the pages of a scan") as reservation:
+        while low <= high:
+            copied = yield from _while_pages_fit(read(low, high), reservation, devices)
+            if copied is None:
+                return
+            reservation.resize(batch_bytes(copied))
+            for first in range(0, len(copied), batch_rows):
+                yield copied[first : first + batch_rows]
+            last = int(copied.times[-1])
+            low, high = (last + 1, high) if ascending else (low, last - 1)
+
+
+def _while_pages_fit(
+    batches: Iterator[RowBatch], reservation: Reservation, devices: int
+) -> Generator[RowBatch, None, RowBatch | None]:
+    """Yield batches until a page cannot be kept, then return a copy of the next rows; None at the end."""
+    for rows in batches:
+        page_bytes = _page_bytes(rows)
+        if not reservation.resize_if_spare(page_bytes):
+            size = min(max(page_bytes // DECODINGS_MAX, rows.nbytes), scaled(COPIED_BYTES) // devices)
+            return _copied(chain([rows], batches), size)
+        yield rows
+    return None
+
+
+def _copied(batches: Iterator[RowBatch], size: int) -> RowBatch:
+    """Return a copy of the first rows with about `size` bytes, at least one row."""
+    parts, missing = [], size
+    for rows in batches:
+        if rows.nbytes >= missing:
+            parts.append(rows[: 1 + int(np.searchsorted(np.cumsum(row_sizes(rows)), missing))])
+            break
+        parts.append(rows)
+        missing -= rows.nbytes
+    rows = concat_rows(parts)
+    return rows[np.arange(len(rows))]
+
+
+def _page_bytes(rows: RowBatch) -> int:
+    """Estimate the size of the page of which the batch is a view."""
+    values = rows.columns[0].values
+    cells = values.offsets if isinstance(values, TextColumn) else values
+    page_rows = min(max(_base_length(rows.times), _base_length(cells)), COMPACTED_PAGE_ROWS)
+    return batch_bytes(rows) + rows.nbytes * max(0, page_rows - len(rows)) // len(rows)
+
+
+def _base_length(array: Array) -> int:
+    base = array.base
+    return base.nbytes // array.itemsize if isinstance(base, np.ndarray) else len(array)

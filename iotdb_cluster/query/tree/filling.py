@@ -1,0 +1,307 @@
+"""FILL of the tree dialect. Every method streams."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, TypeAlias
+
+import numpy as np
+
+from iotdb_cluster.columns import Column, DataType, Int64Array, RowBatch, TextColumn, concat_columns
+from iotdb_cluster.interruption import interruptible
+from iotdb_cluster.limits import MIB
+from iotdb_cluster.query.budget import Reservation, batch_bytes, repeated, scaled
+from iotdb_cluster.query.joining import concat_rows
+from iotdb_cluster.query.operators import Limit, Operator, Pick, SlicedStage, Stage, rows_for_width
+from iotdb_cluster.query.requests import Steps
+from iotdb_cluster.query.tree.values import Kind, doubles, full
+from iotdb_cluster.sql.times import integer_of
+from iotdb_cluster.sql.tree.expressions import Constant, ConstantKind
+from iotdb_cluster.sql.tree.statements import Fill
+
+BUFFERED_BYTES_MAX = 32 * MIB  # rows that wait for the end of a gap; a longer gap is measured by a second read
+
+Reread: TypeAlias = Callable[[int, int, Sequence[int]], Operator]
+"""(rows read, time of the last one, columns) -> a new operator with these columns of the rows that follow."""
+
+
+def reread_all(source: Callable[[], Operator]) -> Reread:
+    """Return a `Reread` that builds the source again and skips the rows already read."""
+    return lambda count, _, columns: Pick(Limit(source(), None, count), columns)
+
+
+def _cell(times: Int64Array, column: Column, row: int) -> RowBatch:
+    """Copy one row, so that it does not keep its batch in memory."""
+    index = np.array([row])
+    return RowBatch(times[index], [column[index]])
+
+
+def _longest(column: Column) -> int:
+    """Return the length of the longest string, 0 for other types."""
+    return int(column.values.lengths.max()) if isinstance(column.values, TextColumn) else 0
+
+
+class FillPrevious(SlicedStage):
+    """Null becomes the value before, in the order of the rows, if that is no further back than `bound`."""
+
+    def __init__(self, source: Operator, columns: Sequence[int], bound: int | None) -> None:
+        super().__init__(source)
+        self._bound = bound
+        self._previous: dict[int, RowBatch | None] = dict.fromkeys(columns)
+        self._texts = [index for index in columns if self.types[index] is DataType.TEXT]
+
+    def pull(self) -> Steps[RowBatch | None]:
+        rows = yield from self._slices.pull(self._source, self._rows_that_fit)
+        return None if rows is None else self._filled_rows(rows)
+
+    def _rows_that_fit(self, rows: RowBatch) -> int:
+        """One long string can fill every row of a batch."""
+        row_bytes = 0
+        for index in self._texts:
+            previous, column = self._previous[index], rows.columns[index]
+            if column.valid is not None:
+                row_bytes += max(_longest(column), 0 if previous is None else _longest(previous.columns[0]))
+        return rows_for_width(row_bytes // 8)
+
+    def _filled_rows(self, rows: RowBatch) -> RowBatch:
+        columns = list(rows.columns)
+        for index in self._previous:
+            columns[index] = self._filled(index, rows.times, columns[index])
+        return RowBatch(rows.times, columns)
+
+    def _filled(self, index: int, times: Int64Array, column: Column) -> Column:
+        previous = self._previous[index]
+        if previous is not None:
+            times = np.concatenate([previous.times, times])
+            column = concat_columns([previous.columns[0], column])
+        present = column.mask()
+        last = np.maximum.accumulate(np.where(present, np.arange(len(present)), -1))
+        if last[-1] >= 0:
+            self._previous[index] = _cell(times, column, int(last[-1]))
+        valid = last >= 0
+        if self._bound is not None:
+            valid &= present | (np.abs(times - times[last]) <= self._bound)
+        values = repeated(Column(column.type, column.values), np.maximum(last, 0), "FILL").values
+        filled = Column(column.type, values, None if valid.all() else valid)
+        return filled if previous is None else filled[1:]
+
+
+class _WithNextValues(Stage):
+    """The source's batches. After each pull, `following` has the next value of the columns that end in a gap.
+
+    Batches wait in a queue until the gap ends. If the queue grows too long, `reread` finds the end without buffering.
+    """
+
+    def __init__(self, source: Operator, columns: Sequence[int], reread: Reread | None) -> None:
+        super().__init__(source)
+        self._reread = reread
+        self._queue: deque[RowBatch] = deque()
+        self._reservation = Reservation("the rows in a gap that FILL spans")
+        self._queued = self._rows_read = 0  # batches, and rows, since the start
+        self._ended = False
+        # By column: the first value of each queued batch that has one, with the number of the batch.
+        self._firsts: dict[int, deque[tuple[int, RowBatch]]] = {index: deque() for index in columns}
+        self._first_batch: dict[int, int] = {}  # by column: the first batch with a value
+        self._beyond: dict[int, RowBatch | None] = {}  # by column: the next value after the queue, None if it has none
+        self._second: Operator | None = None
+        self.following: dict[int, RowBatch | None] = {}
+
+    def pull(self) -> Steps[RowBatch | None]:
+        if not self._queue:
+            yield from self._enqueue()
+            if not self._queue:
+                return None
+        number, rows = self._queued - len(self._queue), self._queue[0]
+        for firsts in self._firsts.values():
+            if firsts and firsts[0][0] == number:
+                firsts.popleft()
+        gaps = [
+            index
+            for index, first in self._first_batch.items()
+            if first <= number and not rows.columns[index][-1:].mask()[0]
+        ]
+        while not self._ended and any(map(self._is_open, gaps)):
+            if self._reread is not None and self._reservation.size > scaled(BUFFERED_BYTES_MAX):
+                yield from self._look_beyond(self._reread, list(filter(self._is_open, gaps)))
+            else:
+                yield from self._enqueue()
+        self.following = {
+            index: self._firsts[index][0][1] if self._firsts[index] else self._beyond.get(index) for index in gaps
+        }
+        self._reservation.add(-self._bytes_of(self._queue.popleft()))
+        return rows
+
+    def _is_open(self, index: int) -> bool:
+        return not self._firsts[index] and index not in self._beyond
+
+    @staticmethod
+    def _bytes_of(rows: RowBatch) -> int:
+        return batch_bytes(rows) + batch_bytes(rows[:1])
+
+    def _enqueue(self) -> Steps[None]:
+        rows = None if self._ended else (yield from self._source.pull())
+        if rows is None:
+            self._ended = True
+            return
+        self._reservation.add(self._bytes_of(rows))
+        for index, first in _first_values(rows, list(self._firsts)).items():
+            self._firsts[index].append((self._queued, first))
+            self._first_batch.setdefault(index, self._queued)
+            self._beyond.pop(index, None)
+        self._queue.append(rows)
+        self._queued += 1
+        self._rows_read += len(rows)
+
+    def _look_beyond(self, reread: Reread, columns: list[int]) -> Steps[None]:
+        self._second = reread(self._rows_read, int(self._queue[-1].times[-1]), columns)
+        self._beyond |= dict.fromkeys(columns)
+        missing = set(range(len(columns)))
+        while missing and (rows := (yield from self._second.pull())) is not None:
+            for position, first in _first_values(rows, sorted(missing)).items():
+                self._beyond[columns[position]] = first
+                missing.remove(position)
+        yield from self._close_second()
+
+    def _close_second(self) -> Steps[None]:
+        second, self._second = self._second, None
+        if second is not None:
+            yield from second.close()
+
+    def close(self) -> Steps[None]:
+        self._ended = True
+        self._queue.clear()
+        self._reservation.release()
+        yield from self._close_second()
+        yield from self._source.close()
+
+
+def _first_values(rows: RowBatch, columns: Sequence[int]) -> dict[int, RowBatch]:
+    """Return the first non-null cell of each of these columns that has one."""
+    firsts = {}
+    for index in interruptible(columns):
+        present = rows.columns[index].mask()
+        row = int(np.argmax(present))
+        if present[row]:
+            firsts[index] = _cell(rows.times, rows.columns[index], row)
+    return firsts
+
+
+class _FillUntilLast(FillPrevious):
+    """As FillPrevious, but null stays null after a column's last value."""
+
+    def __init__(self, source: _WithNextValues, columns: Sequence[int], bound: int | None) -> None:
+        super().__init__(source, columns, bound)
+        self._ahead = source
+
+    def _filled(self, index: int, times: Int64Array, column: Column) -> Column:
+        filled, rest = super()._filled(index, times, column), self._slices.rest
+        if self._ahead.following.get(index, column) is not None:
+            return filled
+        if rest is not None and rest.columns[index].mask().any():
+            return filled
+        value_follows = np.logical_or.accumulate(column.mask()[::-1])[::-1]
+        return Column(filled.type, filled.values, filled.mask() & value_follows)
+
+
+class FillLinear(Stage):
+    """Null becomes the point on the line between the previous and the next value; integers are truncated."""
+
+    def __init__(self, source: _WithNextValues, columns: Sequence[int]) -> None:
+        super().__init__(source)
+        self._ahead = source
+        self._previous: dict[int, RowBatch | None] = dict.fromkeys(columns)
+
+    def pull(self) -> Steps[RowBatch | None]:
+        rows = yield from self._source.pull()
+        if rows is None:
+            return None
+        columns = list(rows.columns)
+        for index, previous in interruptible(self._previous.items()):
+            column = columns[index]
+            present = np.flatnonzero(column.mask())
+            if len(present):
+                self._previous[index] = _cell(rows.times, column, int(present[-1]))
+            if len(present) < len(rows):
+                parts = [previous, RowBatch(rows.times, [column]), self._ahead.following.get(index)]
+                span = concat_rows([part for part in parts if part is not None])
+                first = int(previous is not None)
+                columns[index] = _interpolated(span.times, span.columns[0])[first : first + len(rows)]
+        return RowBatch(rows.times, columns)
+
+
+def _interpolated(times: Int64Array, column: Column) -> Column:
+    there = column.mask()
+    places = np.arange(len(there))
+    before = np.maximum.accumulate(np.where(there, places, -1))
+    behind = np.minimum.accumulate(np.where(there, places, len(there))[::-1])[::-1]
+    gaps = np.flatnonzero(~there & (before >= 0) & (behind < len(there)))
+    if not len(gaps):
+        return column
+    numbers, low, high = doubles(column), before[gaps], behind[gaps]
+    share = (times[gaps] - times[low]) / (times[high] - times[low])
+    values = np.array(column.values)
+    values[gaps] = (numbers[low] + (numbers[high] - numbers[low]) * share).astype(values.dtype)
+    valid = there.copy()
+    valid[gaps] = True
+    return Column(column.type, values, valid)
+
+
+class FillValue(SlicedStage):
+    """Null becomes a constant, in the columns whose type takes it."""
+
+    def __init__(self, source: Operator, kinds: Mapping[int, Kind], constant: Constant) -> None:
+        super().__init__(source)
+        self._cells = {at: _cell_of(constant, kind) for at, kind in kinds.items()}
+        self._row_bytes = sum(len(cell) for cell in self._cells.values() if isinstance(cell, bytes))
+
+    def pull(self) -> Steps[RowBatch | None]:
+        rows = yield from self._slices.pull(self._source, rows_for_width(self._row_bytes // 8))
+        if rows is None:
+            return None
+        columns = list(rows.columns)
+        for at, cell in self._cells.items():
+            column = columns[at]
+            if cell is not None and column.valid is not None and not column.valid.all():
+                columns[at] = _replaced(column, cell)
+        return RowBatch(rows.times, columns)
+
+
+def _replaced(column: Column, cell: Any) -> Column:
+    there = column.mask()
+    if isinstance(column.values, TextColumn):
+        both = concat_columns([Column(column.type, column.values), full(Kind(column.type, "TEXT"), cell, 1)])
+        return both[np.where(there, np.arange(len(there)), len(there))]
+    return Column(column.type, np.where(there, column.values, column.type.dtype.type(cell)))
+
+
+def _cell_of(constant: Constant, kind: Kind) -> Any:
+    """The constant as a cell of that kind; None where the kind does not take it."""
+    text = constant.text
+    if kind.is_text:
+        return text.encode()
+    if constant.kind is ConstantKind.BOOLEAN:
+        return text.lower() == "true" if kind.type is DataType.BOOLEAN else None
+    if constant.kind is not ConstantKind.NUMBER or not kind.is_number:
+        return None
+    if kind.name in ("FLOAT", "DOUBLE"):
+        return float(text)
+    limit = 1 << (31 if kind.name == "INT32" else 63)
+    number = integer_of(text)
+    return number if number is not None and -limit <= number < limit else None
+
+
+def filled(source: Operator, fill: Fill | None, kinds: Sequence[Kind], reread: Reread | None = None) -> Operator:
+    """Apply FILL to the first columns, which have these kinds. Without `reread` every gap must fit in memory."""
+    if fill is None:
+        return source
+    wanted = [at for at, kind in enumerate(kinds) if fill.only in (None, kind.name)]
+    bound = None if fill.bound is None else fill.bound.total
+    if fill.method == "previous":
+        return FillPrevious(source, wanted, bound)
+    if fill.method == "until_last":
+        return _FillUntilLast(_WithNextValues(source, wanted, reread), wanted, bound)
+    if fill.method == "linear":
+        numbers = [at for at in wanted if kinds[at].is_number]
+        return FillLinear(_WithNextValues(source, numbers, reread), numbers)
+    return source if fill.value is None else FillValue(source, {at: kinds[at] for at in wanted}, fill.value)

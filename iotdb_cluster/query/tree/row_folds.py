@@ -1,0 +1,244 @@
+"""Folds of the aggregations that storage cannot compute from its statistics; see `folds.Fold`.
+
+Each treats a row as the state of a tiny piece, so the same code reduces rows and pieces. Only the state of MODE grows
+with the data: it has an entry for each distinct value of a window.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+import numpy as np
+
+from iotdb_cluster.columns import (
+    Array,
+    BoolArray,
+    Column,
+    DataType,
+    Int64Array,
+    TextColumn,
+    concat_columns,
+    offsets_of,
+    spread,
+)
+from iotdb_cluster.query.budget import Reservation, column_bytes, repeated
+from iotdb_cluster.query.tree.aggregates import BEST_BY, AggregateCall
+from iotdb_cluster.query.tree.arithmetic import RELATIONS, compare
+from iotdb_cluster.query.tree.values import text_ranks
+
+MODE_ENTRY_BYTES = 80  # working memory to group one value
+
+
+def rows_in_windows(times: Int64Array, starts: Int64Array, ends: Int64Array) -> tuple[Int64Array, Int64Array]:
+    """Return (the rows that are in one of the disjoint windows, the window of each)."""
+    window = np.searchsorted(ends, times, "left")
+    rows = np.flatnonzero(window < len(starts))
+    rows = rows[times[rows] >= starts[window[rows]]]
+    return rows, window[rows]
+
+
+def _run_starts(keys: Array) -> BoolArray:
+    """Mark the first element of each run of equal keys."""
+    marks = np.ones(len(keys), np.bool_)
+    marks[1:] = keys[1:] != keys[:-1]
+    return marks
+
+
+def _interleaved(times: Int64Array, columns: Sequence[Column]) -> tuple[Int64Array, Column]:
+    """Return the cells of all columns row by row, with their times."""
+    if len(columns) == 1:
+        return times, columns[0]
+    index = np.arange(len(times) * len(columns)).reshape(len(columns), len(times)).T.ravel()
+    return np.repeat(times, len(columns)), concat_columns(list(columns))[index]
+
+
+def _first_best(scores: Array, owner: Int64Array, *, greatest: bool) -> Int64Array:
+    """Return the position of each owner's first best score. NaN beats every number."""
+    if not len(scores):
+        return np.zeros(0, np.int64)
+    marks = _run_starts(owner)
+    with np.errstate(invalid="ignore"):
+        best = (np.maximum if greatest else np.minimum).reduceat(scores, np.flatnonzero(marks))
+    winners = np.flatnonzero((scores == best[np.cumsum(marks) - 1]) | (scores != scores))
+    return winners[_run_starts(owner[winners])]
+
+
+def _placed(column: Column, cells: Int64Array, where: Int64Array, windows: int) -> Column:
+    """Return a column with cell cells[i] in row where[i], and null in the other rows."""
+    chosen = repeated(column, cells, "aggregated strings")
+    return Column(column.type, spread(chosen.values, where, windows), spread(chosen.mask(), where, windows))
+
+
+@dataclass(slots=True)
+class _Best:
+    """The best key of each window (null if it has none), and the value in the same row."""
+
+    key: Column
+    value: Column
+
+
+class BestFold:
+    """MAX_BY and MIN_BY, and MAX_VALUE and MIN_VALUE of strings. The earliest of equal keys wins."""
+
+    def __init__(self, call: AggregateCall) -> None:
+        self._greatest = call.function.startswith("max")
+        self._width = 2 if call.function in BEST_BY else 1
+
+    def piece(self, times: Int64Array, columns: Sequence[Column], starts: Int64Array, ends: Int64Array) -> _Best:
+        _, value = _interleaved(times, columns[:: self._width])
+        times, key = _interleaved(times, columns[self._width - 1 :: self._width])
+        return self._chosen(key, value, *rows_in_windows(times, starts, ends), len(starts))
+
+    def reduce(self, pieces: Sequence[_Best], index: Int64Array | None, owner: Int64Array, windows: int) -> _Best:
+        key = concat_columns([piece.key for piece in pieces])
+        value = concat_columns([piece.value for piece in pieces])
+        return self._chosen(key, value, np.arange(len(key)) if index is None else index, owner, windows)
+
+    def _chosen(self, key: Column, value: Column, index: Int64Array, owner: Int64Array, windows: int) -> _Best:
+        present = key.mask()[index]
+        index, owner = index[present], owner[present]
+        scores = text_ranks(key.values) if isinstance(key.values, TextColumn) else key.values
+        winners = _first_best(scores[index], owner, greatest=self._greatest)
+        cells, where = index[winners], owner[winners]
+        return _Best(_placed(key, cells, where, windows), _placed(value, cells, where, windows))
+
+    def finish(self, state: _Best) -> Column:
+        return state.value
+
+    def nbytes(self, state: _Best) -> int:
+        return column_bytes(state.key) + column_bytes(state.value)
+
+
+@dataclass(slots=True)
+class _Tally:
+    """Distinct values and their counts in order of first occurrence; window i has offsets[i] to offsets[i + 1]."""
+
+    values: Column
+    counts: Int64Array
+    offsets: Int64Array
+
+
+class ModeFold:
+    """MODE: the most frequent value, the earliest of equally frequent ones."""
+
+    def piece(self, times: Int64Array, columns: Sequence[Column], starts: Int64Array, ends: Int64Array) -> _Tally:
+        times, column = _interleaved(times, columns)
+        rows, owner = rows_in_windows(times, starts, ends)
+        present = column.mask()[rows]
+        rows, owner = rows[present], owner[present]
+        return self._tally(Column(column.type, column.values), np.ones(len(column), np.int64), rows, owner, len(starts))
+
+    def reduce(self, pieces: Sequence[_Tally], index: Int64Array | None, owner: Int64Array, windows: int) -> _Tally:
+        lengths = np.concatenate([np.diff(piece.offsets) for piece in pieces])
+        begin = offsets_of(lengths)[:-1]
+        if index is not None:
+            begin, lengths = begin[index], lengths[index]
+        total = int(lengths.sum())
+        with Reservation("the distinct values of MODE", MODE_ENTRY_BYTES * total + sum(map(self.nbytes, pieces))):
+            entries = np.arange(total) + np.repeat(begin - offsets_of(lengths)[:-1], lengths)
+            values = concat_columns([piece.values for piece in pieces])
+            counts = np.concatenate([piece.counts for piece in pieces])
+            return self._tally(values, counts, entries, np.repeat(owner, lengths), windows)
+
+    @staticmethod
+    def _tally(values: Column, counts: Int64Array, entries: Int64Array, owner: Int64Array, windows: int) -> _Tally:
+        keys = (text_ranks(values.values) if isinstance(values.values, TextColumn) else values.values)[entries]
+        order = np.lexsort((keys, owner))  # stable, so each group starts with its first occurrence
+        groups = np.flatnonzero(_run_starts(keys[order]) | _run_starts(owner[order]))
+        totals = np.zeros(len(entries), np.int64)
+        if len(groups):
+            totals[order[groups]] = np.add.reduceat(counts[entries[order]], groups)
+        firsts = np.flatnonzero(totals)
+        distinct = repeated(values, entries[firsts], "the distinct values of MODE")
+        return _Tally(distinct, totals[firsts], offsets_of(np.bincount(owner[firsts], minlength=windows)))
+
+    def finish(self, state: _Tally) -> Column:
+        windows = len(state.offsets) - 1
+        owner = np.repeat(np.arange(windows), np.diff(state.offsets))
+        winners = _first_best(state.counts, owner, greatest=True)
+        return _placed(state.values, winners, owner[winners], windows)
+
+    def nbytes(self, state: _Tally) -> int:
+        return column_bytes(state.values) + state.counts.nbytes + state.offsets.nbytes
+
+
+class CountTimeFold:
+    """COUNT_TIME: the number of rows."""
+
+    def piece(self, times: Int64Array, columns: Sequence[Column], starts: Int64Array, ends: Int64Array) -> Int64Array:
+        del columns
+        return np.bincount(rows_in_windows(times, starts, ends)[1], minlength=len(starts))
+
+    def reduce(
+        self, pieces: Sequence[Int64Array], index: Int64Array | None, owner: Int64Array, windows: int
+    ) -> Int64Array:
+        counts = np.concatenate(pieces)
+        return np.bincount(owner, counts if index is None else counts[index], windows).astype(np.int64)
+
+    def finish(self, state: Int64Array) -> Column:
+        return Column(DataType.INT64, state)
+
+    def nbytes(self, state: Int64Array) -> int:
+        return state.nbytes
+
+
+class CountIfFold:
+    """COUNT_IF: the runs of true whose length satisfies the call's relation.
+
+    A state is int64[arguments, 4, windows]. The four numbers are: the length of the leading run, whether a false ends
+    it, the number of matching runs between the first and the last false, and the length of the run after the last.
+    """
+
+    def __init__(self, call: AggregateCall) -> None:
+        self._ignore_null = call.ignore_null
+        self._op, self._length = call.keep or (">=", 1)
+
+    def piece(self, times: Int64Array, columns: Sequence[Column], starts: Int64Array, ends: Int64Array) -> Int64Array:
+        rows, owner = rows_in_windows(times, starts, ends)
+        states = []
+        for column in columns:
+            present = column.mask()[rows]
+            true = present & np.asarray(column.values)[rows]
+            cells = np.zeros((4, len(rows)), np.int64)
+            cells[0], cells[1] = true, present & ~true if self._ignore_null else ~true
+            states.append(self._joined(cells, owner, len(starts)))
+        return np.stack(states)
+
+    def reduce(
+        self, pieces: Sequence[Int64Array], index: Int64Array | None, owner: Int64Array, windows: int
+    ) -> Int64Array:
+        joined = np.concatenate(pieces, axis=2)
+        return np.stack([self._joined(cells if index is None else cells[:, index], owner, windows) for cells in joined])
+
+    def _joined(self, cells: Int64Array, owner: Int64Array, windows: int) -> Int64Array:
+        state = np.zeros((4, windows), np.int64)
+        if not len(owner):
+            return state
+        leading, ended, inner, trailing = cells
+        marks = _run_starts(owner)
+        trailing_run = np.cumsum(marks + ended)  # a new run starts with each window and after each false
+        leading_run = trailing_run - ended
+        runs = int(trailing_run[-1]) + 1
+        lengths = (np.bincount(leading_run, leading, runs) + np.bincount(trailing_run, trailing, runs)).astype(np.int64)
+        matches = np.cumsum(self._matches(lengths))
+        begin = np.flatnonzero(marks)
+        first, last = leading_run[begin], trailing_run[np.append(begin[1:], len(owner)) - 1]
+        split = last > first
+        between = np.add.reduceat(inner, begin) + split * (matches[last - 1] - matches[first])
+        state[:, owner[begin]] = lengths[first], split, between, split * lengths[last]
+        return state
+
+    def _matches(self, lengths: Int64Array) -> BoolArray:
+        if self._op not in RELATIONS:
+            return np.zeros(len(lengths), np.bool_)
+        wanted = Column(DataType.INT64, np.full(len(lengths), self._length))
+        matches: BoolArray = np.asarray(compare(self._op, Column(DataType.INT64, lengths), wanted).values)
+        return matches & (lengths > 0)
+
+    def finish(self, state: Int64Array) -> Column:
+        counts = [inner + self._matches(leading) + self._matches(trailing) for leading, _, inner, trailing in state]
+        return Column(DataType.INT64, np.sum(counts, axis=0))
+
+    def nbytes(self, state: Int64Array) -> int:
+        return state.nbytes

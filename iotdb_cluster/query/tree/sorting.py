@@ -1,0 +1,118 @@
+"""ORDER BY. With a LIMIT only the best rows so far are kept; otherwise all rows must fit in the query's budget."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+import numpy as np
+
+from iotdb_cluster.columns import Array, Column, DataType, Int64Array, RowBatch, TextColumn
+from iotdb_cluster.interruption import interruptible
+from iotdb_cluster.limits import INT64_MAX
+from iotdb_cluster.query.budget import Reservation, batch_bytes
+from iotdb_cluster.query.joining import concat_rows
+from iotdb_cluster.query.operators import Operator, Stage, rows_for_width
+from iotdb_cluster.query.requests import Steps
+from iotdb_cluster.query.tree.values import text_ranks
+
+ROW_BYTES, KEY_BYTES = 24, 10  # working memory to sort one row, and more for each key
+
+
+@dataclass(frozen=True, slots=True)
+class SortKey:
+    """`column` is a column's index, None for the time."""
+
+    column: int | None
+    descending: bool = False
+    nulls_first: bool = False
+
+
+def gathered(source: Operator, reservation: Reservation) -> Steps[RowBatch | None]:
+    """Return all rows as one batch, charged to `reservation`."""
+    parts: list[RowBatch] = []
+    while (rows := (yield from source.pull())) is not None:
+        reservation.add(2 * batch_bytes(rows))  # the parts and their concatenation exist together
+        parts.append(rows)
+    rows = concat_rows(parts) if parts else None
+    reservation.resize(batch_bytes(rows))
+    return rows
+
+
+class Sort(Stage):
+    """All rows in the order of the keys; the sort is stable. `wanted`: only so many first rows are needed."""
+
+    def __init__(self, source: Operator, keys: Sequence[SortKey], wanted: int | None = None) -> None:
+        super().__init__(source)
+        self._keys, self._wanted = tuple(keys), wanted
+        self._reservation = Reservation("ORDER BY")
+        self._started = False
+        self._rows: RowBatch | None = None
+        self._order: Int64Array = np.zeros(0, np.int64)  # of the rows that are not returned yet
+        self._batch_rows = 0
+
+    def pull(self) -> Steps[RowBatch | None]:
+        if not self._started:
+            self._started = True
+            self._rows = yield from (gathered(self._source, self._reservation) if self._wanted is None else self._top())
+            if self._rows is not None:
+                self._order = self._sorted(self._rows)
+                self._reservation.resize(batch_bytes(self._rows) + 8 * len(self._rows))
+                self._batch_rows = rows_for_width(self._rows.nbytes // (8 * len(self._rows)))
+        if self._rows is None:
+            return None
+        rows, self._order = self._rows[self._order[: self._batch_rows]], self._order[self._batch_rows :]
+        if not len(self._order):
+            self._drop()
+        return rows
+
+    def _top(self) -> Steps[RowBatch | None]:
+        """Return the wanted rows and at most as many others, with equal rows in their original order."""
+        parts: list[RowBatch] = []
+        count = 0
+        while (rows := (yield from self._source.pull())) is not None:
+            self._reservation.add(2 * batch_bytes(rows))
+            parts.append(rows)
+            count += len(rows)
+            if count >= 2 * (self._wanted or 0):
+                rows = concat_rows(parts)
+                parts.clear()
+                parts.append(rows[self._sorted(rows)])
+                count = len(parts[0])
+                self._reservation.resize(2 * batch_bytes(parts[0]))
+        return concat_rows(parts) if parts else None
+
+    def _sorted(self, rows: RowBatch) -> Int64Array:
+        """Return the indexes of the wanted rows, in order."""
+        with Reservation("ORDER BY", len(rows) * (ROW_BYTES + KEY_BYTES * len(self._keys))):
+            ranks: list[Array] = []
+            for key in interruptible(self._keys):
+                column = Column(DataType.INT64, rows.times) if key.column is None else rows.columns[key.column]
+                rank, present = _ranks(column), column.mask()
+                ranks += [present if key.nulls_first else ~present, ~rank if key.descending else rank]
+            order: Int64Array = np.lexsort(ranks[::-1])
+            return order[: self._wanted]
+
+    def _drop(self) -> None:
+        self._started, self._rows, self._order = True, None, np.zeros(0, np.int64)
+        self._reservation.release()
+
+    def close(self) -> Steps[None]:
+        self._drop()
+        return self._source.close()
+
+
+def _ranks(column: Column) -> Int64Array:
+    """Return integers in the order of the cells, and 0 for null. NaN is the greatest number."""
+    if isinstance(column.values, TextColumn):
+        ranks = text_ranks(column.values)
+    elif column.values.dtype.kind == "f":
+        numbers = column.values.astype(np.float64)
+        numbers[np.isnan(numbers)] = np.nan  # one bit pattern for all of them
+        ranks = numbers.view(np.int64)
+        ranks[ranks < 0] ^= INT64_MAX
+    else:
+        ranks = column.values.astype(np.int64)
+    if column.valid is not None:
+        ranks[~column.valid] = 0
+    return ranks

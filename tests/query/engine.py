@@ -1,0 +1,43 @@
+"""Runs statements of any dialect on the naive database of `conftest`, under a memory budget."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from types import SimpleNamespace
+from typing import Any
+
+from iotdb_cluster.columns import RowBatch
+from iotdb_cluster.limits import MIB
+from iotdb_cluster.query import QueryContext, drive, prepare
+from iotdb_cluster.query.budget import Account, NodeBudget
+from iotdb_cluster.releases import Release
+from iotdb_cluster.sql import ParseContext, parse, tree
+
+
+def limits(query_mb: int = 256, node_mb: int = 384) -> Any:
+    return SimpleNamespace(query_memory_bytes=query_mb * MIB, node_query_memory_bytes=node_mb * MIB)
+
+
+def batches(
+    database: Any, text: str, release: Release = Release.V1_0, query_mb: int = 256, **context: Any
+) -> Iterator[RowBatch]:
+    """Yield the result in blocks; no scan may be left open at the end."""
+    settings = QueryContext(release=release, **context)
+    parsing = ParseContext(settings.zone, 0, settings.precision)
+    statement = parse(text, parsing) if release is Release.V0_12 else tree.parse(text, parsing, release)
+    account = Account(NodeBudget(), limits(query_mb))
+    database.streams.clear()
+    plan = account.run(drive, prepare(statement, settings), database.answer)
+    while len(block := account.run(drive, plan.fetch(10_000), database.answer)):
+        yield block
+    account.run(drive, plan.close(), database.answer)
+    assert not database.streams
+
+
+def table(database: Any, text: str, release: Release = Release.V1_0, **options: Any) -> list[tuple[Any, ...]]:
+    """Return all rows, each starting with its time."""
+    return [
+        row
+        for block in batches(database, text, release, **options)
+        for row in zip(block.times.tolist(), *(column.tolist() for column in block.columns), strict=True)
+    ]
