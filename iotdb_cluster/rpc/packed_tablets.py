@@ -7,24 +7,28 @@ values are the columns one after another, then the null bitmaps of a plain table
 from __future__ import annotations
 
 import struct
-import zlib
 from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 from functools import lru_cache
 from itertools import chain
 
 import lz4.block
-import zstandard
 
 from iotdb_cluster.columns import ClientType, Compressor, DataType, Encoding
 from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.interruption import OrderlyLock
 from iotdb_cluster.limits import (
     DECODE_INLINE_BYTES_MAX,
+    EXPANDED_TABLET_BYTES,
+    EXPANDED_TABLET_RATIO,
     FRAME_BYTES_MAX,
+    LARGE_TABLET_BYTES,
     RPC_PLANS_MAX,
     TABLET_COLUMNS_MAX,
     TABLET_ROWS_MAX,
 )
 from iotdb_cluster.rpc import short_lz4
+from iotdb_cluster.rpc.decompression import inflate, unzstd
 from iotdb_cluster.rpc.tsfile_columns import decoded, is_compiled
 from iotdb_cluster.rpc.wire import Buffer, Extent
 
@@ -39,13 +43,24 @@ _ENCODINGS = {  # beside PLAIN
 }
 _EXPAND: dict[int, Callable[[memoryview, int], short_lz4.Block]] = {
     Compressor.LZ4: short_lz4.expanded,
-    Compressor.GZIP: lambda packed, length: zlib.decompressobj(31).decompress(packed, length + 1),
-    Compressor.ZSTD: lambda packed, length: zstandard.ZstdDecompressor().decompress(packed, max_output_size=length),
+    Compressor.GZIP: inflate,
+    Compressor.ZSTD: unzstd,
 }
+_one_large = OrderlyLock()  # decoding takes four times a tablet's size
 
 
 def _refused(message: str) -> CallerError:
     return CallerError(Status.ILLEGAL_PARAMETER, message)
+
+
+def _claimed(frame: Buffer, extent: Extent, compressor: int) -> int:
+    """Return the size that the block at this extent claims to have after decompression."""
+    start, stop = extent
+    if compressor not in _EXPAND:
+        return stop - start
+    if stop - start < 4:
+        raise _refused("a packed tablet is too short to have a length")
+    return int(_U32(frame, stop - 4)[0])
 
 
 def _expanded(frame: Buffer, extent: Extent, compressor: int) -> short_lz4.Block:
@@ -56,14 +71,14 @@ def _expanded(frame: Buffer, extent: Extent, compressor: int) -> short_lz4.Block
     expand = _EXPAND.get(compressor)
     if expand is None:
         raise _refused(f"tablets compressed by method {compressor} are not supported: use LZ4, the client's default")
-    length = _U32(frame, stop - 4)[0] if stop - start >= 4 else FRAME_BYTES_MAX + 1
-    if length > FRAME_BYTES_MAX:
-        raise _refused(f"a packed tablet claims {length} bytes, the limit is {FRAME_BYTES_MAX}")
+    length = _claimed(frame, extent, compressor)
     try:
         block = expand(memoryview(frame)[start : stop - 4], length)
-    except (lz4.block.LZ4BlockError, zlib.error, zstandard.ZstdError, MemoryError, ValueError) as error:
+    except (lz4.block.LZ4BlockError, MemoryError, ValueError) as error:
         raise _refused(f"a packed tablet cannot be expanded: {error}") from None
-    if len(block) != length:
+    if len(block) > length:
+        raise _refused(f"a packed tablet has more than the {length} bytes that it claims")
+    if len(block) < length:
         raise _refused(f"a packed tablet has {len(block)} bytes, it claims {length}")
     return block
 
@@ -98,9 +113,16 @@ def unpacked(
     if not 0 < rows <= TABLET_ROWS_MAX or len(codes) > TABLET_COLUMNS_MAX:
         raise _refused(f"a packed tablet of {rows} rows and {len(codes)} columns")
     columns, width = _layout(codes, encodings)
-    if rows * width > FRAME_BYTES_MAX:
-        raise _refused(f"a packed tablet of {rows * width} bytes exceeds the limit of {FRAME_BYTES_MAX}")
-    packed = _expanded(frame, values, compressor)
-    size = (rows + 1) * width + len(packed)  # the last for texts and bitmaps
-    plain = decoded(rows, columns, _expanded(frame, times, compressor), packed, size)
+    received = values[1] - values[0] + times[1] - times[0]
+    limit = min(max(EXPANDED_TABLET_BYTES, EXPANDED_TABLET_RATIO * received), FRAME_BYTES_MAX)
+    expanded = max(rows * width, _claimed(frame, values, compressor) + _claimed(frame, times, compressor))
+    if expanded > limit:
+        raise _refused(
+            f"a packed tablet cannot be expanded: it claims {expanded} bytes, which exceeds the limit of {limit}; "
+            "send fewer rows in a tablet, or switch compression off in the client"
+        )
+    with _one_large if expanded > LARGE_TABLET_BYTES else nullcontext():
+        packed = _expanded(frame, values, compressor)
+        size = (rows + 1) * width + len(packed)  # the last for texts and bitmaps
+        plain = decoded(rows, columns, _expanded(frame, times, compressor), packed, size)
     return plain, (8 * rows, len(plain)), (0, 8 * rows)

@@ -11,6 +11,7 @@ import asyncio
 import json
 import logging
 from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Protocol, TypeVar
 from weakref import WeakKeyDictionary
 
@@ -21,20 +22,20 @@ from iotdb_cluster.cluster.config import is_loopback
 from iotdb_cluster.cluster.operations import Metric, not_serving
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import (
-    MIB,
     WEB_ANSWER_MS_MAX,
-    WEB_BODY_BYTES_MAX,
     WEB_BODY_MS_MAX,
     WEB_CALLS_MAX,
     WEB_CONNECTIONS_MAX,
     WEB_FIGURES_MS_MAX,
     WEB_IDLE_MS_MAX,
+    WEB_SMALL_BODY_BYTES,
 )
 from iotdb_cluster.places import place_text
 from iotdb_cluster.rpc import Session
 from iotdb_cluster.tls import Tls, is_encrypted
 from iotdb_cluster.tools.local_zone import machine_zone
 from iotdb_cluster.tools.port_threads import STOP_S_MAX, NodeLoop, PortThread
+from iotdb_cluster.tools.web_bodies import BodyReader
 from iotdb_cluster.tools.web_console import Watched, add_console
 from iotdb_cluster.tools.web_metrics import MetricsPage
 from iotdb_cluster.web import CALLS, LOGINS, PING, SUCCESS, Call, Clients, Refused, failure, login
@@ -78,8 +79,10 @@ class _Site:
         self._metrics = MetricsPage()
         self._zone = machine_zone()
         self._places = asyncio.Semaphore(WEB_CALLS_MAX)
+        self._bodies = BodyReader(WEB_BODY_MS_MAX)
+        self._large_json = ThreadPoolExecutor(1, "web-json")  # large JSON takes many times its size while converted
         self._sessions: WeakKeyDictionary[Any, tuple[str, Session]] = WeakKeyDictionary()  # by connection
-        self.application = web.Application(client_max_size=WEB_BODY_BYTES_MAX, middlewares=[_plainly])
+        self.application = web.Application(middlewares=[_plainly])
         self.application.on_response_prepare.append(_without_versions)
         router = self.application.router
         router.add_get("/metrics", self._answer_metrics)
@@ -155,8 +158,7 @@ class _Site:
             if request.content_type != _JSON:  # so that no page of another site can send it in its reader's name
                 text = f"send JSON (curl -H 'Content-Type: {_JSON}')"
                 raise Refused(415, Status.ILLEGAL_PARAMETER, text)
-            async with self._places:
-                body = await _body_of(request)
+            async with self._places, self._bodies.body_of(request) as body:
                 try:
                     found = await self._carried_out(_route(request), call, clients, session, body)
                 except CallerError:
@@ -172,14 +174,23 @@ class _Site:
         if len(body) <= INLINE_BODY_BYTES_MAX:
             asked = call.read(body)
         else:
-            asked = await asyncio.to_thread(call.read, body)
+            asked = await self._converted(len(body), call.read, body)
 
         async def run() -> Any:
             return await clients.counted(path, session, call.run(clients, session, asked))
 
         if not call.is_query:  # what has begun to be written is completed, also where the client goes
             return call.write(await asyncio.shield(self._node_loop.run(run())))
-        return await asyncio.to_thread(call.write, await self._node_loop.run(run()))
+        result = await self._node_loop.run(run())
+        return await self._converted(getattr(result, "nbytes", 0), call.write, result)
+
+    async def _converted(self, size: int, convert: Callable[[Any], T], value: Any) -> T:
+        """Convert about `size` bytes from or to JSON on a worker thread."""
+        executor = self._large_json if size > WEB_SMALL_BODY_BYTES else None
+        return await asyncio.get_running_loop().run_in_executor(executor, convert, value)
+
+    def close(self) -> None:
+        self._large_json.shutdown(wait=False, cancel_futures=True)
 
 
 def _is_page_of_a_site(request: web.Request) -> bool:
@@ -200,18 +211,6 @@ def _route(request: web.Request) -> str:
 async def _without_versions(_: web.Request, response: web.StreamResponse) -> None:
     """Nobody needs to know of what programs the port is made."""
     response.headers.popall("Server", None)
-
-
-async def _body_of(request: web.Request) -> bytes:
-    try:
-        async with asyncio.timeout(WEB_BODY_MS_MAX / 1000):
-            return await request.read()
-    except TimeoutError:
-        text = f"the body has not arrived within {WEB_BODY_MS_MAX // 1000} s"
-        raise Refused(408, Status.TIME_OUT, text) from None
-    except web.HTTPRequestEntityTooLarge:
-        text = f"the body exceeds {WEB_BODY_BYTES_MAX // MIB} MiB: send fewer rows in a call"
-        raise Refused(413, Status.ILLEGAL_PARAMETER, text) from None
 
 
 def _answered(body: bytes, status: int = 200) -> web.Response:
@@ -272,6 +271,7 @@ class WebPort(PortThread):
         runner = web.AppRunner(
             site.application,
             access_log=None,
+            auto_decompress=False,  # `BodyReader` does it, off the event loop and within limits
             handler_cancellation=True,
             keepalive_timeout=WEB_IDLE_MS_MAX / 1000,
             shutdown_timeout=STOP_S_MAX / 2,
@@ -289,6 +289,7 @@ class WebPort(PortThread):
             await server.close()
         finally:
             await runner.cleanup()
+            site.close()
 
 
 def start_web(network: Network, place: tuple[str, int], node: Served, tls: Tls | None = None) -> WebPort:

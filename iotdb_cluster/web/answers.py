@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 
 import msgspec
 
 from iotdb_cluster.columns import DataType, RowBatch
+from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.limits import MIB, WEB_RESPONSE_BYTES_MAX
 from iotdb_cluster.rpc.cursors import blobs_of
 from iotdb_cluster.rpc.handler import ResultHeader
 from iotdb_cluster.schema import split_path
@@ -28,6 +31,10 @@ class Found:
     per_ms: int = 1
     more: bool = False
 
+    @property
+    def nbytes(self) -> int:
+        return sum(batch.nbytes for batch in self.batches)
+
 
 def write_rows(form: Form, found: Found) -> bytes:
     """The rows as `query` answers them."""
@@ -36,33 +43,41 @@ def write_rows(form: Form, found: Found) -> bytes:
     names = msgspec.json.encode(list(header.columns)) if header.columns else b"null"
     kinds = header.type_names or [kind.name for kind in header.types]
     types = msgspec.json.encode(list(kinds)) if kinds else b"null"
-    times, columns = b"null", b""
+    times = [b"null"]
     if not is_table and not (header.ignore_time and header.columns):
-        times = b"[%b]" % b",".join(
-            msgspec.json.encode((batch.times // found.per_ms).tolist())[1:-1] for batch in batches
-        )
-    if batches:
-        places, blobs = header.shown(), blobs_of(header)
-        written = {
-            place: b"[%b]" % b",".join(write_cells(batch.columns[place], blob=place in blobs) for batch in batches)
-            for place in set(places)
-        }
-        columns = b",".join(written[place] for place in places)
-    parts = {
-        "expressions": b"null" if is_table else names,
-        "column_names": names if is_table else b"null",
-        "data_types": b"null" if is_table else types,
+        times = _list_of([msgspec.json.encode((batch.times // found.per_ms).tolist())[1:-1]] for batch in batches)
+    places, blobs = header.shown() if batches else [], blobs_of(header)
+    written = {
+        place: _list_of([write_cells(batch.columns[place], blob=place in blobs)] for batch in batches)
+        for place in set(places)
+    }
+    fields = {
+        "expressions": [b"null" if is_table else names],
+        "column_names": [names if is_table else b"null"],
+        "data_types": [b"null" if is_table else types],
         "timestamps": times,
-        "values": b"[%b]" % columns,
+        "values": _list_of(written[place] for place in places),
     }
     if form is Form.V1:
-        del parts["data_types"]
-    return b"{%b}" % b",".join(b'"%b":%b' % (form.wire_name(name).encode(), value) for name, value in parts.items())
+        del fields["data_types"]
+    members = ([b'"%b":' % form.wire_name(name).encode(), *pieces] for name, pieces in fields.items())
+    pieces = _list_of(members, b"{", b"}")
+    if sum(map(len, pieces)) > WEB_RESPONSE_BYTES_MAX:  # a column that is shown many times is held only once
+        text = f"the response exceeds {WEB_RESPONSE_BYTES_MAX // MIB} MiB: select fewer rows or columns"
+        raise CallerError(Status.QUERY_PROCESS_ERROR, text)
+    return b"".join(pieces)
+
+
+def _list_of(items: Iterable[list[bytes]], opening: bytes = b"[", closing: bytes = b"]") -> list[bytes]:
+    """Return the pieces of a JSON array, so that a large response is copied only once."""
+    pieces = [piece for item in items for piece in (b",", *item)]
+    return [opening, *pieces[1:], closing]
 
 
 def write_choices(found: Found) -> bytes:
     """The first column as a list of texts, without null; of paths below another one only what is added to it."""
-    header, cells = found.header, b",".join(write_cells(batch.columns[0]) for batch in found.batches)
+    header, blob = found.header, 0 in blobs_of(found.header)
+    cells = b",".join(write_cells(batch.columns[0], blob=blob) for batch in found.batches)
     if not header.types or header.types[0] is not DataType.TEXT:
         numbers = msgspec.json.decode(b"[%b]" % cells, type=list[msgspec.Raw])
         return msgspec.json.encode([bytes(one).decode().strip('"') for one in numbers if bytes(one) != b"null"])

@@ -8,9 +8,12 @@ from typing import Any, TypeVar
 import msgspec
 
 from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.limits import MIB, WEB_DECODED_BYTES_MAX
+from iotdb_cluster.web.json_size import BYTES_PER_CHARACTER_MAX, decoded_size
 
 T = TypeVar("T")
 NO_VALUE = 305  # of 1.0 and later: the original's number for a field that is missing, or of another type
+_NULL = msgspec.Raw(b"null")
 _OTHER_IN_V1 = {"device": "deviceId"}
 
 
@@ -36,8 +39,16 @@ class Refused(CallerError):
         self.http = http
 
 
+def _check_size(body: bytes) -> None:
+    if len(body) * BYTES_PER_CHARACTER_MAX > WEB_DECODED_BYTES_MAX and decoded_size(body) > WEB_DECODED_BYTES_MAX:
+        text = f"the body has so many values that they need more than {WEB_DECODED_BYTES_MAX // MIB} MiB of memory"
+        raise Refused(413, Status.ILLEGAL_PARAMETER, f"{text}: send fewer rows in a call")
+
+
 def read_json(body: bytes | msgspec.Raw, kind: type[T], what: str) -> T:
     """The value; raises CallerError, which says what `what` has instead."""
+    if isinstance(body, bytes):  # a `Raw` is part of a body that was checked
+        _check_size(body)
     try:
         return msgspec.json.decode(body, type=kind)
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
@@ -51,6 +62,8 @@ class Body:
         self._form = form
         try:
             self._fields: dict[str, msgspec.Raw] = read_json(data or b"{}", dict[str, msgspec.Raw], "the body")
+        except Refused:
+            raise
         except CallerError as error:
             raise Refused(400, error.code, f"{error.message}: send a JSON object") from None
 
@@ -58,7 +71,7 @@ class Body:
         """The field's value; None where it is missing or null."""
         name = self._form.wire_name(field)
         found = self._fields.get(name)
-        return None if found is None or bytes(found) == b"null" else read_json(found, kind, name)
+        return None if found is None or found == _NULL else read_json(found, kind, name)
 
     def need(self, field: str, kind: type[T]) -> T:
         found = self.optional(field, kind)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import binascii
 from collections.abc import Sequence
 from typing import Any, cast
 
@@ -99,18 +100,25 @@ def _values(kind: DataType, cells: Sequence[Any]) -> Values:
 
 
 def write_cells(column: Column, *, blob: bool = False) -> bytes:
-    """The cells with commas between them; bytes that are no text (`blob`) with a mark in place of what is none."""
+    """The cells with commas between them; a `blob` as 0x and hexadecimal digits."""
     values, valid = column.values, column.valid
     if valid is not None and valid.all():
         valid = None
     if isinstance(values, TextColumn):
-        return _write_texts(bytes_of_text(values) if blob else values, valid)
+        return _write_texts(_hexadecimal(bytes_of_text(values)) if blob else values, valid)
     if column.type not in _FLOATING:
         return _write(values, valid)
     strange = ~np.isfinite(values)
     if column.type is DataType.FLOAT:
         values = printed_floats(values)
     return _write(values, valid, strange if strange.any() else None)
+
+
+def _hexadecimal(blobs: TextColumn) -> TextColumn:
+    digits = np.frombuffer(binascii.hexlify(blobs.packed()), np.uint16)  # two digits for each byte
+    offsets = blobs.offsets - blobs.offsets[0]
+    prefixed = np.insert(digits, offsets[:-1], np.frombuffer(b"0x", np.uint16)[0])
+    return TextColumn(2 * (offsets + np.arange(len(offsets))), prefixed.tobytes())
 
 
 def _write(values: Array, valid: BoolArray | None, strange: BoolArray | None = None) -> bytes:
