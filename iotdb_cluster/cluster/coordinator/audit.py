@@ -56,13 +56,14 @@ class Audit:
             outcome = f"failed: {error.message}"
             raise
         finally:
-            told = " ".join(f"{name}={value}" for name, value in details.items())[:LOGGED_STATEMENT_CHARS_MAX]
+            told = " ".join(f"{name}={value}" for name, value in details.items())
             self._say("administration", user, client, operation=operation, details=told, outcome=outcome)
 
     def _say(self, event: str, user: str, client: str, **facts: str) -> None:
         if not self._settings.audit_log:
             return
-        known = {"event": event, "user": user, "client": client, **facts}
+        fields = {"event": event, "user": user, "client": client, **facts}
+        known = {name: value[:LOGGED_STATEMENT_CHARS_MAX] for name, value in fields.items()}
         text = " ".join(f"{name}={_quoted(value)}" for name, value in known.items())
         logger.info("%s", text, extra={"facts": known})
 
