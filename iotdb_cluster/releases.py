@@ -23,6 +23,11 @@ class Release(IntEnum):
         """By what a login names as `version`: none is 0.12, a line that is not known yet counts as the newest."""
         return _NAMED.get(version or "V_0_12", cls.V1_0)
 
+    @classmethod
+    def of_dialect(cls, dialect: str) -> Release:
+        """By a value of the key `default_client_dialect`, such as "0.13"."""
+        return _NAMED[f"V_{dialect.replace('.', '_')}"]
+
     @property
     def login_name(self) -> str:
         """The `version` that selects this release at login."""

@@ -107,12 +107,13 @@ OPERATION_PRIVILEGES: dict[str, Privilege | None] = {
     "REVOKE_WATERMARK_EMBEDDING": None,
     "CREATE_TEMPLATE": None,
     "SET_SCHEMA_TEMPLATE": None,
+    "EXTEND_TEMPLATE": None,
+    "SHOW_TEMPLATES": None,
 }
 
-# What everybody may do: looking at schema and at the server's work, and statements that nobody can have carried out.
+# Operations that need no privilege: SHOW, whose results are filtered by grants, and statements that always fail.
 OPEN_OPERATIONS = frozenset(
     (
-        "SHOW_TEMPLATES",
         "SHOW",
         "SHOW_MERGE_STATUS",
         "UPDATE",

@@ -42,6 +42,12 @@ class _User:
 _covering = lru_cache(maxsize=4_096)(PathPattern.parse)  # grants are asked at every call
 
 
+def _covers(grant: PathPattern, nodes: Sequence[str]) -> bool:
+    """Whether a 0.12 grant covers all that the pattern matches. `**` can put any name at every later level."""
+    open_from = nodes.index("**") if "**" in nodes else len(nodes)
+    return grant.matches(nodes) and all(node == "*" for node in grant.nodes[open_from:])
+
+
 def _place(privilege: Privilege, path: str) -> str:
     return path if privilege in PATH_PRIVILEGES or privilege is Privilege.ALL else ROOT
 
@@ -210,7 +216,7 @@ class AuthState:
         nodes = split_path(ROOT if path is None or privilege not in PATH_PRIVILEGES else path)
         serving = {privilege, Privilege.ALL, ALTERNATIVES.get(privilege, privilege)}
         return any(
-            not serving.isdisjoint(granted) and _covering(place).matches(nodes)
+            not serving.isdisjoint(granted) and _covers(_covering(place), nodes)
             for grants in (found.grants, *(self._roles[role] for role in sorted(found.roles)))
             for place, granted in grants.items()
         )
@@ -234,6 +240,21 @@ class AuthState:
         nodes = split_path(path if later in OF_PATHS else EVERYWHERE)
         return any(grants.covers(later, nodes) for grants in self._later(user))
 
+    def may_auto_create(self, user: str, operation: str, path: str) -> bool:
+        """Whether a write to this series may do `operation` implicitly: create it or its database, extend a template.
+
+        A 0.12 INSERT_TIMESERIES grant includes all of that, and a 0.12 CREATE_TIMESERIES grant includes the database.
+        """
+        return (
+            self.allowed(user, Privilege.INSERT_TIMESERIES, path)
+            or (operation == "SET_STORAGE_GROUP" and self.allowed(user, Privilege.CREATE_TIMESERIES, path))
+            or self.permits(user, operation, path)
+        )
+
+    def granted_patterns(self, user: str, privilege: LaterPrivilege) -> list[str]:
+        """Return the paths on which the user or one of their roles has this 1.x privilege."""
+        return sorted({path for grants in self._later(user) for path in grants.patterns(privilege)})
+
     def may_pass_on(self, user: str, privileges: Iterable[LaterPrivilege], paths: Sequence[str]) -> bool:
         """Whether the user has all of them on these paths with the grant option."""
         grants = self._later(user)
@@ -248,7 +269,7 @@ class AuthState:
         if user == self.administrator:
             return None
         wanted = LaterPrivilege.READ_SCHEMA if schema else LaterPrivilege.READ_DATA
-        found = {path for grants in self._later(user) for path in grants.patterns(wanted)}
+        found = set(self.granted_patterns(user, wanted))
         known = self._users.get(user)
         older = PATH_PRIVILEGES if schema else {Privilege.READ_TIMESERIES}
         for grants in () if known is None else (known.grants, *(self._roles[role] for role in known.roles)):

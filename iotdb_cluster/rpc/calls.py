@@ -21,8 +21,7 @@ from iotdb_cluster.rpc.handler import (
     TemplateRequest,
 )
 from iotdb_cluster.rpc.idl import client
-from iotdb_cluster.rpc.replies import EXECUTED, NOT_LOGGED_IN, status
-from iotdb_cluster.rpc.values import as_nodes
+from iotdb_cluster.rpc.replies import EXECUTED, NOT_LOGGED_IN, never_400, status
 from iotdb_cluster.world import Workers
 
 T = TypeVar("T")
@@ -144,7 +143,7 @@ async def _opened(caller: Caller, req: Any) -> Session:
         raise CallerError(Status.NOT_LOGIN, "This server takes passwords by TLS alone: connect by TLS (--ca FILE)")
     await caller.handler.login(req.username or "", req.password or "", caller.address)
     told = req.configuration or {}
-    release = Release.named(told.get("version"))
+    release = caller.handler.properties().release_for(told.get("version"))
     if req.client_protocol != PROTOCOL_V3:
         version = release.version
         raise CallerError(Status.INCOMPATIBLE_VERSION, f"The version is incompatible, please upgrade to {version}")
@@ -161,6 +160,7 @@ async def _opened(caller: Caller, req: Any) -> Session:
             Status.UNSUPPORTED_SQL_DIALECT, f"sql_dialect={told['sql_dialect']} is not supported: use the tree model"
         )
     session = Session(caller.next_session_id(), req.username, zone, caller.address, release, caller.now_ms())
+    session.sent_version = bool(told.get("version"))
     caller.logins[session.id] = Login(session)
     return session
 
@@ -243,7 +243,10 @@ async def delete_timeseries(caller: Caller, args: Any) -> Any:
 
 async def delete_data(caller: Caller, req: Any) -> Any:
     session = login_of(caller, req.sessionId).session
-    await caller.handler.delete_data(session, req.paths, req.startTime, req.endTime)
+    try:
+        await caller.handler.delete_data(session, req.paths, req.startTime, req.endTime)
+    except CallerError as error:
+        raise never_400(error, session) from None
     return done()
 
 
@@ -297,13 +300,10 @@ async def create_aligned_timeseries(caller: Caller, req: Any) -> Any:
         text = "Measurement under an aligned device is not allowed to have the same measurement name"
         raise CallerError(Status.QUERY_PROCESS_ERROR, text)
     specs = []
-    # Later clients write names as statements do.
-    names = req.measurements if session.release >= Release.V1_0 else as_nodes(req.measurements)
-    for i, name in enumerate(names):
+    for i, name in enumerate(req.measurements):
         tags, attributes, alias = (None if values is None else values[i] for values in optional)
         codes = (req.dataTypes[i], req.encodings[i], req.compressors[i])
-        path = f"{req.prefixPath}.{name}"
-        specs.append(SeriesRequest(path, *codes, None, tags, attributes, alias, aligned=True))
+        specs.append(SeriesRequest(req.prefixPath, *codes, None, tags, attributes, alias, True, name))
     await caller.handler.create_timeseries(session, specs, multi=False)
     return done()
 

@@ -29,6 +29,7 @@ class Session:
     client: str  # "address:port" of the other side, for logs and process lists
     release: Release = Release.V0_12  # of the client; a call that only later ones have raises it
     opened_ms: int = 0
+    sent_version: bool = True  # False for 0.12 clients and for Go 1.x clients, which cannot be told apart
 
 
 class InsertKind(Enum):
@@ -85,6 +86,7 @@ class SeriesRequest:
     attributes: Mapping[str, str] | None = None
     alias: str | None = None
     aligned: bool = False  # all series of its device are
+    measurement: str | None = None  # if it is given, `path` is that of the device
 
 
 @dataclass(slots=True)
@@ -104,6 +106,11 @@ class ServerProperties:
     timestamp_precision: str = "ms"
     aggregations: tuple[str, ...] = ("max_time", "min_time")
     read_only: bool = False
+    default_release: Release = Release.V0_12
+
+    def release_for(self, version: str | None) -> Release:
+        """Return the release of a client that sent this `version` at login, or none."""
+        return Release.named(version) if version else self.default_release
 
 
 @dataclass(frozen=True, slots=True)
@@ -237,6 +244,10 @@ class ClientHandler(Protocol):
         self, session: Session, rows: Sequence[TextRow], kind: InsertKind, *, aligned: bool = False
     ) -> Redirect | None:
         """Write rows of texts. A CallerError may have `parts`, one per row."""
+        ...
+
+    async def insert_published(self, session: Session, rows: Sequence[TextRow]) -> None:
+        """Write rows of MQTT messages. Each succeeds or fails by itself; a CallerError has `parts`, one per row."""
         ...
 
     async def raw_query(

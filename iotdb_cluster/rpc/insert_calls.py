@@ -6,11 +6,12 @@ from collections.abc import Sequence
 from typing import Any
 
 from iotdb_cluster.errors import CallerError, Status, check
+from iotdb_cluster.outcomes import most_severe
 from iotdb_cluster.releases import Release
 from iotdb_cluster.rpc.calls import Caller, login_of, require_equal
 from iotdb_cluster.rpc.handler import InsertKind, Redirect, Session, TextRow
-from iotdb_cluster.rpc.replies import several_status, status_of
-from iotdb_cluster.rpc.values import NOTHING_NAMED, Insert, as_nodes
+from iotdb_cluster.rpc.replies import never_400, several_status, status_of
+from iotdb_cluster.rpc.values import NOTHING_NAMED, Insert
 
 
 async def insert_string_record(caller: Caller, req: Any) -> Any:
@@ -18,7 +19,7 @@ async def insert_string_record(caller: Caller, req: Any) -> Any:
     require_equal("a string record", req.measurements, req.values)
     if not req.measurements:
         raise CallerError(Status.QUERY_PROCESS_ERROR, NOTHING_NAMED)
-    insert.rows.append(TextRow(req.deviceId, as_nodes(req.measurements), req.values, req.timestamp))
+    insert.rows.append(TextRow(req.deviceId, tuple(req.measurements), req.values, req.timestamp))
     insert.row_items.append(0)
     return await write(caller, insert)
 
@@ -42,7 +43,7 @@ async def insert_string_records(caller: Caller, req: Any) -> Any:
             continue
         kept = [j for j, value in enumerate(values) if value]
         if kept:
-            row = TextRow(device, as_nodes(names[j] for j in kept), [values[j] for j in kept], req.timestamps[i])
+            row = TextRow(device, tuple(names[j] for j in kept), [values[j] for j in kept], req.timestamps[i])
             insert.rows.append(row)
             insert.row_items.append(i)
     return await write(caller, insert)
@@ -65,33 +66,33 @@ async def write(caller: Caller, insert: Insert) -> Any:
             redirect = await caller.handler.insert(session, insert.blocks, kind, aligned=insert.aligned)
         except CallerError as error:
             if kind in (InsertKind.RECORD, InsertKind.TABLET) or (single and not error.parts):
-                return status_of(error, session.release)
+                return status_of(never_400(error, session), session.release)
             _spread(error, insert.block_items, errors)
     if insert.rows:
         try:
             redirect = await caller.handler.insert_text(session, insert.rows, kind, aligned=insert.aligned)
         except CallerError as error:
             if single and not error.parts:
-                return status_of(error, session.release)
+                return status_of(never_400(error, session), session.release)
             _spread(error, insert.row_items, errors)
     if not errors:
         return redirect if kind.one_device else None
     if kind in (InsertKind.RECORD, InsertKind.TABLET, InsertKind.STRING_RECORD):
-        return status_of(errors[min(errors)], session.release)
+        return status_of(never_400(errors[min(errors)], session), session.release)
     if kind is InsertKind.RECORDS_OF_ONE_DEVICE:  # as in IoTDB 0.12, the answer lists only the failures
         return several_status([errors[i] for i in sorted(errors)], session.release, insert.count)
     return several_status([errors.get(i) for i in range(insert.count)], session.release)
 
 
 async def _write_later(caller: Caller, session: Session, insert: Insert) -> Any:
-    """As `write`, for clients of 1.0 and later: the first failure is the answer, and who names nothing gets nothing."""
+    """As `write`, for 1.0+ clients: the response is one error, and records without measurements are ignored."""
     failures = {item: error for item, error in insert.errors.items() if error.message != NOTHING_NAMED}
     redirect: Redirect | None = None
 
     def note(error: CallerError, items: Sequence[int]) -> None:
-        at = next((at for at, part in enumerate(error.parts) if part is not None), None)
-        item = items[at or 0] if len(error.parts) == len(items) else items[0]
-        failures.setdefault(item, error if at is None else error.parts[at] or error)
+        worst = most_severe(error.parts) or error
+        item = items[error.parts.index(worst)] if len(error.parts) == len(items) else items[0]
+        failures.setdefault(item, worst)
 
     if insert.blocks:
         try:
@@ -103,8 +104,9 @@ async def _write_later(caller: Caller, session: Session, insert: Insert) -> Any:
             redirect = await caller.handler.insert_text(session, insert.rows, insert.kind, aligned=insert.aligned)
         except CallerError as error:
             note(error, insert.row_items)
-    if failures:
-        return status_of(failures[min(failures)], session.release)
+    failure = most_severe(failures[item] for item in sorted(failures))
+    if failure is not None:
+        return status_of(failure, session.release)
     return redirect if insert.kind.one_device else None
 
 

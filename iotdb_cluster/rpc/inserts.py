@@ -13,7 +13,7 @@ from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import MIB, RPC_MEMO_BYTES_MAX
 from iotdb_cluster.rpc.handler import InsertKind
 from iotdb_cluster.rpc.packed_tablets import is_long, unpacked
-from iotdb_cluster.rpc.values import Insert, RecordReader, as_nodes, read_tablet
+from iotdb_cluster.rpc.values import Insert, RecordReader, read_tablet
 from iotdb_cluster.rpc.wire import (
     BINARY,
     BOOL,
@@ -82,7 +82,7 @@ class _Readers:
 
         def read_names(frame: Buffer, at: int) -> tuple[tuple[str, ...], int]:
             found, at = wire.texts(frame, at)
-            return as_nodes(found), at
+            return tuple(found), at
 
         names = memo.wrap(tag + 4, probe, read_names)
 

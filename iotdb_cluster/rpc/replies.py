@@ -9,9 +9,10 @@ from typing import Any
 from thriftpy2.thrift import TApplicationException
 
 from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.outcomes import Outcome, outcome_of
 from iotdb_cluster.releases import Release, code_of, is_passing, text_of
 from iotdb_cluster.rpc.checker import encode
-from iotdb_cluster.rpc.handler import Redirect
+from iotdb_cluster.rpc.handler import Redirect, Session
 from iotdb_cluster.rpc.idl import client
 from iotdb_cluster.rpc.results import INLINE_COLUMNS_MAX
 from iotdb_cluster.rpc.wire import Message, MessageKind, Wire
@@ -57,6 +58,17 @@ def status_of(error: CallerError, release: Release) -> Any:
     if any(part is not None for part in error.parts):
         return several_status(error.parts, release)
     return _plain(error, release)
+
+
+def never_400(error: CallerError, session: Session) -> CallerError:
+    """Return the error of a write or delete with a code that no client takes for success.
+
+    A client that sends no version may be a Go 1.x client, to which 400 means that the call succeeded.
+    """
+    if session.sent_version or error.code is not Status.EXECUTE_STATEMENT_ERROR:
+        return error
+    code = Status.PATH_ILLEGAL if outcome_of(error) is Outcome.REJECTED else Status.INTERNAL_SERVER_ERROR
+    return CallerError(code, error.message)
 
 
 def is_wide(success: Any) -> bool:

@@ -43,7 +43,7 @@ from iotdb_cluster.rpc.replies import (
     status_reply,
 )
 from iotdb_cluster.rpc.statement_calls import PYTHON_FETCH_TIMEOUT_MS
-from iotdb_cluster.rpc.tallies import Tallies, Tally
+from iotdb_cluster.rpc.tallies import PublishedMessages, Tallies, Tally
 from iotdb_cluster.rpc.values import Insert
 from iotdb_cluster.rpc.wire import Buffer, Malformed, Message, MessageKind, Wire, guarded, wire_of
 from iotdb_cluster.rpc.zones import canonical_zone, is_offset
@@ -97,7 +97,7 @@ class _Connection(Frames):
             login = next(iter(self.logins.values()), None)
         if login is not None:
             return login.session.release
-        return Release.named((getattr(request, "configuration", None) or {}).get("version"))
+        return self.handler.properties().release_for((getattr(request, "configuration", None) or {}).get("version"))
 
     def sessions(self) -> list[Session]:
         return self._service.sessions()
@@ -244,6 +244,7 @@ class ClientService:
         self.handler = handler
         self.budget = ReceiveBudget()
         self.tallies = Tallies((*HOT_CALLS, *METHODS))
+        self.published = PublishedMessages()
         self._past_traffic = (0, 0)  # of connections that have ended
         self._on_fault = on_fault
         self._on_failure = on_failure

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from iotdb_cluster.durations import Durations
+from iotdb_cluster.outcomes import Outcome
 
 OTHERS = "other"  # methods that are unknown or do nothing
 
@@ -40,3 +41,11 @@ class Tallies:
     @property
     def failed(self) -> int:
         return sum(sum(tally.failures.values()) for tally in self.by_method.values())
+
+
+class PublishedMessages:
+    """Counts MQTT messages. The port's thread changes only the values, so the node's thread can read them."""
+
+    def __init__(self) -> None:
+        self.outcomes = dict.fromkeys(Outcome, 0)
+        self.rejections = dict.fromkeys(("payload", "permission", "path", "value", "ttl", "schema"), 0)

@@ -6,7 +6,7 @@ Invalid buffers raise `CallerError`, whatever the bytes are, and never another e
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from itertools import accumulate, pairwise
 from typing import Any
@@ -48,11 +48,6 @@ _BOOLEAN, _BLOB = int(ClientType.BOOLEAN), int(ClientType.BLOB)
 
 def _refused(message: str) -> CallerError:
     return CallerError(Status.ILLEGAL_PARAMETER, message)
-
-
-def as_nodes(measurements: Iterable[str]) -> tuple[str, ...]:
-    """Names of typed calls as nodes of a path: one that holds a dot stands in quotes, as SQL writes and shows it."""
-    return tuple([f'"{name}"' if "." in name and '"' not in name else name for name in measurements])
 
 
 @dataclass(slots=True)

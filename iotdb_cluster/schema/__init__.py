@@ -13,6 +13,7 @@ from iotdb_cluster.schema.inference import (
     unquote,
 )
 from iotdb_cluster.schema.javatext import java_map_json, java_text, java_texts
+from iotdb_cluster.schema.literals import CURRENT_LITERALS, LEGACY_LITERALS, LENIENT_LITERALS, Literals
 from iotdb_cluster.schema.paths import (
     ROOT,
     PathPattern,
@@ -45,9 +46,12 @@ from iotdb_cluster.schema.snapshot import TreeSnapshot
 from iotdb_cluster.schema.tree import SchemaTree
 
 __all__ = [
+    "CURRENT_LITERALS",
     "DEFAULT_COMPRESSOR",
     "EVERYTHING",
     "HIDDEN_ALIGNED",
+    "LEGACY_LITERALS",
+    "LENIENT_LITERALS",
     "ROOT",
     "Aliases",
     "Alter",
@@ -56,6 +60,7 @@ __all__ = [
     "Faults",
     "Glob",
     "InferenceRules",
+    "Literals",
     "Moment",
     "PathPattern",
     "SchemaTree",

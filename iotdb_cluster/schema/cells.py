@@ -83,18 +83,23 @@ def read_cells(cells: Sequence[Cell], kind: ClientType, moment: Moment) -> tuple
         if full:
             return Column(kind.kept, values), {}
         return Column(kind.kept, spread(values, np.flatnonzero(there), len(cells)), there), {}
-    found: list[Value | None] = []
+    return read_each(cells, kind, lambda cell: read_value(cell, kind, moment))
+
+
+def read_each(cells: Sequence[Cell], kind: ClientType, read: Callable[[str | int], Value]) -> tuple[Column, Faults]:
+    """Convert cells one at a time. A cell for which `read` raises CallerError becomes null and a fault."""
+    values: list[Value | None] = []
     faults: Faults = {}
-    for at, cell in enumerate(cells):
+    for row, cell in enumerate(cells):
         try:
-            found.append(None if cell is None else _value(cell, kind, moment))
+            values.append(None if cell is None else read(cell))
         except CallerError as error:
-            found.append(None)
-            faults[at] = error.message
-    return Column.of(kind.kept, found), faults
+            values.append(None)
+            faults[row] = error.message
+    return Column.of(kind.kept, values), faults
 
 
-def _value(cell: str | int, kind: ClientType, moment: Moment) -> Value:
+def read_value(cell: str | int, kind: ClientType, moment: Moment) -> Value:
     """One cell; 313 with the cause alone as message."""
     text = str(cell)
     because = ""

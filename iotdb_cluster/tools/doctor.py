@@ -42,6 +42,7 @@ def findings(checkup: Mapping[str, Any], groups: Mapping[str, Any]) -> list[Find
     found = [finding for row in nodes for finding in _of_node(row, up)]
     found += group_findings(groups["groups"])
     found += _of_differences([row for row in nodes if "report" in row])
+    found += map(_of_creation_gap, checkup.get("creation_gaps", ()))
     return sorted(found, key=lambda one: not one.wrong)
 
 
@@ -111,6 +112,18 @@ def group_findings(rows: Sequence[Mapping[str, Any]]) -> Iterator[Finding]:
         for text in row.get("damaged", ()):
             do = "it is repaired from other replicas within minutes; if not, replace the node: its disk fails"
             yield Finding(True, row["node"], f"damaged data, group {row['group']}: {text}", do)
+
+
+def _of_creation_gap(gap: Mapping[str, Any]) -> Finding:
+    """This is advice, because a user may be restricted to existing series on purpose."""
+    user, queries = gap["user"], gap["continuous_queries"]
+    what = (
+        f"user {user} may write data but not create all schema for it: MQTT messages that need it stay unacknowledged"
+    )
+    if queries:
+        what += f", and these continuous queries wait if they need it: {', '.join(queries)}"
+    grants = "; ".join(f"GRANT {grant} TO USER {user}" for grant in gap["missing"])
+    return Finding(False, "", what, f"create the series in advance, or run: {grants}")
 
 
 def _of_differences(rows: list[dict[str, Any]]) -> Iterator[Finding]:

@@ -13,7 +13,6 @@ import stat
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from importlib.util import find_spec
 from pathlib import Path
 
 import iotdb_cluster
@@ -51,8 +50,6 @@ def main(words: Sequence[str] | None = None) -> int:
     try:
         arguments = parse_arguments(given)
         loaded = read_settings(arguments)
-        if loaded.settings.mqtt_enabled and find_spec("amqtt") is None:
-            raise BadConfiguration("enable_mqtt_service needs the package amqtt: pip install 'iotdb-cluster[mqtt]'")
     except (BadConfiguration, OSError) as error:
         print(error, file=sys.stderr)
         return BAD_ARGUMENTS

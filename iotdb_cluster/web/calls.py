@@ -11,6 +11,7 @@ import msgspec
 from iotdb_cluster.columns import RowBatch
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import FETCH_ROWS_MAX, MIB, WEB_ANSWER_BYTES_MAX, WEB_ROWS_DEFAULT
+from iotdb_cluster.outcomes import most_severe
 from iotdb_cluster.releases import Release, code_of
 from iotdb_cluster.rpc.calls import in_time
 from iotdb_cluster.rpc.handler import ClientHandler, Done, InsertKind, ResultSet, Session
@@ -62,9 +63,9 @@ SUCCESS = _told(200, "SUCCESS_STATUS")
 
 
 def failure(error: CallerError) -> bytes:
-    """The answer to a call that failed; of several failures the first."""
+    """The answer to a call that failed; of several failures the most severe."""
     failed = [part for part in error.parts if part is not None]
-    first = failed[0] if failed else error
+    first = most_severe(failed) or error
     more = f" (and {len(failed) - 1} more)" if len(failed) > 1 else ""
     return _told(code_of(first, Release.V1_0), (first.message or first.code.name) + more)
 

@@ -12,7 +12,6 @@ import numpy as np
 from iotdb_cluster.columns import Block, ClientType, Tablet, client_shape
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import TABLET_COLUMNS_MAX, TABLET_ROWS_MAX
-from iotdb_cluster.rpc.values import as_nodes
 from iotdb_cluster.web.bodies import NO_VALUE, Body, Form, read_json
 from iotdb_cluster.web.cells import read_column
 
@@ -60,7 +59,7 @@ def _tablet(
             raise _refused(f"{name} has {len(cells)} values for {len(times)} timestamps")
         read.append(read_column(kind, cells, f"{device}.{name}"))
     try:
-        return Tablet(device, client_shape(as_nodes(names), types), np.array(times, np.int64), read)
+        return Tablet(device, client_shape(tuple(names), types), np.array(times, np.int64), read)
     except OverflowError:
         raise _refused("a timestamp is beyond 64 bits") from None
 

@@ -30,12 +30,12 @@ async def login(clients: Clients, authorization: str | None, address: str, zone:
 
 
 def _read(authorization: str) -> tuple[str, str]:
-    scheme, _, encoded = authorization.partition(" ")
+    scheme, _, encoded = authorization.strip().rpartition(" ")  # Apache IoTDB also accepts the header without a scheme
     try:
         user, colon, password = base64.b64decode(encoded.strip(), validate=True).decode().partition(":")
     except (binascii.Error, UnicodeDecodeError):
         colon = ""
-    if scheme.lower() != "basic" or not colon:
+    if scheme.strip().lower() not in ("basic", "") or not colon:
         text = "Illegal format of authorization header: it must be Basic and USER:PASSWORD in base64"
         raise Refused(400, Status.ILLEGAL_PARAMETER, text)
     return user, password

@@ -10,7 +10,7 @@ import pytest
 
 from iotdb_cluster.cluster.config import NodeAddress, Settings
 from iotdb_cluster.cluster.coordinator.catalog import Catalog, Place
-from iotdb_cluster.cluster.coordinator.known import Known, StorageGroupRef
+from iotdb_cluster.cluster.coordinator.known import Known, StorageGroupRef, WriteOptions
 from iotdb_cluster.cluster.coordinator.owners import Owners
 from iotdb_cluster.cluster.coordinator.schema_changes import SchemaChanges
 from iotdb_cluster.cluster.transport import Deadline, Leaders
@@ -67,7 +67,7 @@ def test_a_column_named_by_its_alias_is_that_of_its_series_and_the_last_name_cou
     group = StorageGroupRef(1, "root.sg", None)
 
     def resolve(*names: str) -> tuple[Any, ...]:
-        found = known.resolve(group, "root.sg.d", shape_of(names, (DataType.INT32,) * len(names)))
+        found = known.resolve(group, "root.sg.d", shape_of(names, (DataType.INT32,) * len(names)), WriteOptions())
         return found.kept, found.names, found.error
 
     assert resolve("s", "t") == (None, None, None)
@@ -81,9 +81,9 @@ def test_what_a_backup_holds_goes_back_unchanged() -> None:
     types = {"root.sg.d": {"b": int(DataType.TEXT), "t": int(DataType.INT64)}}
     known = Known(4, types, {}, declared=declared)
     shape = shape_of(("b", "t"), (DataType.TEXT, DataType.INT64))
-    before = known.resolve(StorageGroupRef(1, "root.sg", None), "root.sg.d", shape)
+    before = known.resolve(StorageGroupRef(1, "root.sg", None), "root.sg.d", shape, WriteOptions())
     assert (before.kept, before.casts, before.error, before.of_old_clients) == (None, None, None, True)
-    later = known.resolve(StorageGroupRef(1, "root.sg", None), "root.sg.d", shape, Release.V1_0)
+    later = known.resolve(StorageGroupRef(1, "root.sg", None), "root.sg.d", shape, WriteOptions(Release.V1_0))
     assert (later.kept, later.casts) == ((0, 1), (ClientType.BLOB, ClientType.TIMESTAMP))
 
 

@@ -164,7 +164,7 @@ def test_the_rows_are_what_they_say_and_agree_with_the_programs_table(rows: Modu
     for row in rows.STATEMENTS:
         statement = (tree.parse if row.later else parse)(row.text, ParseContext())
         assert type(statement).__name__ == row.kind
-        operation = statement.operation
+        operation = "SHOW_NODES" if getattr(statement, "needs_maintain", False) else statement.operation
         operations.add(operation)
         if row.needs == ("everybody",):
             assert operation in OPEN_OPERATIONS, row.name
@@ -176,7 +176,7 @@ def test_the_rows_are_what_they_say_and_agree_with_the_programs_table(rows: Modu
             wanted = {privilege.name, ALTERNATIVES.get(privilege, privilege).name}
             assert set(row.needs) == wanted, row.name
     unused = {"UPDATE", "DESCRIBE", "DROP_INDEX", "QUERY_INDEX", "GROUP_BY_FILL"}  # rows of their kind are there
-    assert set(OPERATION_PRIVILEGES) | OPEN_OPERATIONS == operations | unused | {"SHOW_NODES"}  # asked by the console
+    assert set(OPERATION_PRIVILEGES) | OPEN_OPERATIONS == operations | unused
 
 
 # --- denied -----------------------------------------------------------------------------------------------------------

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
@@ -12,9 +12,11 @@ import numpy as np
 import pytest
 
 from iotdb_cluster.cluster.config import NodeAddress, Settings
+from iotdb_cluster.cluster.coordinator.auto_creation import AutoCreation
 from iotdb_cluster.cluster.coordinator.catalog import Catalog, Place
 from iotdb_cluster.cluster.coordinator.known import Known, StorageGroupRef
 from iotdb_cluster.cluster.coordinator.parts import WAVE_BYTES, Failure
+from iotdb_cluster.cluster.coordinator.privileges import Privileges
 from iotdb_cluster.cluster.coordinator.writes import Writer
 from iotdb_cluster.cluster.multiraft import Outcome
 from iotdb_cluster.cluster.serving.writes import WriteServing
@@ -66,9 +68,7 @@ class FakeCatalog(Catalog):
             return StorageGroupRef(6, "root.other", None)
         return self.group
 
-    async def ensure(
-        self, group: StorageGroupRef, devices: Mapping[str, Mapping[str, DataType]], _: Deadline, **__: bool
-    ) -> Known:
+    async def look_up(self, group: StorageGroupRef, devices: Mapping[str, Iterable[str]], _: Deadline) -> Known:
         self.asked += 1
         await asyncio.sleep(0)
         if group.path in self.broken:
@@ -134,7 +134,7 @@ def writer_with(
     faults: list[BaseException] = []
     node = context_of(world, proposals=proposals, settings=settings, tasks=Tasks(faults.append))
     node.meta.state.cluster.level = level
-    return Writer(node, catalog)
+    return Writer(node, catalog, AutoCreation(node, catalog, Privileges(node.meta)))
 
 
 def insert(

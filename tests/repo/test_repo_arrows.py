@@ -36,9 +36,10 @@ ARROWS: dict[str, set[str]] = {
     "rpc": {"world"},
     "cluster": {"rpc", "raft", "meta", "data", "partition", "schema", "sql", "query", "auth", "storage", "world"},
     "web": {"rpc", "schema"},
+    "mqtt": {"rpc"},
     "files": {"schema", "sql"},
     "simulation": set(),  # may import everything
-    "tools": {"cluster", "files", "storage", "schema", "sql", "rpc", "web", "world"},
+    "tools": {"cluster", "files", "storage", "schema", "sql", "rpc", "web", "mqtt", "world"},
 }
 # The rooms inside `cluster/`, lowest first: a room may import the ones that it names. `node.py` puts them together.
 CLUSTER_ARROWS: dict[str, set[str]] = {

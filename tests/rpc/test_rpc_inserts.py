@@ -45,11 +45,6 @@ def send(wire: Wire, method: str, request: Any, decoder: InsertDecoder = DECODER
     return decoder.decode(wire, method, b"head" + encode(wire, arguments), 4)
 
 
-def nodes(measurements: list[str]) -> tuple[str, ...]:
-    """The names that the series get."""
-    return tuple(f'"{name}"' if set(name) & {".", '"'} == {"."} else name for name in measurements)
-
-
 def rows_of(insert: Insert) -> dict[int, tuple[str, tuple[str, ...], tuple[int, ...], int, list[Any]]]:
     """What each record of the call became: (device, measurements, types, time, values)."""
     found = {}
@@ -103,7 +98,7 @@ def test_records(records: list[Any], wire: Wire, method: str) -> None:
     insert = send(wire, method, request)
     assert (insert.session_id, insert.count, insert.errors, insert.rows) == (3, len(records), {}, [])
     assert rows_of(insert) == {
-        i: (device, nodes(names), tuple(codes), time, cells)
+        i: (device, tuple(names), tuple(codes), time, cells)
         for i, (device, names, codes, cells, time) in enumerate(records)
     }
     seen: dict[str, int] = {}
@@ -141,7 +136,7 @@ def pack_tablet(tablet: Any) -> tuple[bytes, bytes]:
 def check_tablet(found: Any, tablet: Any) -> None:
     device, measurements, codes, stamps, columns, nulls = tablet
     assert isinstance(found, Tablet)
-    assert (found.device, found.shape.measurements, list(found.shape.types)) == (device, nodes(measurements), codes)
+    assert (found.device, found.shape.measurements, list(found.shape.types)) == (device, tuple(measurements), codes)
     assert found.times.tolist() == stamps
     for i, column in enumerate(columns):
         expected = column if nulls is None else [None if null else v for v, null in zip(column, nulls[i], strict=True)]

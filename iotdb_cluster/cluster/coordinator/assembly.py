@@ -9,27 +9,24 @@ from iotdb_cluster.cluster.coordinator.accounts import Accounts
 from iotdb_cluster.cluster.coordinator.activity import Activity
 from iotdb_cluster.cluster.coordinator.administration import Administration
 from iotdb_cluster.cluster.coordinator.audit import Audit
+from iotdb_cluster.cluster.coordinator.auto_creation import AutoCreation
 from iotdb_cluster.cluster.coordinator.catalog import Catalog
 from iotdb_cluster.cluster.coordinator.client_handler import ClientCalls
 from iotdb_cluster.cluster.coordinator.client_port import ClientPort
 from iotdb_cluster.cluster.coordinator.cluster_wide import ClusterWide
 from iotdb_cluster.cluster.coordinator.continuous import Continuous
-from iotdb_cluster.cluster.coordinator.known import Manner
 from iotdb_cluster.cluster.coordinator.logins import Logins
+from iotdb_cluster.cluster.coordinator.metadata import Metadata
 from iotdb_cluster.cluster.coordinator.privileges import Privileges
 from iotdb_cluster.cluster.coordinator.queries import Queries
 from iotdb_cluster.cluster.coordinator.reads import ReadServices
 from iotdb_cluster.cluster.coordinator.reloading import Reloading
-from iotdb_cluster.cluster.coordinator.rows import RowsWriter
 from iotdb_cluster.cluster.coordinator.schema_changes import SchemaChanges
 from iotdb_cluster.cluster.coordinator.statements import Statements
-from iotdb_cluster.cluster.coordinator.text_values import TextConverter
+from iotdb_cluster.cluster.coordinator.write_service import WriteService
 from iotdb_cluster.cluster.coordinator.writes import Writer
 from iotdb_cluster.cluster.maintenance import Maintenance
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.query.requests import Write
-from iotdb_cluster.releases import Release
 
 
 class Coordinator:
@@ -46,23 +43,17 @@ class Coordinator:
         reconfigured: Callable[[], None],
     ) -> None:
         catalog, checkpointer = Catalog(node), maintenance.checkpointer
-        self.writer = writer = Writer(node, catalog)
         self.privileges = privileges = Privileges(node.meta)
-
-        async def write(request: Write, deadline: Deadline) -> None:
-            privileges.require_writable()
-            manner = Manner(Release.V1_0, request.aligned)
-            failures = await writer.insert([request.tablet], node.world.clock.wall_ms(), deadline, manner)
-            if failures:
-                raise failures[0].error
-
+        creation = AutoCreation(node, catalog, privileges)
+        self.writer = writer = Writer(node, catalog, creation)
+        writes = WriteService(node, privileges, creation, writer)
         services = ReadServices(
             node,
             catalog,
             lambda deadline: activity.queries(deadline),
             lambda deadline: activity.flush_tasks(deadline),
             maintenance.compaction.tasks,
-            write,
+            writes.write_query_result,
         )
         self.queries = queries = Queries(node.world, services)
         activity = Activity(node, queries.running, queries.kill, checkpointer.flush_tasks)
@@ -74,14 +65,12 @@ class Coordinator:
         reloading = Reloading(node, read_configuration, changed)
         administration = Administration(node, queries, activity, reloading, checkpointer.snapshot_schema)
         self.changes = changes = SchemaChanges(node, catalog)
-        texts = TextConverter(catalog, node.settings)
 
         def clear_caches() -> None:
             writer.clear_cache()
             queries.clear_cache()
 
         others = (ClusterWide(node, clear_caches), privileges, Accounts(node), administration)
-        rows = RowsWriter(node, catalog, writer)
         continuous = Continuous(
             node,
             queries,
@@ -89,8 +78,10 @@ class Coordinator:
             lambda: self.port.service.next_query_id(),
         )
         self.audit = audit = Audit(node.settings)
-        statements = Statements(node, writer, texts, rows, changes, queries, *others, continuous, audit)
+        statements = Statements(node, writes, changes, queries, *others, continuous, audit)
         self.logins = Logins(node, audit)
-        calls = ClientCalls(node, writer, texts, rows, changes, queries, statements, privileges, self.logins)
+        calls = ClientCalls(
+            node, writer, writes, Metadata(services), changes, queries, statements, privileges, self.logins
+        )
         self.port = ClientPort(node, calls, audit)
         self.loops = [continuous.run]

@@ -4,24 +4,22 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
-from dataclasses import replace
 
-from iotdb_cluster.cluster.coordinator.known import Manner
 from iotdb_cluster.cluster.coordinator.logins import Logins
+from iotdb_cluster.cluster.coordinator.metadata import Metadata
 from iotdb_cluster.cluster.coordinator.parts import Failure
 from iotdb_cluster.cluster.coordinator.privileges import Privileges
 from iotdb_cluster.cluster.coordinator.queries import Queries, StatementCall
-from iotdb_cluster.cluster.coordinator.rows import RowsWriter, check_times
 from iotdb_cluster.cluster.coordinator.schema_changes import SchemaChanges
-from iotdb_cluster.cluster.coordinator.series_specs import series_spec
+from iotdb_cluster.cluster.coordinator.series_specs import parse_request, series_spec
 from iotdb_cluster.cluster.coordinator.statements import Statements
-from iotdb_cluster.cluster.coordinator.text_values import TextConverter, write_texts
+from iotdb_cluster.cluster.coordinator.write_service import WriteService
 from iotdb_cluster.cluster.coordinator.writes import Writer
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.columns import Block
-from iotdb_cluster.data import span_of
 from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.outcomes import outcome_of
 from iotdb_cluster.places import place_text
 from iotdb_cluster.releases import Release
 from iotdb_cluster.rpc.handler import (
@@ -54,8 +52,7 @@ from iotdb_cluster.sql.statements import (
     SelectItem,
     SetStorageGroup,
 )
-from iotdb_cluster.sql.tree.names import named_path, named_shape
-from iotdb_cluster.sql.tree.statements import InsertRows
+from iotdb_cluster.sql.tree.request_names import parse_path
 
 logger = logging.getLogger(__name__)
 
@@ -67,8 +64,8 @@ class ClientCalls:
         self,
         node: NodeContext,
         writer: Writer,
-        texts: TextConverter,
-        rows: RowsWriter,
+        writes: WriteService,
+        metadata: Metadata,
         changes: SchemaChanges,
         queries: Queries,
         statements: Statements,
@@ -77,8 +74,8 @@ class ClientCalls:
     ) -> None:
         self._node = node
         self._writer = writer
-        self._texts = texts
-        self._rows = rows
+        self._writes = writes
+        self._metadata = metadata
         self._changes = changes
         self._queries = queries
         self._statements = statements
@@ -88,7 +85,12 @@ class ClientCalls:
     # --- sessions -----------------------------------------------------------------------------------------------------
 
     def properties(self) -> ServerProperties:
-        return ServerProperties(self._node.settings.timestamp_precision, read_only=self._privileges.read_only)
+        settings = self._node.settings
+        return ServerProperties(
+            settings.timestamp_precision,
+            read_only=self._privileges.read_only,
+            default_release=Release.of_dialect(settings.default_dialect),
+        )
 
     def query_timeout_ms(self) -> int:
         return self._node.settings.query_timeout_ms
@@ -132,7 +134,7 @@ class ClientCalls:
         query_id: int,
     ) -> ResultSet:
         """SELECT of full paths with start <= time < end_exclusive."""
-        items = _items(paths)
+        items = _items(list(map(parse_path, paths)))
         text = f"raw query of {len(paths)} paths from {start} to {end_exclusive}"
         call = StatementCall(session, text, zone_info(session.zone), fetch_rows, timeout_ms, query_id)
         low = Comparison(TIME, CompareOp.GE, Literal(LiteralKind.INT, str(start)))
@@ -144,31 +146,26 @@ class ClientCalls:
     async def insert(
         self, session: Session, blocks: Sequence[Block], kind: InsertKind, *, aligned: bool = False
     ) -> Redirect | None:
-        if session.release >= Release.V1_0:
-            blocks = list(map(_by_their_names, blocks))
-            latest = max(span_of(one)[1] for one in blocks)
-            check_times(latest, self._node.settings.timestamp_precision, session.release)
-        self._privileges.require_insert(session, dict.fromkeys(block.device for block in blocks))
-        manner = Manner(session.release, aligned, session.user)
-        failures = await self._writer.insert(blocks, self._node.world.clock.wall_ms(), self._deadline(), manner)
+        blocks = self._writes.parse_blocks(session, blocks)
+        failures = await self._writes.write_blocks(session, blocks, aligned, self._deadline())
         if failures:
-            raise _error_of(failures, blocks, kind)
+            raise request_error(failures, blocks, kind)
         return self._redirect(blocks) if kind.one_device else None
 
     async def insert_text(
         self, session: Session, rows: Sequence[TextRow], kind: InsertKind, *, aligned: bool = False
     ) -> Redirect | None:
-        self._privileges.require_insert(session, dict.fromkeys(row.device for row in rows))
-        if session.release is Release.V0_12 or any(row.types for row in rows):
-            now_ms = self._node.world.clock.wall_ms()
-            errors = await write_texts(self._texts, self._writer, rows, now_ms, self._deadline())
-        else:
-            errors = await self._rows.write([_statement(row, aligned) for row in rows], session, self._deadline())
+        errors = await self._writes.write_texts(session, rows, aligned, self._deadline())
         if any(errors):
             if len(rows) == 1 and kind is InsertKind.STRING_RECORD and errors[0] is not None:
                 raise errors[0]
             raise CallerError(Status.MULTIPLE_ERROR, "some rows were not completely written", errors)
         return None
+
+    async def insert_published(self, session: Session, rows: Sequence[TextRow]) -> None:
+        errors = await self._writes.write_published(session, rows, self._deadline())
+        if any(errors):
+            raise CallerError(Status.MULTIPLE_ERROR, "some rows were not completely written", errors)
 
     def _redirect(self, blocks: Sequence[Block]) -> Redirect | None:
         settings = self._node.settings
@@ -183,8 +180,11 @@ class ClientCalls:
 
     async def create_timeseries(self, session: Session, specs: Sequence[SeriesRequest], multi: bool) -> None:
         deadline = self._deadline()
+        specs = [parse_request(spec, session.release) for spec in specs]
         operation = "CREATE_MULTI_TIMESERIES" if multi else "CREATE_TIMESERIES"
-        await self._privileges.require(session, operation, *(spec.path for spec in specs), deadline=deadline)
+        paths = [spec.path for spec in specs]
+        await self._privileges.require(session, operation, *paths, deadline=deadline)
+        self._privileges.require_databases(session, paths)
         self._privileges.require_writable()
         wanted: list[SeriesSpec | CallerError] = []
         for spec in specs:
@@ -219,20 +219,19 @@ class ClientCalls:
         await self._changes.create_together(names, declared, deadline)
 
     async def delete_timeseries(self, session: Session, paths: Sequence[str]) -> None:
-        await self._statements.update(session, DeleteTimeseries(tuple(paths)))
+        await self._statements.update(session, DeleteTimeseries(tuple(map(parse_path, paths))))
 
     async def set_storage_group(self, session: Session, path: str) -> None:
-        await self._statements.update(session, SetStorageGroup(path))
+        await self._statements.update(session, SetStorageGroup(parse_path(path)))
 
     async def delete_storage_groups(self, session: Session, paths: Sequence[str]) -> None:
-        await self._statements.update(session, DeleteStorageGroups(tuple(paths)))
+        await self._statements.update(session, DeleteStorageGroups(tuple(map(parse_path, paths))))
 
     async def delete_data(self, session: Session, paths: Sequence[str], start: int, end: int) -> None:
-        await self._statements.update(session, Delete(tuple(paths), start, end))
+        await self._statements.update(session, Delete(tuple(map(parse_path, paths)), start, end))
 
     async def metadata(self, session: Session, kind: MetadataKind, column_path: str) -> str | Sequence[str]:
-        del session
-        return await self._queries.metadata(kind, column_path)
+        return await self._metadata.fetch(session.user, kind, parse_path(column_path))
 
     async def create_template(self, session: Session, _: TemplateRequest) -> None:
         await self._refuse(session, "CREATE_TEMPLATE", "createSchemaTemplate")
@@ -256,22 +255,10 @@ def _items(paths: Sequence[str]) -> tuple[SelectItem, ...]:
     return tuple(SelectItem(RawItem(path.partition(".")[2])) for path in paths)
 
 
-def _statement(row: TextRow, aligned: bool) -> InsertRows:
-    """What an INSERT of these texts would be."""
-    cells = tuple([(None if text == "null" else text,) for text in row.values])
-    return InsertRows(row.device, row.measurements, (row.time,), cells, aligned)
-
-
-def _by_their_names(block: Block) -> Block:
-    """With the device and the measurements that a client of 1.0 or later means."""
-    device, shape = named_path(block.device), named_shape(block.shape)
-    if device is block.device and shape is block.shape:
-        return block
-    return replace(block, device=device, shape=shape)
-
-
-def _error_of(failures: Sequence[Failure], blocks: Sequence[Block], kind: InsertKind) -> CallerError:
+def request_error(failures: Sequence[Failure], blocks: Sequence[Block], kind: InsertKind) -> CallerError:
     """The error of the whole call: a single one for a record, else with one part per block or per row."""
+    # A row can fail twice, for example with an invalid value and then a timeout: the more severe error must win.
+    failures = sorted(failures, key=lambda failure: -outcome_of(failure.error))
     if kind is InsertKind.RECORD:
         return failures[0].error
     if kind is InsertKind.TABLET and all(failure.rows is None for failure in failures):

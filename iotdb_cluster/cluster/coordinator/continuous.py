@@ -10,7 +10,7 @@ import asyncio
 import logging
 import re
 from collections.abc import Callable
-from dataclasses import asdict, replace
+from dataclasses import asdict
 from typing import Any
 
 from msgspec import structs
@@ -29,8 +29,9 @@ from iotdb_cluster.limits import (
     FETCH_ROWS_DEFAULT,
 )
 from iotdb_cluster.meta import ContinuousQuery, commands
+from iotdb_cluster.outcomes import Outcome, outcome_of
 from iotdb_cluster.precision import PER_MS, PER_SECOND, from_ms
-from iotdb_cluster.releases import Release, is_passing
+from iotdb_cluster.releases import Release
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.sql import ParseContext
@@ -75,7 +76,8 @@ class Continuous:
             raise CallerError(
                 Status.CONSISTENCY_FAILURE, "the clocks of too few nodes are known: try again in a moment"
             )
-        done = now - (now - statement.boundary) % statement.every  # the last moment that is behind
+        # The last run time that has passed; no run comes before the boundary.
+        done = max(now - (now - statement.boundary) % statement.every, statement.boundary - statement.every)
         given = {name: getattr(statement, name) for name in statement.__struct_fields__}
         query = ContinuousQuery(id=0, user=session.user, zone=session.zone, done=done, **given)
         await self._check(query)
@@ -92,12 +94,11 @@ class Continuous:
 
     async def _check(self, query: ContinuousQuery) -> None:
         """Refuse a SELECT that could never be carried out with the series that there are: ask it for no rows."""
-        anybody = replace(query, user=self._node.meta.state.auth.administrator)
         select = structs.replace(self._select_of(query, query.done), limit=0, offset=0)
         try:
-            await self._execute(anybody, select)
+            await self._execute(query, select)
         except CallerError as error:
-            if is_passing(error):
+            if outcome_of(error) is not Outcome.REJECTED and error.code is not Status.UNSUPPORTED_OPERATION:
                 raise
             raise CallerError(Status.CONTINUOUS_QUERY_ERROR, f"CQ: {error.message}") from None
 
@@ -154,14 +155,14 @@ class Continuous:
         """Run the windows of a query that are due, one after another."""
         meta, refused = self._node.meta, 0
         try:
-            while meta.leads and not meta.state.read_only:
+            while meta.leads and not (meta.state.read_only or meta.state.restoring):
                 async with self._places:
                     query, now = meta.state.continuous.get(name), self._now()
                     due = None if query is None or now is None else query.due(now)
                     if query is None or due is None:
                         return
                     error = await self._failure_of(query, due)
-                    if error is not None and not (is_passing(error) or error.code is Status.TIME_OUT):
+                    if outcome_of(error) is Outcome.REJECTED:  # any other failure is retried until it succeeds
                         refused += 1
                     if (error is None or refused == CONTINUOUS_TRIES) and await self._recorded(query, due):
                         refused = 0
@@ -176,7 +177,11 @@ class Continuous:
         try:
             await self._execute(query, self._select_of(query, due))
         except CallerError as error:
-            logger.warning("continuous query %s from %d to %d failed: %s", query.name, start, end, error.message)
+            rejected = outcome_of(error) is Outcome.REJECTED
+            then = f"it is skipped after {CONTINUOUS_TRIES} attempts" if rejected else "it is retried until it succeeds"
+            logger.warning(
+                "continuous query %s from %d to %d failed: %s; %s", query.name, start, end, error.message, then
+            )
             return error
         except InvariantViolation:
             raise

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import NamedTuple, TypeVar
 
 from iotdb_cluster.columns import ClientType, Shape
@@ -24,15 +24,19 @@ class StorageGroupRef(NamedTuple):
     ttl_ms: int | None
 
 
-class Manner(NamedTuple):
-    """How a client writes: by its release, and whether it says that the device's series are aligned.
-
-    `user`: to whom new series must be permitted, from 1.0 on; empty: to nobody.
-    """
+class WriteOptions(NamedTuple):
+    """How a write is interpreted. The default is for the cluster's own writes, such as a restore."""
 
     release: Release = Release.V0_12
-    aligned: bool = False
-    user: str = ""
+    aligned: bool = False  # the client says that the device's series are aligned
+    user: str | None = None  # who must be allowed to create missing series; None: no check
+    widens: bool = False  # accept a narrower numeric type as for 1.0+ clients, whatever the release
+    lenient: bool = False
+
+    @property
+    def is_lenient(self) -> bool:
+        """Whether the checks that came after 0.12 are skipped: alignment, series below series, huge timestamps."""
+        return self.lenient or self.release is Release.V0_12
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +51,14 @@ class Resolved:
     casts: tuple[ClientType, ...] | None = None  # types of the kept columns' series, if some are written as another
     aligned: bool | None = None  # whether the device's series are; None if that is not known
     of_old_clients: bool = False  # series are declared with later types, which clients before 1.0 do not see
+
+    def holds_for(self, options: WriteOptions) -> bool:
+        """Whether a write may use this cached result, which another client may have produced."""
+        if options.release >= Release.V1_0:
+            return True
+        if self.casts is not None and not (options.widens and ClientType.BLOB not in self.casts):
+            return False
+        return options.is_lenient or self.aligned is options.aligned
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,11 +92,11 @@ class Known:
             self.refused,
         )
 
-    def resolve(self, group: StorageGroupRef, device: str, shape: Shape, release: Release = Release.V0_12) -> Resolved:
+    def resolve(self, group: StorageGroupRef, device: str, shape: Shape, options: WriteOptions) -> Resolved:
         """Check a write's columns against the schema: missing series and other types are left out."""
         if device in self.refused:
             return Resolved(group, self.epoch, (), self.refused[device])
-        errors = self.errors.get(device, {})
+        release, errors = options.release, self.errors.get(device, {})
         kept, failed, missing = [], [], []
         casts: dict[int, ClientType] = {}
         reason: CallerError | None = None
@@ -93,30 +105,31 @@ class Known:
             if existing is None:
                 missing.append(f"{device}.{name}")
                 reason = reason or errors.get(name)
-            elif not takes(existing, kind, release):
-                failed.append((name, kind, existing))
-            else:
+            elif takes(existing, kind, release) or (options.widens and takes(existing, kind, Release.V1_0)):
                 kept.append(at)
                 casts[at] = existing
+            else:
+                failed.append((name, kind, existing))
         aliases = self.names.get(device, {})
         names = None
         if any(shape.measurements[at] in aliases for at in kept):
             # If a series is given by name and by alias, the last column wins.
             columns = {aliases.get(shape.measurements[at], shape.measurements[at]): at for at in kept}
             names, kept = tuple(columns), list(columns.values())
-        targets = tuple([casts[at] for at in kept])
-        other = any(kind is not shape.client_types[at] for at, kind in zip(kept, targets, strict=True))
-        changed = other and release >= Release.V1_0  # clients before 1.0 write what is stored
+        written = [shape.client_types[at] for at in kept]
+        # Clients before 1.0 write the stored representation of DATE, BLOB and the like: that needs no cast.
+        raw = [release < Release.V1_0 and casts[at].kept is shape.types[at] for at in kept]
+        targets = [kind if is_raw else casts[at] for at, kind, is_raw in zip(kept, written, raw, strict=True)]
+        cast = None if targets == written else tuple(targets)
         if not failed and not missing:
-            chosen = None if names is None and not changed else tuple(kept)
-            aligned = self.aligned.get(device)
-            found = Resolved(group, self.epoch, chosen, None, names, targets if changed else None, aligned)
-            return replace(found, of_old_clients=other and not changed)
+            chosen = None if names is None and cast is None else tuple(kept)
+            of_old_clients = targets != [casts[at] for at in kept]
+            return Resolved(group, self.epoch, chosen, None, names, cast, self.aligned.get(device), of_old_clients)
         if failed:
             error = _other_type(device, failed, release)
         else:
             error = reason or CallerError(Status.TIMESERIES_NOT_EXIST, f"Path [{' '.join(missing)}] does not exist")
-        return Resolved(group, self.epoch, tuple(kept), error, names, targets if changed else None)
+        return Resolved(group, self.epoch, tuple(kept), error, names, cast)
 
 
 def _other_type(device: str, failed: list[tuple[str, ClientType, ClientType]], release: Release) -> CallerError:
@@ -136,15 +149,15 @@ def _other_type(device: str, failed: list[tuple[str, ClientType, ClientType]], r
     )
 
 
-def misaligned(device: str, aligned: bool | None, manner: Manner, complete: bool) -> CallerError | None:
+def misaligned(device: str, aligned: bool | None, options: WriteOptions, complete: bool) -> CallerError | None:
     """Why a client may not write so to a device whose series are `aligned` (None: it has none).
 
     `complete`: all series that it names exist.
     """
-    if aligned is None or aligned is manner.aligned or manner.release is Release.V0_12:
+    if aligned is None or aligned is options.aligned or options.is_lenient:
         return None
     word = "" if aligned else "not "
-    if manner.release is Release.V0_13:
+    if options.release is Release.V0_13:
         wanted = str(aligned).lower()
         text = f"Timeseries under path [{device}] is {word}aligned , please set InsertPlan.isAligned() = {wanted}"
         return CallerError(Status.METADATA_ERROR, text)

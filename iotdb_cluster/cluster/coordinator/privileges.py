@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from iotdb_cluster.auth import OPEN_OPERATIONS, named_privileges, no_later_permission, no_permission
 from iotdb_cluster.cluster.replicas import MetaAccess
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.errors import READ_ONLY_MESSAGE, CallerError, CreationDenied, Status
 from iotdb_cluster.releases import Release
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.sql.statements import (
@@ -22,7 +22,6 @@ from iotdb_cluster.sql.statements import (
     DeleteStorageGroups,
     DeleteTimeseries,
     Flush,
-    Insert,
     Kill,
     LoadConfiguration,
     SetStorageGroup,
@@ -41,27 +40,20 @@ from iotdb_cluster.sql.tree import (
     SetPathTtl,
     UnsetPathTtl,
 )
-from iotdb_cluster.sql.tree.statements import InsertRows
 
 # The paths that a statement changes; other statements change none.
 _PATHS: dict[type[Statement], Callable[[Any], Sequence[str]]] = {
-    Insert: lambda statement: (f"{statement.device}.*",),
-    InsertRows: lambda statement: [f"{statement.device}.{name}" for name in statement.measurements],
-    Delete: lambda statement: statement.paths,
+    Delete: lambda statement: _deleted(statement.paths, statement.exact),
     DeletePartition: lambda statement: (statement.path,),
     SetStorageGroup: lambda statement: (statement.path,),
     DeleteStorageGroups: lambda statement: statement.paths,
     CreateTimeseries: lambda statement: (statement.path,),
     CreateSeries: lambda statement: [series.path for series in statement.series],
     AlterDatabase: lambda statement: (statement.path,),
-    DeleteTimeseries: lambda statement: statement.paths,
+    DeleteTimeseries: lambda statement: _deleted(statement.paths, statement.exact),
     AlterTimeseries: lambda statement: (statement.path,),
-    SetTtl: lambda statement: (statement.path,),
     ActivateTemplate: lambda statement: (f"{statement.path}.*",),
     DeactivateTemplate: lambda statement: [f"{path}.*" for path in statement.paths],
-    SetPathTtl: lambda statement: (statement.path,),
-    UnsetPathTtl: lambda statement: (statement.path,),
-    UnsetTtl: lambda statement: (statement.path,),
 }
 # Statements that change neither data nor schema nor users are allowed in read-only mode.
 _ALLOWED_READ_ONLY = (SetSystemMode, Kill, LoadConfiguration, Tracing, Flush, ClearCache, CreateSnapshot)
@@ -76,16 +68,37 @@ class Privileges:
     async def require_statement(self, session: Session, statement: Statement, deadline: Deadline) -> None:
         """Check a statement without a result set: first its privilege (602), then the read-only mode (411)."""
         paths = _PATHS.get(type(statement), _none)(statement)
-        if isinstance(statement, Insert | InsertRows):
-            self.require_here(session, statement.operation, *paths)
-        elif isinstance(statement, ChangePrivileges):
+        if isinstance(statement, ChangePrivileges):
             await self._require_passing_on(session, statement, deadline)
-        elif not (isinstance(statement, AlterUser) and statement.user == session.user):
+        elif isinstance(statement, SetTtl | UnsetTtl | SetPathTtl | UnsetPathTtl):
+            expiring = self._expiring(statement.path)
+            await self.require(session, statement.operation, statement.path, expiring, deadline=deadline)
+        elif isinstance(statement, AlterUser):
+            await self._require_password_change(session, statement, deadline)
+        else:
             await self.require(session, statement.operation, *paths, deadline=deadline)
-        if isinstance(statement, CreateSeries | InsertRows) and self._meta.state.storage_group_of(paths[0]) is None:
-            self.require_here(session, "SET_STORAGE_GROUP", paths[0])  # it is created, too
+        if isinstance(statement, CreateSeries | CreateTimeseries):
+            self.require_databases(session, paths)
         if not isinstance(statement, _ALLOWED_READ_ONLY):
             self.require_writable()
+
+    def _expiring(self, path: str) -> str:
+        """Return a pattern for the series whose points a TTL on this path removes."""
+        if path.endswith(".**"):
+            return path
+        database = self._meta.state.storage_group_of(path)
+        return f"{path}.*" if database is not None and database.path != path else f"{path}.**"
+
+    async def _require_password_change(self, session: Session, statement: AlterUser, deadline: Deadline) -> None:
+        if statement.user == session.user:
+            return
+        await self.require(session, statement.operation, deadline=deadline)
+        if not self.is_restricted(statement.user):
+            raise CallerError(Status.NO_PERMISSION, f"Only {statement.user} can change the administrator's password")
+
+    def is_restricted(self, user: str) -> bool:
+        """Whether the user's grants matter: they do for all but the administrator."""
+        return user != self._meta.state.auth.administrator
 
     async def require(self, session: Session, operation: str, *paths: str, deadline: Deadline) -> None:
         """Raise 602 unless the user has the privilege for the operation on each path, in meta's newest state."""
@@ -106,16 +119,26 @@ class Privileges:
                 later = session.release >= Release.V1_0
                 raise no_later_permission(operation, path) if later else no_permission(operation)
 
-    def require_insert(self, session: Session, devices: Collection[str]) -> None:
-        """As `require_here`, and 411 in read-only mode. From 1.0 on a missing database must be permitted, too."""
-        state = self._meta.state
-        if session.user != state.auth.administrator:
-            self.require_here(session, "INSERT", *(f"{device}.*" for device in devices))
-            if session.release >= Release.V1_0:
-                missing = next((device for device in devices if state.storage_group_of(device) is None), None)
-                if missing is not None:
-                    self.require_here(session, "SET_STORAGE_GROUP", missing)
-        self.require_writable()
+    def require_insert(self, session: Session, device: str, measurements: Iterable[str]) -> None:
+        """As `require_here`, for writing these series."""
+        if self.is_restricted(session.user) and not self._meta.state.auth.permits(
+            session.user, "INSERT", f"{device}.*"
+        ):
+            self.require_here(session, "INSERT", *(f"{device}.{name}" for name in measurements))
+
+    def require_creation(self, user: str | None, operation: str, paths: Iterable[str]) -> None:
+        """Raise CreationDenied unless the user's write to these series may change the schema in that way."""
+        if user is None or not self.is_restricted(user):
+            return
+        for path in paths:
+            if not self._meta.state.auth.may_auto_create(user, operation, path):
+                raise CreationDenied(no_later_permission(operation, path).message)
+
+    def require_databases(self, session: Session, paths: Iterable[str]) -> None:
+        """Raise 602 if creating these series would create a database that the user may not create."""
+        if self.is_restricted(session.user):
+            without_database = [path for path in paths if self._meta.state.storage_group_of(path) is None]
+            self.require_creation(session.user, "SET_STORAGE_GROUP", without_database)
 
     async def _require_passing_on(self, session: Session, change: ChangePrivileges, deadline: Deadline) -> None:
         """Raise 602 unless the user has all of it with the grant option, or may grant everything as in 0.12."""
@@ -140,10 +163,12 @@ class Privileges:
     def require_writable(self) -> None:
         """Raise 411 in read-only mode."""
         if self.read_only:
-            raise CallerError(
-                Status.QUERY_PROCESS_ERROR,
-                "Current system mode is read-only, does not support non-query operation",
-            )
+            raise CallerError(Status.QUERY_PROCESS_ERROR, READ_ONLY_MESSAGE)
+
+
+def _deleted(paths: Sequence[str], exact: bool) -> Sequence[str]:
+    """Return patterns for what a delete removes. In the 0.12 dialect a path includes everything below it."""
+    return paths if exact else [pattern for path in paths for pattern in (path, f"{path}.**")]
 
 
 def _none(statement: Statement) -> Sequence[str]:

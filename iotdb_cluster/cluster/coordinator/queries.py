@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from datetime import tzinfo
@@ -28,14 +27,11 @@ from iotdb_cluster.query.budget import Account
 from iotdb_cluster.query.requests import (
     Aggregate,
     ListQueries,
-    MatchSeries,
     Pull,
     Request,
     RunningQuery,
-    Write,
 )
-from iotdb_cluster.rpc.handler import MetadataKind, ResultHeader, ResultSet, Session
-from iotdb_cluster.schema import PathPattern, Series, split_path
+from iotdb_cluster.rpc.handler import ResultHeader, ResultSet, Session
 from iotdb_cluster.sql.statements import GroupByTime, Statement
 from iotdb_cluster.sql.times import too_deep
 from iotdb_cluster.world import Pool, World
@@ -249,47 +245,6 @@ class Queries:
         if entry.trace is not None:
             entry.trace.ended(how, entry.rows)
 
-    # --- metadata -----------------------------------------------------------------------------------------------------
-
-    async def metadata(self, kind: MetadataKind, column_path: str) -> str | Sequence[str]:
-        """The answer to fetchMetadata."""
-        settings = self._services.node.settings
-        reads = StatementReads(
-            self._services, Deadline(self._world, settings.read_timeout_ms), self._world.clock.wall_ms()
-        )
-        await reads.begin()
-        if kind == "METADATA_IN_JSON":
-            return "===  Timeseries Tree  ===\n\n" + json.dumps(self._tree(await reads.everything()), indent=2)
-        PathPattern.parse(column_path)
-        (series,) = await reads.answer(MatchSeries((column_path,)))
-        if kind == "ALL_COLUMNS":
-            return [one.path for one in series]
-        if not series:
-            raise CallerError(Status.TIMESERIES_NOT_EXIST, f"Path [{column_path}] does not exist")
-        return str(series[0].type.name)
-
-    def _tree(self, series: Sequence[Series]) -> dict[str, Any]:
-        """Nested objects by path node, with series as leaves. A series that has children is left out."""
-        state = self._services.node.meta.state
-        parents = {split_path(one.path)[:length] for one in series for length in range(1, len(split_path(one.path)))}
-        root: dict[str, Any] = {}
-        for one in series:
-            nodes = split_path(one.path)
-            if nodes in parents:
-                continue
-            at = root
-            for node in nodes[:-1]:
-                at = at.setdefault(node, {})
-            group = state.storage_group_of(one.path)
-            at[nodes[-1]] = {
-                "DataType": one.type.name,
-                "Encoding": one.encoding.name,
-                "Compressor": one.compressor.name,
-                "args": "{" + ", ".join(f"{key}={value}" for key, value in one.shown_properties) + "}",
-                "StorageGroup": "root" if group is None else group.path,
-            }
-        return root or {"root": {}}
-
 
 class _Runner:
     """Runs a query's generators: answers their requests within the timeout, and checks the user's privileges."""
@@ -359,13 +314,11 @@ class _Runner:
             self._entry.check()
             request: Request = found
             await self._check(self._privileges.asked(request))
-            if isinstance(request, Write):
-                self._privileges.require(f"{request.tablet.device}.*", "INSERT")
             if self.witness is not None:
                 self.witness.asked(request)
             began_ms = self._world.clock.monotonic_ms()
             try:
-                answer = await self._reads.answer(request)
+                answer = await self._privileges.answer(self._reads, request)
             except CallerError as error:
                 ended, found = self._account.run(_throw, steps, error)
                 continue

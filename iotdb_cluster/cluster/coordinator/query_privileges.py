@@ -6,7 +6,9 @@ from collections.abc import Sequence
 from typing import Any
 
 from iotdb_cluster.auth import AuthState, no_permission
-from iotdb_cluster.query.requests import Aggregate, Last, MatchSeries, Nearest, OpenScan, Request
+from iotdb_cluster.cluster.coordinator.reads import StatementReads
+from iotdb_cluster.cluster.coordinator.visible_schema import VisibleSchema
+from iotdb_cluster.query.requests import Aggregate, Last, ListQueries, MatchSeries, Nearest, OpenScan, Request
 from iotdb_cluster.sql.statements import Select, Statement
 from iotdb_cluster.sql.tree.statements import Query
 
@@ -19,8 +21,17 @@ class QueryPrivileges:
         self._user = user
         self._operation = "LAST" if statement.operation == "LAST" else "QUERY"
         self._restricted = user != auth.administrator and isinstance(statement, Select | Query)
+        self._readable_schema = None if isinstance(statement, Select | Query) else auth.readable(user, schema=True)
         # ALIGN BY DEVICE matches all series of its devices, but reads only the selected ones.
         self._matched = self._restricted and isinstance(statement, Select) and not statement.align_by_device
+
+    async def answer(self, reads: StatementReads, request: Request) -> Any:
+        """Run a request. Listings leave out what the user may not read."""
+        if isinstance(request, ListQueries) and not self._auth.permits(self._user, "SHOW_NODES"):
+            return []
+        if self._readable_schema is not None:
+            return await VisibleSchema(reads, self._readable_schema).answer(request)
+        return await reads.answer(request)
 
     def asked(self, request: Request) -> Sequence[str]:
         """The paths to `require` before the request is answered."""
@@ -35,8 +46,7 @@ class QueryPrivileges:
         matches = zip(request.patterns, answer, strict=True)
         return [path for pattern, found in matches for path in ([one.path for one in found] or [pattern])]
 
-    def require(self, path: str, operation: str = "") -> None:
-        """Raises CallerError where the user may not do the operation, that of the statement, on the path."""
-        operation = operation or self._operation
-        if not self._auth.permits(self._user, operation, path):
-            raise no_permission(operation)
+    def require(self, path: str) -> None:
+        """Raise CallerError unless the user may read the path."""
+        if not self._auth.permits(self._user, self._operation, path):
+            raise no_permission(self._operation)

@@ -1,137 +1,173 @@
-"""INSERT of the tree dialect: cells get the types of their series, which are inferred for new ones."""
+"""Writes untyped values: converts them to the types of their series, which are inferred for new series."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import numpy as np
 
-from iotdb_cluster.cluster.coordinator.catalog import Catalog
-from iotdb_cluster.cluster.coordinator.known import Known, Manner, StorageGroupRef
+from iotdb_cluster.cluster.coordinator.auto_creation import AutoCreation
+from iotdb_cluster.cluster.coordinator.known import Known, StorageGroupRef, WriteOptions, merged
 from iotdb_cluster.cluster.coordinator.writes import Writer
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.columns import Block, ClientType, Column, Tablet, client_shape
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.limits import INSERTED_TIME_MS_MAX
-from iotdb_cluster.precision import PER_MS
+from iotdb_cluster.columns import Block, ClientType, Column, DataType, Tablet, client_shape
+from iotdb_cluster.errors import CallerError, CreationDenied
+from iotdb_cluster.outcomes import Outcome, most_severe, outcome_of
 from iotdb_cluster.releases import Release
-from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.zones import zone_info
-from iotdb_cluster.schema import Faults, Moment, infer_cell, path_does_not_exist, read_cells, rules_for
+from iotdb_cluster.schema import (
+    CURRENT_LITERALS,
+    LEGACY_LITERALS,
+    LENIENT_LITERALS,
+    Cell,
+    Faults,
+    Literals,
+    Moment,
+    rules_for,
+)
 from iotdb_cluster.sql import ParseContext
-from iotdb_cluster.sql.times import semantic_error
-from iotdb_cluster.sql.tree.statements import InsertRows
 from iotdb_cluster.sql.tree.times import moment_of
 from iotdb_cluster.world import Pool
 
-CELLS_INLINE_MAX = 20_000  # more are read on a worker thread
+CELLS_INLINE_MAX = 20_000  # more are converted on a worker thread
 
 
 @dataclass(frozen=True, slots=True)
-class _Read:
-    """What can be written of an insert, and why the first row that lacks something does."""
+class UntypedRows:
+    """Rows of one device, by column. `types` has, for each column, the type that the client declared, if any."""
+
+    device: str
+    measurements: tuple[str, ...]
+    times: Sequence[int]
+    columns: Sequence[Sequence[Cell]]
+    options: WriteOptions
+    types: tuple[DataType | None, ...] | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class _Converted:
+    """The valid values of an insert, and the error of the others."""
 
     block: Block | None
     error: CallerError | None
 
 
 class RowsWriter:
-    """Writes the rows of statements."""
+    """Converts and writes inserts. Each has its own outcome: an invalid one does not affect the others."""
 
-    def __init__(self, node: NodeContext, catalog: Catalog, writer: Writer) -> None:
+    def __init__(self, node: NodeContext, creation: AutoCreation, writer: Writer) -> None:
         self._node = node
-        self._catalog = catalog
+        self._creation = creation
         self._writer = writer
 
-    async def write(
-        self, inserts: Sequence[InsertRows], session: Session, deadline: Deadline
-    ) -> list[CallerError | None]:
-        """Write them in order; for each None, or why it was not completely written."""
+    async def write(self, inserts: Sequence[UntypedRows], zone: str, deadline: Deadline) -> list[CallerError | None]:
+        """Write the inserts in order. Return for each None, or why it was not completely written."""
         errors: list[CallerError | None] = [None] * len(inserts)
-        members: dict[tuple[int, bool], tuple[StorageGroupRef, list[int]]] = {}
-        for place, insert in enumerate(inserts):
+        batches: dict[tuple[int, WriteOptions], tuple[StorageGroupRef, dict[int, UntypedRows]]] = {}
+        for index, insert in enumerate(inserts):
             try:
-                check_times(max(insert.times), self._node.settings.timestamp_precision, session.release)
-                group = await self._catalog.storage_group(insert.device, deadline)
-                members.setdefault((group.id, insert.aligned), (group, []))[1].append(place)
+                group = await self._creation.database(insert.device, insert.measurements, insert.options.user, deadline)
+                batches.setdefault((group.id, insert.options), (group, {}))[1][index] = insert
             except CallerError as error:
-                errors[place] = error
-        blocks: dict[Manner, dict[int, Block]] = {}
-        for (_, aligned), (group, places) in members.items():
-            some, manner = [inserts[place] for place in places], Manner(session.release, aligned, session.user)
-            try:
-                known = await self._types(group, some, manner, deadline)
-            except CallerError as error:
-                errors = [error if place in places else other for place, other in enumerate(errors)]
-                continue
-            for place, read in zip(places, await self._read(some, known, session), strict=True):
-                errors[place] = read.error
-                if read.block is not None:
-                    blocks.setdefault(manner, {})[place] = read.block
-        for manner, found in blocks.items():
-            places = sorted(found)
-            written = [found[place] for place in places]
-            for failure in await self._writer.insert(written, self._node.world.clock.wall_ms(), deadline, manner):
-                errors[places[failure.origin]] = failure.error
+                errors[index] = error
+        blocks: dict[WriteOptions, dict[int, Block]] = {}
+        for (_, options), (group, batch) in batches.items():
+            for index, converted in (await self._convert(group, batch, options, zone, deadline)).items():
+                errors[index] = converted.error
+                if converted.block is not None:
+                    blocks.setdefault(options, {})[index] = converted.block
+        for options, by_index in blocks.items():
+            indexes = sorted(by_index)
+            ordered = [by_index[index] for index in indexes]
+            for failure in await self._writer.insert(ordered, self._node.world.clock.wall_ms(), deadline, options):
+                index = indexes[failure.origin]
+                errors[index] = most_severe((failure.error, errors[index]))
         return errors
 
-    async def _types(
-        self, group: StorageGroupRef, inserts: Sequence[InsertRows], manner: Manner, deadline: Deadline
+    async def _convert(
+        self,
+        group: StorageGroupRef,
+        batch: Mapping[int, UntypedRows],
+        options: WriteOptions,
+        zone: str,
+        deadline: Deadline,
+    ) -> dict[int, _Converted]:
+        """Convert inserts of one database, creating the series that they need."""
+        try:
+            known = await self._resolve(group, list(batch.values()), options, deadline)
+        except CallerError as error:
+            known = Known(0, {}, {}, refused={insert.device: error for insert in batch.values()})
+        converted = await self._read(batch, known, _literals(options), zone)
+        # The schema is resolved for the union of all columns, so one insert can cause the refusal of another.
+        refused: dict[tuple[str, tuple[str, ...]], dict[int, UntypedRows]] = {}
+        for index, insert in batch.items():
+            refusal = known.refused.get(insert.device)
+            if isinstance(refusal, CreationDenied) or outcome_of(refusal) is Outcome.REJECTED:
+                refused.setdefault((insert.device, insert.measurements), {})[index] = insert
+        if len(refused) > 1:
+            for alike in refused.values():
+                converted |= await self._convert(group, alike, options, zone, deadline)
+        return converted
+
+    async def _resolve(
+        self, group: StorageGroupRef, inserts: Sequence[UntypedRows], options: WriteOptions, deadline: Deadline
     ) -> Known:
-        """The types of all series that exist, or could be created for the first value that there is."""
-        rules = rules_for(manner.release, self._node.settings.inference)
-        wanted: dict[str, dict[str, ClientType | None]] = {}
+        """Return the types of the series. The earliest value of the first insert that has one types a new series."""
+        infer, rules = _literals(options).infer, rules_for(options.release, self._node.settings.inference)
+        devices: dict[str, dict[str, ClientType | None]] = {}
+        untypable: dict[str, dict[str, CallerError]] = {}
         for insert in inserts:
-            columns = wanted.setdefault(insert.device, {})
-            order = sorted(range(len(insert.times)), key=insert.times.__getitem__)  # the earliest value decides
-            for name, cells in zip(insert.measurements, insert.columns, strict=True):
-                if columns.get(name) is None:
-                    first = next(filter(_is_there, map(cells.__getitem__, order)), None)
-                    columns[name] = None if first is None else infer_cell(first, rules)
-        return await self._catalog.settle(group, wanted, manner, deadline)
+            columns = devices.setdefault(insert.device, {})
+            order = sorted(range(len(insert.times)), key=insert.times.__getitem__)
+            for position, (name, cells) in enumerate(zip(insert.measurements, insert.columns, strict=True)):
+                if columns.setdefault(name) is not None:
+                    continue
+                declared = insert.types[position] if insert.types else None
+                first = next((cells[row] for row in order if cells[row] is not None), None)
+                try:
+                    if first is not None:
+                        columns[name] = infer(first, rules) if declared is None else ClientType(declared)
+                except CallerError as error:
+                    untypable.setdefault(insert.device, {})[name] = error
+        known = await self._creation.series(group, devices, options, deadline)
+        return replace(known, errors=merged(untypable, known.errors)) if untypable else known
 
-    async def _read(self, inserts: Sequence[InsertRows], known: Known, session: Session) -> list[_Read]:
+    async def _read(
+        self, batch: Mapping[int, UntypedRows], known: Known, literals: Literals, zone: str
+    ) -> dict[int, _Converted]:
         def moment(text: str) -> int:
-            return moment_of(text, ParseContext(zone_info(session.zone), 0, self._node.settings.timestamp_precision))
+            return moment_of(text, ParseContext(zone_info(zone), 0, self._node.settings.timestamp_precision))
 
-        def read() -> list[_Read]:
-            return [_typed(insert, known, moment) for insert in inserts]
+        def read() -> dict[int, _Converted]:
+            return {index: _converted(insert, known, literals, moment) for index, insert in batch.items()}
 
-        if sum(len(insert.times) * len(insert.columns) for insert in inserts) <= CELLS_INLINE_MAX:
+        if sum(len(insert.times) * len(insert.columns) for insert in batch.values()) <= CELLS_INLINE_MAX:
             return read()
         return await self._node.world.workers.run(read, pool=Pool.SHORT)
 
 
-def check_times(latest: int, precision: str, release: Release) -> None:
-    """Later clients are told (303, 701) when a time looks like one of another unit."""
-    if release >= Release.V1_0 and latest > INSERTED_TIME_MS_MAX * PER_MS[precision]:
-        raise semantic_error(
-            f"Current system timestamp precision is {precision}, please check whether the timestamp {latest} is "
-            "correct."
-        )
+def _literals(options: WriteOptions) -> Literals:
+    if options.release is Release.V0_12:
+        return LEGACY_LITERALS
+    return LENIENT_LITERALS if options.is_lenient else CURRENT_LITERALS
 
 
-def _is_there(cell: object) -> bool:
-    return cell is not None
-
-
-def _typed(insert: InsertRows, known: Known, moment: Moment) -> _Read:
+def _converted(insert: UntypedRows, known: Known, literals: Literals, moment: Moment) -> _Converted:
     if insert.device in known.refused:
-        return _Read(None, known.refused[insert.device])
-    errors = known.errors.get(insert.device, {})
+        return _Converted(None, known.refused[insert.device])
     columns: dict[str, tuple[ClientType, Column]] = {}
     faults: dict[str, Faults] = {}
+    missing: dict[str, CallerError | None] = {}
     for name, cells in zip(insert.measurements, insert.columns, strict=True):
         kind = known.client_type(insert.device, name)
         if kind is None:
-            cause = errors.get(name) or path_does_not_exist(f"{insert.device}.{name}")
-            faults[name] = {0: cause.message}
+            missing[name] = known.errors.get(insert.device, {}).get(name)
             continue
-        column, wrong = read_cells(cells, kind, moment)
-        if wrong:
-            faults[name] = wrong
+        column, invalid = literals.read(cells, kind, moment)
+        if invalid:
+            faults[name] = invalid
         if column.valid is None or column.valid.any():
             columns[name] = kind, column
     block = None
@@ -139,14 +175,4 @@ def _typed(insert: InsertRows, known: Known, moment: Moment) -> _Read:
         shape = client_shape(tuple(columns), tuple(kind for kind, _ in columns.values()))
         values = [column for _, column in columns.values()]
         block = Tablet(insert.device, shape, np.array(insert.times, np.int64), values)
-    return _Read(block, _failure(faults) if faults else None)
-
-
-def _failure(faults: Mapping[str, Faults]) -> CallerError:
-    """313 for the first row that has a fault, as the original answers."""
-    row = min(min(one) for one in faults.values())
-    causes = {name: one[row] for name, one in faults.items() if row in one}
-    return CallerError(
-        Status.STORAGE_ENGINE_ERROR,
-        f"Fail to insert measurements [{', '.join(causes)}] caused by [{', '.join(causes.values())}]",
-    )
+    return _Converted(block, literals.failure(insert.device, faults, missing) if faults or missing else None)

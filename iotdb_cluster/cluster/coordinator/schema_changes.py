@@ -13,7 +13,6 @@ from iotdb_cluster.cluster.coordinator.known import StorageGroupRef
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import RETIRED, SCHEMA, Retired, SchemaQuestion
-from iotdb_cluster.columns import DataType
 from iotdb_cluster.data import AlterSeries, CreateSeries, DeleteIntent, IntentKind
 from iotdb_cluster.errors import CallerError, OutcomeUnknown, Status
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN
@@ -198,13 +197,13 @@ class SchemaChanges:
         self, specs: Sequence[SeriesSpec | CallerError], deadline: Deadline
     ) -> list[SeriesSpec | CallerError]:
         """319 instead of each that is aligned where its device's series are not, or the other way round."""
-        asked: dict[int, tuple[StorageGroupRef, dict[str, dict[str, DataType]]]] = {}
+        asked: dict[int, tuple[StorageGroupRef, dict[str, tuple[str, ...]]]] = {}
         for device in dict.fromkeys(parent_path(spec.path) for spec in specs if isinstance(spec, SeriesSpec)):
             group = await self._catalog.storage_group(device, deadline)
-            asked.setdefault(group.id, (group, {}))[1][device] = {}
+            asked.setdefault(group.id, (group, {}))[1][device] = ()
         aligned: dict[str, bool] = {}
         for group, devices in asked.values():
-            aligned |= (await self._catalog.ensure(group, devices, deadline, create=False)).aligned
+            aligned |= (await self._catalog.look_up(group, devices, deadline)).aligned
         return [spec if isinstance(spec, CallerError) else _as_aligned(spec, aligned) for spec in specs]
 
     async def _create_all(

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from dataclasses import replace
 from enum import IntEnum
 from typing import TypeVar
 
@@ -11,7 +13,7 @@ from iotdb_cluster.releases import Release
 from iotdb_cluster.rpc.handler import SeriesRequest
 from iotdb_cluster.schema import SeriesSpec, check_spec, check_tags, declared, default_encoding
 from iotdb_cluster.sql.statements import CreateTimeseries
-from iotdb_cluster.sql.tree.names import named_path
+from iotdb_cluster.sql.tree.request_names import Quoting, parse_measurements, parse_path
 
 Code = TypeVar("Code", bound=IntEnum)
 # The newest codes that release 0.12 has.
@@ -22,10 +24,23 @@ _NEWEST_OF_0_12: dict[type[IntEnum], int] = {
 }
 
 
+def parse_request(request: SeriesRequest, release: Release) -> SeriesRequest:
+    """Return the request with its full path and its alias in internal form."""
+    quoting = Quoting.OPTIONAL if release >= Release.V1_0 else Quoting.LEGACY
+    path, alias = request.path, request.alias
+    with suppress(CallerError):  # the check of the series' path reports it, for this series only
+        path = parse_path(path)
+    if request.measurement is not None:
+        path = ".".join((path, *parse_measurements([request.measurement], quoting)))
+    if alias and alias.startswith("`") and release >= Release.V1_0:
+        (alias,) = parse_measurements([alias], quoting)
+    return replace(request, path=path, alias=alias, measurement=None)
+
+
 def series_spec(request: SeriesRequest, release: Release) -> SeriesSpec:
     """From a typed call; 400 for a code that the release lacks, 303 if the type does not support the encoding."""
     spec = declared(
-        named_path(request.path) if release >= Release.V1_0 else request.path,
+        request.path,
         _known(ClientType, "data type", request.type, request.path, release),
         _known(Encoding, "encoding", request.encoding, request.path, release),
         _known(Compressor, "compressor", request.compressor, request.path, release),

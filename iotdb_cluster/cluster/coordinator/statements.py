@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from datetime import tzinfo
+from functools import partial
 from typing import Any
 
 from msgspec import structs
@@ -16,22 +17,22 @@ from iotdb_cluster.cluster.coordinator.continuous import Continuous
 from iotdb_cluster.cluster.coordinator.list_tables import later_list_result, list_result
 from iotdb_cluster.cluster.coordinator.privileges import Privileges
 from iotdb_cluster.cluster.coordinator.queries import Queries, StatementCall
-from iotdb_cluster.cluster.coordinator.rows import RowsWriter
 from iotdb_cluster.cluster.coordinator.schema_changes import SchemaChanges
 from iotdb_cluster.cluster.coordinator.series_specs import statement_spec
 from iotdb_cluster.cluster.coordinator.templates import Templates
-from iotdb_cluster.cluster.coordinator.text_values import TextConverter, write_texts
-from iotdb_cluster.cluster.coordinator.writes import Writer
+from iotdb_cluster.cluster.coordinator.write_service import WriteService
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN, STATEMENT_CACHE_CHARS_MAX
+from iotdb_cluster.outcomes import most_severe
 from iotdb_cluster.partition import partition_bounds
 from iotdb_cluster.query import is_planned
 from iotdb_cluster.releases import Release
-from iotdb_cluster.rpc.handler import Done, ResultSet, Session, StatementKind, TextRow
+from iotdb_cluster.rpc.handler import Done, ResultSet, Session, StatementKind
 from iotdb_cluster.rpc.zones import zone_info
-from iotdb_cluster.schema import Alter, SeriesSpec
+from iotdb_cluster.schema import EVERYTHING, Alter, SeriesSpec, split_path
+from iotdb_cluster.schema.globs import is_glob_node
 from iotdb_cluster.sql import ParseContext, parse, tree
 from iotdb_cluster.sql.statements import (
     AlterAddAttributes,
@@ -71,9 +72,7 @@ class Statements:
     def __init__(
         self,
         node: NodeContext,
-        writer: Writer,
-        texts: TextConverter,
-        rows: RowsWriter,
+        writes: WriteService,
         changes: SchemaChanges,
         queries: Queries,
         cluster_wide: ClusterWide,
@@ -84,9 +83,7 @@ class Statements:
         audit: Audit,
     ) -> None:
         self._node = node
-        self._writer = writer
-        self._texts = texts
-        self._rows = rows
+        self._writes = writes
         self._changes = changes
         self._templates = Templates(node, changes)
         self._queries = queries
@@ -133,8 +130,11 @@ class Statements:
             return await self.update(call.session, statement)
         if isinstance(statement, Unsupported):
             raise CallerError(statement.code, statement.message)
-        if isinstance(statement, tree.ShowContinuousQueries):
+        if isinstance(statement, tree.ShowContinuousQueries | tree.ShowTemplates):
             await self._privileges.require(call.session, statement.operation, deadline=self._deadline())
+        if isinstance(statement, tree.ShowSystem) and statement.needs_maintain:
+            await self._privileges.require(call.session, "SHOW_NODES", deadline=self._deadline())
+        if isinstance(statement, tree.ShowContinuousQueries):
             return await self._continuous.show(call.session.release, self._deadline())
         if isinstance(statement, tree.ShowTemplates):
             return await self._templates.show(statement, call.session.release, self._deadline())
@@ -176,13 +176,12 @@ class Statements:
                         f"The query statement is not allowed in batch: Query statement not allowed in batch: [{text}]",
                     )
                 if isinstance(statement, Insert | InsertRows):
-                    await self._privileges.require_statement(session, statement, self._deadline())
                     inserts[place] = statement
                     continue
                 await self._write_together(session, inserts, outcomes)
                 await self.update(session, statement)
             except CallerError as error:
-                outcomes[place] = next((part for part in error.parts if part is not None), error)
+                outcomes[place] = most_severe(error.parts) or error
         await self._write_together(session, inserts, outcomes)
         return outcomes
 
@@ -195,26 +194,14 @@ class Statements:
             chunk = places[begin : begin + BATCH_ROWS_MAX]
             errors: list[CallerError | None]
             try:
-                errors = await self._write(session, [inserts[place] for place in chunk], self._deadline())
+                errors = await self._writes.write_statements(
+                    session, [inserts[place] for place in chunk], self._deadline()
+                )
             except CallerError as error:
                 errors = [error] * len(chunk)
             for place, outcome in zip(chunk, errors, strict=True):
                 outcomes[place] = outcome
         inserts.clear()
-
-    async def _write(
-        self, session: Session, statements: Sequence[Insert | InsertRows], deadline: Deadline
-    ) -> list[CallerError | None]:
-        """INSERTs of one dialect."""
-        rows = [one for one in statements if isinstance(one, InsertRows)]
-        if rows:
-            return await self._rows.write(rows, session, deadline)
-        texts = [
-            TextRow(one.device, one.measurements, list(one.values), one.time)
-            for one in statements
-            if isinstance(one, Insert)
-        ]
-        return await write_texts(self._texts, self._writer, texts, self._node.world.clock.wall_ms(), deadline)
 
     # --- updates ------------------------------------------------------------------------------------------------------
 
@@ -224,20 +211,47 @@ class Statements:
     async def update(self, session: Session, statement: Statement) -> Done | None:
         """Execute a statement without a result set. All of them go through this privilege check."""
         deadline = self._deadline()
-        await self._privileges.require_statement(session, statement, deadline)
-        if isinstance(statement, Unsupported):
-            raise CallerError(statement.code, statement.message)
-        if session.release.exact_patterns and isinstance(statement, OfPatterns):
-            statement = structs.replace(statement, exact=True)
         if isinstance(statement, Insert | InsertRows):
-            (error,) = await self._write(session, [statement], deadline)
+            (error,) = await self._writes.write_statements(session, [statement], deadline)
             if error is not None:
                 raise error
             return None
+        if isinstance(statement, OfPatterns) and session.release.exact_patterns:
+            statement = structs.replace(statement, exact=True)
+        elif isinstance(statement, Delete | DeleteTimeseries) and self._privileges.is_restricted(session.user):
+            statement = await self._within_grants(session.user, statement, deadline)
+        await self._privileges.require_statement(session, statement, deadline)
+        if isinstance(statement, Unsupported):
+            raise CallerError(statement.code, statement.message)
         if isinstance(statement, tree.CreateContinuousQuery):
             await self._audit.of_statement(session, statement, self._continuous.create(session, statement, deadline))
             return None
         return await self._audit.of_statement(session, statement, self._handlers[type(statement)](statement, deadline))
+
+    async def _within_grants(
+        self, user: str, statement: Delete | DeleteTimeseries, deadline: Deadline
+    ) -> Delete | DeleteTimeseries:
+        """Narrow a 0.12 delete, whose path also means everything below it, to the part that has series.
+
+        A 1.x grant covers either a path or what is below it. Dropping the empty part lets such a grant allow the same
+        deletes as in the current dialect, and a series that is created there meanwhile is not deleted.
+        """
+        await self._node.meta.barrier(deadline)
+        permits = partial(self._node.meta.state.auth.permits, user, statement.operation)
+        nodes = [node for path in statement.paths for node in split_path(path)]
+        halves = [(path, f"{path}.**") for path in statement.paths]
+        same_meaning = all(node == "*" or not is_glob_node(node) for node in nodes)
+        if not same_meaning or all(permits(path) is permits(below) for path, below in halves):
+            return statement
+        patterns = [
+            pattern
+            for pair in halves
+            for pattern in pair
+            if permits(pattern)
+            or not any(map(permits, pair))
+            or await self._changes.select(pattern, EVERYTHING, deadline, limit=1)
+        ]
+        return structs.replace(statement, paths=tuple(patterns), exact=True)
 
     async def _delete(self, statement: Delete, deadline: Deadline) -> None:
         await self._changes.delete_points(statement.paths, statement.exact, statement.start, statement.end, deadline)

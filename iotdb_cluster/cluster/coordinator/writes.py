@@ -9,33 +9,34 @@ from dataclasses import replace
 
 import numpy as np
 
+from iotdb_cluster.cluster.coordinator.auto_creation import AutoCreation
 from iotdb_cluster.cluster.coordinator.catalog import Catalog, Place
 from iotdb_cluster.cluster.coordinator.heat import Heat
-from iotdb_cluster.cluster.coordinator.known import Known, Manner, Resolved, StorageGroupRef
+from iotdb_cluster.cluster.coordinator.known import Known, Resolved, StorageGroupRef, WriteOptions
 from iotdb_cluster.cluster.coordinator.open_units import OpenUnits
 from iotdb_cluster.cluster.coordinator.parts import Batch, Failure, Members, Part, waves
 from iotdb_cluster.cluster.coordinator.shared_entries import SharedEntries
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, Step, step_after
-from iotdb_cluster.columns import Block, ClientType, DataType, Shape, Tablet, nulls_in, points_in
+from iotdb_cluster.columns import Block, ClientType, Shape, Tablet, nulls_in, points_in
 from iotdb_cluster.data import times_of
 from iotdb_cluster.durations import Durations
 from iotdb_cluster.errors import CallerError, Moved, Status
 from iotdb_cluster.limits import SERIES_CACHE_MAX
 from iotdb_cluster.partition import partition_of
-from iotdb_cluster.releases import Release
 from iotdb_cluster.world import Pool
 
 CUT_INLINE_ROWS, CUT_INLINE_BLOCKS = 50_000, 5_000  # calls with more are split into entries on a worker thread
 REPLAN_PAUSE_MS = 5.0
-_BEFORE = Manner()
+_INTERNAL = WriteOptions()
 _NO_SCHEMA = CallerError(Status.INTERNAL_SERVER_ERROR, "no schema was returned for a device")
 
 
 class Writer:
     """Writes blocks to the groups that own their slots."""
 
-    def __init__(self, node: NodeContext, catalog: Catalog) -> None:
+    def __init__(self, node: NodeContext, catalog: Catalog, creation: AutoCreation) -> None:
+        self._creation = creation
         self._catalog = catalog
         self._node = node
         self._cache: OrderedDict[tuple[str, Shape], Resolved] = OrderedDict()
@@ -46,21 +47,23 @@ class Writer:
         self.heat = Heat(node.world.clock)
 
     async def insert(
-        self, blocks: Sequence[Block], now_ms: int, deadline: Deadline, manner: Manner = _BEFORE
+        self, blocks: Sequence[Block], now_ms: int, deadline: Deadline, options: WriteOptions = _INTERNAL
     ) -> list[Failure]:
         """Write all blocks; the failures. Rows that are older than their TTL fail with 305."""
         try:
-            return await self._insert(blocks, now_ms, deadline, manner)
+            return await self._insert(blocks, now_ms, deadline, options)
         finally:
             self.took.add(deadline.log_if_slow("an insert"))
 
-    async def _insert(self, blocks: Sequence[Block], now_ms: int, deadline: Deadline, manner: Manner) -> list[Failure]:
+    async def _insert(
+        self, blocks: Sequence[Block], now_ms: int, deadline: Deadline, options: WriteOptions
+    ) -> list[Failure]:
         failures: list[Failure] = []
         batch = Batch.whole(blocks)
         pause_ms = 0.0
         while batch.blocks:
             seen = self._catalog.version
-            parts, refused = await self._plan(batch, now_ms, deadline, manner)
+            parts, refused = await self._plan(batch, now_ms, deadline, options)
             failures += refused
             batch, moved = Batch(), False
             for wave in waves(parts):
@@ -108,12 +111,12 @@ class Writer:
     # --- planning -----------------------------------------------------------------------------------------------------
 
     async def _plan(
-        self, batch: Batch, now_ms: int, deadline: Deadline, manner: Manner
+        self, batch: Batch, now_ms: int, deadline: Deadline, options: WriteOptions
     ) -> tuple[list[Part], list[Failure]]:
         failures: list[Failure] = []
-        found, unknown = self._known(batch.blocks, manner)
+        found, unknown = self._known(batch.blocks, options)
         if unknown:
-            learned = await self._resolve(unknown, deadline, manner)
+            learned = await self._resolve(unknown, deadline, options)
             found = [
                 known if known is not None else learned[block.device, block.shape]
                 for block, known in zip(batch.blocks, found, strict=True)
@@ -142,19 +145,16 @@ class Writer:
         return [part for parts in cut for part in parts], failures
 
     def _known(
-        self, blocks: Sequence[Block], manner: Manner
+        self, blocks: Sequence[Block], options: WriteOptions
     ) -> tuple[list[Resolved | CallerError | None], list[Block]]:
         """(the cached resolution of each block's columns, where there is one, with the current TTL; blocks without)."""
         found: list[Resolved | CallerError | None] = []
         unknown: list[Block] = []
-        cache, stricter, oldest = self._cache, manner.release < Release.V1_0, manner.release is Release.V0_12
+        cache = self._cache
         existing: dict[int, StorageGroupRef | None] = {}
         for block in blocks:
             resolved = cache.get((block.device, block.shape))
-            # What any client has learned may not hold for one before 1.0: these are stricter.
-            if resolved is not None and not (
-                stricter and (resolved.casts is not None or not (oldest or resolved.aligned is manner.aligned))
-            ):
+            if resolved is not None and resolved.holds_for(options):
                 group = resolved.group
                 current = existing[group.id] if group.id in existing else self._catalog.current(group)
                 existing[group.id] = current
@@ -168,7 +168,7 @@ class Writer:
         return found, unknown
 
     async def _resolve(
-        self, blocks: Sequence[Block], deadline: Deadline, manner: Manner
+        self, blocks: Sequence[Block], deadline: Deadline, options: WriteOptions
     ) -> dict[tuple[str, Shape], Resolved | CallerError]:
         """Look up the series of these blocks, and create missing ones if that is allowed."""
         learned: dict[tuple[str, Shape], Resolved | CallerError] = {}
@@ -179,7 +179,7 @@ class Writer:
             if block.device in refusals:
                 continue
             try:
-                group = await self._catalog.storage_group(block.device, deadline)
+                group = await self._creation.database(block.device, block.shape.measurements, options.user, deadline)
             except CallerError as error:
                 refusals[block.device] = error
                 continue
@@ -188,7 +188,7 @@ class Writer:
             for name, kind in zip(block.shape.measurements, block.shape.client_types, strict=True):
                 columns.setdefault(name, kind)
         answers = await asyncio.gather(
-            *(self._ensure(groups[identifier], devices, deadline, manner) for identifier, devices in wanted.items())
+            *(self._ensure(groups[identifier], devices, deadline, options) for identifier, devices in wanted.items())
         )
         for (identifier, devices), known in zip(wanted.items(), answers, strict=True):
             if isinstance(known, CallerError):
@@ -196,7 +196,7 @@ class Writer:
                 continue
             for block in blocks:
                 if block.device in devices:
-                    resolved = known.resolve(groups[identifier], block.device, block.shape, manner.release)
+                    resolved = known.resolve(groups[identifier], block.device, block.shape, options)
                     learned[block.device, block.shape] = resolved
                     # Errors are not cached: the schema may change until the next call.
                     if resolved.error is None and not resolved.of_old_clients:
@@ -211,17 +211,11 @@ class Writer:
         group: StorageGroupRef,
         devices: dict[str, dict[str, ClientType | None]],
         deadline: Deadline,
-        manner: Manner,
+        options: WriteOptions,
     ) -> Known | CallerError:
         """Return the error of a storage group instead of raising it, so that rows of others are still written."""
         try:
-            kinds = {kind for columns in devices.values() for kind in columns.values() if kind is not None}
-            if manner.release is not Release.V0_12 or max(kinds, default=0) > DataType.TEXT:
-                return await self._catalog.settle(group, devices, manner, deadline)
-            plain = {
-                device: {name: DataType(kind or 0) for name, kind in one.items()} for device, one in devices.items()
-            }
-            return await self._catalog.ensure(group, plain, deadline)
+            return await self._creation.series(group, devices, options, deadline)
         except CallerError as error:
             return error
 

@@ -11,6 +11,7 @@ from typing import Any
 from msgspec import to_builtins
 
 from iotdb_cluster.cluster.config import comparable_values
+from iotdb_cluster.cluster.operations.creation_gaps import creation_gaps
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, NodePeers, messages
 from iotdb_cluster.errors import CallerError, SystemFault
@@ -46,7 +47,8 @@ class Checkup:
     async def _answer(self, request: dict[str, Any]) -> dict[str, Any]:
         """A row for each member; `report` is missing where it does not answer, or runs a release without checkups."""
         del request
-        return {"nodes": list(await asyncio.gather(*map(self._ask, self._node.meta.state.nodes)))}
+        nodes = list(await asyncio.gather(*map(self._ask, self._node.meta.state.nodes)))
+        return {"nodes": nodes, "creation_gaps": creation_gaps(self._node.meta.state)}
 
     async def _ask(self, member: Node) -> dict[str, Any]:
         row: dict[str, Any] = {"id": member.id, "node": member.address.text, "state": str(member.state)}

@@ -126,6 +126,11 @@ class Metrics:
         logins = self._coordinator.logins
         outcomes: list[Sample] = [(("accepted",), logins.accepted), (("refused",), logins.refused)]
         yield Metric("logins_total", "Checked passwords", outcomes, ("outcome",))
+        messages: list[Sample] = [((key.name.lower(),), count) for key, count in service.published.outcomes.items()]
+        text = "MQTT messages by outcome; only stored and rejected ones are acknowledged"
+        yield Metric("mqtt_messages_total", text, messages, ("outcome",))
+        rejections: list[Sample] = [((reason,), count) for reason, count in service.published.rejections.items()]
+        yield Metric("mqtt_rejections_total", "MQTT messages that can never be stored in full", rejections, ("reason",))
 
     def _of_statements(self) -> Iterator[Metric]:
         writer, queries = self._coordinator.writer, self._coordinator.queries

@@ -10,7 +10,9 @@ import numpy as np
 from msgspec import structs
 
 from iotdb_cluster.columns import ClientType, Column, DataType, RowBatch, Tablet, TextColumn, as_type, client_shape
+from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import SCAN_BATCH_ROWS
+from iotdb_cluster.outcomes import Outcome, outcome_of
 from iotdb_cluster.query.plan import Plan, QueryContext, header_of, in_memory
 from iotdb_cluster.query.requests import MatchSeries, Steps, Write
 from iotdb_cluster.query.tree.compiler import Compiler
@@ -20,6 +22,7 @@ from iotdb_cluster.query.tree.values import refuse
 from iotdb_cluster.releases import Release
 from iotdb_cluster.schema import join_path, split_device, split_path, takes
 from iotdb_cluster.sql.tree.names import node_of, shown_path
+from iotdb_cluster.sql.tree.request_names import parse_path
 from iotdb_cluster.sql.tree.statements import Query, Target
 
 COPY = "::"  # the same nodes as the source, from this place on
@@ -61,20 +64,21 @@ def prepare_into(query: Query, context: QueryContext, prepare: Prepare) -> Steps
         raise refuse("select into: GROUP BY TAGS clause are not supported.")
     plain = structs.replace(query, into=())
     plan = yield from prepare(plain, context)
-    try:
-        if not plan.header.columns:  # nothing of what it names is there
-            routes: list[_Route] = []
-        elif query.by_device:
-            routes = yield from _copied_by_device(plain, query.into, plan, context)
-        else:
-            known = yield from match_all(plain)
-            columns = columns_of(plain, Compiler(finder(known, query.from_, quoted=True), precision=context.precision))
-            routes = _routes(query.into, columns, plan.header.physical)
-            yield from _check_types(routes)
-            while len(rows := (yield from plan.fetch(SCAN_BATCH_ROWS))):
-                yield from _write(rows, routes)
-    finally:
-        yield from plan.close()
+    sink = _Sink(context.user)
+    if not plan.header.columns:  # nothing of what it names is there
+        routes: list[_Route] = []
+    elif query.by_device:
+        routes = yield from _copied_by_device(plain, query.into, plan, context, sink)
+    else:
+        known = yield from match_all(plain)
+        columns = columns_of(plain, Compiler(finder(known, query.from_, quoted=True), precision=context.precision))
+        routes = _routes(query.into, columns, plan.header.physical)
+        yield from _check_types(routes)
+        while len(rows := (yield from plan.fetch(SCAN_BATCH_ROWS))):
+            yield from sink.write(rows, routes)
+    yield from plan.close()  # after a failure, the runner closes the scans
+    if sink.rejection is not None:
+        raise sink.rejection
     return _report(routes, query.by_device)
 
 
@@ -158,25 +162,39 @@ def _check_types(routes: Sequence[_Route]) -> Steps[None]:
 
 
 # --- writing ----------------------------------------------------------------------------------------------------------
-def _write(rows: RowBatch, routes: Sequence[_Route]) -> Steps[None]:
-    """Write some rows: one tablet for each device."""
-    devices: dict[tuple[str, bool], list[_Route]] = {}
-    for route in routes:
-        devices.setdefault((split_device(route.path)[0], route.aligned), []).append(route)
-    for (device, aligned), own in devices.items():
-        columns = [as_type(rows.columns[route.place], route.kind, route.type) for route in own]
-        some = np.logical_or.reduce([column.mask() for column in columns])
-        if not some.any():
-            continue
-        shape = client_shape(tuple(split_device(route.path)[1] for route in own), tuple(route.type for route in own))
-        yield Write(Tablet(device, shape, rows.times[some], [column[some] for column in columns]), aligned)
-        for route, column in zip(own, columns, strict=True):
-            route.written += int(np.count_nonzero(column.mask()))
+class _Sink:
+    """Writes result rows as `user`. Rows that can never be stored do not stop the others; `rejection` is the first."""
+
+    def __init__(self, user: str) -> None:
+        self._user = user
+        self.rejection: CallerError | None = None
+
+    def write(self, rows: RowBatch, routes: Sequence[_Route]) -> Steps[None]:
+        """Write one tablet for each device."""
+        devices: dict[tuple[str, bool], list[_Route]] = {}
+        for route in routes:
+            devices.setdefault((split_device(route.path)[0], route.aligned), []).append(route)
+        for (device, aligned), own in devices.items():
+            columns = [as_type(rows.columns[route.place], route.kind, route.type) for route in own]
+            present = np.logical_or.reduce([column.mask() for column in columns])
+            if not present.any():
+                continue
+            names, types = [split_device(route.path)[1] for route in own], [route.type for route in own]
+            values = [column[present] for column in columns]
+            tablet = Tablet(device, client_shape(tuple(names), tuple(types)), rows.times[present], values)
+            try:
+                yield Write(tablet, aligned, self._user)
+            except CallerError as error:
+                if outcome_of(error) is not Outcome.REJECTED or error.code is Status.NO_PERMISSION:
+                    raise
+                self.rejection = self.rejection or error
+            for route, column in zip(own, columns, strict=True):
+                route.written += int(np.count_nonzero(column.mask()))
 
 
 # --- by device --------------------------------------------------------------------------------------------------------
 def _copied_by_device(
-    query: Query, targets: Sequence[Target], plan: Plan, context: QueryContext
+    query: Query, targets: Sequence[Target], plan: Plan, context: QueryContext, sink: _Sink
 ) -> Steps[list[_Route]]:
     """Write rows that name their device in the first column. Nothing is written before all is known to fit."""
     header = plan.header
@@ -188,7 +206,7 @@ def _copied_by_device(
         raise refuse("select into: the number of source devices and the number of target devices should be the same.")
     routes: dict[str, list[_Route]] = {}
     for source, target in zip(sources, list(targets) * (len(sources) if len(targets) == 1 else 1), strict=True):
-        device = ".".join(node_of(node) for node in _shown_nodes(source))
+        device = parse_path(source)
         routes[source] = _device_routes(target, device, names, places, types)
     every = [route for own in routes.values() for route in own]
     _check_different(every)
@@ -200,12 +218,8 @@ def _copied_by_device(
         for label in dict.fromkeys(cells):
             own_rows = np.fromiter((cell == label for cell in cells), np.bool_, len(cells))
             seen[label.decode()] = None
-            yield from _write(rows[own_rows], routes[label.decode()])
+            yield from sink.write(rows[own_rows], routes[label.decode()])
     return [route for label in seen for route in routes[label]]
-
-
-def _shown_nodes(path: str) -> list[str]:
-    return re.findall(r"`(?:``|[^`])+`|[^.`]+", path)
 
 
 def _device_routes(

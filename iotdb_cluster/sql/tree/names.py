@@ -6,10 +6,7 @@ Inside, a node is text as in `schema.paths`: one that holds dots or stars stands
 from __future__ import annotations
 
 import re
-from functools import lru_cache
 
-from iotdb_cluster.columns import Shape, shape_of
-from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.schema import join_path, split_path
 from iotdb_cluster.sql.times import semantic_error
 
@@ -19,7 +16,6 @@ IDENTIFIER = "identifier not enclosed with backticks"
 _SIGNS = re.compile(r"[:@#${}]")  # that names without quotes may hold in 0.13
 _INTO_PLACES = re.compile(r"\$\{[0-9]+\}|::")  # in a target of SELECT INTO: nodes, and the name, of the source
 _DIGITS = re.compile(r"[0-9]+")
-_NODES = re.compile(r"`(?:``|[^`])+`|[^.`]+")
 _WORDS = ("time", "timestamp", "root")
 
 
@@ -48,29 +44,9 @@ def check_plain(*names: str, what: str = "unquoted node name") -> None:
             )
 
 
-def named_node(text: str) -> str:
-    """A node as typed calls of 1.0 and later name it, which is as in statements; 509 for what needs back quotes."""
-    if text[:1] == text[-1:] == "`" and len(text) > 2:
-        return node_of(text)
-    if _PLAIN_SHOWN.fullmatch(text) and not _DIGITS.fullmatch(text) and text.lower() not in _WORDS:
-        return text
-    raise CallerError(Status.PATH_ILLEGAL, f"{text} is not a legal path: put the name in back quotes")
-
-
-def named_path(text: str) -> str:
-    """A path of such a call, in which only nodes in back quotes have another form."""
-    return ".".join(map(node_of, _NODES.findall(text))) if "`" in text else text
-
-
-@lru_cache(maxsize=65_536)
-def named_shape(shape: Shape) -> Shape:
-    """Columns by the names that such a call gives them; 701 where one is there twice."""
-    # The names have quotes already where they hold dots (`rpc.values.as_nodes`).
-    names = tuple([named_node(name[1:-1] if name[:1] == '"' else name) for name in shape.measurements])
-    if len(set(names)) < len(names):
-        twice = next(name for at, name in enumerate(names) if name in names[:at])
-        raise semantic_error(f"Insertion contains duplicated measurement: {twice}")
-    return shape if names == shape.measurements else shape_of(names, shape.types, shape.declared)
+def needs_backquotes(name: str) -> bool:
+    """Whether a typed call of a 1.0+ client must put this measurement name in backquotes."""
+    return not _PLAIN_SHOWN.fullmatch(name) or bool(_DIGITS.fullmatch(name)) or name.lower() in _WORDS
 
 
 def shown_node(node: str) -> str:

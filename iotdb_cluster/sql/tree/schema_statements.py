@@ -23,12 +23,23 @@ class AlterDatabase(Statement, frozen=True):
     options: tuple[str, ...]
 
 
+# These need MAINTAIN. DATANODES and VARIABLES do not: clients find the other nodes and the time unit through them.
+_FOR_OPERATORS = frozenset(
+    {"cluster", "cluster details", "clusterid", "confignodes", "queries", "query processlist"}
+    | {"regions", "data regions", "schema regions"}
+)
+
+
 class ShowSystem(Statement, frozen=True):
     """A table about the server: `what` is its words in lower case, such as "cluster details"."""
 
     is_query: ClassVar = True
     OPERATION: ClassVar = "SHOW"
     what: str
+
+    @property
+    def needs_maintain(self) -> bool:
+        return self.what in _FOR_OPERATORS
 
 
 class SetPathTtl(Statement, frozen=True):
@@ -72,7 +83,7 @@ class CreateTemplate(Statement, frozen=True):
 
 
 class ExtendTemplate(Statement, frozen=True):
-    OPERATION: ClassVar = "CREATE_TEMPLATE"
+    OPERATION: ClassVar = "EXTEND_TEMPLATE"
     name: str
     series: tuple[CreateTimeseries, ...]
 

@@ -11,9 +11,8 @@ from typing import Any
 import paho.mqtt.client as mqtt
 import pytest
 
-from iotdb_cluster.errors import CallerError
+from iotdb_cluster.mqtt.payloads import read_points
 from iotdb_cluster.tools.cli_connection import Connection, Results
-from iotdb_cluster.tools.mqtt_payloads import read_points
 
 WAIT_S = 20
 MESSAGE_BYTES_MAX = 4_000
@@ -46,10 +45,10 @@ def admin(node: Any) -> Iterator[Connection]:
 class Device:
     """A client that waits for what it does."""
 
-    def __init__(self, port: int, user: str = "root", password: str = "root") -> None:
+    def __init__(self, port: int, user: str = "root", password: str = "root", protocol: int = mqtt.MQTTv311) -> None:
         self.connected, self.gone, self.subscribed = (threading.Event() for _ in range(3))
         self.answer: Any = None
-        self.client = mqtt.Client(mqtt.CallbackAPIVersion.VERSION2)
+        self.client = mqtt.Client(mqtt.CallbackAPIVersion.VERSION2, protocol=protocol)
         self.client.username_pw_set(user, password)
         self.client.on_connect = lambda _, __, ___, reason, ____: self._note(self.connected, reason)
         self.client.on_subscribe = lambda _, __, ___, reasons, ____: self._note(self.subscribed, reasons[0])
@@ -104,7 +103,16 @@ def test_devices_publish_points(node: Any, port: int, admin: Connection) -> None
         (1, 1.5, True, b"'a'"), (2, 2.5, None, b"b"), (3, 3.0, None, None),
     ]  # fmt: skip
     assert rows_of(admin, "SELECT count(t) FROM root.mq.*") == [(204, 1)]
-    assert "an MQTT message is not stored (1 of this client so far): it is no JSON" in node.log(1)
+    assert "1 of this kind so far): the payload is not JSON" in node.log(1)
+
+
+@pytest.mark.parametrize("protocol", [mqtt.MQTTv31, mqtt.MQTTv311, mqtt.MQTTv5])
+def test_every_protocol_version_publishes(port: int, admin: Connection, protocol: int) -> None:
+    path = f"root.versions.v{int(protocol)}"
+    with Device(port, protocol=protocol) as device:
+        for qos in range(3):
+            device.publish({"device": path, "timestamp": qos, "measurements": ["x"], "values": [1.5]}, qos)
+    assert rows_of(admin, f"SELECT x FROM {path}") == [(0, 1.5), (1, 1.5), (2, 1.5)]
 
 
 def rows_of(connection: Connection, text: str) -> list[tuple[Any, ...]]:
@@ -129,22 +137,24 @@ def test_who_may_publish(node: Any, port: int, admin: Connection) -> None:
     devices = [row[0] for row in rows_of(admin, "SHOW DEVICES")]
     assert b"root.mq.own" in devices
     assert b"root.mq.other" not in devices
-    assert "No permissions for this operation INSERT" in node.log(1)
+    assert "please add privilege WRITE_DATA on [root.mq.other.x]" in node.log(1)
 
 
 @pytest.mark.parametrize(
     ("payload", "reason"),
     [
-        ("{", "it is no JSON"),
-        ("[1]", "it is no object"),
-        ('{"device": "d", "timestamp": 1, "measurements": ["x"], "values": [1]}', '"device" is no path'),
-        ('{"device": "root.d", "timestamp": 1, "measurements": [], "values": []}', "no list of names"),
+        ("{", "is not JSON"),
+        ("[1]", "is not an object"),
+        ('{"device": "d", "timestamp": 1, "measurements": ["x"], "values": [1]}', '"device" must be a path'),
+        ('{"device": "root.d", "timestamp": 1, "measurements": [], "values": []}', "must be a list of names"),
         ('{"device": "root.d", "timestamp": 1, "measurements": ["x"], "values": [1, 2]}', "one value for each of 1"),
-        ('{"device": "root.d", "measurements": ["x"], "values": [1]}', "None is no timestamp"),
-        ('{"device": "root.d", "timestamps": [1], "measurements": ["x"], "values": []}', "no lists of the same length"),
-        ('{"device": "root.d", "timestamp": 1, "measurements": ["x"], "values": [[1]]}', "neither a number nor a text"),
+        ('{"device": "root.d", "measurements": ["x"], "values": [1]}', "is not a timestamp"),
+        ('{"device": "root.d", "timestamps": [1], "measurements": ["x"], "values": []}', "lists of the same length"),
+        ('{"device": "root.d", "timestamp": 1, "measurements": ["x"], "values": [[1]]}', "must be a number, a string"),
     ],
 )
 def test_what_is_wrong_with_a_message(payload: str, reason: str) -> None:
-    with pytest.raises(CallerError, match=reason):
-        read_points(payload.encode())
+    points = read_points(payload.encode())
+    assert points.rows == []
+    assert points.error is not None
+    assert reason in points.error.message

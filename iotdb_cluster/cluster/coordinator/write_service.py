@@ -1,0 +1,202 @@
+"""The write service. Thrift, SQL INSERT, REST, MQTT, import, SELECT INTO and continuous queries all write through it.
+
+It parses names, checks timestamps, privileges and read-only mode, and reports an error or None for every row.
+`outcomes.outcome_of` says what such an error means for an acknowledgement. Types are inferred in `rows`, the schema
+is changed in `auto_creation`, and `writes` replicates the result.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from iotdb_cluster.cluster.coordinator.auto_creation import AutoCreation
+from iotdb_cluster.cluster.coordinator.known import WriteOptions
+from iotdb_cluster.cluster.coordinator.parts import Failure
+from iotdb_cluster.cluster.coordinator.privileges import Privileges
+from iotdb_cluster.cluster.coordinator.rows import RowsWriter, UntypedRows
+from iotdb_cluster.cluster.coordinator.writes import Writer
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.columns import Block
+from iotdb_cluster.data import span_of
+from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.limits import INSERTED_TIME_MS_MAX, INT64_MAX, INT64_MIN
+from iotdb_cluster.outcomes import most_severe
+from iotdb_cluster.precision import PER_MS
+from iotdb_cluster.query.requests import Write
+from iotdb_cluster.releases import Release
+from iotdb_cluster.rpc.handler import Session, TextRow
+from iotdb_cluster.rpc.values import NOTHING_NAMED
+from iotdb_cluster.schema import split_path
+from iotdb_cluster.sql.statements import Insert
+from iotdb_cluster.sql.times import semantic_error
+from iotdb_cluster.sql.tree.request_names import Quoting, parse_measurements, parse_path, parse_shape
+from iotdb_cluster.sql.tree.statements import InsertRows
+
+Errors = list[CallerError | None]
+
+
+class WriteService:
+    """Each public method takes one form of input. Those that raise CallerError have then written nothing."""
+
+    def __init__(self, node: NodeContext, privileges: Privileges, creation: AutoCreation, writer: Writer) -> None:
+        self._node = node
+        self._privileges = privileges
+        self._creation = creation
+        self._writer = writer
+        self._rows = RowsWriter(node, creation, writer)
+
+    # --- typed values -------------------------------------------------------------------------------------------------
+
+    def parse_blocks(self, session: Session, blocks: Sequence[Block]) -> Sequence[Block]:
+        """Return a request's blocks with their names in internal form."""
+        current = session.release >= Release.V1_0
+        return [_parsed_block(block, Quoting.REQUIRED if current else _old_quoting(block.device)) for block in blocks]
+
+    async def write_blocks(
+        self, session: Session, blocks: Sequence[Block], aligned: bool, deadline: Deadline
+    ) -> list[Failure]:
+        """Write the result of `parse_blocks`. A missing WRITE_DATA privilege refuses the whole request."""
+        options = _options(session, aligned)
+        if options.release >= Release.V1_0:
+            self._check_plausible(max(span_of(block)[1] for block in blocks))
+        return await self._write_blocks(session, blocks, options, deadline)
+
+    async def write_query_result(self, request: Write, deadline: Deadline) -> None:
+        """Write rows of SELECT INTO or a continuous query. Raises the most severe error; other rows are stored."""
+        session = Session(0, request.user, "Z", "", Release.V1_0)
+        failures = await self._write_blocks(session, [request.tablet], _options(session, request.aligned), deadline)
+        error = most_severe(failure.error for failure in failures)
+        if error is not None:
+            raise error
+
+    async def _write_blocks(
+        self, session: Session, blocks: Sequence[Block], options: WriteOptions, deadline: Deadline
+    ) -> list[Failure]:
+        if self._privileges.is_restricted(session.user):
+            for device, names in dict.fromkeys((block.device, block.shape.measurements) for block in blocks):
+                await self._authorize(session, device, names, deadline)
+        self._privileges.require_writable()
+        return await self._writer.insert(blocks, self._node.world.clock.wall_ms(), deadline, options)
+
+    # --- untyped values -----------------------------------------------------------------------------------------------
+
+    async def write_texts(self, session: Session, rows: Sequence[TextRow], aligned: bool, deadline: Deadline) -> Errors:
+        """Write the string records of one request. A missing WRITE_DATA privilege refuses the whole request."""
+        options = _options(session, aligned)
+        if any(row.types for row in rows):  # only the 0.12 protocol mixes typed and untyped values
+            options = options._replace(release=Release.V0_12)
+        inserts = [_parsed_row(row, options, _text_quoting(session, row.device)) for row in rows]
+        if options.release is not Release.V0_12:
+            inserts = list(map(_with_nulls, inserts))
+        if self._privileges.is_restricted(session.user):
+            for device, names in dict.fromkeys((insert.device, insert.measurements) for insert in inserts):
+                await self._authorize(session, device, names, deadline)
+        self._privileges.require_writable()
+        return await self._write_each(session, inserts, deadline, authorized=True)
+
+    async def write_statements(
+        self, session: Session, statements: Sequence[Insert | InsertRows], deadline: Deadline
+    ) -> Errors:
+        """Write INSERT statements, each with its own outcome."""
+        inserts = [
+            UntypedRows(
+                insert.device, insert.measurements, insert.times, insert.columns, _options(session, insert.aligned)
+            )
+            if isinstance(insert, InsertRows)
+            else UntypedRows(
+                insert.device,
+                insert.measurements,
+                (insert.time,),
+                [(value,) for value in insert.values],
+                WriteOptions(user=session.user),
+            )
+            for insert in statements
+        ]
+        return await self._write_each(session, inserts, deadline)
+
+    async def write_published(self, session: Session, rows: Sequence[TextRow], deadline: Deadline) -> Errors:
+        """Write rows from a sender that cannot be told about errors (MQTT), each with its own outcome."""
+        options = WriteOptions(session.release, user=session.user, lenient=True)
+        return await self._write_each(session, [_parsed_row(row, options, Quoting.OPTIONAL) for row in rows], deadline)
+
+    async def _write_each(
+        self, session: Session, inserts: Sequence[UntypedRows], deadline: Deadline, *, authorized: bool = False
+    ) -> Errors:
+        errors: Errors = [None] * len(inserts)
+        valid: list[int] = []
+        for index, insert in enumerate(inserts):
+            try:
+                if not authorized:
+                    self._privileges.require_insert(session, insert.device, insert.measurements)
+                    self._privileges.require_writable()
+                self._validate(insert)
+                valid.append(index)
+            except CallerError as error:
+                errors[index] = error
+        written = await self._rows.write([inserts[index] for index in valid], session.zone, deadline)
+        for index, outcome in zip(valid, written, strict=True):
+            errors[index] = outcome
+        return errors
+
+    # --- checks -------------------------------------------------------------------------------------------------------
+
+    async def _authorize(self, session: Session, device: str, names: Sequence[str], deadline: Deadline) -> None:
+        self._privileges.require_insert(session, device, names)
+        await self._creation.authorize_database(device, names, session.user, deadline)
+
+    def _validate(self, insert: UntypedRows) -> None:
+        if not insert.measurements:
+            raise CallerError(Status.QUERY_PROCESS_ERROR, NOTHING_NAMED)
+        split_path(insert.device)
+        earliest, latest = min(insert.times), max(insert.times)
+        if earliest < INT64_MIN or latest > INT64_MAX:
+            raise CallerError(Status.ILLEGAL_PARAMETER, f"a timestamp of {insert.device} does not fit in 64 bits")
+        if insert.options.release >= Release.V1_0 and not insert.options.is_lenient:
+            self._check_plausible(latest)
+
+    def _check_plausible(self, latest: int) -> None:
+        """Refuse a timestamp that is so large that it is probably in a finer unit."""
+        precision = self._node.settings.timestamp_precision
+        if latest > INSERTED_TIME_MS_MAX * PER_MS[precision]:
+            raise semantic_error(
+                f"Current system timestamp precision is {precision}, please check whether the timestamp {latest} is "
+                "correct."
+            )
+
+
+def _options(session: Session, aligned: bool) -> WriteOptions:
+    return WriteOptions(session.release, aligned, session.user, widens=not session.sent_version)
+
+
+def _old_quoting(device: str) -> Quoting:
+    """Backquotes in the device path show that the client uses them as quotes, although it did not say 1.0."""
+    return Quoting.OPTIONAL if "`" in device and _device(device) != device else Quoting.LEGACY
+
+
+def _text_quoting(session: Session, device: str) -> Quoting:
+    return Quoting.OPTIONAL if session.release >= Release.V1_0 else _old_quoting(device)
+
+
+def _device(text: str) -> str:
+    """Return a device path in internal form. A malformed one stays as it is, and fails only the rows that name it."""
+    try:
+        return parse_path(text)
+    except CallerError:
+        return text
+
+
+def _parsed_block(block: Block, quoting: Quoting) -> Block:
+    device, shape = _device(block.device), parse_shape(block.shape, quoting)
+    return block if device is block.device and shape is block.shape else replace(block, device=device, shape=shape)
+
+
+def _parsed_row(row: TextRow, options: WriteOptions, quoting: Quoting) -> UntypedRows:
+    names = parse_measurements(row.measurements, quoting)
+    return UntypedRows(_device(row.device), names, (row.time,), [(value,) for value in row.values], options, row.types)
+
+
+def _with_nulls(insert: UntypedRows) -> UntypedRows:
+    """From 0.13 on, the string `null` in a string record means no value."""
+    return replace(insert, columns=[(None,) if cells == ("null",) else cells for cells in insert.columns])

@@ -1,0 +1,372 @@
+"""Decodes the packets that a publishing client sends, and encodes the server's responses."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import Enum, IntEnum
+
+
+class Version(IntEnum):
+    """Protocol levels."""
+
+    V3_1 = 3
+    V3_1_1 = 4
+    V5 = 5
+
+
+class Kind(IntEnum):
+    """Packet types."""
+
+    CONNECT = 1
+    CONNACK = 2
+    PUBLISH = 3
+    PUBACK = 4
+    PUBREC = 5
+    PUBREL = 6
+    PUBCOMP = 7
+    SUBSCRIBE = 8
+    SUBACK = 9
+    UNSUBSCRIBE = 10
+    UNSUBACK = 11
+    PINGREQ = 12
+    PINGRESP = 13
+    DISCONNECT = 14
+
+
+class Reason(IntEnum):
+    """The MQTT 5 reason codes that the server sends."""
+
+    SUCCESS = 0x00
+    NO_SUBSCRIPTION = 0x11
+    MALFORMED_PACKET = 0x81
+    PROTOCOL_ERROR = 0x82
+    UNSUPPORTED_VERSION = 0x84
+    INVALID_CLIENT_ID = 0x85
+    BAD_CREDENTIALS = 0x86
+    NOT_AUTHORIZED = 0x87
+    SERVER_UNAVAILABLE = 0x88
+    SERVER_BUSY = 0x89
+    BAD_AUTHENTICATION_METHOD = 0x8C
+    KEEP_ALIVE_TIMEOUT = 0x8D
+    SESSION_TAKEN_OVER = 0x8E
+    INVALID_TOPIC = 0x90
+    INVALID_TOPIC_ALIAS = 0x94
+    PACKET_TOO_LARGE = 0x95
+    INVALID_PAYLOAD = 0x99
+
+
+# The CONNACK return codes of 3.1 and 3.1.1. For any other failure these versions close the connection without one.
+_RETURN_CODES = {
+    Reason.SUCCESS: 0,
+    Reason.UNSUPPORTED_VERSION: 1,
+    Reason.INVALID_CLIENT_ID: 2,
+    Reason.SERVER_UNAVAILABLE: 3,
+    Reason.BAD_CREDENTIALS: 5,
+    Reason.NOT_AUTHORIZED: 5,
+}
+_PROTOCOL_NAMES = {Version.V3_1: "MQIsdp", Version.V3_1_1: "MQTT", Version.V5: "MQTT"}
+_FIXED_FLAGS = {
+    Kind.CONNECT: 0,
+    Kind.PUBREL: 2,
+    Kind.SUBSCRIBE: 2,
+    Kind.UNSUBSCRIBE: 2,
+    Kind.PINGREQ: 0,
+    Kind.DISCONNECT: 0,
+}
+_DUPLICATE = 0x08
+_SUBSCRIPTION_FAILED = 0x80
+
+
+class _Type(Enum):
+    BYTE = 1
+    SHORT = 2
+    INTEGER = 4
+    BYTES = "bytes"
+    STRING = "string"
+    PAIR = "pair"
+
+
+# The MQTT 5 properties that a client may send, by identifier.
+_SESSION_EXPIRY, _ASSIGNED_ID, _AUTHENTICATION_METHOD = 0x11, 0x12, 0x15
+_TOPIC_ALIAS, _USER_PROPERTY, _MAXIMUM_PACKET_SIZE = 0x23, 0x26, 0x27
+_PROPERTY_TYPES = {
+    **dict.fromkeys((0x01, 0x17, 0x19), _Type.BYTE),
+    **dict.fromkeys((0x21, 0x22, _TOPIC_ALIAS), _Type.SHORT),
+    **dict.fromkeys((0x02, _SESSION_EXPIRY, 0x18, _MAXIMUM_PACKET_SIZE), _Type.INTEGER),
+    **dict.fromkeys((0x09, 0x16), _Type.BYTES),
+    **dict.fromkeys((0x03, 0x08, _AUTHENTICATION_METHOD), _Type.STRING),
+    _USER_PROPERTY: _Type.PAIR,
+}
+
+
+class ProtocolError(Exception):
+    """The connection must be closed. An MQTT 5 client is told `reason`."""
+
+    def __init__(self, reason: Reason, message: str) -> None:
+        super().__init__(message)
+        self.reason = reason
+
+
+def _malformed(message: str) -> ProtocolError:
+    return ProtocolError(Reason.MALFORMED_PACKET, message)
+
+
+@dataclass(frozen=True, slots=True)
+class Packet:
+    """A packet whose body is not decoded yet."""
+
+    kind: int
+    flags: int
+    body: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class Connect:
+    """`resumes`: the client continues an earlier session. `persists`: the session outlives this connection."""
+
+    client_id: str
+    user: str
+    password: str
+    keep_alive_s: int
+    resumes: bool
+    persists: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Publish:
+    """`packet_id` is 0 for QoS 0."""
+
+    qos: int
+    packet_id: int
+    payload: bytes
+
+
+class _Reader:
+    """Reads the fields of a packet body in order."""
+
+    def __init__(self, data: bytes) -> None:
+        self._data = data
+        self._offset = 0
+
+    @property
+    def at_end(self) -> bool:
+        return self._offset == len(self._data)
+
+    def take(self, count: int) -> bytes:
+        start, self._offset = self._offset, self._offset + count
+        if self._offset > len(self._data):
+            raise _malformed("a packet ends within a field")
+        return self._data[start : self._offset]
+
+    def rest(self) -> bytes:
+        return self.take(len(self._data) - self._offset)
+
+    def number(self, size: int) -> int:
+        return int.from_bytes(self.take(size))
+
+    def packet_id(self) -> int:
+        packet_id = self.number(2)
+        if not packet_id:
+            raise ProtocolError(Reason.PROTOCOL_ERROR, "the packet identifier is 0")
+        return packet_id
+
+    def binary(self) -> bytes:
+        return self.take(self.number(2))
+
+    def string(self) -> str:
+        try:
+            text = self.binary().decode()
+        except UnicodeDecodeError:
+            raise _malformed("a string is not valid UTF-8") from None
+        if "\0" in text:
+            raise _malformed("a string contains U+0000")
+        return text
+
+    def properties(self, version: Version) -> dict[int, int]:
+        """Read a property list, which only MQTT 5 has. Values other than numbers are returned as 0."""
+        if version is not Version.V5:
+            return {}
+        length = _read_length(self._data, self._offset)
+        if length is None:
+            raise _malformed("a packet ends within its property length")
+        size, self._offset = length
+        reader, values = _Reader(self.take(size)), dict[int, int]()
+        while not reader.at_end:
+            key = reader.number(1)
+            if key not in _PROPERTY_TYPES or (key in values and key != _USER_PROPERTY):
+                raise _malformed(f"property {key} is not allowed here")
+            values[key] = reader._property(_PROPERTY_TYPES[key])
+        return values
+
+    def _property(self, kind: _Type) -> int:
+        if isinstance(kind.value, int):
+            return self.number(kind.value)
+        if kind is _Type.BYTES:
+            self.binary()
+        else:
+            for _ in range(2 if kind is _Type.PAIR else 1):
+                self.string()
+        return 0
+
+
+def _read_length(data: bytes | bytearray, offset: int) -> tuple[int, int] | None:
+    """Return a variable byte integer and the offset after it, or None if it is incomplete."""
+    value = 0
+    for index, byte in enumerate(data[offset : offset + 4]):
+        value |= (byte & 0x7F) << 7 * index
+        if byte < 0x80:
+            return value, offset + index + 1
+    if len(data) - offset >= 4:
+        raise _malformed("a length has more than four bytes")
+    return None
+
+
+def take_packet(buffer: bytearray, body_bytes_max: int) -> Packet | None:
+    """Remove the first packet from the buffer and return it, or None if it is incomplete."""
+    length = _read_length(buffer, 1)
+    if length is None:
+        return None
+    size, start = length
+    if size > body_bytes_max:
+        raise too_large(size)
+    if len(buffer) < start + size:
+        return None
+    packet = Packet(buffer[0] >> 4, buffer[0] & 0x0F, bytes(buffer[start : start + size]))
+    del buffer[: start + size]
+    return packet
+
+
+def too_large(size: int) -> ProtocolError:
+    """Return the error for a message of this many bytes."""
+    return ProtocolError(Reason.PACKET_TOO_LARGE, f"a message of {size} bytes exceeds mqtt_max_message_size")
+
+
+def check_header(packet: Packet, version: Version) -> None:
+    """Raise ProtocolError for a packet that a client never sends to a server without subscriptions."""
+    if packet.kind == Kind.PUBLISH:
+        return
+    if packet.kind not in _FIXED_FLAGS:
+        raise ProtocolError(Reason.PROTOCOL_ERROR, f"unexpected packet of type {packet.kind}")
+    # 3.1 does not reserve the flags: it sets DUP on any packet that it sends again.
+    if version is not Version.V3_1 and packet.flags != _FIXED_FLAGS[Kind(packet.kind)]:
+        raise _malformed(f"a {Kind(packet.kind).name} packet has the flags {packet.flags}")
+    if packet.body and (packet.kind == Kind.PINGREQ or (packet.kind == Kind.DISCONNECT and version < Version.V5)):
+        raise _malformed(f"a {Kind(packet.kind).name} packet has a body")
+
+
+def read_version(packet: Packet) -> Version:
+    """Return the protocol version of a connection's first packet."""
+    reader = _Reader(packet.body)
+    if packet.kind != Kind.CONNECT or (name := reader.string()) not in _PROTOCOL_NAMES.values():
+        raise ProtocolError(Reason.PROTOCOL_ERROR, "the first packet is not an MQTT CONNECT")
+    level = reader.number(1)
+    for version, expected in _PROTOCOL_NAMES.items():
+        if (version, expected) == (level, name):
+            return version
+    raise ProtocolError(Reason.UNSUPPORTED_VERSION, f"protocol level {level} is not supported")
+
+
+def read_connect(packet: Packet, version: Version) -> Connect:
+    """Decode CONNECT. A will message is validated and dropped, because nothing can subscribe to it."""
+    reader = _Reader(packet.body)
+    reader.take(len(_PROTOCOL_NAMES[version]) + 3)
+    flags, keep_alive_s = reader.number(1), reader.number(2)
+    has_user, has_password, has_will, clean = (bool(flags & bit) for bit in (0x80, 0x40, 0x04, 0x02))
+    will_is_valid = flags & 0x18 != 0x18 if has_will else not flags & 0x38
+    if version is not Version.V3_1 and (flags & 0x01 or not will_is_valid):
+        raise _malformed(f"CONNECT has the invalid flags {flags:#04x}")
+    if version is Version.V3_1_1 and has_password and not has_user:
+        raise _malformed("CONNECT has a password but no user name")
+    properties, client_id = reader.properties(version), reader.string()
+    if has_will:
+        reader.properties(version)
+        reader.string()
+        reader.binary()
+    optional = version is Version.V3_1  # there the packet length takes precedence over the flags
+    user = reader.string() if has_user and not (optional and reader.at_end) else ""
+    password = reader.binary() if has_password and not (optional and reader.at_end) else b""
+    if not reader.at_end:
+        raise _malformed("CONNECT has bytes after its last field")
+    if _AUTHENTICATION_METHOD in properties:
+        raise ProtocolError(Reason.BAD_AUTHENTICATION_METHOD, "only user names and passwords are supported")
+    if not client_id and (version is Version.V3_1 or (version is Version.V3_1_1 and not clean)):
+        raise ProtocolError(Reason.INVALID_CLIENT_ID, "the client identifier is empty")
+    persists = bool(properties.get(_SESSION_EXPIRY)) if version is Version.V5 else not clean
+    return Connect(client_id, user, password.decode(errors="replace"), keep_alive_s, not clean, persists)
+
+
+def read_publish(packet: Packet, version: Version) -> Publish:
+    """Decode PUBLISH. The topic is validated and dropped: the payload names the device."""
+    qos = packet.flags >> 1 & 3
+    if qos == 3 or (not qos and packet.flags & _DUPLICATE and version is not Version.V3_1):
+        raise _malformed(f"PUBLISH has the invalid flags {packet.flags}")
+    reader = _Reader(packet.body)
+    topic, packet_id = reader.string(), reader.packet_id() if qos else 0
+    if _TOPIC_ALIAS in reader.properties(version):
+        raise ProtocolError(Reason.INVALID_TOPIC_ALIAS, "topic aliases are not supported")
+    if not topic or "#" in topic or "+" in topic:
+        raise ProtocolError(Reason.INVALID_TOPIC, "the topic of a message must not be empty or contain # or +")
+    return Publish(qos, packet_id, reader.rest())
+
+
+def read_release(packet: Packet, version: Version) -> int:
+    """Return the packet identifier of PUBREL."""
+    reader = _Reader(packet.body)
+    packet_id = reader.packet_id()
+    if version < Version.V5 and not reader.at_end:
+        raise _malformed("PUBREL has bytes after its packet identifier")
+    return packet_id
+
+
+def _encoded(kind: Kind, body: bytes = b"") -> bytes:
+    head, size = bytearray([kind << 4]), len(body)
+    while size >= 0x80:
+        head.append(size & 0x7F | 0x80)
+        size >>= 7
+    return bytes([*head, size]) + body
+
+
+PINGRESP = _encoded(Kind.PINGRESP)
+
+
+def accept(version: Version, session_present: bool, packet_bytes_max: int, assigned_id: str) -> bytes:
+    """Encode a successful CONNACK."""
+    body = bytes([session_present and version is not Version.V3_1, Reason.SUCCESS])
+    if version is Version.V5:
+        properties = bytes([_MAXIMUM_PACKET_SIZE]) + min(packet_bytes_max, 0xFFFF_FFFF).to_bytes(4)
+        if assigned_id:
+            properties += bytes([_ASSIGNED_ID]) + len(assigned_id).to_bytes(2) + assigned_id.encode()
+        body += bytes([len(properties)]) + properties
+    return _encoded(Kind.CONNACK, body)
+
+
+def refuse(version: Version, reason: Reason) -> bytes:
+    """Encode the CONNACK that refuses a connection. Empty if the version has no return code for the reason."""
+    if version is Version.V5:
+        return _encoded(Kind.CONNACK, bytes([0, reason, 0]))
+    return _encoded(Kind.CONNACK, bytes([0, _RETURN_CODES[reason]])) if reason in _RETURN_CODES else b""
+
+
+def disconnect(version: Version, reason: Reason) -> bytes:
+    """Encode the server's DISCONNECT. Empty before MQTT 5."""
+    return _encoded(Kind.DISCONNECT, bytes([reason, 0])) if version is Version.V5 else b""
+
+
+def acknowledge(version: Version, kind: Kind, packet_id: int, reason: Reason = Reason.SUCCESS) -> bytes:
+    """Encode PUBACK, PUBREC or PUBCOMP. Only MQTT 5 can carry the reason."""
+    return _encoded(kind, packet_id.to_bytes(2) + (bytes([reason]) if reason and version is Version.V5 else b""))
+
+
+def refuse_subscription(packet: Packet, version: Version) -> bytes:
+    """Encode the response to SUBSCRIBE or UNSUBSCRIBE. MQTT 3.1 has no failure code, so there QoS 0 is granted."""
+    reader, subscribes, filters = _Reader(packet.body), packet.kind == Kind.SUBSCRIBE, 0
+    head = reader.packet_id().to_bytes(2) + (b"\0" if version is Version.V5 else b"")
+    reader.properties(version)
+    while not reader.at_end or not filters:
+        topic_filter, options = reader.string(), reader.number(1) if subscribes else 0
+        if not topic_filter or options & 3 == 3 or options & (0xC0 if version is Version.V5 else 0xFC):
+            raise _malformed("a topic filter is empty or has invalid options")
+        filters += 1
+    if subscribes:
+        return _encoded(Kind.SUBACK, head + bytes([0 if version is Version.V3_1 else _SUBSCRIPTION_FAILED]) * filters)
+    return _encoded(Kind.UNSUBACK, head + (bytes([Reason.NO_SUBSCRIPTION]) * filters if version is Version.V5 else b""))

@@ -1,0 +1,76 @@
+"""The rules by which each dialect turns untyped values into a series type and into typed columns."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+
+from iotdb_cluster.columns import ClientType, Column
+from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.schema.cells import Cell, Faults, Moment, infer_cell, read_cells, read_each, read_value
+from iotdb_cluster.schema.inference import InferenceRules, Value, convert, infer_type, insert_failure
+from iotdb_cluster.schema.paths import path_does_not_exist
+
+
+@dataclass(frozen=True, slots=True)
+class Literals:
+    """One dialect's rules.
+
+    `infer` returns the type of the series that a value creates. `read` converts a column to a series' type.
+    `failure(device, faults, missing)` builds the error of a write: `faults` has the invalid cells by measurement, and
+    `missing` the measurements without a series, each with the reason if one is known.
+    """
+
+    infer: Callable[[str | int, InferenceRules], ClientType]
+    read: Callable[[Sequence[Cell], ClientType, Moment], tuple[Column, Faults]]
+    failure: Callable[[str, Mapping[str, Faults], Mapping[str, CallerError | None]], CallerError]
+
+
+def _current_failure(
+    device: str, faults: Mapping[str, Faults], missing: Mapping[str, CallerError | None]
+) -> CallerError:
+    """Name the causes of the first incomplete row, as Apache IoTDB 2.0 does."""
+    row = 0 if missing else min(min(rows) for rows in faults.values())
+    causes = {name: (cause or path_does_not_exist(f"{device}.{name}")).message for name, cause in missing.items()}
+    causes |= {name: rows[row] for name, rows in faults.items() if row in rows}
+    return CallerError(
+        Status.STORAGE_ENGINE_ERROR,
+        f"Fail to insert measurements [{', '.join(causes)}] caused by [{', '.join(causes.values())}]",
+    )
+
+
+def _legacy_failure(
+    device: str, faults: Mapping[str, Faults], missing: Mapping[str, CallerError | None]
+) -> CallerError:
+    if faults:
+        first = next(iter(faults.values()))
+        return insert_failure(list(faults), first[min(first)])
+    cause = next(filter(None, missing.values()), None)
+    return cause or path_does_not_exist(*(f"{device}.{name}" for name in missing))
+
+
+def _read_legacy(cells: Sequence[Cell], kind: ClientType, _: Moment) -> tuple[Column, Faults]:
+    return read_each(cells, kind, lambda cell: convert(str(cell), kind.kept))
+
+
+def _read_either(cells: Sequence[Cell], kind: ClientType, moment: Moment) -> tuple[Column, Faults]:
+    """Read each cell by the current rules or, if they reject it, by those of 0.12."""
+
+    def read(cell: str | int) -> Value:
+        try:
+            return read_value(cell, kind, moment)
+        except CallerError as error:
+            try:
+                value = convert(str(cell), kind.kept)
+            except CallerError:
+                raise error from None
+        # A BLOB is stored with one character per byte.
+        return value.decode("latin-1").encode() if isinstance(value, bytes) else value
+
+    return read_each(cells, kind, read)
+
+
+CURRENT_LITERALS = Literals(infer_cell, read_cells, _current_failure)
+LEGACY_LITERALS = Literals(lambda cell, rules: ClientType(infer_type(str(cell), rules)), _read_legacy, _legacy_failure)
+# For MQTT, whose devices cannot be told about an error: new series get current types, and either notation is stored.
+LENIENT_LITERALS = Literals(infer_cell, _read_either, _current_failure)

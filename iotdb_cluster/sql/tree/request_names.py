@@ -1,0 +1,65 @@
+"""Parses the paths and measurement names of requests that are not SQL: typed calls, REST bodies and MQTT messages.
+
+The result is the internal form that the SQL parsers produce (see `names`), so a name means the same series on every
+interface.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from enum import Enum, auto
+from functools import lru_cache
+
+from iotdb_cluster.columns import Shape, shape_of
+from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.sql.times import semantic_error
+from iotdb_cluster.sql.tree.names import needs_backquotes, node_of
+
+SHAPES_CACHED_MAX = 65_536
+_BACKQUOTED = r"`(?:``|[^`])+`"
+_NODE = re.compile(rf'{_BACKQUOTED}|"(?:[^"\\]|\\.)*"|[^.`]+', re.DOTALL)
+_PATH = re.compile(rf"(?:{_NODE.pattern})(?:\.(?:{_NODE.pattern}))*", re.DOTALL)
+_is_backquoted = re.compile(_BACKQUOTED).fullmatch
+
+
+class Quoting(Enum):
+    """How a request spells measurement names."""
+
+    REQUIRED = auto()  # as in current SQL: a name with special characters must be in backquotes
+    OPTIONAL = auto()  # backquotes are removed; any other name is taken literally
+    LEGACY = auto()  # as OPTIONAL, but `a.b` keeps its backquotes: clients before 1.0 have stored series of that name
+
+
+def parse_path(text: str) -> str:
+    """Return a path or pattern in internal form. Raises CallerError if its backquotes do not enclose whole nodes."""
+    if "`" not in text:
+        return text
+    if not _PATH.fullmatch(text):
+        raise CallerError(Status.PATH_ILLEGAL, f"{text} is not a legal path")
+    return ".".join(map(node_of, _NODE.findall(text)))
+
+
+def parse_measurements(names: Iterable[str], quoting: Quoting) -> tuple[str, ...]:
+    """Return the names as path nodes in internal form. Raises CallerError only if quoting is REQUIRED."""
+    return tuple([_parse_measurement(name, quoting) for name in names])
+
+
+def _parse_measurement(name: str, quoting: Quoting) -> str:
+    if quoting is Quoting.REQUIRED and name[:1] == name[-1:] == '"':
+        name = name[1:-1]
+    if _is_backquoted(name) and not (quoting is Quoting.LEGACY and "." in name and '"' not in name):
+        return node_of(name)
+    if quoting is Quoting.REQUIRED and needs_backquotes(name):
+        raise CallerError(Status.PATH_ILLEGAL, f"{name} is not a legal path: put the name in back quotes")
+    return f'"{name}"' if "." in name and '"' not in name else name
+
+
+@lru_cache(maxsize=SHAPES_CACHED_MAX)
+def parse_shape(shape: Shape, quoting: Quoting) -> Shape:
+    """Return the shape with its names in internal form. If quoting is REQUIRED, a duplicate name is an error."""
+    names = parse_measurements(shape.measurements, quoting)
+    if quoting is Quoting.REQUIRED and len(set(names)) < len(names):
+        duplicate = next(name for index, name in enumerate(names) if name in names[:index])
+        raise semantic_error(f"Insertion contains duplicated measurement: {duplicate}")
+    return shape if names == shape.measurements else shape_of(names, shape.types, shape.declared)
