@@ -141,6 +141,11 @@ class Metrics:
         yield _one("points_written_total", "Values inserted through this node", writer.points)
         yield _one("query_duration_seconds", "Queries up to their first rows, also those that failed", queries.took)
         yield _one("slow_queries_total", "Queries that took slow_query_threshold or longer", queries.slow.count)
+        budget = self._node.query_budget
+        yield _one("query_memory_bytes", "Memory that queries have reserved on this node", budget.reserved_bytes)
+        refusals: list[Sample] = [((setting,), count) for setting, count in budget.refusals.items()]
+        text = "Queries refused for memory, by the setting that they would exceed"
+        yield Metric("query_memory_refusals_total", text, refusals, ("setting",))
         yield _one(
             "queries_running",
             "Queries that run, or whose results clients have not read to the end",

@@ -21,6 +21,7 @@ from iotdb_cluster.query.tree.planner import ResultColumn, columns_of, finder, m
 from iotdb_cluster.query.tree.values import refuse
 from iotdb_cluster.releases import Release
 from iotdb_cluster.schema import join_path, split_device, split_path, takes
+from iotdb_cluster.sql.times import integer_of
 from iotdb_cluster.sql.tree.names import node_of, shown_path
 from iotdb_cluster.sql.tree.request_names import parse_path
 from iotdb_cluster.sql.tree.statements import Query, Target
@@ -99,7 +100,7 @@ def _placed(text: str, nodes: Sequence[str]) -> str:
     """A node, or name, with the nodes of the source in their places."""
 
     def node(match: re.Match[str]) -> str:
-        at = int(match[1])
+        at = integer_of(match[1]) or 0
         if at >= len(nodes):
             raise refuse(f"select into: the source has no node {at}: {join_path(nodes)}")
         return nodes[at]
