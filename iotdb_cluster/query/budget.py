@@ -21,6 +21,7 @@ from iotdb_cluster.limits import MIB, QUERY_MEMORY_BYTES, SMALL_QUERY_BYTES, SMA
 T = TypeVar("T")
 
 QUERY_KEY, NODE_KEY = "query_memory_mb", "node_query_memory_mb"
+DROP_BYTES = 64 * MIB
 COLUMN_OVERHEAD_BYTES = 300  # the Python objects of one column
 
 
@@ -32,13 +33,30 @@ class Limits(Protocol):
 
 
 class NodeBudget:
-    """The memory reserved by all queries of a node. `refusals` counts by the key whose limit was reached."""
+    """The memory reserved by all queries of a node. `refusals` counts by the key whose limit was reached.
+
+    `on_drop` is called when a query ends and `DROP_BYTES` or more have been released since the previous call.
+    """
 
     def __init__(self) -> None:
         self.reserved_bytes = 0
         self.peak_bytes = 0
         self.refusals = {QUERY_KEY: 0, NODE_KEY: 0}
         self.lock = counter_lock()
+        self.on_drop: Callable[[], None] = lambda: None
+        self._high_bytes = 0  # since the last `on_drop`
+
+    def add(self, size: int) -> None:
+        """Change the total; the caller holds `lock`."""
+        self.reserved_bytes += size
+        if self.reserved_bytes > self._high_bytes:
+            self._high_bytes = self.reserved_bytes
+            self.peak_bytes = max(self.peak_bytes, self.reserved_bytes)
+
+    def report_drop(self) -> None:
+        if self._high_bytes - self.reserved_bytes >= DROP_BYTES:
+            self._high_bytes = self.reserved_bytes
+            self.on_drop()
 
 
 class Account:
@@ -69,8 +87,7 @@ class Account:
             if size > 0:
                 self._check(size, purpose)
             self.reserved_bytes += size
-            node.reserved_bytes += size
-            node.peak_bytes = max(node.peak_bytes, node.reserved_bytes)
+            node.add(size)
 
     def _check(self, size: int, purpose: str) -> None:
         needed, query_limit = self.reserved_bytes + size, self.limits.query_memory_bytes
@@ -114,8 +131,9 @@ class Account:
         """Release all reservations; later changes are ignored."""
         with self._node.lock:
             self._closed = True
-            self._node.reserved_bytes -= self.reserved_bytes
+            self._node.add(-self.reserved_bytes)
             self.reserved_bytes = 0
+        self._node.report_drop()
 
 
 _current: ContextVar[Account | None] = ContextVar("query account", default=None)

@@ -176,6 +176,21 @@ def test_idle_cursors_end_behind_a_busy_one() -> None:
     run_virtual(main, limit_s=2_000)
 
 
+def test_idle_cursors_end_early_while_query_memory_is_scarce() -> None:
+    async def main() -> None:
+        serving = Serving(0.001)
+        await serving.ask(messages.SCAN_PULL, await serving.opened())
+        await asyncio.sleep(10)
+        serving.points.expire()
+        assert serving.points.open_cursors == 1
+        assert serving.node.query_budget.reserved_bytes > 0
+        serving.node.settings.node_query_memory_bytes = serving.node.query_budget.reserved_bytes
+        serving.points.expire()
+        assert (serving.points.open_cursors, serving.node.query_budget.reserved_bytes) == (0, 0)
+
+    run_virtual(main)
+
+
 def test_a_client_that_leaves_results_open_ends_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("iotdb_cluster.cluster.serving.points.CURSORS_MAX", 10)
 

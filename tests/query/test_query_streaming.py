@@ -81,6 +81,15 @@ def test_order_by_with_a_limit_is_a_stable_top_k(naive: Any, limit: int) -> None
     assert table(database, text) == expected[2 : 2 + limit]
 
 
+@pytest.mark.parametrize("order", ["time", "time DESC", "time DESC, device DESC", "a"])
+def test_order_by_device_with_a_limit(naive: Any, order: str) -> None:
+    database, select = sparse(naive, 5), f"SELECT a, b FROM root.f.* ORDER BY {order}"
+    assert (
+        table(database, f"{select} LIMIT 9 OFFSET 3 ALIGN BY DEVICE")
+        == table(database, f"{select} ALIGN BY DEVICE")[3:12]
+    )
+
+
 def m4(points: Rows) -> Rows:
     return sorted({points[0], points[-1], min(points, key=lambda p: p[1]), max(points, key=lambda p: p[1])})
 

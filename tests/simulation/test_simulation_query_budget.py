@@ -105,6 +105,18 @@ def test_queries_stream_within_a_small_budget_or_are_refused(nodes: Cluster) -> 
     assert nodes.reserved() == 0
 
 
+def test_freed_memory_is_returned_to_the_system(nodes: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("iotdb_cluster.query.budget.DROP_BYTES", 3 * MIB)
+    trims: list[int] = []
+    coordinator = next(node for node in nodes.contexts if node.settings.address.host == NAMES[0])
+    vars(coordinator.world)["give_back"] = lambda: trims.append(1)
+    nodes.all_rows("SELECT count(v) FROM root.a.d")
+    assert (nodes.reserved(), trims) == (0, [])
+    nodes.all_rows(SORTED)
+    assert nodes.reserved() == 0
+    assert trims
+
+
 def test_the_data_group_refuses_strings_that_do_not_fit(nodes: Cluster) -> None:
     client = nodes.client(None)
     for time in range(12):

@@ -6,6 +6,7 @@ as the oldest of too many. Pulling from a cursor that has ended is an error, so 
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections import Counter, OrderedDict
 from collections.abc import Iterator
@@ -30,6 +31,8 @@ logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
 DECODE_INLINE_BYTES = 64 * 1024  # longer requests are decoded on a worker
+TRIM_DELAY_MS = 50
+SCARCE_IDLE_MS_MAX = 2_000  # while memory is scarce, idle cursors end early; the coordinator reopens them if needed
 _ONE_PULL = Pull((0,))
 
 
@@ -56,6 +59,19 @@ class PointServing:
         node.calls.serve(messages.SCAN_OPEN, self.open_scan)
         node.calls.serve(messages.SCAN_PULL, self.pull)
         node.calls.serve(messages.SCAN_CLOSE, self.close_scans)
+        self._trimming = False
+        node.query_budget.on_drop = self._trim_soon
+
+    def _trim_soon(self) -> None:
+        if not self._trimming:
+            self._trimming = True
+            self._node.tasks.start(self._trim())
+
+    async def _trim(self) -> None:
+        """Return the memory of large queries to the system once their buffers are freed; malloc would keep it."""
+        await asyncio.sleep(TRIM_DELAY_MS / 1000)
+        self._trimming = False
+        await self._node.world.workers.run(self._node.world.give_back)
 
     @property
     def open_cursors(self) -> int:
@@ -187,13 +203,17 @@ class PointServing:
         while len(self._ended) > CURSORS_MAX:
             self._ended.popitem(last=False)
 
+    @property
+    def _is_short_of_memory(self) -> bool:
+        return self._node.query_budget.reserved_bytes > self._node.settings.node_query_memory_bytes // 2
+
     def expire(self) -> None:
         """End cursors that are idle for too long, and one more where there are too many."""
         now = self._node.world.clock.monotonic_ms()
         for number, cursor in list(self._cursors.items()):
             if cursor.busy:
                 continue
-            if now - cursor.used_ms <= CURSOR_IDLE_MS_MAX:
+            if now - cursor.used_ms <= (SCARCE_IDLE_MS_MAX if self._is_short_of_memory else CURSOR_IDLE_MS_MAX):
                 break
             self._end(number)
         if len(self._cursors) >= CURSORS_MAX:

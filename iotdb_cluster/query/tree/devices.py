@@ -18,6 +18,7 @@ from iotdb_cluster.query.tree.plain import is_aggregation
 from iotdb_cluster.query.tree.planner import (
     columns_of,
     expressions_of,
+    has_call,
     header_of_kinds,
     key_value,
     match_all,
@@ -86,6 +87,11 @@ def _answers(query: Query, device: Part, columns: dict[Key, Kind]) -> bool:
     return any((one.item, one.name) in columns for one in device.columns)
 
 
+def _is_raw(query: Query) -> bool:
+    """Return whether no function is involved, which might depend on the order in which rows are read."""
+    return not any(map(has_call, expressions_of(query)))
+
+
 def _rows(query: Query, context: QueryContext, devices: list[Part], columns: dict[Key, Kind]) -> Operator:
     kinds = list(columns.values())
     layout = Layout(1, tuple(columns), (*(kind.type for kind in kinds), *_key_types(devices)))
@@ -96,7 +102,13 @@ def _rows(query: Query, context: QueryContext, devices: list[Part], columns: dic
         source = rows_of_parts(query, context, devices, layout, descending=descending)
     else:
         keys = _sort_keys(query.order, len(kinds))
-        source = Sort(rows_of_parts(query, context, devices, layout), keys, rows_wanted(query))
+        wanted, unlimited = rows_wanted(query), structs.replace(query, limit=None, offset=0)
+        if wanted is not None and keys[0].column is None and _is_raw(query):
+            # The times of one device are distinct, so only its first rows in this order can be in the result.
+            parts = rows_of_parts(query, context, devices, layout, descending=keys[0].descending, limit=wanted)
+        else:
+            parts = rows_of_parts(unlimited, context, devices, layout)
+        source = Sort(parts, keys, wanted)
     return Pick(source, range(len(kinds) + 1)) if len(source.types) > len(kinds) + 1 else source
 
 

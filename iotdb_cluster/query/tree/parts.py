@@ -12,7 +12,7 @@ from typing import TypeAlias
 from iotdb_cluster.columns import Column, DataType, RowBatch, TextColumn
 from iotdb_cluster.query.aggregation import STATES_MAX, windows_per_run
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
-from iotdb_cluster.query.operators import Memory, Operator, SlicedStage, rows_for_width
+from iotdb_cluster.query.operators import Limit, Memory, Operator, SlicedStage, rows_for_width
 from iotdb_cluster.query.plan import QueryContext
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.query.tree.aggregates import AggregateCall
@@ -107,12 +107,19 @@ class Layout:
 
 
 def rows_of_parts(
-    query: Query, context: QueryContext, parts: Sequence[Part], layout: Layout, *, descending: bool = False
+    query: Query,
+    context: QueryContext,
+    parts: Sequence[Part],
+    layout: Layout,
+    *,
+    descending: bool = False,
+    limit: int | None = None,
 ) -> Operator:
-    """All parts in their order, the rows of each in order of time."""
-    return _Chained(
-        [DataType.TEXT] * layout.labels + [*layout.types], _operators(query, context, parts, layout, descending)
-    )
+    """All parts in their order, the rows of each in order of time; at most `limit` rows of each."""
+    operators = _operators(query, context, parts, layout, descending)
+    if limit is not None:
+        operators = (Limit(operator, limit, 0) for operator in operators)
+    return _Chained([DataType.TEXT] * layout.labels + [*layout.types], operators)
 
 
 def _operators(

@@ -457,7 +457,7 @@ def prepare_by_time(query: Query, context: QueryContext) -> Steps[Plan]:
 
     def reread(count: int, time: int, columns: Sequence[int]) -> Operator:
         values = [held[index].value for index in columns]
-        if all(value.series is not None for value in values) and not _has_call(query.where):
+        if all(value.series is not None for value in values) and not has_call(query.where):
             condition = condition_of(query, find_condition)
             after = ((INT64_MIN, time - 1) if ordering.descending else (time + 1, INT64_MAX),)
             return raw_rows(
@@ -472,8 +472,8 @@ def prepare_by_time(query: Query, context: QueryContext) -> Steps[Plan]:
     return finish(query, header, source, ordering, held, reread)
 
 
-def _has_call(node: Expression | None) -> bool:
-    return node is not None and (isinstance(node, Call) or any(map(_has_call, children_of(node))))
+def has_call(node: Expression | None) -> bool:
+    return node is not None and (isinstance(node, Call) or any(map(has_call, children_of(node))))
 
 
 Selected: TypeAlias = tuple[Header, list[ResultColumn]]
