@@ -9,6 +9,7 @@ Without an account (tests, tools) nothing is limited.
 
 from __future__ import annotations
 
+import traceback
 from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, Protocol, TypeVar
@@ -75,6 +76,10 @@ class Account:
         token = _current.set(self)
         try:
             return work(*args)
+        except (CallerError, Abandoned) as error:
+            # The error may wait in a reference cycle for the garbage collector; its frames must not keep the buffers.
+            traceback.clear_frames(error.__traceback__)
+            raise
         finally:
             _current.reset(token)
 

@@ -7,6 +7,7 @@ kept while the budget has memory to spare. Otherwise a few rows are copied, and 
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator
+from functools import partial
 from itertools import chain
 
 import numpy as np
@@ -17,6 +18,7 @@ from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
 from iotdb_cluster.query.joining import concat_rows, row_sizes
 
 COPIED_BYTES = 32 * MIB  # of all devices of a scan whose pages are not kept
+PAGE_BYTES_MAX = 32 * MIB  # storage ends a page at this size
 DECODINGS_MAX = 8  # of one page, if the copies fit
 
 
@@ -26,7 +28,9 @@ def device_batches(
     """Yield the rows of `read(low, high)`, which gives batches of at most `batch_rows` rows, in a scan of `devices`."""
     with Reservation("the pages of a scan") as reservation:
         while low <= high:
-            copied = yield from _while_pages_fit(read(low, high), reservation, devices)
+            copied = yield from _while_pages_fit(
+                read(low, high), reservation, devices, partial(_page_bytes, ascending, batch_rows)
+            )
             if copied is None:
                 return
             reservation.resize(batch_bytes(copied))
@@ -37,11 +41,11 @@ def device_batches(
 
 
 def _while_pages_fit(
-    batches: Iterator[RowBatch], reservation: Reservation, devices: int
+    batches: Iterator[RowBatch], reservation: Reservation, devices: int, estimate: Callable[[RowBatch], int]
 ) -> Generator[RowBatch, None, RowBatch | None]:
     """Yield batches until a page cannot be kept, then return a copy of the next rows; None at the end."""
     for rows in batches:
-        page_bytes = _page_bytes(rows)
+        page_bytes = estimate(rows)
         if not reservation.resize_if_spare(page_bytes):
             size = min(max(page_bytes // DECODINGS_MAX, rows.nbytes), scaled(COPIED_BYTES) // devices)
             return _copied(chain([rows], batches), size)
@@ -62,12 +66,14 @@ def _copied(batches: Iterator[RowBatch], size: int) -> RowBatch:
     return rows[np.arange(len(rows))]
 
 
-def _page_bytes(rows: RowBatch) -> int:
-    """Estimate the size of the page of which the batch is a view."""
+def _page_bytes(ascending: bool, batch_rows: int, rows: RowBatch) -> int:
+    """Estimate the size of the page that the batch came from."""
     values = rows.columns[0].values
     cells = values.offsets if isinstance(values, TextColumn) else values
     page_rows = min(max(_base_length(rows.times), _base_length(cells)), COMPACTED_PAGE_ROWS)
-    return batch_bytes(rows) + rows.nbytes * max(0, page_rows - len(rows)) // len(rows)
+    if not ascending and 2 * len(rows) >= batch_rows:  # a reversed batch is a copy, which does not show its page
+        page_rows = COMPACTED_PAGE_ROWS
+    return batch_bytes(rows) + min(rows.nbytes * max(0, page_rows - len(rows)) // len(rows), PAGE_BYTES_MAX)
 
 
 def _base_length(array: Array) -> int:
