@@ -67,8 +67,7 @@ class Expiry:
         if not state.ttl_rules or state.level < EXPIRE_PATHS_LEVEL or clock is None:
             self._by_path[group.id] = {}
             return
-        rules, store = TtlRules.load(state.ttl_rules), self._node.machines[group.id].data.store
-        known, current = self._by_path[group.id], {}
+        rules, known, current = TtlRules.load(state.ttl_rules), self._by_path[group.id], {}
         for number, units in self._units(group).items():
             database = state.storage_group(number)
             if database is None or not group.leads:
@@ -77,7 +76,8 @@ class Expiry:
             if paths is None or not paths.follows(ttl, rules):
                 paths = await self._node.world.workers.run(PathExpiry, database.path, ttl, rules)
             current[number] = paths
-            if group.leads:
+            if group.leads:  # the replica may have been closed or replaced meanwhile
+                store = self._node.machines[group.id].data.store
                 await paths.refresh(self._node.world.workers, store, units, partial(self._node.valid_from, clock))
         self._by_path[group.id] = current
 

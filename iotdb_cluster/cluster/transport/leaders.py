@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import TypeAlias, TypeVar
 
@@ -113,7 +114,7 @@ class Leaders:
         self.members = members
         self._hints: dict[int, int] = {}
         self._suspects: set[int] = set()
-        self._running: dict[int, dict[_Attempt, None]] = {}  # by group: attempts in progress
+        self._running: dict[int, dict[_Attempt, None]] = defaultdict(dict)  # by group: attempts in progress
         self._pausing: dict[int, dict[asyncio.Future[None], None]] = {}  # by group: requests waiting for a leader, FIFO
         self.response_times = ResponseTimes(world)
 
@@ -215,9 +216,8 @@ class Leaders:
             else:
                 try:
                     if repeatable:
-                        running = self._running.setdefault(group, {})
-                        patience_ms = min(search_ms, SUSPECT_MS) if self._is_doubtful(group, node) else search_ms
-                        answer = await self._attempt(node, attempt, deadline, running, patience_ms)
+                        limit_ms = min(search_ms, SUSPECT_MS) if self._is_doubtful(group, node) else search_ms
+                        answer = await self._attempt(node, attempt, deadline, self._running[group], limit_ms)
                     else:
                         answer = await attempt(node, deadline)
                     self._hints[group] = node

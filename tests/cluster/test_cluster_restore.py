@@ -1,0 +1,143 @@
+"""Restores in simulated clusters: nothing expires and no continuous query runs until a restore is verified."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from iotdb_cluster.cluster.maintenance import Contents
+from iotdb_cluster.cluster.operations.restore_metadata import INCOMPLETE, MetadataRestore
+from iotdb_cluster.data import DataGroup
+from iotdb_cluster.meta import MetaState
+from iotdb_cluster.simulation import SimulatedDisk
+from iotdb_cluster.simulation.client import SimulatedClient
+from iotdb_cluster.simulation.nodes import CLIENT_PORT
+from iotdb_cluster.world import read_file, replace_file
+from tests.cluster.trial import Trial
+
+POINTS = 50
+SETTINGS = {"replication": 1, "partition_interval_ms": 604_800_000, "memtable_flush_age_ms": 500}
+Files = dict[str, bytes]
+
+
+def client(trial: Trial) -> SimulatedClient:
+    return SimulatedClient(trial.world, "node1", CLIENT_PORT, version="V_1_0")
+
+
+def execute(trial: Trial, *statements: str) -> None:
+    session = client(trial)
+    for statement in statements:
+        trial.run(session.execute(statement))
+
+
+def run_job(trial: Trial, name: str) -> dict[str, Any]:
+    job = trial.ask(1, name, directory="/backup")
+    while not job["ended"]:
+        trial.simulation.run_until(200)
+        job = trial.ask(1, "job")
+    return job
+
+
+def files_below(disk: SimulatedDisk, directory: str) -> Iterator[tuple[str, bytes]]:
+    for name in disk.list(directory):
+        try:
+            yield f"{directory}/{name}", read_file(disk, f"{directory}/{name}")
+        except IsADirectoryError:
+            yield from files_below(disk, f"{directory}/{name}")
+
+
+@pytest.fixture(scope="module")
+def backup() -> Files:
+    """A backup in which all points of `aged` are past their TTL; `keep` has the TTL INF."""
+    with Trial(1, nodes=1, **SETTINGS) as trial:
+        rows = ", ".join(f"({time}, {time}.5)" for time in range(POINTS))
+        execute(
+            trial,
+            *(f"INSERT INTO root.a.{device}(time, v) VALUES {rows}" for device in ("keep", "aged")),
+            "CREATE DEVICE TEMPLATE meter ALIGNED (volt FLOAT)",
+            "SET DEVICE TEMPLATE meter TO root.a.meters",
+            "CREATE TIMESERIES USING DEVICE TEMPLATE ON root.a.meters.m1",
+            "CREATE USER anna 'secret12'",
+            "GRANT READ_DATA ON root.a.** TO USER anna WITH GRANT OPTION",
+            "CREATE CQ c BEGIN SELECT count(v) INTO root.a.out(n) FROM root.a.keep GROUP BY(10s) END",
+            "SET TTL TO root.a.keep INF",
+            "SET TTL TO root.a 86400000",
+        )
+        assert not run_job(trial, "backup")["failure"]
+        return dict(files_below(trial.disk(1), "/backup"))
+
+
+def target_with(backup: Files, nodes: int = 1) -> Trial:
+    trial = Trial(2, nodes=nodes, **SETTINGS)
+    for node in trial.simulation.nodes.values():
+        node.clock.jump(60_000)  # windows of the continuous query are due
+    for path, data in sorted(backup.items()):
+        trial.disk(1).make_directories(path.rpartition("/")[0])
+        replace_file(trial.disk(1), path, data)
+    return trial
+
+
+def stored_devices(trial: Trial) -> set[str]:
+    """Return the devices that have points in storage, whether or not a TTL hides them."""
+    groups: list[DataGroup] = [machine.data for node in trial.numbers for machine in trial.machines(node).values()]
+    devices = set()
+    for group in groups:
+        for unit in group.store.units():
+            with group.store.reader(unit) as reader:
+                devices |= {device for device, _, _ in reader.series()}
+    return devices
+
+
+def progress(state: MetaState) -> int:
+    return state.continuous.all()[0].done
+
+
+def test_an_interrupted_restore_holds_expiry_and_queries_and_resumes(
+    backup: Files, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source = MetaState.load(backup["/backup/meta"])
+    with target_with(backup, nodes=3) as trial:
+        with monkeypatch.context() as patch:
+            patch.setattr(Contents, "digests", lambda _: asyncio.Event().wait())
+            trial.ask(1, "restore", directory="/backup")
+            trial.until(lambda: len(trial.state().continuous) == 1)
+            trial.crash(1, power_cut=False)
+        trial.restart(1)
+        trial.until_serving()
+        trial.simulation.run_until(12_000)
+        assert stored_devices(trial) == {"root.a.keep", "root.a.aged"}
+        assert trial.state().export() == source.export()
+        assert INCOMPLETE in trial.ask(2, "status")["warnings"]
+        trial.disk(2).make_directories("/other")
+        trial.ask(2, "backup", directory="/other")
+        trial.simulation.run_until(500)
+        assert "incomplete" in trial.ask(2, "job")["failure"]
+
+        job = run_job(trial, "restore")
+        assert (job["failure"], job["result"]["equal"], job["result"]["points"]) == ("", True, 2 * POINTS)
+        assert [job["result"][key] for key in ("users", "templates", "continuous_queries")] == [1, 1, 1]
+        assert INCOMPLETE not in trial.ask(2, "status")["warnings"]
+        trial.until(lambda: progress(trial.state()) > progress(source))
+        trial.until(lambda: "root.a.aged" not in stored_devices(trial))
+        assert trial.run(client(trial).points("root.a.keep.v")) == {time: time + 0.5 for time in range(POINTS)}
+
+
+def test_missing_metadata_fails_the_verification(backup: Files, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(MetadataRestore, "install_definitions", lambda _: asyncio.sleep(0))
+    with target_with(backup) as trial:
+        failure = run_job(trial, "restore")["failure"]
+        for item in ("template meter", "database root.a", "TTL rule root.a.keep", "continuous query c"):
+            assert item in failure
+        assert trial.state().restoring
+
+
+def test_a_ttl_of_the_target_that_the_backup_lacks_is_refused(backup: Files) -> None:
+    with target_with(backup) as trial:
+        execute(trial, "SET TTL TO root.** 1000")
+        assert "UNSET TTL" in run_job(trial, "restore")["failure"]
+        assert not trial.state().restoring
+        execute(trial, "UNSET TTL FROM root.**")
+        assert run_job(trial, "restore")["result"]["equal"]

@@ -1,0 +1,27 @@
+"""The log entries of cluster level 4, byte for byte: nodes replay them after an upgrade."""
+
+from iotdb_cluster.data import ExpirePaths, Header, decode, encode
+from iotdb_cluster.meta import commands
+from iotdb_cluster.requests import NO_REQUEST
+
+
+def test_expire_paths() -> None:
+    body = ExpirePaths("a.+", -7, (-1, 3))
+    entry = encode(Header(NO_REQUEST), body)
+    assert entry == b"\x01\x14" + bytes(54) + b'\x01\0\0\0\x31{"before":-7,"partitions":[-1,3],"pattern":"a.+"}'
+    assert decode(entry).body == body
+
+
+def test_restore_commands() -> None:
+    assert [
+        command[5:]
+        for command in (
+            commands.begin_restore(NO_REQUEST, "b"),
+            commands.restore_items(NO_REQUEST, 4, {"TTL rule": {"root.**": 5}}),
+            commands.finish_restore(NO_REQUEST, 4),
+        )
+    ] == [
+        b'{"backup":"b","kind":"begin_restore","request":[0,0,0,0],"v":1}',
+        b'{"attempt":4,"items":{"TTL rule":{"root.**":5}},"kind":"restore_items","request":[0,0,0,0],"v":1}',
+        b'{"attempt":4,"kind":"finish_restore","request":[0,0,0,0],"v":1}',
+    ]
