@@ -8,7 +8,6 @@ the bytes on the wire.
 
 from iotdb_cluster.raft.config import Config
 from iotdb_cluster.raft.fast_path import COMMITTED, NEEDS_READY, NOTICE, REFUSED, TAKEN, UNORDERED
-from iotdb_cluster.raft.leader import step_down
 from iotdb_cluster.raft.membership import ChangeRefused, Configuration
 from iotdb_cluster.raft.memory import MemoryLog
 from iotdb_cluster.raft.message import (
@@ -92,5 +91,4 @@ __all__ = [
     "decode_message",
     "encode_conf_change",
     "encode_message",
-    "step_down",
 ]

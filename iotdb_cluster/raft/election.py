@@ -24,7 +24,10 @@ def hup(core: Core, *, pre: bool, context: bytes = b"") -> None:
 
 
 def ordered_timeout(core: Core, busy: bool) -> int:
-    """Return an election timeout by this voter's place after the leader in the order of ids; the longest if `busy`."""
+    """Return an election timeout by this voter's place after the leader, in the order of ids.
+
+    Voters that campaign one after another do not split the vote. One that is `busy` gets the longest timeout.
+    """
     voters, ticks = core.configuration.voters, core.config.election_tick
     place = (bisect(voters, core.id) - bisect(voters, core.leader) - 1) % len(voters)
     return 2 * ticks if busy else min(2 * ticks, ticks + 1 + GONE_TICKS * place)

@@ -63,11 +63,6 @@ def _step_member_event(core: Core, message: Message) -> None:
         _transfer(core, message.source, progress)
 
 
-def step_down(core: Core) -> None:
-    """Become a follower in the same term; the others hold an election once the heartbeats stop."""
-    core.become_follower(core.term, NO_NODE)
-
-
 def _check_quorum(core: Core) -> None:
     if not core.quorum_active():
         core.become_follower(core.term, NO_NODE)

@@ -265,9 +265,7 @@ class RawNode:
     def leader_is_gone(self, busy: bool) -> None:
         """On a follower: the leader's process has ended; vote for others, and hold an election soon.
 
-        This only moves the election timer forward, so safety does not depend on it. The voters start their elections
-        one after another, in the order of ids from the leader's on, so that they do not split the votes. One that is
-        `busy` leaves the others an election timeout. What this replica has promised still counts.
+        This only moves the election timer forward, so safety does not depend on it. Promises still count.
         """
         raft = self.core
         if raft.election_elapsed >= raft.config.election_tick or not raft.promotable:
@@ -386,6 +384,10 @@ class RawNode:
     def transfer_leader(self, target: int) -> None:
         """Transfer leadership; proposals are dropped until the target leads or an election timeout has passed."""
         self.core.step(Message(MessageType.TRANSFER_LEADER, source=target))
+
+    def step_down(self) -> None:
+        """On a leader: become a follower in the same term; the others hold an election once the heartbeats stop."""
+        self.core.become_follower(self.core.term, NO_NODE)
 
     def entries_read(self) -> None:
         """Entries that the log refused as `NotInMemory` can be read now: go on applying and sending them."""

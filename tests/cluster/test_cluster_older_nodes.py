@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
-from iotdb_cluster.cluster.serving import schema
 from iotdb_cluster.cluster.transport import messages
 from iotdb_cluster.cluster.transport.methods import Method
 from iotdb_cluster.errors import CallerError
@@ -17,7 +18,7 @@ from tests.cluster.trial import Trial
 def mixed_cluster(monkeypatch: pytest.MonkeyPatch, level: int) -> tuple[Trial, int, int]:
     """Return a cluster whose nodes registered with this level, the leader of root.a's schema, and another node."""
     monkeypatch.setattr("iotdb_cluster.cluster.membership.registration.LEVEL", level)
-    trial = Trial(1)
+    trial = Trial(1, replication=1)  # so that the other node cannot read a replica of its own
     trial.execute("INSERT INTO root.a.d(timestamp, v) VALUES (1, 1.5)")
     state = trial.state()
     leader = trial.leader(state.owner_of_slot(state.slot_map.schema_slot_of("root.a"))[0].id)
@@ -49,10 +50,9 @@ def test_what_an_older_node_does_not_know_names_the_upgrade(unknown: str, monkey
         monkeypatch.setattr(Method, "names", Method.names - {messages.SCHEMA.name})
     trial, leader, other = mixed_cluster(monkeypatch, LEVEL - 1)
     with trial:
-        if unknown == "request":
-            monkeypatch.delitem(schema._QUESTIONS, "selected series")
-        elif unknown == "response":
-            monkeypatch.setattr(schema, "_answered", lambda *_: {"another": "form"})
-        asked = messages.SchemaQuestion(1, "weak", "selected series", [])
+        calls = trial.nodes[leader].context.calls
+        if unknown == "response":
+            calls.serve(messages.SCHEMA, lambda *_: asyncio.sleep(0, {"another": "form"}))
+        asked = messages.SchemaQuestion(leader, "weak", "a future request" if unknown == "request" else "series", [])
         with pytest.raises(CallerError, match=f"node {leader} runs an older release.*finish the upgrade"):
             trial.run(trial.nodes[other].context.ask(leader, messages.SCHEMA, asked, 1_000))

@@ -40,7 +40,6 @@ from iotdb_cluster.raft import (
     Ready,
     UnknownPeer,
     decode_conf_change,
-    step_down,
 )
 from iotdb_cluster.world import World
 
@@ -331,7 +330,7 @@ class Driver:
         """Give up leadership without a successor."""
         self.timers.touch(group)
         if group.leads:
-            step_down(group.raw.core)
+            group.raw.step_down()
             self.wake(group)
 
     # --- time ---------------------------------------------------------------------------------------------------------
