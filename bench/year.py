@@ -14,12 +14,13 @@ import base64
 import http.client
 import json
 import time
-from typing import Any
 
 import numpy as np
 
 from iotdb_cluster.columns import ClientType, Column, DataType, Tablet, client_shape
+from iotdb_cluster.releases import Release
 from iotdb_cluster.tools.cli_connection import Connection
+from iotdb_cluster.tools.import_session import RETRY_S_DEFAULT, ImportSession
 from iotdb_cluster.tools.tablets import TabletSender
 
 DAY_S, START_S, WINDOWS, QUESTIONS = 86_400, 1_735_689_600, 1_000, 7  # from 2025-01-01
@@ -36,17 +37,16 @@ def day(number: int) -> Tablet:
 
 
 def load(port: int, days: int) -> None:
-    def answered(number: Any, failed: Any) -> None:
-        if failed is not None:
-            raise SystemExit(f"day {number}: {failed.code} {failed.message}")
+    def connect() -> Connection:
+        connection = Connection("127.0.0.1", port)
+        connection.open("root", "root", "UTC", Release.V1_0)
+        return connection
 
-    connection = Connection("127.0.0.1", port)
-    connection.open("root", "root", "UTC")
-    sender = TabletSender(connection, answered)
-    for number in range(days):
-        sender.put(number, day(number))
-    sender.finish()
-    connection.close()
+    session = ImportSession(connect, RETRY_S_DEFAULT)
+    for number, rejections in TabletSender(session).send((number, [day(number)]) for number in range(days)):
+        if rejections:
+            raise SystemExit(f"day {number}: {rejections[0].reason}")
+    session.disconnect()
 
 
 def ask(port: int, days: int) -> list[float]:

@@ -1,16 +1,21 @@
-"""Files as people have them, and files for people: read, decided, converted, written. This room knows no server.
+"""Reads and writes data files. This package does not talk to a server.
 
-`plan_of(source, options)` reads a file once and decides everything, or raises `Unclear` with the question; `converted`
-makes tablets of its blocks.
+`plan_of` reads a file and decides how to import it, or raises `Unclear` with the option that is needed. `agreed` aligns
+the plans of one command, `Overwrites` checks them for values that would replace each other, and `converted` turns each
+part of a file into tablets.
 """
 
 from __future__ import annotations
 
 from iotdb_cluster.files.ahead import ahead
+from iotdb_cluster.files.conflicts import explain
 from iotdb_cluster.files.convert import Batch, Refusal, converted
+from iotdb_cluster.files.counts import Counts
 from iotdb_cluster.files.describe import describe
 from iotdb_cluster.files.options import TIME_FORMATS, Options, Unclear
-from iotdb_cluster.files.plan import Known, Plan, agreed, plan_of
+from iotdb_cluster.files.overwrites import Overwrites
+from iotdb_cluster.files.plan import Known, Plan, agreed, nothing_known
+from iotdb_cluster.files.planning import plan_of
 from iotdb_cluster.files.sources import Source, sources_of, text_of
 from iotdb_cluster.files.tables import Part
 from iotdb_cluster.files.write import FORMATS, Field, Style, Writer, packed, writer_of
@@ -19,9 +24,11 @@ __all__ = [
     "FORMATS",
     "TIME_FORMATS",
     "Batch",
+    "Counts",
     "Field",
     "Known",
     "Options",
+    "Overwrites",
     "Part",
     "Plan",
     "Refusal",
@@ -33,6 +40,8 @@ __all__ = [
     "ahead",
     "converted",
     "describe",
+    "explain",
+    "nothing_known",
     "packed",
     "plan_of",
     "sources_of",

@@ -1,223 +1,229 @@
-"""Blocks of a file to tablets, whole columns at once; records that cannot be stored as they are come out with why."""
+"""Converts a part of a file to tablets, column by column, and accounts for every value in it."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from itertools import pairwise
+from typing import NamedTuple
 
 import numpy as np
 import pyarrow.compute as pc
 
-from iotdb_cluster.columns import BoolArray, Column, DataType, Int64Array, Tablet, shape_of
-from iotdb_cluster.errors import CallerError
-from iotdb_cluster.files.names import is_path, legal_node, legal_path, named
-from iotdb_cluster.files.plan import Known, Plan, Target
+from iotdb_cluster.columns import BoolArray, ClientType, Column, Int64Array, Tablet, client_shape
+from iotdb_cluster.errors import check
+from iotdb_cluster.files.cells import typed_cells
+from iotdb_cluster.files.counts import Counts
+from iotdb_cluster.files.plan import Destination, Known, Plan
 from iotdb_cluster.files.records import Cells, unmarked
-from iotdb_cluster.files.survey import joined
-from iotdb_cluster.files.times import moments_of
-from iotdb_cluster.files.values import Reading, column_of, texts_of
+from iotdb_cluster.files.tables import Part
+from iotdb_cluster.files.tags import Groups, group_rows
+from iotdb_cluster.files.values import flags, trimmed
+from iotdb_cluster.limits import INSERTED_TIME_MS_MAX
+from iotdb_cluster.precision import PER_MS
+from iotdb_cluster.sql.tree import shown_path
 
 TABLET_ROWS = 250_000
 TABLET_COLUMNS = 1_000
+REASON_CELL_CHARS_MAX = 200
+# The values of a part that a later value replaces: row numbers, by target number.
+Replaced = dict[int, Int64Array]
 
 
 class Refusal(NamedTuple):
-    """A record that is not stored."""
+    """A record of which at least one value is not stored."""
 
     line: int
     reason: str
     record: str
 
 
+class Origin(NamedTuple):
+    """Where the values of a tablet come from: its rows in the part, and the target of each column."""
+
+    rows: Int64Array
+    targets: tuple[int, ...]
+
+
 @dataclass(slots=True)
 class Batch:
-    """What becomes of a block; `points` are those that the tablets leave in the database."""
+    """The tablets of a part. `counts.stored` assumes that the server accepts them; `reject` corrects it."""
 
-    reasons: _Reasons
+    part: Part
+    cells: Cells
+    is_refused: BoolArray
+    rows: int = 0  # that are not blank
+    counts: Counts = field(default_factory=Counts)
     tablets: list[Tablet] = field(default_factory=list)
-    places: list[Int64Array] = field(default_factory=list)  # of each tablet: which rows of the block it has
-    rows: int = 0
-    points: int = 0
+    origins: list[Origin] = field(default_factory=list)
+    _refusals: dict[int, Refusal] = field(default_factory=dict)
 
     @property
     def refused(self) -> list[Refusal]:
-        """In the order of the file."""
-        return self.reasons.all()
+        """The refused records in the order of the file, each with its first reason."""
+        return sorted((self._refusals[record] for record in sorted(self._refusals)), key=lambda refusal: refusal.line)
 
-    def refuse(self, number: int, why: str, measurements: Sequence[str]) -> None:
-        """The server did not take these columns of a tablet."""
-        tablet, rows = self.tablets[number], self.places[number]
-        bad = np.zeros(len(self.reasons.bad), np.bool_)
-        bad[rows] = True
-        lost = [
-            column
-            for name, column in zip(tablet.shape.measurements, tablet.columns, strict=True)
-            if name in measurements
-        ]
-        self.points -= sum(int(column.mask().sum()) for column in lost)
-        self.rows -= int(np.count_nonzero(bad & ~self.reasons.bad))
-        self.reasons.add(bad, f"Line '{{line}}': {why}")
+    def refuse_record(self, record: int, reason: str) -> None:
+        line, text = self.part.record(record)
+        self._refusals[record] = Refusal(line, f"Line '{line}'{reason}", text)
 
+    def refuse_rows(self, rows: Int64Array, reason: Callable[[int], str]) -> None:
+        """`reason` gives the text that follows the line number, for a row."""
+        for row in rows[~self.is_refused[rows]].tolist():
+            self.refuse_record(self.cells.record_of(row), reason(row))
+        self.is_refused[rows] = True
 
-class _Reasons:
-    """Why rows of a block are refused: the first reason of each."""
-
-    def __init__(self, block: Any, cells: Cells) -> None:
-        self._block = block
-        self._cells = cells
-        self._found: dict[int, Refusal] = {}
-        self.bad = np.zeros(len(cells.columns[0]), np.bool_)
-        for row, fields in cells.broken:
-            line, record = block.record(row)
-            self._found[row] = Refusal(
-                line, f"Line '{line}': {fields} fields where the head has {len(cells.columns)}", record
-            )
-
-    def add(self, rows: BoolArray, text: str, place: int | None = None) -> None:
-        """`text` may name {line} and {cell}, the cell of that column."""
-        for row in np.flatnonzero(rows & ~self.bad).tolist():
-            record_row = self._cells.record_of(row)
-            line, record = self._block.record(record_row)
-            cell = "" if place is None else str(unmarked(self._cells.columns[place])[row].as_py() or "")
-            self._found[record_row] = Refusal(line, text.replace("{line}", str(line)).replace("{cell}", cell), record)
-        self.bad |= rows
-
-    def all(self) -> list[Refusal]:
-        return [self._found[row] for row in sorted(self._found)]
+    def reject(self, tablet: int, rows: Int64Array, reason: str) -> None:
+        """Record that the server permanently rejected these non-null values of a tablet."""
+        self.counts.stored -= len(rows)
+        self.counts.rejected += len(rows)
+        self.refuse_rows(self.origins[tablet].rows[rows], lambda _: f": {reason}")
 
 
-def converted(plan: Plan, block: Any, known: Known) -> Batch:
-    """Everything that the block holds."""
-    cells = block.cells(plan.layout.width)
-    reasons = _Reasons(block, cells)
-    texts = joined([cells.columns[at] for at in plan.time], [plan.layout.names[at] for at in plan.time])
-    times, right = moments_of(texts, plan.rule)
-    blank = _blank(cells) if not right.all() else np.zeros(len(right), np.bool_)
-    if not right.all():
-        title = " ".join(plan.layout.names[at] for at in plan.time)
-        reasons.add(~right & ~blank, f"Line '{{line}}', column '{title}': '{{cell}}' is no time", plan.time[0])
-    batch = Batch(reasons)
-    if plan.device is None:
-        columns = {target: _column(cells, target, target.kind, reasons, target.path) for target in plan.targets}
-        kept = None if not (reasons.bad | blank).any() else ~(reasons.bad | blank)
-        by_device: dict[str, list[Target]] = {}
-        for target in plan.targets:
-            by_device.setdefault(target.device, []).append(target)
-        for device, targets in by_device.items():
-            _add(batch, device, targets, times, [columns[target] for target in targets], kept)
-    else:
-        _by_device(plan, plan.device, cells, times, reasons, blank, known, batch)
-    batch.rows = int(np.count_nonzero(~(reasons.bad | blank)))
+def converted(plan: Plan, part: Part, known: Known, replaced: Replaced | None = None) -> Batch:
+    """Convert a part. A row with an invalid time, tag or value is refused as a whole."""
+    cells = part.cells(plan.layout.width)
+    batch = Batch(part, cells, np.zeros(len(cells.columns[0]), np.bool_))
+    groups = group_rows(cells, plan.tags.places, formulas=plan.formulas)
+    times, has_time, _ = plan.clock.read(cells, groups, plan.positions.get(part.line, {}))
+    present = np.ones(len(times), np.bool_) if has_time.all() else ~_blank(cells)
+    _refuse_times(plan, batch, times, has_time, present)
+    routes = [plan.destinations(key, known) for key in groups.keys]
+    untagged = np.array([route is None for route in routes], np.bool_)[groups.codes]
+    names = ", ".join(plan.layout.names[place] for place in plan.tags.places)
+    batch.refuse_rows(
+        np.flatnonzero(untagged & present),
+        lambda row: f": '{', '.join(groups.keys[groups.codes[row]])}' in {names} does not name a series",
+    )
+    columns, filled = _columns(plan, batch, groups, routes, untagged)
+    kept = present & ~batch.is_refused
+    _count(plan, batch, present, filled)
+    for target, rows in (replaced or {}).items():
+        _drop_replaced(batch, columns, target, rows[kept[rows] & filled[target][rows]])
+    order = np.flatnonzero(kept)
+    if len(routes) > 1:
+        order = order[np.argsort(groups.codes[order], kind="stable")]
+    bounds = np.flatnonzero(np.diff(groups.codes[order], prepend=-1, append=-1)).tolist()
+    for start, stop in pairwise(bounds):
+        by_device: dict[str, list[Destination]] = {}
+        for destination in routes[groups.codes[order[start]]] or ():
+            by_device.setdefault(destination.device, []).append(destination)
+        for destinations in by_device.values():
+            _add_tablets(batch, destinations, times, columns, order[start:stop])
+    check(batch.counts.is_balanced, "the values of line %d and later do not add up: %s", part.line, batch.counts)
     return batch
 
 
 def _blank(cells: Cells) -> BoolArray:
-    """Rows without any value, as spreadsheets leave them below a table."""
+    """Find rows in which every cell is empty, as spreadsheets leave them below a table."""
     blank = np.ones(len(cells.columns[0]), np.bool_)
     for column in cells.columns:
-        empty = pc.equal(pc.utf8_trim_whitespace(unmarked(column)), "")
-        blank &= np.asarray(pc.fill_null(empty, True).to_numpy(zero_copy_only=False), np.bool_)
+        blank &= ~flags(pc.not_equal(trimmed(column), ""))
     return blank
 
 
-def _column(cells: Cells, target: Target, kind: DataType, reasons: _Reasons, path: str) -> Column:
-    column, wrong = column_of(cells.columns[target.place], kind, target.reading)
-    if wrong is not None and wrong.any():
-        reasons.add(wrong, f"Line '{{line}}', column '{path}': '{{cell}}' can't convert to '{kind.name}'", target.place)
-    return column
+def _cell_texts(column: object) -> Callable[[int], str]:
+    """Return a function that gives a cell as one short line for a message."""
+    texts = unmarked(column)
+    return lambda row: repr((texts[row].as_py() or "")[:REASON_CELL_CHARS_MAX])
 
 
-def _add(batch: Batch, device: str, targets: list[Target], times: Int64Array, columns: list[Column], rows: Any) -> None:
-    """Tablets of a size that the server takes, without the columns that hold nothing."""
-    places = np.arange(len(times)) if rows is None else np.arange(len(times))[rows]
-    for low in range(0, len(places), TABLET_ROWS):
-        chosen = places[low : low + TABLET_ROWS]
-        is_all = len(chosen) == len(times) and rows is None
-        cut = times if is_all else times[chosen]
-        cells = columns if is_all else [column[chosen] for column in columns]
-        filled = [at for at, column in enumerate(cells) if column.valid is None or column.valid.any()]
-        in_order = (np.diff(cut) > 0).all()
-        for first in range(0, len(filled), TABLET_COLUMNS):
-            part = filled[first : first + TABLET_COLUMNS]
-            for at in part:
-                valid = cells[at].valid
-                stored = cut if valid is None else cut[valid]
-                batch.points += len(stored) if in_order else len(np.unique(stored))
-            shape = shape_of(tuple(targets[at].measurement for at in part), tuple(cells[at].type for at in part))
-            batch.places.append(chosen)
-            batch.tablets.append(Tablet(device, shape, cut, [cells[at] for at in part]))
+def _refuse_times(plan: Plan, batch: Batch, times: Int64Array, has_time: BoolArray, present: BoolArray) -> None:
+    # The server would reject a whole tablet for one time beyond its limit.
+    is_late = has_time & (times > min(INSERTED_TIME_MS_MAX * PER_MS[plan.clock.rule.precision], np.iinfo(np.int64).max))
+    rows = np.flatnonzero((~has_time & present) | is_late)
+    if len(rows):
+        text, title = _cell_texts(plan.clock.columns.texts(batch.cells)), " ".join(plan.clock.columns.names)
+        problems = "is not a time", "is later than the server accepts (the year 2286)"
+        batch.refuse_rows(rows, lambda row: f", column '{title}': {text(row)} {problems[int(is_late[row])]}")
 
 
-# --- rows that name their device --------------------------------------------------------------------------------------
+def _columns(
+    plan: Plan, batch: Batch, groups: Groups, routes: Sequence[list[Destination] | None], untagged: BoolArray
+) -> tuple[dict[tuple[int, ClientType], Column], list[BoolArray]]:
+    """Convert each target to every type that its series have. Also return which of its cells are not empty."""
+    series: dict[tuple[int, ClientType], dict[int, Destination]] = {}
+    for code, route in enumerate(routes):
+        for destination in route or ():
+            series.setdefault((destination.target, destination.kind), {})[code] = destination
+    filled = [np.zeros(len(untagged), np.bool_) for _ in plan.targets]
+    for index, target in enumerate(plan.targets) if untagged.any() else ():
+        as_text = typed_cells(batch.cells.columns[target.place], ClientType.TEXT, target.reading, plan.clock.rule)[0]
+        filled[index] |= untagged & as_text.mask()
+    columns = {}
+    for (index, kind), destinations in series.items():
+        target = plan.targets[index]
+        cells = batch.cells.columns[target.place]
+        column, wrong = typed_cells(cells, kind, target.reading, plan.clock.rule)
+        is_filled = column.mask() | wrong
+        if len(destinations) < len(routes):
+            rows = np.isin(groups.codes, list(destinations))
+            wrong, is_filled = wrong & rows, is_filled & rows
+        if wrong.any():
+            batch.refuse_rows(np.flatnonzero(wrong), _conversion_reason(_cell_texts(cells), groups, destinations))
+        columns[index, kind] = column
+        filled[index] |= is_filled
+    return columns, filled
 
 
-def _by_device(
-    plan: Plan,
-    place: int,
-    cells: Cells,
-    times: Int64Array,
-    reasons: _Reasons,
-    blank: BoolArray,
-    known: Known,
+def _conversion_reason(
+    text: Callable[[int], str], groups: Groups, destinations: dict[int, Destination]
+) -> Callable[[int], str]:
+    def reason(row: int) -> str:
+        _, device, measurement, kind = destinations[int(groups.codes[row])]
+        return f", column '{shown_path(f'{device}.{measurement}')}': {text(row)} can't convert to '{kind.name}'"
+
+    return reason
+
+
+def _count(plan: Plan, batch: Batch, present: BoolArray, filled: Sequence[BoolArray]) -> None:
+    """Count everything but the stored values, which are counted in the tablets."""
+    counts, rows = batch.counts, int(np.count_nonzero(present))
+    batch.rows = rows + len(batch.cells.broken)
+    counts.read = rows * (len(plan.targets) + len(plan.excluded))
+    for is_filled in filled:
+        counts.empty += rows - int(np.count_nonzero(is_filled & present))
+        counts.rejected += int(np.count_nonzero(is_filled & batch.is_refused))
+    for place in plan.excluded:
+        excluded = int(np.count_nonzero(flags(pc.not_equal(trimmed(batch.cells.columns[place]), ""))))
+        counts.excluded += excluded
+        counts.empty += rows - excluded
+    other_columns = plan.layout.width - len(plan.targets) - len(plan.excluded)
+    for record, fields, reason in batch.cells.broken:
+        batch.refuse_record(record, f": {reason}")
+        counts.read += max(1, fields - other_columns)
+        counts.rejected += max(1, fields - other_columns)
+
+
+def _drop_replaced(batch: Batch, columns: dict[tuple[int, ClientType], Column], target: int, rows: Int64Array) -> None:
+    batch.counts.excluded += len(rows)
+    for (index, _), column in columns.items():
+        if index == target:
+            column.valid = column.mask().copy()
+            column.valid[rows] = False
+
+
+def _add_tablets(
     batch: Batch,
+    destinations: Sequence[Destination],
+    times: Int64Array,
+    columns: dict[tuple[int, ClientType], Column],
+    rows: Int64Array,
 ) -> None:
-    names = texts_of(cells.columns[place], Reading())
-    encoded = pc.dictionary_encode(pc.fill_null(names, ""))
-    paths = [_device_path(name, plan.prefix, known) for name in encoded.dictionary.to_pylist()]
-    places = np.asarray(encoded.indices)
-    has_none = np.array([path is None for path in paths], np.bool_)[places] if paths else np.zeros(0, np.bool_)
-    if has_none.any():
-        reasons.add(has_none & ~blank, "Line '{line}': '{cell}' is no device", place)
-    there = {path: known(path) for path in paths if path is not None}
-    columns: dict[tuple[Target, DataType], Column] = {}
-    targets: dict[str, list[Target]] = {}
-    for path, series in there.items():
-        targets[path] = [_known(target, series) for target in plan.targets]
-    first = {path: number for number, path in reversed(list(enumerate(paths))) if path is not None}
-    for path, of_device in targets.items():
-        for target in of_device:
-            if (target, target.kind) not in columns:
-                rows = np.isin(
-                    places, [at for at, other in enumerate(paths) if other is not None and target in targets[other]]
-                )
-                columns[target, target.kind] = _of_rows(cells, target, rows, reasons, path)
-    merged = np.array([-1 if path is None else first[path] for path in paths], np.int64)[places] if paths else places
-    good = ~(reasons.bad | blank | has_none)
-    order = np.flatnonzero(good)[np.argsort(merged[good], kind="stable")]
-    bounds = np.flatnonzero(np.diff(merged[order], prepend=-1, append=-1))
-    for low, high in zip(bounds[:-1].tolist(), bounds[1:].tolist(), strict=True):
-        path = paths[int(merged[order[low]])] or ""
-        chosen = targets[path]
-        _add(batch, path, chosen, times, [columns[target, target.kind] for target in chosen], order[low:high])
-
-
-def _of_rows(cells: Cells, target: Target, rows: BoolArray, reasons: _Reasons, path: str) -> Column:
-    """The column, of which only these rows count."""
-    column, wrong = column_of(cells.columns[target.place], target.kind, target.reading)
-    if wrong is not None and (wrong & rows).any():
-        text = (
-            f"Line '{{line}}', column '{path}.{target.measurement}': '{{cell}}' can't convert to '{target.kind.name}'"
-        )
-        reasons.add(wrong & rows, text, target.place)
-    return column
-
-
-def _known(target: Target, series: Mapping[str, tuple[str, DataType]]) -> Target:
-    """The column with the name and type that its series has on this device."""
-    found = series.get(named(target.header).text) or series.get(target.measurement)
-    if found is None:
-        return target
-    return Target(target.place, target.header, "", found[0], found[1], target.reading)
-
-
-def _device_path(name: str, prefix: str, known: Known) -> str | None:
-    """root.x.d as it stands, any other name below the prefix; None where there is no name."""
-    if not name:
-        return None
-    if name.startswith("root."):
-        try:
-            return name if known(name) else legal_path(name) if is_path(name) else name
-        except CallerError:
-            return None
-    return f"{prefix}.{legal_node(name)}"
+    """Add tablets of a size that the server accepts, without empty columns."""
+    for start in range(0, len(rows), TABLET_ROWS):
+        chosen = rows[start : start + TABLET_ROWS]
+        is_all = len(chosen) == len(times)
+        filled = []
+        for destination in destinations:
+            column = columns[destination.target, destination.kind]
+            column = column if is_all else column[chosen]
+            count = len(column) if column.valid is None else int(np.count_nonzero(column.valid))
+            batch.counts.stored += count
+            if count:
+                filled.append((destination, column))
+        for first in range(0, len(filled), TABLET_COLUMNS):
+            series, values = zip(*filled[first : first + TABLET_COLUMNS], strict=True)
+            shape = client_shape(tuple(each.measurement for each in series), tuple(each.kind for each in series))
+            batch.tablets.append(Tablet(series[0].device, shape, times if is_all else times[chosen], list(values)))
+            batch.origins.append(Origin(chosen, tuple(each.target for each in series)))

@@ -1,12 +1,16 @@
-"""A plan as its user reads it, before anything is written."""
+"""Describes a plan to the user before anything is written."""
 
 from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
+from itertools import islice
 
-from iotdb_cluster.files.convert import Batch
-from iotdb_cluster.files.plan import Plan
+from iotdb_cluster.columns import ClientType
+from iotdb_cluster.files.convert import converted
+from iotdb_cluster.files.names import named
+from iotdb_cluster.files.plan import Known, Plan
 from iotdb_cluster.precision import PER_SECOND
+from iotdb_cluster.sql.tree import shown_path
 
 SERIES_SHOWN_MAX = 40
 _SHOWN_VALUES = 3
@@ -24,40 +28,51 @@ def time_text(time: int, precision: str) -> str:
     return f"{moment:%Y-%m-%dT%H:%M:%S}{fraction}Z"
 
 
-def describe(plan: Plan, first: Batch) -> list[str]:
-    """What is time, and in which zone; each series with its type and first values; what is left out. `first` is what
-    the first records become."""
-    how = list(plan.table.how)
+def describe(plan: Plan, known: Known) -> list[str]:
+    """Return lines that show the time, the tags, each series with its type and first values, and unused columns."""
+    names, how = plan.layout.names, list(plan.table.how)
     if any(target.reading.decimal == "," for target in plan.targets):
         how.append("with decimal commas")
-    lines = [f"{plan.source.name}: {plan.rows:,} rows, {', '.join(how)}"]
-    names = " and ".join(plan.layout.names[at] for at in plan.time)
-    times = [time_text(int(one), plan.rule.precision) for tablet in first.tablets[:1] for one in tablet.times[:2]]
-    zone = f", read in {plan.zone_name}" if plan.needs_zone else ""
-    lines.append(f"  time: {names}{zone}: {', '.join(times)} ...")
-    if plan.device is not None:
-        lines.append(f"  device: from {plan.layout.names[plan.device]}, below {plan.prefix} where it is no path")
+    tablets = converted(plan, next(plan.parts()).head(), known).tablets
+    times = [time_text(int(time), plan.clock.rule.precision) for tablet in tablets[:1] for time in tablet.times[:2]]
+    zone = f", read in {plan.zone_name}" if plan.zone_name else ""
+    lines = [
+        f"{plan.source.title}: {plan.rows:,} rows, {', '.join(how)}",
+        f"  time: {' and '.join(plan.clock.columns.names)}{zone}: {', '.join(times)} ...",
+    ]
+    if plan.tags.devices:
+        columns = ", ".join(names[place] for place in plan.tags.devices)
+        lines.append(f"  device: from {columns}, below {shown_path(plan.prefix)} unless it is a path")
+    if plan.tags.quantity is not None:
+        lines.append(f"  measurement: from {names[plan.tags.quantity]}")
     values = {
-        f"{tablet.device}.{name}": column.tolist()
-        for tablet in first.tablets
+        (tablet.device, name): column[:_SHOWN_VALUES].tolist()
+        for tablet in tablets
         for name, column in zip(tablet.shape.measurements, tablet.columns, strict=True)
     }
-    for target in plan.targets[:SERIES_SHOWN_MAX]:
-        path = (
-            target.path if plan.device is None else f"{first.tablets[0].device if first.tablets else '*'}.{target.path}"
-        )
-        cells = [_shown(cell) for cell in values.get(path, ())[:_SHOWN_VALUES]]
+    series = (destination for key in plan.keys for destination in plan.destinations(key, known) or ())
+    for index, device, measurement, kind in islice(series, SERIES_SHOWN_MAX):
+        target, path = plan.targets[index], shown_path(f"{device}.{measurement}")
+        cells = ", ".join(_shown(cell, kind) for cell in values.get((device, measurement), ()))
         unit = f" (without {target.reading.unit})" if target.reading.unit else ""
-        origin = "" if path.endswith(target.header.partition("(")[0].strip()) else f"  <- {target.header}"
-        lines.append(f"  {path} {target.kind.name}{unit}: {', '.join(cells)}{origin}")
-    if len(plan.targets) > SERIES_SHOWN_MAX:
-        lines.append(f"  ... and {len(plan.targets) - SERIES_SHOWN_MAX} more")
-    lines += [f"  left out: {name}, {why}" for name, why in plan.left_out]
-    return lines
+        is_renamed = plan.tags.quantity is None and not path.endswith(named(target.header).text)
+        lines.append(f"  {path} {kind.name}{unit}: {cells}{f'  <- {target.header}' if is_renamed else ''}")
+    if more := sum(1 for _ in series):
+        lines.append(f"  ... and {more:,} more")
+    unused = {
+        **plan.redundant,
+        **dict.fromkeys(plan.excluded, "excluded by --rename"),
+        **{target.place: "no values" for target in plan.targets if target.kind is None},
+    }
+    return lines + [f"  left out: {names[place] or f'column {place + 1}'}, {why}" for place, why in unused.items()]
 
 
-def _shown(cell: object) -> str:
+def _shown(cell: object, kind: ClientType) -> str:
     if cell is None:
         return "no value"
-    text = cell.decode("utf-8", "replace") if isinstance(cell, bytes) else str(cell)
+    text = str(cell)
+    if isinstance(cell, bytes):
+        text = f"0x{cell.hex()}" if kind is ClientType.BLOB else " ".join(cell.decode("utf-8", "replace").splitlines())
+    elif kind is ClientType.DATE:
+        text = f"{text[:4]}-{text[4:6]}-{text[6:]}"
     return text if len(text) <= _SHOWN_CHARS else text[:_SHOWN_CHARS] + "..."

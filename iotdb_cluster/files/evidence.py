@@ -9,9 +9,9 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from iotdb_cluster.columns import DataType
+from iotdb_cluster.columns import ClientType
 from iotdb_cluster.files.records import MARK
-from iotdb_cluster.files.values import Reading, bare, cast, plain_numbers
+from iotdb_cluster.files.values import NO_VALUE, Reading, bare, cast, plain_numbers, trimmed, without
 
 ODD_WORDS_MAX = 50  # different ones that are remembered of a column
 _CERTAIN_POINT = (
@@ -21,6 +21,13 @@ _CERTAIN_COMMA = r"^[+-]?(?:\d+,(?:\d{1,2}|\d{4,})|0?,\d+|\d{4,},\d+)$|\.\d{3},\
 _OPEN_COMMA = r"^[+-]?[1-9]\d{0,2},\d{3}$"
 _OPEN_POINT = r"^[+-]?[1-9]\d{0,2}\.\d{3}$"
 _WITH_UNIT = r"^[+-]?[\d.,]*\d\s?(?P<u>[^\d\s.,:/+-][^\d\s]{0,7})$"
+CODE = r"^[+-]?0[\dxX]"  # 007 and 0x1f are identifiers: as numbers they would lose their form
+# How exports write the types that are not numbers or quoted strings.
+_EXPORTED_FORMS = {
+    ClientType.BLOB: r"^0x(?:[0-9a-fA-F]{2})*$",
+    ClientType.DATE: r"^\d{4}-\d\d-\d\d$",
+    ClientType.TIMESTAMP: r"^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d+(?:Z|[+-]\d\d:\d\d)$",
+}
 _INT32_MAX = (1 << 31) - 1
 
 
@@ -44,6 +51,8 @@ class ColumnEvidence:
     units: set[str] = field(default_factory=set)
     odd: int = 0
     odd_words: dict[str, int] = field(default_factory=dict)  # with the row of the first
+    has_words: bool = False  # such as "error", which is an empty value only among numbers
+    forms: tuple[ClientType, ...] = tuple(_EXPORTED_FORMS)  # that all cells have
 
     def look(self, column: Any, reading: Reading, first_row: int, separator: str) -> None:
         """Add what these cells say."""
@@ -52,7 +61,8 @@ class ColumnEvidence:
         if not pa.types.is_string(column.type):
             self._typed(column)
             return
-        if self._quick(column, reading):
+        self.forms = tuple(kind for kind in self.forms if _all_match(column, _EXPORTED_FORMS[kind]))
+        if self._quick(without(column, reading.nulls) if reading.nulls else column, reading):
             return
         in_quotes = pc.fill_null(pc.starts_with(column, MARK), False)
         if pc.any(in_quotes).as_py():
@@ -62,11 +72,14 @@ class ColumnEvidence:
                 needed = pc.match_substring_regex(held, rf'[\r\n"]|{"[|]" if separator == "|" else separator}')
                 self.needless_quotes += int(pc.sum(pc.invert(needed)).as_py())
         known = bare(column, reading)
-        if known.null_count == len(known) or self._quick(known, reading):
-            return
-        self._slow(known, reading, first_row)
+        if known.null_count == len(known):
+            words = without(trimmed(column), (*NO_VALUE, *reading.nulls))
+            self.has_words = self.has_words or bool(pc.any(pc.match_substring_regex(words, r"\pL")).as_py())
+        elif not self._quick(known, reading):
+            self._slow(known, reading, first_row)
 
     def _typed(self, column: Any) -> None:
+        self.forms = ()
         self.cells += len(column) - column.null_count
         if pa.types.is_boolean(column.type):
             self.truths += len(column) - column.null_count
@@ -80,11 +93,13 @@ class ColumnEvidence:
 
     def _quick(self, column: Any, reading: Reading) -> bool:
         """Whether all cells are plain numbers."""
+        if column.null_count == len(column):
+            return True
         numbers = None if self.has_decimals else cast(column, pa.int64())
         if numbers is not None:
             extent = pc.min_max(numbers).as_py()
             self.is_long |= extent["max"] > _INT32_MAX or extent["min"] < -_INT32_MAX - 1
-            self.has_zeros = self.has_zeros or bool(pc.any(pc.match_substring_regex(column, r"^[+-]?0\d")).as_py())
+            self.has_zeros = self.has_zeros or bool(pc.any(pc.match_substring_regex(column, CODE)).as_py())
         else:
             numbers = cast(column, pa.float64()) if reading.decimal == "." else None
             if numbers is None or pc.any(pc.is_nan(numbers)).as_py():
@@ -148,19 +163,24 @@ class ColumnEvidence:
         """Numbers but for a few cells: nobody can say whether these are texts, or missing values."""
         return bool(self.odd) and self.cells >= 5 and self.odd * 5 <= self.cells and not self.has_zeros
 
-    def kind(self, quotes_mean_text: bool) -> DataType | None:
+    def kind(self, quotes_mean_text: bool) -> ClientType | None:
         """The type that all cells have; None where there is no value."""
         if quotes_mean_text or self.has_zeros:
-            return DataType.TEXT
+            return ClientType.TEXT
         if not self.cells:
-            return None
+            return ClientType.TEXT if self.has_words else None
         if self.truths == self.cells:
-            return DataType.BOOLEAN
+            return ClientType.BOOLEAN
         if self.odd:
-            return DataType.TEXT
+            return ClientType.TEXT
         if self.has_decimals:
-            return DataType.FLOAT if self.is_single else DataType.DOUBLE
-        return DataType.INT64 if self.is_long else DataType.INT32
+            return ClientType.FLOAT if self.is_single else ClientType.DOUBLE
+        return ClientType.INT64 if self.is_long else ClientType.INT32
+
+
+def _all_match(cells: Any, pattern: str) -> bool:
+    """Try a few cells first, because most columns fail at once."""
+    return all(pc.all(pc.match_substring_regex(some, pattern)).as_py() is not False for some in (cells[:16], cells))
 
 
 def _first(texts: Any, pattern: str) -> str:

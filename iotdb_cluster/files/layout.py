@@ -18,9 +18,14 @@ _SEPARATOR_WORDS = {"tab": "\t", "\\t": "\t", "space": " ", "blank": " ", "comma
 _DATE = re.compile(r"\d{1,4}([-/.])\d{1,2}\1\d{1,4}\b|(?:19|20)\d{6,12}\Z")
 _FIELD_WIDTH = re.compile(r"\d+[sdn]")  # below the names in tables of the USGS
 _HINT = re.compile(r"sep=(.)\r?\n?", re.IGNORECASE)
+_EXPORT_HEADER = re.compile(r'Time,"?(?:Device[,(]|root\.)')
+_UNIT = re.compile(
+    r"[(\[].*[)\]]|[^/]{0,4}/[^/]{1,4}|[°%].?|deg[CFT]?|[khmM]?(?:Pa|Wh?|Hz|bar)|k?[VAm]|mm|cm|sec|ft|n?mi|yr|hr|mn"
+)
 _MONTHS = r"(?:jan|feb|fév|m[aä]r|apr|avr|abr|ma[iy]|jun|jul|aug|sep|o[ck]t|nov|de[cz])"
 _VALUE = re.compile(
-    rf"[+\-−(]?[.,]?\d(?!\w*[^\W\d]{{3}})|{_MONTHS}\w*\.?[ -]\d|(?:true|false|n/?a|nan|null|none)\Z|#[A-Z/0]+[!?]?\Z",
+    rf"[+\-−(]?[.,]?\d(?!\w*[^\W\d]{{3}})|{_MONTHS}\w*\.?[ -]\d|(?:true|false|n/?a|nan|null|none)\Z"
+    r"|#(?:N/?A|[A-Z/0]+[!?])\Z",
     re.IGNORECASE,
 )
 
@@ -46,6 +51,7 @@ class Layout:
     line: int
     sample: list[list[str]]  # the first records of values
     above: list[str]  # the fields above the names
+    units: Sequence[Sequence[str]] = ()  # the rows between the names and the values
 
     @property
     def width(self) -> int:
@@ -65,6 +71,8 @@ def layout_of(text: str, options: Options) -> Layout:
     csv.field_size_limit(sys.maxsize)
     hint = _HINT.match(text)
     given = separator_of(options.separator) if options.separator else hint[1] if hint else None
+    if given is None and _EXPORT_HEADER.match(text):
+        given = ","  # strings with line breaks can make another separator look more regular
     offset = len(hint[0].encode()) if hint else 0
     best: tuple[tuple[float, int, int], Dialect, list[Row]] | None = None
     for separator in (given,) if given else (*_SEPARATORS, " "):
@@ -85,7 +93,7 @@ def layout_of(text: str, options: Options) -> Layout:
 def _rows(text: str, dialect: Dialect, offset: int) -> list[Row]:
     """Those that are not blank."""
     data = text.encode()
-    block = Block(data[offset:], offset, 1 + data.count(b"\n", 0, offset), dialect)
+    block = Block(data[offset:], 1 + data.count(b"\n", 0, offset), dialect)
     found = []
     for place, (low, high) in enumerate(block.spans[:SAMPLE_ROWS]):
         line, record = block.record(place)
@@ -111,6 +119,7 @@ def _explains(row: Row) -> bool:
 def _table(dialect: Dialect, rows: list[Row], data: bytes, options: Options) -> Layout:
     """Cut at the line of the names."""
     head = _head(rows, options)
+    units: list[list[str]] = []
     if head is None:
         body = rows if options.skip_rows is None else [row for row in rows if row.line > options.skip_rows]
         if not options.names or not body:
@@ -129,11 +138,12 @@ def _table(dialect: Dialect, rows: list[Row], data: bytes, options: Options) -> 
         names[0] = names[0].lstrip("#").strip()
         while head + 2 < len(rows) and options.skip_rows is None and _explains(rows[head + 1]):
             head += 1
+            units.append(rows[head].cells)
         first = rows[head].end
         line = 1 + data.count(b"\n" if b"\n" in data else b"\r", 0, first)
         body = rows[head + 1 :]
     cells = [one.cells for one in body]
-    return Layout(dialect, _fitted(names, cells), text.rstrip("\r\n"), first, line, cells, above)
+    return Layout(dialect, _fitted(names, cells), text.rstrip("\r\n"), first, line, cells, above, units)
 
 
 def _head(rows: list[Row], options: Options) -> int | None:
@@ -142,10 +152,13 @@ def _head(rows: list[Row], options: Options) -> int | None:
         return None
     if options.skip_rows is not None:
         return next((at for at, row in enumerate(rows) if row.line > options.skip_rows), None)
+    if _EXPORT_HEADER.match(",".join(rows[0].cells)):
+        return 0
     usual = Counter(len(row.cells) for row in rows).most_common(1)[0][0]
     plain = [at for at, row in enumerate(rows) if not row.cells[0].startswith("#")]
     wide = [at for at in plain if len(rows[at].cells) >= min(usual - 1, 2)] or list(range(len(rows)))
     best, longest, at = None, -1, 0
+    earlier: list[int] = []
     while at < len(wide):
         if not _is_names(rows[wide[at]]):
             at += 1
@@ -156,9 +169,11 @@ def _head(rows: list[Row], options: Options) -> int | None:
         end = stop
         while end < len(wide) and not _is_names(rows[wide[end]]):
             end += 1
-        if end - stop > longest:
-            longest = end - stop
-            best = max(wide[at:stop], key=lambda place: len({cell for cell in rows[place].cells if cell.strip()}))
+        # A row of words in the middle of a table, such as a repeated header, must not hide the rows above it.
+        continues = stop < end and any(_is_similar(rows[place], rows[wide[stop]]) for place in earlier)
+        if end - stop > longest and not continues:
+            longest, earlier = end - stop, wide[stop:end][-1:]
+            best = max(wide[at:stop], key=lambda place: _header_score(rows[place]))
         at = end
     if best is None:  # names such as 69928_00060, above a column of dates
         width = min((len(rows[place].cells) for place in wide), default=0)
@@ -168,8 +183,30 @@ def _head(rows: list[Row], options: Options) -> int | None:
                 return wide[0]
     if best is None:  # a line of names that begins as a comment
         marked = [place for place, row in enumerate(rows) if row.cells[0].startswith("#") and len(row.cells) == usual]
+        while len(marked) > 1 and marked[-2] == marked[-1] - 1 and _unit_count(rows[marked[-1]]):
+            if _unit_count(rows[marked[-2]]) >= _unit_count(rows[marked[-1]]):
+                break
+            marked.pop()
         best = marked[-1] if marked else None
     return best
+
+
+def _unit_count(row: Row) -> int:
+    return sum(_UNIT.fullmatch(cell.strip(" #")) is not None for cell in row.cells)
+
+
+def _header_score(row: Row) -> int:
+    """Rate a row as the header: many distinct cells, and few that look like units."""
+    return len({cell.strip() for cell in row.cells if cell.strip()}) - _unit_count(row) // 2
+
+
+def _is_similar(first: Row, second: Row) -> bool:
+    """Return whether two rows have the same width, and a date or a long number of the same form in one column."""
+    if len(first.cells) != len(second.cells):
+        return False
+    forms = ([re.sub(r"\d+", "0", cell) if sum(map(str.isdigit, cell)) >= 6 else "" for cell in row.cells]
+             for row in (first, second))  # fmt: skip
+    return any(left and left == right for left, right in zip(*forms, strict=True))
 
 
 def _fitted(names: list[str], body: Sequence[Sequence[str]]) -> list[str]:

@@ -1,4 +1,4 @@
-"""Names of columns: which say that a column is the time, and how the others become names of measurements."""
+"""Column headers: the type in a header, and the names that identify the time and the device."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ import unicodedata
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from iotdb_cluster.columns import DataType
-from iotdb_cluster.errors import CallerError
-from iotdb_cluster.schema import check_series_path, join_path, split_path
-from iotdb_cluster.sql.lexer import KEYWORDS, NAME_KEYWORDS
+from iotdb_cluster.columns import ClientType
 
-_TYPED = re.compile(r"(.*?)\s*[(（]\s*(BOOLEAN|INT32|INT64|FLOAT|DOUBLE|TEXT)\s*[)）]\s*\Z", re.DOTALL | re.IGNORECASE)
+# The newer types must be in upper case, because "(date)" or "(timestamp)" in a header is usually a description.
+_TYPED = re.compile(
+    r"(.*?)\s*[(（]\s*((?i:BOOLEAN|INT32|INT64|FLOAT|DOUBLE|TEXT)|TIMESTAMP|DATE|BLOB|STRING)\s*[)）]\s*\Z", re.DOTALL
+)
 # In the order in which one is preferred to another; the first group says date and time, the others a part of it.
 _WHOLE_WORDS = """
 time timestamp datetime date_time date/time ts zeit zeitstempel zeitpunkt datum/zeit datumzeit horodatage horodate
@@ -29,33 +29,31 @@ _MONTH = ("month", "mo", "mon", "monat", "mes", "mese", "mois")
 _DAY_OF_YEAR = ("doy", "jday", "yday", "day_of_year", "dayofyear", "julian_day", "julian")
 _CLOCK_PARTS = (
     ("T", ("hour", "hr", "hh", "stunde", "hora", "heure", "ora")),
-    (":", ("minute", "min", "mm", "minuten")),
+    (":", ("minute", "min", "mm", "mn", "minuten")),
     (":", ("second", "sec", "ss", "sekunde")),
 )
 _DAY_PARTS = (("-", _MONTH), ("-", ("day", "dy", "tag", "dia", "día", "giorno", "jour")), *_CLOCK_PARTS)
-_LETTER_PARTS = tuple(zip("--T::", (("mm",), ("dd",), ("hh",), ("mm", "mi"), ("ss",)), strict=True))
-DAY_OF_YEAR = "-0"  # the sign before one, which has three digits
-_LETTERS = str.maketrans(
-    {"ß": "ss", "æ": "ae", "Æ": "Ae", "ø": "o", "Ø": "O", "ł": "l", "Ł": "L", "đ": "d", "µ": "u", "μ": "u"}
+_LETTER_PARTS = tuple(
+    zip("--T::", (("mm", "mo"), ("dd", "dy"), ("hh", "hr"), ("mm", "mi", "mn", "min"), ("ss", "sec")), strict=True)
 )
-_PLAIN = re.compile(r"[A-Za-z0-9_\u2e80-\u9fff]+")
-_RESERVED = {"TIME", "TIMESTAMP"}
+DAY_OF_YEAR = "-0"  # the sign before one, which has three digits
+_TIME_TOKEN = re.compile(r"(?:^|[_.@])(?:time|timestamp|ts|epoch|unix|zeit)(?:$|[_.]|[mun]?s$)")
 
 
 class Name(NamedTuple):
     """A column's name without the type that stands behind it."""
 
     text: str
-    declared: DataType | None
+    declared: ClientType | None
 
 
 def named(cell: str) -> Name:
     """`x(DOUBLE)` -> x, DOUBLE."""
     typed = _TYPED.match(cell)
-    return Name(typed[1], DataType[typed[2].upper()]) if typed else Name(cell, None)
+    return Name(typed[1], ClientType[typed[2].upper()]) if typed else Name(cell, None)
 
 
-def _word(text: str) -> str:
+def word_of(text: str) -> str:
     """A name as it is looked up: without units in brackets, blanks and signs at its ends."""
     text = unicodedata.normalize("NFKC", text)
     return re.sub(r"[\s_-]+", "_", re.sub(r"[(\[].*?[)\]]", "", text).strip(" #:.\t\"'").lower())
@@ -63,22 +61,36 @@ def _word(text: str) -> str:
 
 def time_rank(text: str) -> int | None:
     """How surely a column of this name holds date and time: 0 is surest; None where the name says nothing."""
-    word = _word(text)
+    word = word_of(text)
     return _WHOLE.index(word) if word in _WHOLE else len(_WHOLE) if word in _DATE else None
+
+
+def is_time(text: str) -> bool:
+    """Return whether the name says that this is the time of the row, unlike `created_at` or `date`."""
+    return word_of(text) in _WHOLE[: _WHOLE.index("measured_at")] or word_of(text) in (
+        "time_stamp",
+        "_time",
+        "@timestamp",
+    )
+
+
+def mentions_time(text: str) -> bool:
+    """Return whether a name such as `event_time` or `timestampMs` contains a word for time."""
+    return _TIME_TOKEN.search(word_of(re.sub(r"(?<=[a-z])(?=[A-Z])", "_", text))) is not None
 
 
 def may_count(text: str) -> bool:
     """Whether numbers in a column of this name may be times: `data` is a date in Italian, and anything in English."""
-    word = _word(text)
+    word = word_of(text)
     return word in _WHOLE or word in ("date", "datum", "fecha")
 
 
 def is_date(text: str) -> bool:
-    return _word(text) in _DATE
+    return word_of(text) in _DATE
 
 
 def is_clock(text: str) -> bool:
-    return _word(text) in _CLOCK
+    return word_of(text) in _CLOCK
 
 
 def date_parts(names: Iterable[str]) -> dict[int, str]:
@@ -86,7 +98,7 @@ def date_parts(names: Iterable[str]) -> dict[int, str]:
 
     That is year and quarter; year, month, day, hour, minute, second; or the day of the year in place of month and day.
     """
-    words = [_word(name) for name in names]
+    words = [word_of(name) for name in names]
     year = next((at for at, word in enumerate(words) if word in _YEAR or word in ("yyyy", "yy")), None)
     if year is None:
         return {}
@@ -114,55 +126,4 @@ def signs_between(names: Sequence[str]) -> list[str]:
 
 
 def is_device(text: str) -> bool:
-    return _word(text) == "device"
-
-
-def is_path(text: str) -> bool:
-    """`root.a.b.c`, quoted nodes and all."""
-    if not text.lower().startswith("root."):
-        return False
-    try:
-        return len(split_path(text)) >= 3
-    except CallerError:
-        return False
-
-
-def legal_node(text: str) -> str:
-    """A name that SQL takes as it stands: letters, digits, `_`; one of other scripts stays, in quotes."""
-    text = unicodedata.normalize("NFKC", text.strip())
-    if text.startswith('"') and text.endswith('"') and len(text) > 2:
-        return text
-    if not _PLAIN.fullmatch(text):
-        latin = unicodedata.normalize("NFKD", text.translate(_LETTERS))
-        latin = "".join(letter for letter in latin if not unicodedata.combining(letter))
-        if any(letter.isalpha() and not _PLAIN.fullmatch(letter) for letter in latin):
-            return '"' + re.sub(r'[\s"\\]+', " ", text).strip() + '"'
-        text = re.sub(r"[^A-Za-z0-9_\u2e80-\u9fff]+", "_", latin).strip("_")
-    if not text:
-        return "value"
-    word = text.upper()
-    if word in _RESERVED or (word in KEYWORDS and word not in NAME_KEYWORDS) or word == "NAN":
-        return f"{text}_"
-    return text
-
-
-def legal_path(text: str) -> str:
-    """A path whose nodes are legal; one that the server takes and SQL can say stays as it is."""
-    nodes = split_path(text)
-    path = join_path(["root", *map(legal_node, nodes[1:])])
-    check_series_path(f"{path}.x")
-    return path
-
-
-def distinct(names: Iterable[str]) -> list[str]:
-    """The names, with _2, _3 behind those that came before."""
-    found: list[str] = []
-    seen: set[str] = set()
-    for name in names:
-        made, count = name, 1
-        while made in seen:
-            count += 1
-            made = f'{name[:-1]}_{count}"' if name.endswith('"') else f"{name}_{count}"
-        seen.add(made)
-        found.append(made)
-    return found
+    return word_of(text) == "device"

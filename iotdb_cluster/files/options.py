@@ -1,4 +1,4 @@
-"""What a user can say about a file, and the one way in which the file asks back."""
+"""The options of an import, and the error for a file that needs one."""
 
 from __future__ import annotations
 
@@ -6,33 +6,38 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, tzinfo
 
-from iotdb_cluster.columns import DataType
+from iotdb_cluster.columns import ClientType
 
 
 class Unclear(Exception):
-    """The file can be read in more than one way, or in none; the message names the cause and what settles it."""
+    """The file is ambiguous or unreadable. The message names the cause and the option that resolves it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """None and empty mean: found out from the file."""
+    """None and empty values mean: detect it from the file. Columns are given by name or by number, from 1."""
 
-    device: str | None = None  # of columns without a path; with a Device column, what stands before its values
-    device_column: str | None = None
-    time: tuple[str, ...] = ()  # names or numbers (from 1) of the columns that make the time, in this order
-    time_format: str | None = None  # s, ms, us, ns, excel, day-first, month-first
+    device: str | None = None  # of columns without a path; with device columns, the prefix of their values
+    device_columns: tuple[str, ...] = ()  # one path level each
+    measurement_column: str | None = None
+    wide: bool = False  # do not look for tag columns
+    time: tuple[str, ...] = ()  # the columns that make up the time, in this order
+    time_format: str | None = None  # one of TIME_FORMATS, or a strptime pattern
     zone: tzinfo = UTC  # of times without an offset
     zone_name: str = "UTC"
     zone_given: bool = False
     separator: str | None = None
     decimal: str | None = None
     encoding: str | None = None
-    skip_rows: int | None = None  # lines before the names of the columns
-    names: tuple[str, ...] = ()  # of the columns, where the file has none
-    nulls: tuple[str, ...] = ()  # further words for "no value"
-    types: Mapping[str, DataType] = field(default_factory=dict)  # by column name, `*` for all others
-    rename: Mapping[str, str] = field(default_factory=dict)  # column name -> measurement or path; "" leaves it out
-    last_wins: bool = False  # of several rows of one time
+    quoting: str | None = None  # "standard" or "iotdb"
+    formula_escape: bool = True  # reverse the escape of `formulas`
+    sheet: str | None = None
+    skip_rows: int | None = None  # lines above the header
+    names: tuple[str, ...] = ()  # of the columns, if the file has no header
+    nulls: tuple[str, ...] = ()  # additional words for an empty value
+    types: Mapping[str, ClientType] = field(default_factory=dict)  # by column, `*` for all others
+    rename: Mapping[str, str] = field(default_factory=dict)  # column -> measurement or path; "" excludes it
+    last_wins: bool = False  # of several values for one series and time
     precision: str = "ms"  # of the server
 
 

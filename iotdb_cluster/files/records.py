@@ -23,6 +23,7 @@ from iotdb_cluster.files.sources import TextReader
 BLOCK_BYTES = 4 << 20
 RECORD_BYTES_MAX = 256 << 20  # a quote that nobody closed would take in the rest of the file
 MARK = "\x01"
+_NEEDS_QUOTES = re.compile(r'[,"\r\n]')
 _QUOTED = rb'"[^"]*+(?:""[^"]*+)*+"'
 
 
@@ -57,21 +58,15 @@ def _patterns(separator: str) -> _Patterns:
 
 @dataclass(frozen=True)
 class Block:
-    """Whole records: `offset` is where the block begins in the text, `line` the number of its first line."""
+    """Complete records; `line` is the number of the first line."""
 
     data: bytes
-    offset: int
     line: int
     dialect: Dialect
 
     @cached_property
     def line_end(self) -> bytes:
         return b"\n" if b"\n" in self.data else b"\r"
-
-    @property
-    def next(self) -> tuple[int, int]:
-        """(where the block behind this one begins in the text, its first line)"""
-        return self.offset + len(self.data), self.line + self.data.count(self.line_end)
 
     def cells(self, width: int) -> Cells:
         """Null where a field is empty and not in quotes."""
@@ -80,7 +75,7 @@ class Block:
     def head(self, size: int = 1 << 16) -> Block:
         """The first of its records."""
         end = _end_of_records(self.data[:size], self.dialect.separator) if len(self.data) > size else 0
-        return Block(self.data[:end], self.offset, self.line, self.dialect) if end else self
+        return Block(self.data[:end], self.line, self.dialect) if end else self
 
     @cached_property
     def spans(self) -> list[tuple[int, int]]:
@@ -88,24 +83,30 @@ class Block:
         found = _patterns(self.dialect.separator).record.finditer(self.data)
         return [one.span() for one in found if one[0].strip(b"\r\n")]
 
+    @cached_property
+    def _lines(self) -> list[int]:
+        line_ends = np.flatnonzero(np.frombuffer(self.data, np.uint8) == self.line_end[0])
+        lines: list[int] = (self.line + np.searchsorted(line_ends, [low for low, _ in self.spans])).tolist()
+        return lines
+
     def record(self, row: int) -> tuple[int, str]:
-        """(the line on which record `row` begins, its text)"""
+        """Return the line on which a record starts, and its text."""
         low, high = self.spans[row]
-        text = self.data[low:high].decode("utf-8", "replace").rstrip("\r\n")
-        return self.line + self.data.count(self.line_end, 0, low), text
+        return self._lines[row], self.data[low:high].decode("utf-8", "replace").rstrip("\r\n")
 
 
-def blocks(reader: TextReader, dialect: Dialect, offset: int, line: int, size: int = BLOCK_BYTES) -> Iterator[Block]:
-    """The records from where the reader stands, which is `offset` and `line` of the text."""
+def blocks(reader: TextReader, dialect: Dialect, offset: int, line: int) -> Iterator[Block]:
+    """Yield the records from byte `offset` of the text, which is on `line`. Every run cuts at the same places."""
     rest = b""
     while True:
-        piece = reader.read(size)
-        data = rest + piece
+        piece = reader.read(BLOCK_BYTES)
+        data = rest + piece[offset:]
+        offset = max(0, offset - len(piece))
         end = len(data) if reader.at_end else _end_of_records(data, dialect.separator)
         if end:
-            block = Block(data[:end], offset, line, dialect)
+            block = Block(data[:end], line, dialect)
             yield block
-            offset, line = block.next
+            line += block.data.count(block.line_end)
         rest = data[end:]
         if reader.at_end:
             return
@@ -139,10 +140,11 @@ def _marked(data: bytes, separator: str) -> bytes:
 
 
 class Broken(NamedTuple):
-    """A record with too few or too many fields; `row` counts the records of its block that are not empty."""
+    """A record that cannot be split into the columns; `row` counts the non-empty records of its block."""
 
     row: int
     fields: int
+    reason: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -171,7 +173,8 @@ def _cells(block: Block, width: int) -> Cells:
         if row.text is not None and not row.text.replace(separator, "").strip():
             blank.append(row.number - 1)
         else:
-            broken.append(Broken(row.number - 1, row.actual_columns))
+            fields = row.actual_columns
+            broken.append(Broken(row.number - 1, fields, f"{fields} fields where the header has {width}"))
         return "skip"
 
     try:
@@ -194,13 +197,16 @@ def _cells(block: Block, width: int) -> Cells:
         raise Unclear(f"from line {block.line} on the text cannot be cut into fields: {error}") from None
     left_out = {*blank, *(one.row for one in broken)}
     rows = [row for row in range(table.num_rows + len(left_out)) if row not in left_out] if left_out else None
-    return Cells([_one(column) for column in table.columns], broken, rows)
+    return Cells([contiguous(column) for column in table.columns], broken, rows)
 
 
-def _one(column: Any) -> Any:
-    """A column of several pieces as one array."""
-    found = column.combine_chunks()
-    return pa.concat_arrays(found.chunks) if isinstance(found, pa.ChunkedArray) else found
+def contiguous(column: Any) -> Any:
+    """Return a chunked column as one array."""
+    if not isinstance(column, pa.ChunkedArray):
+        return column
+    if column.num_chunks == 1:
+        return column.chunk(0)
+    return pa.concat_arrays(column.chunks) if column.num_chunks else pa.array([], column.type)
 
 
 def quoted(column: Any) -> Any:
@@ -210,7 +216,17 @@ def quoted(column: Any) -> Any:
 
 
 def unmarked(column: Any) -> Any:
-    """The texts themselves; those of numbers and times as programs write them."""
-    if not pa.types.is_string(column.type):
+    """Return the cells as plain strings. Bytes that are not UTF-8 are written in hexadecimal."""
+    if pa.types.is_string(column.type):
+        return column if quoted(column) is None else pc.replace_substring_regex(column, "^" + MARK, "")
+    try:
         return pc.cast(column, pa.string())
-    return pc.replace_substring_regex(column, "^" + MARK, "")
+    except pa.ArrowInvalid:
+        if not pa.types.is_binary(column.type):
+            raise
+        return pa.array([None if cell is None else f"0x{cell.hex()}" for cell in column.to_pylist()], pa.string())
+
+
+def csv_field(text: str, *, quote: bool = False) -> str:
+    """Return the text as a field of standard CSV."""
+    return '"' + text.replace('"', '""') + '"' if quote or _NEEDS_QUOTES.search(text) else text

@@ -1,4 +1,4 @@
-"""Where the bytes come from: files, folders, standard input, packed or not, in any usual encoding, read as UTF-8."""
+"""Input files, folders and standard input: decompressed, decoded to UTF-8 and translated to standard CSV quoting."""
 
 from __future__ import annotations
 
@@ -11,17 +11,25 @@ import os
 import re
 import shutil
 import tempfile
-from collections.abc import Iterable
-from dataclasses import dataclass
+import weakref
+import zlib
+from collections.abc import Iterable, Iterator
+from contextlib import closing
+from dataclasses import dataclass, replace
+from enum import Enum, auto
 from pathlib import Path
 from typing import IO, Any, cast
 
 import zstandard
 
-from iotdb_cluster.files.options import Unclear
+from iotdb_cluster.files.iotdb_csv import has_iotdb_escapes, is_iotdb_csv, to_standard_csv
+from iotdb_cluster.files.options import Options, Unclear
+from iotdb_cluster.files.workbooks import is_workbook, sheet_names
 
 SAMPLE_BYTES = 1 << 20
-_SUFFIXES = (".csv", ".tsv", ".tab", ".txt", ".dat", ".jsonl", ".ndjson", ".json", ".parquet")
+# What the decompressors raise for a corrupt or truncated file.
+READ_ERRORS = (OSError, EOFError, zlib.error, lzma.LZMAError, zstandard.ZstdError)
+_SUFFIXES = (".csv", ".tsv", ".tab", ".txt", ".dat", ".jsonl", ".ndjson", ".json", ".parquet", ".xlsx")
 _PACKED = (".gz", ".zst", ".bz2", ".xz")
 _BOMS = (
     (codecs.BOM_UTF8, "utf-8-sig"),
@@ -39,18 +47,40 @@ _BACKSLASH_STYLE = re.compile(rb'[^"\\,;\t|\r\n]\\"[^",;\t|\r\n]')
 _SIGN_IN_WORD = re.compile(r"[^\W\d_][¡-¿×÷‚„…†‡‰‹›•][^\W\d_]")  # no Western word has these inside
 
 
+class TemporaryCopy:
+    """A temporary file that is removed when this object is no longer referenced, or at exit."""
+
+    def __init__(self) -> None:
+        descriptor, name = tempfile.mkstemp(prefix="iotdb-import-")
+        os.close(descriptor)
+        self.path = Path(name)
+        weakref.finalize(self, self.path.unlink, missing_ok=True)
+
+
 @dataclass(frozen=True, slots=True)
 class Source:
-    """One file to read; `name` is how the user called it."""
+    """One table to read: a file, or one sheet of a workbook. `name` is what the user called the file."""
 
     path: Path
     name: str
+    sheet: str = ""  # only set if the workbook has several
+    stdin: TemporaryCopy | None = None  # a file is read more than once, so piped input is copied
+
+    @property
+    def title(self) -> str:
+        return f"{self.name} [{self.sheet}]" if self.sheet else self.name
+
+    @property
+    def file_name(self) -> str:
+        """The base of the names of the files that an import writes next to its input."""
+        name = "stdin" if self.stdin else self.path.name
+        return f"{name}.{self.sheet.replace(os.sep, '_')}" if self.sheet else name
 
     @property
     def stem(self) -> str:
-        """The name without its folder and endings."""
+        """The name without its folder and extensions. A file of rejected rows has the stem of its origin."""
         stem = Path(self.name).name
-        for endings in (_PACKED, _SUFFIXES):
+        for endings in ((".failed",), _PACKED, _SUFFIXES):
             for ending in endings:
                 if stem.lower().endswith(ending) and len(stem) > len(ending):
                     stem = stem[: -len(ending)]
@@ -66,43 +96,46 @@ class Source:
             return file.read(4) == b"PAR1"
 
 
-def sources_of(names: Iterable[str]) -> list[Source]:
-    """The files of these names: `-` is standard input, a folder stands for the data files in it and below it."""
-    found: list[Source] = []
+def sources_of(names: Iterable[str], sheet: str | None = None) -> list[Source]:
+    """Expand names: `-` is standard input, a folder means all data files below it, a workbook all its sheets."""
+    files: list[Source] = []
     for name in names:
         path = Path(name)
-        if name == "-":
-            found.append(Source(_standard_input(), "stdin"))
+        if name == "-" or path.is_fifo():
+            copy = TemporaryCopy()
+            with open(0 if name == "-" else path, "rb", closefd=name != "-") as piped, copy.path.open("wb") as file:
+                shutil.copyfileobj(piped, file, 1 << 20)
+            files.append(Source(copy.path, "stdin", stdin=copy))
         elif path.is_dir():
-            inside = [one for one in sorted(path.rglob("*")) if one.is_file() and _is_data(one.name)]
+            inside = [child for child in sorted(path.rglob("*")) if child.is_file() and _is_data(child.name)]
             if not inside:
                 raise Unclear(f"{name}: no file in this folder ends in {', '.join(_SUFFIXES)}")
-            found += [Source(one, str(one)) for one in inside]
-        elif path.exists():
-            found.append(Source(path, name))
-        else:
+            files += [Source(child, str(child)) for child in inside]
+        elif not path.exists():
             raise Unclear(f"{name}: no such file")
-    return found
+        elif not os.access(path, os.R_OK):
+            raise Unclear(f"{name}: permission denied")
+        else:
+            files.append(Source(path, name))
+    return [source for file in files for source in _sheets(file, sheet)]
+
+
+def _sheets(file: Source, wanted: str | None) -> list[Source]:
+    if not is_workbook(file.path):
+        return [file]
+    sheets = sheet_names(file.path)
+    if wanted is not None and wanted not in sheets:
+        raise Unclear(f"--sheet {wanted}: the sheets of {file.name} are {', '.join(sheets)}")
+    if len(sheets) < 2:
+        return [file]
+    return [replace(file, sheet=sheet) for sheet in sheets if wanted in (None, sheet)]
 
 
 def _is_data(name: str) -> bool:
     name = name.lower()
     for ending in _PACKED:
         name = name.removesuffix(ending)
-    return name.endswith(_SUFFIXES) and not name.startswith(".")
-
-
-def _standard_input() -> Path:
-    """A file is read twice, so what comes through a pipe is kept, below the system's directory for such files."""
-    kept = tempfile.NamedTemporaryFile(prefix="iotdb-import-")  # noqa: SIM115  it lives as long as the process
-    with open(0, "rb", closefd=False) as given:
-        shutil.copyfileobj(given, kept, 1 << 20)
-    kept.flush()
-    _kept.append(kept)
-    return Path(kept.name)
-
-
-_kept: list[Any] = []
+    return name.endswith(_SUFFIXES) and not name.startswith((".", "~$"))  # ~$ is Excel's lock file
 
 
 def unpacked(path: Path) -> tuple[IO[bytes], IO[bytes]]:
@@ -121,46 +154,56 @@ def unpacked(path: Path) -> tuple[IO[bytes], IO[bytes]]:
         return cast(IO[bytes], lzma.LZMAFile(raw)), raw
     if head.startswith((b"PK\x03\x04", b"\xd0\xcf\x11\xe0")):
         raw.close()
-        raise Unclear(f"{path.name}: this is a workbook or a zip archive; save the sheet as CSV, or unpack it, first")
+        raise Unclear("this is a zip archive or a workbook in another format: unpack it, or save it as .xlsx or CSV")
     return raw, raw
+
+
+class Quoting(Enum):
+    """How special characters inside a field are written."""
+
+    STANDARD = auto()  # RFC 4180
+    BACKSLASH = auto()  # the same, but a quote is \"
+    IOTDB = auto()  # see `iotdb_csv`
 
 
 @dataclass(frozen=True, slots=True)
 class Coding:
-    """From bytes to text; `backslashes`: a quote within a text is written \\" there, and read as the usual ""."""
+    """How the bytes of a file become standard CSV text."""
 
     encoding: str
-    backslashes: bool = False
+    quoting: Quoting = Quoting.STANDARD
 
 
 class TextReader:
-    """A file's text as UTF-8 bytes, from the first to the last."""
+    """Reads the text of a file as UTF-8 with standard quoting."""
 
     def __init__(self, path: Path, coding: Coding) -> None:
         encoding = coding.encoding
-        self._backslashes = coding.backslashes
-        self._kept = b""
-        self._ahead = b""
+        self._quoting = coding.quoting
+        self._pending = b""
         self.at_end = False
         self._stream, self._raw = unpacked(path)
         self.encoding = encoding
-        self._plain = encoding in ("utf-8", "utf-8-sig")
-        if self._plain and encoding == "utf-8-sig":
+        if encoding == "utf-8-sig":
             self._stream.read(3)
-        self._text = None if self._plain else io.TextIOWrapper(self._stream, encoding, newline="")
+        is_utf8 = encoding in ("utf-8", "utf-8-sig")
+        self._text = None if is_utf8 else io.TextIOWrapper(self._stream, encoding, newline="")
 
     def read(self, count: int) -> bytes:
-        """The next bytes, some `count`; `at_end` tells whether they are the last."""
-        if self._ahead:
-            data, self._ahead = self._ahead, b""
-            return data
-        if not self._backslashes:
+        """Return about `count` bytes; `at_end` tells whether they are the last."""
+        if self._quoting is Quoting.STANDARD:
             return self._read(count)
-        data = self._kept + self._read(max(2, count))
-        self._kept = b""
-        if data.endswith(b"\\") and not self.at_end:  # it waits for what it stands before
-            data, self._kept = data[:-1], b"\\"
-        return _BACKSLASHED.sub(lambda found: b'""' if found[1] == b'"' else b"\\", data)
+        lines = self.read_lines(count)
+        if self._quoting is Quoting.IOTDB:
+            return to_standard_csv(lines)
+        return _BACKSLASHED.sub(lambda escape: b'""' if escape[1] == b'"' else b"\\", lines)
+
+    def read_lines(self, count: int) -> bytes:
+        """Like `read`, but return complete lines only (possibly none), and do not translate the quoting."""
+        data = self._pending + self._read(count)
+        end = len(data) if self.at_end else data.rfind(b"\n") + 1 or data.rfind(b"\r") + 1
+        self._pending = data[end:]
+        return data[:end]
 
     def _read(self, count: int) -> bytes:
         if self._text is None:
@@ -174,16 +217,6 @@ class TextReader:
         except UnicodeError as error:
             raise Unclear(f"the text is not {self.encoding}: {error}; say --encoding") from None
 
-    def skip(self, count: int) -> None:
-        """Go on behind so many bytes of the text."""
-        if self._plain and self._stream is self._raw and not self._backslashes:
-            self._stream.seek(count, os.SEEK_CUR)
-            return
-        while count > 0 and not self.at_end:
-            data = self.read(min(count, 1 << 20))  # as many characters, which may be more bytes
-            self._ahead = data[count:]
-            count -= len(data)
-
     @property
     def raw_bytes(self) -> int:
         """How much of the file has been read."""
@@ -194,26 +227,32 @@ class TextReader:
         self._raw.close()
 
 
-def coding_of(path: Path, wanted: str | None) -> Coding:
-    """How to read a file's text, by its first piece and, what the encoding is concerned, by all of it."""
-    encoding = _encoding(path, wanted)
-    reader = TextReader(path, Coding(encoding))
-    try:
-        return Coding(encoding, has_backslash_style(reader.read(SAMPLE_BYTES)))
-    finally:
-        reader.close()
+def coding_of(path: Path, options: Options) -> Coding:
+    """Detect the encoding and the quoting, unless the options give them."""
+    encoding = _encoding(path, options.encoding)
+    if options.quoting is not None:
+        return Coding(encoding, Quoting[options.quoting.upper()])
+    with closing(TextReader(path, Coding(encoding))) as reader:
+        sample = reader.read(SAMPLE_BYTES)
+    if (
+        sample.startswith(b"Time,")
+        and any(map(has_iotdb_escapes, line_chunks(path, encoding)))
+        and is_iotdb_csv(line_chunks(path, encoding))
+    ):
+        return Coding(encoding, Quoting.IOTDB)
+    return Coding(encoding, Quoting.BACKSLASH if has_backslash_style(sample) else Quoting.STANDARD)
+
+
+def line_chunks(path: Path, encoding: str) -> Iterator[bytes]:
+    """Yield the text of a file as UTF-8, in chunks of complete lines."""
+    with closing(TextReader(path, Coding(encoding))) as reader:
+        while not reader.at_end:
+            yield reader.read_lines(SAMPLE_BYTES)
 
 
 def text_of(path: Path) -> str:
-    """All of a file's text, without a byte order mark; Unclear where its encoding is."""
-    reader = TextReader(path, Coding(_encoding(path, None)))
-    pieces = []
-    try:
-        while not reader.at_end:
-            pieces.append(reader.read(SAMPLE_BYTES))
-    finally:
-        reader.close()
-    return b"".join(pieces).decode()
+    """Return the whole text of a file without a byte order mark. Raise Unclear if its encoding is unknown."""
+    return b"".join(line_chunks(path, _encoding(path, None))).decode()
 
 
 def has_backslash_style(data: bytes) -> bool:
@@ -235,7 +274,7 @@ def _encoding(path: Path, wanted: str | None) -> str:
         for mark, name in _BOMS:
             if head.startswith(mark):
                 return name
-        if head[:200].count(0) * 3 > len(head[:200]):  # every other byte of Latin text in UTF-16 is zero
+        if 0 in head[:4] and head[:200].count(0) * 3 > len(head[:200]):  # in UTF-16, every other byte of ASCII is zero
             return "utf-16-le" if head[1:2] == b"\0" else "utf-16-be"
         decoder = codecs.getincrementaldecoder("utf-8")()
         line = 1

@@ -1,144 +1,129 @@
-"""One run over a whole file that gathers what its columns say."""
+"""One pass over a file that gathers the evidence for its plan."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any
 
 import numpy as np
 import pyarrow as pa
-import pyarrow.compute as pc
 
+from iotdb_cluster.columns import Int64Array
 from iotdb_cluster.files.ahead import ahead
+from iotdb_cluster.files.clock import Clock, TimeColumns
 from iotdb_cluster.files.evidence import ColumnEvidence
-from iotdb_cluster.files.layout import Layout
-from iotdb_cluster.files.names import DAY_OF_YEAR, signs_between
 from iotdb_cluster.files.options import Unclear
-from iotdb_cluster.files.records import Cells, unmarked
-from iotdb_cluster.files.tables import Table
-from iotdb_cluster.files.times import TimeEvidence, in_order, look
+from iotdb_cluster.files.records import Cells, quoted
+from iotdb_cluster.files.repeated_hour import Positions
+from iotdb_cluster.files.repeats import Repeat
+from iotdb_cluster.files.tables import Part, Progress, Table
+from iotdb_cluster.files.tag_types import TagTypes
+from iotdb_cluster.files.tags import Groups, Key, TagColumns, group_rows
+from iotdb_cluster.files.times import TimeEvidence, look
 from iotdb_cluster.files.values import Reading
-from iotdb_cluster.limits import INT64_MIN
+from iotdb_cluster.limits import INT64_MAX, INT64_MIN
 
-_SAME_TIMES = 0.1  # of the rows: fewer are measured twice, or fall into the hour that comes twice
+KEYS_MAX = 1_000_000  # different combinations of tags in one file
 
 
-def joined(columns: Sequence[Any], names: Sequence[str]) -> Any:
-    """The time's cells as one text a row; `names`: those of its columns."""
-    if len(columns) == 1:
-        return columns[0]
-    parts = []
-    for column, sign in zip(columns, signs_between(names), strict=True):
-        texts = pc.utf8_trim_whitespace(unmarked(column))
-        if sign != " ":
-            texts = pc.replace_substring_regex(texts, r"\.0*$", "")  # 3.0, where a program took numbers for decimals
-        digits = 3 if sign == DAY_OF_YEAR else 2 if sign == ":" else 1
-        parts += [sign[:1] if digits == 3 else sign, pc.utf8_lpad(texts, digits, "0")]
-    return pc.binary_join_element_wise(*parts[1:], "", null_handling="emit_null")
+class TimeSpans:
+    """The range of times of each key, and whether each time is provably unique within its key."""
+
+    def __init__(self) -> None:
+        self.low = np.zeros(0, np.int64)
+        self.high = np.zeros(0, np.int64)
+        self.are_unique = True
+
+    def add(self, times: Int64Array, keys: Int64Array, key_count: int) -> None:
+        """Add the rows of a part. Times are unique if they are so within the part, and outside the earlier range."""
+        self.low = np.pad(self.low, (0, key_count - len(self.low)), constant_values=INT64_MAX)
+        self.high = np.pad(self.high, (0, key_count - len(self.high)), constant_values=INT64_MIN)
+        if not len(times):
+            return
+        if key_count > 1 or not (times[1:] > times[:-1]).all():
+            order = np.lexsort((times, keys))
+            times, keys = times[order], keys[order]
+        is_same_key = keys[1:] == keys[:-1]
+        is_inside = (times >= self.low[keys]) & (times <= self.high[keys])
+        self.are_unique &= not (is_inside.any() or (is_same_key & (times[1:] == times[:-1])).any())
+        first, last = np.flatnonzero(np.append(True, ~is_same_key)), np.flatnonzero(np.append(~is_same_key, True))
+        self.low[keys[first]] = np.minimum(self.low[keys[first]], times[first])
+        self.high[keys[last]] = np.maximum(self.high[keys[last]], times[last])
 
 
 @dataclass(slots=True)
 class Survey:
-    """`readings`: how the cells of each column of values were taken to be written."""
+    """The fields up to `suspects` say what to look at; the others are the results.
+
+    Without a `clock`, the times are examined but not read, and `spans` stays empty.
+    """
 
     table: Table
-    time: tuple[int, ...]
-    device: int | None
-    readings: dict[int, Reading]
-    last_wins: bool
+    time: TimeColumns
+    clock: Clock | None
+    tags: TagColumns
+    readings: Mapping[int, Reading]  # of the value columns
+    formulas: bool
+    tag_types: dict[int, TagTypes]  # of the columns that get one type per key
+    repeats: dict[int, Repeat]  # columns are removed when they turn out not to be redundant
+    suspects: dict[int, dict[Key, str]]  # columns that may be tags, with their first cell for each key
+    varying: dict[int, tuple[str, str]] = field(default_factory=dict)  # suspects with two cells for one key
     columns: dict[int, ColumnEvidence] = field(default_factory=dict)
     moments: TimeEvidence = field(default_factory=TimeEvidence)
+    keys: dict[Key, int] = field(default_factory=dict)  # numbered in order of appearance
+    spans: TimeSpans = field(default_factory=TimeSpans)
+    positions: dict[int, Positions] = field(default_factory=dict)  # by the first line of a part, if there are any
     rows: int = 0
     time_in_quotes: bool = False
-    _latest: int = INT64_MIN  # time, while all times grow
-    _times: Any = None  # of the first block
-    _first: Cells | None = None
+    _positions: Positions = field(default_factory=dict)
 
-    @property
-    def layout(self) -> Layout:
-        return self.table.layout
-
-    def run(self, progress: Callable[[int], None], *, sample: bool = False) -> Survey:
-        """Over the whole file, or its first part."""
-        parts = self.table.parts(0, 0, progress)
-        if sample:
-            parts = islice(parts, 1)
-        for _, cells in ahead(parts, lambda part: part.cells(self.layout.width)):
-            self._add(cells)
+    def run(self, progress: Progress, *, sample: bool = False) -> Survey:
+        """Read the whole file, or only its first part."""
+        parts = self.table.parts(progress)
+        for part, (cells, groups) in ahead(islice(parts, 1) if sample else parts, self._split):
+            self._add(part, cells, groups)
         return self
 
-    def _add(self, cells: Cells) -> None:
-        texts = joined([cells.columns[at] for at in self.time], [self.layout.names[at] for at in self.time])
+    def _split(self, part: Part) -> tuple[Cells, Groups]:
+        cells = part.cells(self.table.layout.width)
+        return cells, group_rows(cells, self.tags.places, formulas=self.formulas)
+
+    def _add(self, part: Part, cells: Cells, groups: Groups) -> None:
+        numbers = np.array([self.keys.setdefault(key, len(self.keys)) for key in groups.keys], np.int64)[groups.codes]
+        if len(self.keys) > KEYS_MAX:
+            names = ", ".join(self.table.layout.names[place] for place in self.tags.places)
+            raise Unclear(f"{names} has more than {KEYS_MAX:,} different tags: split the file, or say --wide")
         for place, reading in self.readings.items():
+            column = cells.columns[place]
             evidence = self.columns.setdefault(place, ColumnEvidence())
-            evidence.look(cells.columns[place], reading, self.rows, self.layout.dialect.separator)
+            evidence.look(column, reading, self.rows, self.table.layout.dialect.separator)
+            if place in self.tag_types and pa.types.is_string(column.type):
+                self.tag_types[place].look(column, reading, numbers, len(self.keys))
+            else:
+                self.tag_types.pop(place, None)
+        self._add_times(part, cells, groups, numbers)
+        for place in self.suspects.keys() - self.varying.keys():
+            self._compare(place, cells)
+        self.rows += len(numbers) + len(cells.broken)
+
+    def _add_times(self, part: Part, cells: Cells, groups: Groups, numbers: Int64Array) -> None:
+        texts: Any = self.time.texts(cells)
         look(texts, self.moments)
-        if self.rows == 0 and len(texts):
-            self.time_in_quotes = (
-                cells.columns[self.time[0]][0].as_py() != unmarked(cells.columns[self.time[0]])[0].as_py()
-            )
-        if self.device is None and not self.last_wins and len(texts):
-            self._check_same_times(cells, texts)
-        self.rows += len(texts) + len(cells.broken)
+        first = cells.columns[self.time.places[0]][:1]
+        if self.rows == 0 and pa.types.is_string(first.type):
+            self.time_in_quotes = quoted(first) is not None
+        self.repeats = {at: repeat for at, repeat in self.repeats.items() if repeat.holds(cells.columns[at], texts)}
+        if self.clock is not None:
+            if self._positions:
+                self.positions[part.line] = self._positions
+            times, valid, self._positions = self.clock.read(cells, groups, self._positions)
+            self.spans.add(times[valid], numbers[valid], len(self.keys))
 
-    def _check_same_times(self, cells: Cells, texts: Any) -> None:
-        """Rows of one time would replace each other: where many do, some column says what the rows are about."""
-        quick = in_order(texts)
-        if quick is not None and (np.diff(quick[0]) > 0).all() and quick[0][0] > self._latest:
-            self._latest = int(quick[0][-1])
-            if self._first is not None:
+    def _compare(self, place: int, cells: Cells) -> None:
+        for *key, cell in group_rows(cells, (*self.tags.places, place)).keys:
+            first = self.suspects[place].setdefault(tuple(key), cell) if cell else cell
+            if first != cell:
+                self.varying[place] = first, cell
                 return
-        count = len(texts) - texts.null_count
-        same = count - pc.count_distinct(texts).as_py()
-        if same > max(1, _SAME_TIMES * count):
-            self._say_what_tells_apart(same, count, _that_tell_apart(cells, texts, self.readings))
-        if self._first is None or self._times is None:
-            self._first, self._times = cells, pc.unique(texts)
-            return
-        again = pc.sum(pc.is_in(self._times, value_set=pc.unique(texts))).as_py()
-        if again > 0.5 * len(self._times):
-            other = [
-                at
-                for at in self.readings
-                if pc.count_distinct(self._first.columns[at]).as_py() == 1
-                and cells.columns[at][0].as_py() != self._first.columns[at][0].as_py()
-            ]
-            self._say_what_tells_apart(again, count, other)
-
-    def _say_what_tells_apart(self, same: int, count: int, places: list[int]) -> None:
-        names = [self.layout.names[at] for at in places if self.layout.names[at]]
-        if places and names:
-            raise Unclear(
-                f"{same} of {count} rows have the time of another row, and would replace it: {' or '.join(names)} "
-                f"tells them apart: say --device-column '{names[0]}', or --last-wins"
-            )
-
-
-def _that_tell_apart(cells: Cells, texts: Any, places: Sequence[int] | dict[int, Reading]) -> list[int]:
-    """Columns of few different words with which each time comes once; those with the fewest first."""
-    found = []
-    for at in places:
-        column = pc.fill_null(unmarked(cells.columns[at]), "")
-        words = pc.count_distinct(column).as_py()
-        if 1 < words * 2 <= len(texts) and pc.count_distinct(_pairs(texts, column)).as_py() > 0.99 * len(texts):
-            found.append((words, at))
-    if found:
-        return [at for _, at in sorted(found)]
-    rows = texts
-    for at in places:
-        rows = _pairs(rows, cells.columns[at])
-    if pc.count_distinct(rows).as_py() <= 1.01 * pc.count_distinct(texts).as_py():
-        return []  # the rows are the same altogether
-    few = [(pc.count_distinct(cells.columns[at]).as_py(), at) for at in places]
-    return [at for words, at in sorted(few) if 1 < words * 2 <= len(texts) and _is_word(cells.columns[at])][:2]
-
-
-def _is_word(column: Any) -> bool:
-    return not pc.any(pc.match_substring_regex(unmarked(column), r"^-?\d*\.\d+$")).as_py()
-
-
-def _pairs(left: Any, right: Any) -> Any:
-    left, right = unmarked(left), unmarked(right)
-    return pc.binary_join_element_wise(left, right, pa.scalar("\x1f"), null_handling="replace", null_replacement="")

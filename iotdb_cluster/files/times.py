@@ -12,6 +12,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from iotdb_cluster.columns import BoolArray, Int64Array
+from iotdb_cluster.files.records import unmarked
 from iotdb_cluster.files.values import Reading, bare, cast, trimmed
 from iotdb_cluster.limits import INT64_MAX
 from iotdb_cluster.precision import PER_SECOND
@@ -39,7 +40,10 @@ _COMPACT = (
     r"^(?P<y>(?:19|20)\d{2})(?P<m>0[1-9]|1[0-2])(?P<d>0[1-9]|[12]\d|3[01])"
     r"(?:[T _-]?(?P<H>[01]\d|2[0-3])(?:(?P<M>[0-5]\d)(?P<S>[0-5]\d)?)?)?(?P<z>Z)?$"
 )
-_NUMBER = r"^-?\d+(?:\.\d*)?(?:[eE]\+?\d+)?$"
+_NUMBER = r"^-?\d+(?:\.\d*)?(?:[eE][+-]?\d{1,3})?$"
+_NUMBER_PARTS = r"^(?P<sign>-?)(?P<w>\d+)(?:\.(?P<f>\d*))?(?:[eE]\+?(?P<e>-?\d+))?$"
+_WHOLE_DIGITS_MAX = 19
+_HAS_OFFSET = r"(?:\d\s*(?:[Zz]|UTC|GMT)|(?::\d\d(?:[.,]\d+)?|[AaPp][Mm])\s*[+-]\d\d:?\d{0,2})(?:\[.*\])?$"
 _ISO = r"^\d{4}-\d\d-\d\d(?:[T ]\d\d:\d\d(?::\d\d(?:\.\d+)?)?)?"
 _MONTH_NAMES = """
 jan ene gen sty | feb fév fev lut | mar mär mrz mrt | apr avr abr kwi | may mai mag mei maj | jun giu cze juin |
@@ -83,7 +87,7 @@ class TimeEvidence:
         return bool(self.second_max) and not self.by_dots and max(self.first_max, self.second_max) <= 12
 
 
-def in_order(column: Any) -> tuple[Int64Array, bool] | None:
+def _plain_times(column: Any) -> tuple[Int64Array, bool] | None:
     """(numbers that grow with the times, whether the cells lack an offset), where every cell is plain to read."""
     if column.null_count or not len(column):
         return None
@@ -105,8 +109,8 @@ def look(column: Any, seen: TimeEvidence) -> None:
         seen.cells += len(column) - column.null_count
         seen.without_zone += len(column) if column.type.tz is None else 0
         return
-    column = column if pa.types.is_string(column.type) else pc.cast(column, pa.string())
-    quick = in_order(column) if _is_iso(column[:1]) else None
+    column = unmarked(column)
+    quick = _plain_times(column) if _is_iso(column[:1]) else None
     if quick is not None:
         seen.cells += len(column)
         seen.without_zone += len(column) if quick[1] else 0
@@ -137,9 +141,8 @@ def _is_iso(cells: Any) -> bool:
 
 
 def _look_at_dates(cells: Any, seen: TimeEvidence) -> None:
+    seen.without_zone += len(cells) - int(pc.sum(pc.match_substring_regex(cells, _HAS_OFFSET)).as_py())
     if _is_iso(cells[:1000]):
-        is_open = pc.match_substring_regex(cells, r"(?:[Zz]|UTC|GMT|:\d\d[+-]\d\d:?\d{0,2})$")
-        seen.without_zone += len(cells) - int(pc.sum(is_open).as_py())
         return
     found = _extracted(cells, _FORMS[1])
     fits = pc.is_valid(found["y"])
@@ -151,7 +154,6 @@ def _look_at_dates(cells: Any, seen: TimeEvidence) -> None:
         seen.by_dots = seen.by_dots or bool(pc.all(pc.match_substring_regex(where, r"^\d+\.\d+\.")).as_py())
         if seen.two_ways:
             _compare_steps(where, seen)
-    seen.without_zone += len(cells)
 
 
 def _compare_steps(cells: Any, seen: TimeEvidence) -> None:
@@ -177,7 +179,7 @@ def moments_of(column: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray]:
             np.array(pc.cast(pc.fill_null(column, 0), pa.int64())), column.type.unit, rule.precision
         )
         return (_to_utc(values, rule) if column.type.tz is None else values), right & _bools(pc.is_valid(column))
-    column = column if pa.types.is_string(column.type) else pc.cast(column, pa.string())
+    column = unmarked(column)
     if rule.pattern:
         found = pc.strptime(trimmed(column), rule.pattern, "us", error_is_null=True)
         return moments_of(found, replace(rule, pattern=""))
@@ -254,13 +256,18 @@ def _numbers(cells: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray]:
         exact = pc.cast(cells, pa.float64()).to_numpy(zero_copy_only=False)
         local = np.round((exact - _TO_UNIX_DAYS) * _DAY * 1000).astype(np.int64)  # they hold no more than milliseconds
         return _to_utc(_scaled(local, "ms", rule.precision)[0], rule), (exact > -700_000) & (exact < 3_000_000)
-    parts = _extracted(cells, r"^(?P<sign>-?)(?P<w>\d+)(?:\.(?P<f>\d{0,9})\d*)?$")
+    parts = _extracted(cells, _NUMBER_PARTS)
     per = {"s": 1, **PER_SECOND}[unit]
-    wholes, fraction = _int(parts["w"]), _int(pc.utf8_rpad(parts["f"], 9, "0"))
-    scale = max(1, ours // per)
-    values = (wholes * scale if ours >= per else wholes // (per // ours)) + fraction * scale // 1_000_000_000
-    values = np.where(_bools(pc.equal(parts["sign"], "-")), -values, values)
-    return values, _bools(pc.is_valid(parts["w"])) & (wholes < INT64_MAX // scale)
+    # Shift the decimal point within the digits. Going through a double would lose microseconds.
+    points = _int(pc.utf8_length(parts["w"]).cast(pa.string())) + _int(parts["e"]) + len(str(ours)) - len(str(per))
+    digits = pc.binary_join_element_wise(parts["w"], parts["f"], "")
+    values, right = np.zeros(len(cells), np.int64), points <= _WHOLE_DIGITS_MAX
+    for point in np.unique(points[right & (points > 0)]).tolist():
+        rows = points == point
+        whole = pc.utf8_slice_codeunits(pc.utf8_rpad(_where(digits, rows), point, "0"), 0, point)
+        unsigned = np.array(pc.cast(whole, pa.uint64()))
+        values[rows], right[rows] = unsigned.astype(np.int64), unsigned <= INT64_MAX
+    return np.where(_bools(pc.equal(parts["sign"], "-")), -values, values), right
 
 
 def _extracted(cells: Any, form: str) -> Fields:
@@ -379,7 +386,7 @@ def _days_in(year: Int64Array, month: Int64Array) -> Int64Array:
 
 
 def _to_utc(local: Int64Array, rule: TimeRule) -> Int64Array:
-    """From times of the rule's zone. Of an hour that comes twice the first is meant, until the times step back."""
+    """Convert local times. In an hour that occurs twice this gives the first; see `repeated_hour`."""
     per = PER_SECOND[rule.precision]
     seconds = local // per
     fixed = rule.zone.utcoffset(None)
@@ -396,13 +403,14 @@ def _to_utc(local: Int64Array, rule: TimeRule) -> Int64Array:
 
 
 _CHANGES = 1 << 40
+_FIRST_SECOND, _LAST_SECOND = -62_135_500_000, 253_402_200_000  # datetime's range, less a day at each end
 _EPOCH = datetime(1970, 1, 1)
 
 
-def _offset_at(zone: tzinfo, second: int, fold: int = 0) -> int:
+def _offset_at(zone: tzinfo, second: int) -> int:
     """Seconds east of UTC when the clocks there show this time."""
-    shown = _EPOCH + timedelta(seconds=min(max(second, -62_135_500_000), 253_402_200_000))
-    offset = shown.replace(tzinfo=zone, fold=fold).utcoffset()
+    shown = _EPOCH + timedelta(seconds=min(max(second, _FIRST_SECOND), _LAST_SECOND))
+    offset = shown.replace(tzinfo=zone).utcoffset()
     return 0 if offset is None else int(offset.total_seconds())
 
 
@@ -414,15 +422,9 @@ def _offset_of_day(zone: tzinfo, day: int) -> int:
 
 
 def _near_change(seconds: Int64Array, zone: tzinfo) -> Int64Array:
-    """Offsets on days on which the clocks change. Times that step back show when an hour comes for the second time."""
+    """Return the offsets of local times on days when the clocks change."""
     quarters, places = np.unique(seconds // 900, return_inverse=True)
-    first = np.array([_offset_at(zone, quarter * 900) for quarter in quarters.tolist()], np.int64)
-    second = np.array([_offset_at(zone, quarter * 900, 1) for quarter in quarters.tolist()], np.int64)
-    twice = (first > second)[places]
-    stepped = np.concatenate(([False], np.diff(seconds) < 0)) & twice
-    last = np.maximum.accumulate(np.where(stepped, np.arange(len(seconds)), -1))
-    begun = (last >= 0) & (seconds[last] // _DAY == seconds // _DAY)
-    return np.where(twice & begun, second[places], first[places])
+    return np.array([_offset_at(zone, quarter * 900) for quarter in quarters.tolist()], np.int64)[places]
 
 
 def offsets_at(seconds: Int64Array, zone: tzinfo) -> Int64Array:
@@ -436,6 +438,6 @@ def offsets_at(seconds: Int64Array, zone: tzinfo) -> Int64Array:
 
 @lru_cache(maxsize=100_000)
 def _offset_then(zone: tzinfo, quarter: int) -> int:
-    moment = datetime.fromtimestamp(0, UTC) + timedelta(seconds=quarter * 900)
+    moment = datetime.fromtimestamp(0, UTC) + timedelta(seconds=min(max(quarter * 900, _FIRST_SECOND), _LAST_SECOND))
     offset = moment.astimezone(zone).utcoffset()
     return 0 if offset is None else int(offset.total_seconds())

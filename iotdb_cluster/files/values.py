@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Any
 
@@ -11,6 +11,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from iotdb_cluster.columns import BoolArray, Column, DataType, TextColumn
+from iotdb_cluster.files.formulas import unescape_formulas
 from iotdb_cluster.files.records import quoted, unmarked
 
 # No value in any column, unless it stands in quotes in one of texts.
@@ -64,6 +65,7 @@ class Reading:
     nulls: tuple[str, ...] = ()  # beside the usual words
     nan: bool = False  # NaN is a value, as in what export writes
     quotes_tell: bool = True  # that a cell is a text, even an empty one
+    formulas: bool = False  # strings may have the escape of `formulas`
 
 
 @lru_cache(maxsize=256)
@@ -120,6 +122,11 @@ def _filled(column: Any, dtype: Any) -> np.ndarray[Any, Any]:
     return np.asarray(found.to_numpy(zero_copy_only=False), dtype)
 
 
+def flags(column: Any) -> BoolArray:
+    """Convert an Arrow boolean array; null is false."""
+    return np.array(pc.fill_null(column, False).to_numpy(zero_copy_only=False), np.bool_)
+
+
 def _mask(column: Any) -> BoolArray:
     return np.asarray(pc.is_valid(column).to_numpy(zero_copy_only=False), np.bool_)
 
@@ -127,16 +134,18 @@ def _mask(column: Any) -> BoolArray:
 def column_of(cells: Any, kind: DataType, reading: Reading) -> tuple[Column, BoolArray | None]:
     """The cells as a column of this type, and which of them are no such value; None: all are."""
     if not pa.types.is_string(cells.type):
-        found = _of_typed(cells, kind)
+        found = None if reading.nulls else _of_typed(cells, kind)
         if found is not None:
             return found, None
-        cells = pc.cast(cells, pa.string())
+        cells = unmarked(cells) if pa.types.is_binary(cells.type) else pc.cast(cells, pa.string())
+        reading = replace(reading, decimal=".", nan=True)
     if kind is DataType.TEXT:
         return _texts(cells, reading), None
     if kind is DataType.BOOLEAN:
         return _booleans(bare(cells, reading))
     target = {DataType.FLOAT: pa.float32(), DataType.DOUBLE: pa.float64()}.get(kind, pa.int64())
     is_whole = target == pa.int64()
+    cells = without(cells, reading.nulls) if reading.nulls else cells
     found = cast(cells, target) if not reading.unit and reading.decimal == "." else None
     wrong = None
     if found is None or (not is_whole and np.isnan(_filled(found, kind.dtype)).any()):
@@ -149,10 +158,11 @@ def column_of(cells: Any, kind: DataType, reading: Reading) -> tuple[Column, Boo
         found = pc.cast(texts, target)
     values = _filled(found, np.int64 if is_whole else kind.dtype)
     valid = _mask(found) if found.null_count else None
-    if kind is DataType.INT32:
-        beyond = (values > 0x7FFF_FFFF) | (values < -0x8000_0000)
-        if beyond.any():
-            wrong = beyond if wrong is None else wrong | beyond
+    beyond = (values > 0x7FFF_FFFF) | (values < -0x8000_0000) if kind is DataType.INT32 else np.isinf(values)
+    if beyond.any():
+        if not is_whole:  # a number that is too large became infinite
+            beyond &= flags(pc.match_substring_regex(cells, r"\d"))
+        wrong = beyond if wrong is None else wrong | beyond
     return Column(kind, values.astype(kind.dtype), valid), wrong
 
 
@@ -169,8 +179,10 @@ def _of_typed(cells: Any, kind: DataType) -> Column | None:
     """Numbers of a typed file as they are; None where some do not fit."""
     if kind is DataType.TEXT or pa.types.is_boolean(cells.type) != (kind is DataType.BOOLEAN):
         return None
+    if pa.types.is_timestamp(cells.type) or pa.types.is_binary(cells.type):
+        return None
     found = cast(cells, _ARROW[kind])
-    if found is None:
+    if found is None or (kind is DataType.FLOAT and cells.type != pa.float32() and pc.any(pc.is_inf(found)).as_py()):
         return None
     return Column(kind, _filled(found, kind.dtype), _mask(found) if found.null_count else None)
 
@@ -202,7 +214,8 @@ def texts_of(cells: Any, reading: Reading) -> Any:
     in_quotes = quoted(cells) if reading.quotes_tell else None
     cells = cells if reading.quotes_tell else unmarked(cells)
     loose = without(pc.utf8_trim(cells, characters=_BLANKS), (*NO_VALUE, "", *reading.nulls))
-    return loose if in_quotes is None else pc.if_else(in_quotes, unmarked(cells), loose)
+    texts = loose if in_quotes is None else pc.if_else(in_quotes, without(unmarked(cells), reading.nulls), loose)
+    return unescape_formulas(texts) if reading.formulas else texts
 
 
 def _texts(cells: Any, reading: Reading) -> Column:

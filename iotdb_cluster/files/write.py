@@ -1,4 +1,4 @@
-"""Columns to files: CSV, JSON lines and Parquet, in forms that `plan_of` reads back to the same values."""
+"""Writes columns as CSV, JSON lines or Parquet, in forms that import reads back as the same values."""
 
 from __future__ import annotations
 
@@ -15,7 +15,11 @@ import pyarrow.compute as pc
 import pyarrow.parquet
 import zstandard
 
-from iotdb_cluster.columns import Column, DataType, Int64Array, TextColumn
+from iotdb_cluster.columns import ClientType, Column, DataType, Int64Array, TextColumn
+from iotdb_cluster.files.formulas import escape_formulas
+from iotdb_cluster.files.options import Unclear
+from iotdb_cluster.files.parquet import TYPE_KEY
+from iotdb_cluster.files.records import csv_field
 from iotdb_cluster.files.times import offsets_at
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.precision import PER_SECOND
@@ -27,11 +31,22 @@ _YEARS = (-62_135_596_800, 253_402_300_800)  # Unix seconds of the years 1 to 99
 
 @dataclass(frozen=True, slots=True)
 class Field:
-    """A column to be written; `is_time`: INT64 times in the server's precision."""
+    """A column to be written; `is_time`: the Time column. A BLOB holds raw bytes."""
 
     name: str
-    type: DataType
+    type: ClientType
     is_time: bool = False
+
+    @property
+    def holds_times(self) -> bool:
+        return self.is_time or self.type is ClientType.TIMESTAMP
+
+    @property
+    def holds_strings(self) -> bool:
+        return self.type in (ClientType.TEXT, ClientType.STRING)
+
+    def header(self, style: Style) -> str:
+        return f"{self.name}({self.type.name})" if style.types and not self.is_time else self.name
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,10 +57,13 @@ class Style:
     zone: tzinfo = UTC
     numbers: bool = False  # times as numbers
     types: bool = False  # behind the names: `speed(DOUBLE)`
+    formula_escape: bool = True  # in CSV
 
 
 class Writer(Protocol):
     """Takes pages of columns, one for each field."""
+
+    escaped: int  # strings that were escaped because a spreadsheet would run them
 
     def write(self, columns: Sequence[Column]) -> None: ...
 
@@ -71,14 +89,15 @@ def _text(text: str) -> Any:
     return pa.scalar(text, pa.large_string())
 
 
-def _arrow(column: Column) -> Any:
+def _arrow(column: Column, *, binary: bool = False) -> Any:
     """The cells as an Arrow array."""
     values = column.values
     if not isinstance(values, TextColumn):
         return pa.array(np.ascontiguousarray(values), mask=None if column.valid is None else ~column.valid)
     bits = None if column.valid is None else pa.py_buffer(np.packbits(column.valid, bitorder="little").tobytes())
     offsets = pa.py_buffer((values.offsets - values.offsets[0]).astype(np.int64).tobytes())
-    return pa.Array.from_buffers(pa.large_string(), len(values), [bits, offsets, pa.py_buffer(values.packed())])
+    kind = pa.large_binary() if binary else pa.large_string()
+    return pa.Array.from_buffers(kind, len(values), [bits, offsets, pa.py_buffer(values.packed())])
 
 
 def _times(column: Column, style: Style) -> Any:
@@ -91,7 +110,7 @@ def _times(column: Column, style: Style) -> Any:
     seconds = times // per
     low, high = max(_YEARS[0], INT64_MIN // per), min(_YEARS[1], INT64_MAX // per)
     usual = (seconds >= low + 86_400) & (seconds < high - 86_400) & column.mask()
-    offsets = offsets_at(np.where(usual, seconds, 0), style.zone)
+    offsets = offsets_at(np.where(usual, seconds, 0), style.zone) // 60 * 60  # ISO 8601 offsets have no seconds
     local = np.where(usual, times + offsets * per, 0)
     texts = pc.cast(pc.cast(pa.array(local), pa.timestamp(style.precision)), pa.large_string())
     known, places = np.unique(offsets, return_inverse=True)
@@ -118,6 +137,33 @@ def _numbers(column: Column) -> Any:
     return texts
 
 
+def _dates(column: Column) -> Any:
+    """Write the number yyyymmdd as yyyy-mm-dd."""
+    return pc.replace_substring_regex(_numbers(column), r"^(\d{4})(\d\d)(\d\d)$", r"\1-\2-\3")
+
+
+def _hexadecimal(column: Column) -> Any:
+    values = column.values
+    if isinstance(values, TextColumn):
+        values = TextColumn((values.offsets - values.offsets[0]) * 2, values.packed().hex().encode())
+    return pc.binary_join_element_wise(_text("0x"), _arrow(Column(column.type, values, column.valid)), _text(""))
+
+
+def _unquoted(field: Field, column: Column, style: Style) -> Any:
+    """Return the cells of any field as text."""
+    if field.holds_times:
+        return _times(column, style)
+    if field.type is ClientType.BLOB:
+        return _hexadecimal(column)
+    if field.type is ClientType.DATE:
+        return _dates(column)
+    return _arrow(column) if field.holds_strings else _numbers(column)
+
+
+def _quoted(texts: Any) -> Any:
+    return pc.binary_join_element_wise(_text('"'), texts, _text('"'), _text(""))
+
+
 def _lines(columns: Sequence[Any], separator: str) -> bytes:
     """The cells of each row, joined, each row with its line end."""
     ends = _text("\n")
@@ -127,31 +173,35 @@ def _lines(columns: Sequence[Any], separator: str) -> bytes:
 
 
 class _Csv:
-    """Texts in quotes, no value as nothing; so an empty text and a missing one stay apart."""
+    """Strings are always quoted and null is an empty field, so an empty string and null stay different."""
 
     def __init__(self, file: IO[bytes], fields: Sequence[Field], style: Style) -> None:
         self._file, self._fields, self._style = file, fields, style
-        names = [one.name + (f"({one.type.name})" if style.types and not one.is_time else "") for one in fields]
-        file.write((",".join(map(self._name, names)) + "\n").encode())
+        self.escaped = 0
+        names = self._escape(pa.array([field.header(style) for field in fields], pa.string())).to_pylist()
+        file.write((",".join(csv_field(name, quote="\\" in name) for name in names) + "\n").encode())
+        self._marks_rows = bool(fields) and fields[0].is_time
+        self._has_odd_header = any("\\" in name for name in names)
 
-    @staticmethod
-    def _name(name: str) -> str:
-        return '"' + name.replace('"', '""') + '"' if any(sign in name for sign in ',"\r\n') else name
+    def _escape(self, strings: Any) -> Any:
+        if not self._style.formula_escape:
+            return strings
+        strings, count = escape_formulas(strings)
+        self.escaped += count
+        return strings
 
     def write(self, columns: Sequence[Column]) -> None:
-        cells = [self._cells(field, column) for field, column in zip(self._fields, columns, strict=True)]
+        cells = []
+        has_backslash = pa.repeat(self._has_odd_header, len(columns[0]))
+        for field, column in zip(self._fields, columns, strict=True):
+            texts = _unquoted(field, column, self._style)
+            if field.holds_strings:
+                has_backslash = pc.or_(has_backslash, pc.fill_null(pc.match_substring(texts, "\\"), False))
+                texts = _quoted(pc.replace_substring(self._escape(texts), '"', '""'))
+            cells.append(pc.fill_null(texts, _text("")))
+        if self._marks_rows and pc.any(has_backslash).as_py():  # tells import that these are not IoTDB's escapes
+            cells[0] = pc.if_else(has_backslash, _quoted(cells[0]), cells[0])
         self._file.write(_lines(cells, ","))
-
-    def _cells(self, field: Field, column: Column) -> Any:
-        if field.is_time:
-            found = _times(column, self._style)
-        elif field.type is DataType.TEXT:
-            quote, nothing = _text('"'), _text("")
-            doubled = pc.replace_substring(_arrow(column), '"', '""')
-            found = pc.binary_join_element_wise(quote, doubled, quote, nothing)
-        else:
-            found = _numbers(column)
-        return pc.fill_null(found, _text(""))
 
     def close(self) -> None:
         self._file.flush()
@@ -162,7 +212,8 @@ class _JsonLines:
 
     def __init__(self, file: IO[bytes], fields: Sequence[Field], style: Style) -> None:
         self._file, self._fields, self._style = file, fields, style
-        self._names = [json.dumps(field.name, ensure_ascii=False) + ":" for field in fields]
+        self.escaped = 0
+        self._names = [json.dumps(field.header(style), ensure_ascii=False) + ":" for field in fields]
 
     def write(self, columns: Sequence[Column]) -> None:
         nothing = _text("")
@@ -175,36 +226,60 @@ class _JsonLines:
         self._file.write(_lines(cells, ","))
 
     def _value(self, field: Field, column: Column) -> Any:
-        if not field.is_time and field.type is not DataType.TEXT:
-            return pc.replace_substring_regex(_numbers(column), r"^(NaN|-?Infinity)$", r'"\1"')
-        if field.is_time and self._style.numbers:
-            return _times(column, self._style)
-        text = _times(column, self._style) if field.is_time else _arrow(column)
+        text = _unquoted(field, column, self._style)
+        if field.holds_times and self._style.numbers:
+            return text
+        if not field.holds_times and field.type < ClientType.TEXT:
+            return pc.replace_substring_regex(text, r"^(NaN|-?Infinity)$", r'"\1"')
         for sign, escape in _ESCAPES:
             text = pc.replace_substring(text, sign, escape)
         if pc.any(pc.match_substring_regex(text, r"[\x00-\x1f]")).as_py():
             for code in range(0x20):
                 text = pc.replace_substring(text, chr(code), f"\\u{code:04x}")
-        quote, nothing = _text('"'), _text("")
-        return pc.binary_join_element_wise(quote, text, quote, nothing)
+        return _quoted(text)
 
     def close(self) -> None:
         self._file.flush()
 
 
+_PARQUET_TYPES = {
+    ClientType.BOOLEAN: pa.bool_(),
+    ClientType.INT32: pa.int32(),
+    ClientType.INT64: pa.int64(),
+    ClientType.FLOAT: pa.float32(),
+    ClientType.DOUBLE: pa.float64(),
+    ClientType.TEXT: pa.string(),
+    ClientType.STRING: pa.string(),
+    ClientType.BLOB: pa.binary(),
+    ClientType.DATE: pa.date32(),
+}
+
+
 class _Parquet:
-    """Times as timestamps of the server's precision."""
+    """Uses Parquet's own types. The newer series types are also named in the metadata of their field."""
 
     def __init__(self, file: IO[bytes], fields: Sequence[Field], style: Style) -> None:
         self._fields = fields
-        numbers = {DataType.BOOLEAN: pa.bool_(), DataType.INT32: pa.int32(), DataType.INT64: pa.int64()}
-        kinds = {**numbers, DataType.FLOAT: pa.float32(), DataType.DOUBLE: pa.float64(), DataType.TEXT: pa.string()}
+        self.escaped = 0
         time = pa.int64() if style.numbers else pa.timestamp(style.precision, "UTC")
-        self._schema = pa.schema([(one.name, time if one.is_time else kinds[one.type]) for one in fields])
+        self._schema = pa.schema(
+            pa.field(
+                field.name,
+                time if field.holds_times else _PARQUET_TYPES[field.type],
+                metadata={TYPE_KEY: field.type.name} if field.type > ClientType.TEXT else None,
+            )
+            for field in fields
+        )
         self._writer = pyarrow.parquet.ParquetWriter(file, self._schema, compression="zstd")
 
     def write(self, columns: Sequence[Column]) -> None:
-        arrays = [pc.cast(_arrow(column), one.type) for column, one in zip(columns, self._schema, strict=True)]
+        arrays = []
+        for field, column, kind in zip(self._fields, columns, self._schema.types, strict=True):
+            is_date, is_blob = field.type is ClientType.DATE, field.type is ClientType.BLOB
+            try:
+                arrays.append(pc.cast(_dates(column) if is_date else _arrow(column, binary=is_blob), kind))
+            except pa.ArrowInvalid as error:  # typed clients can store a DATE that is not in the calendar
+                raise Unclear(f"{field.name} cannot be written as Parquet; use CSV: {error}") from None
         self._writer.write_table(pa.Table.from_arrays(arrays, schema=self._schema))
 
     def close(self) -> None:

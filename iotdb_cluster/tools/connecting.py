@@ -1,4 +1,4 @@
-"""What the commands for files have in common: how they reach the server, with the options of start-cli.sh."""
+"""The connection options of import and export, which are those of `iotdb cli` and of `iotdb sql`."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from typing import Any, TypeVar
 
 import click
 
+from iotdb_cluster.releases import Release
 from iotdb_cluster.tools.cli_connection import Connection
 from iotdb_cluster.tools.tls_options import tls_options, wanted_tls
 
@@ -19,17 +20,25 @@ def connection_options(command: _Command) -> _Command:
     for add in (
         click.option("-c", "compact", is_flag=True, help="Compact Thrift protocol instead of binary."),
         click.option(
-            "-pw", "password", is_flag=False, flag_value=_ASK, default="root", help="Without a value it is asked for."
+            "-pw",
+            "--password",
+            "password",
+            is_flag=False,
+            flag_value=_ASK,
+            default="root",
+            help="Prompts if it has no value.",
         ),
-        click.option("-u", "user", default="root", show_default=True),
-        click.option("-p", "port", type=click.IntRange(1, 65_535), default=55_560, show_default=True),
-        click.option("-h", "host", default="127.0.0.1", show_default=True),
+        click.option("-u", "--user", "user", default="root", show_default=True),
+        click.option("-p", "--port", "port", type=click.IntRange(1, 65_535), default=55_560, show_default=True),
+        click.option("-h", "--host", "host", default="127.0.0.1", show_default=True),
     ):
         command = add(command)
     return tls_options(command)
 
 
-def connector(host: str, port: int, user: str, password: str, compact: bool, zone: str) -> Callable[[], Connection]:
+def connector(
+    host: str, port: int, user: str, password: str, compact: bool, zone: str, release: Release = Release.V0_12
+) -> Callable[[], Connection]:
     """Opens connections that are logged in; they raise Disconnected and Refused."""
     if password == _ASK:
         password = click.prompt("please input your password:", hide_input=True, prompt_suffix="")
@@ -38,7 +47,7 @@ def connector(host: str, port: int, user: str, password: str, compact: bool, zon
     def connect() -> Connection:
         made = Connection(host, port, compact=compact, tls=tls)
         try:
-            made.open(user, password, zone)
+            made.open(user, password, zone, release)
         except BaseException:
             made.abandon()
             raise

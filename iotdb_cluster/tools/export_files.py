@@ -3,27 +3,64 @@
 from __future__ import annotations
 
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import click
 from thriftpy2.thrift import TApplicationException
 
-from iotdb_cluster.tools.cli_connection import Disconnected, Refused, Results
+from iotdb_cluster.errors import Status
+from iotdb_cluster.releases import Release
+from iotdb_cluster.tools.cli_connection import Connection, Disconnected, Refused, Results
+from iotdb_cluster.tools.cli_fallback import DialectFallback
 from iotdb_cluster.tools.connecting import connection_options, connector
 from iotdb_cluster.tools.exits import BAD_ARGUMENTS, UNREACHABLE
 from iotdb_cluster.tools.local_zone import machine_zone, zone_of
+from iotdb_cluster.tools.sql import DIALECTS
 
 FETCH_ROWS = 50_000
 TIMEOUT_MS = 24 * 3_600_000  # an export may take its time
 
 
+def _warn(text: str) -> None:
+    click.echo(text, err=True)
+
+
+def _execute(connection: Connection, fallback: DialectFallback, query: str) -> tuple[str, Results | str]:
+    """Return the statement that a query stands for, and its result. A path means all series below it."""
+    if not query.lower().startswith("root"):
+        return query, fallback.execute(connection, query)
+    statement = f"SELECT * FROM {query}"
+    # In the current dialect, * is one level only.
+    current = statement if query.split()[0].endswith("**") else f"SELECT ** FROM {query}"
+    if connection.release is Release.V0_12:
+        try:
+            return statement, connection.execute(statement)
+        except Refused as error:
+            if error.code != Status.SQL_PARSE_ERROR:
+                raise
+    return current, fallback.execute(connection, current)
+
+
 @click.command("export", context_settings={"help_option_names": ["--help", "-help"], "max_content_width": 120})
 @click.argument("query")
-@click.option("-o", "--output", type=click.Path(path_type=Path, dir_okay=False), help="Else standard output.")
-@click.option("--format", "form", type=click.Choice(["csv", "jsonl", "parquet"]), help="Else as the name ends, or CSV.")
-@click.option("--types", is_flag=True, help="Types in the header of CSV, as import reads them.")
-@click.option("--zone", help="Zone in which times are written, such as UTC; else this machine's.")
-@click.option("--numbers", is_flag=True, help="Times as numbers of the server's precision.")
+@click.option("-o", "--output", type=click.Path(path_type=Path, dir_okay=False), help="Default: standard output.")
+@click.option(
+    "--format",
+    "form",
+    type=click.Choice(["csv", "jsonl", "parquet"]),
+    help="Output format (default: from the file extension, otherwise CSV).",
+)
+@click.option("--types", is_flag=True, help="Add the type to each column name in CSV and JSON lines.")
+@click.option("--zone", help="Zone for times, such as UTC (default: this machine's).")
+@click.option("--numbers", is_flag=True, help="Write times as integers in the server's precision.")
+@click.option("--formula-escape/--no-formula-escape", default=True, help="Write =1+1 in CSV as '=1+1 (default: yes).")
+@click.option(
+    "--dialect",
+    type=click.Choice(list(DIALECTS)),
+    default="0.12",
+    help="SQL dialect (default: 0.12, and the current one for statements that 0.12 cannot parse).",
+)
 @connection_options
 def export_command(
     query: str,
@@ -32,39 +69,45 @@ def export_command(
     types: bool,
     zone: str | None,
     numbers: bool,
+    formula_escape: bool,
+    dialect: str,
     host: str,
     port: int,
     user: str,
     password: str,
     compact: bool,
 ) -> None:
-    """Write what QUERY finds, a SELECT or a path such as root.plant.boiler: as CSV, JSON lines or Parquet."""
-    from iotdb_cluster.files import Style  # its libraries take a while to load
-    from iotdb_cluster.tools.exporting import form_of, write_results
+    """Write the result of QUERY as CSV, JSON lines or Parquet. A path such as root.plant means all series below it."""
+    from iotdb_cluster.files import Style, Unclear  # its libraries take a while to load
+    from iotdb_cluster.tools.export_types import current_pages
+    from iotdb_cluster.tools.exporting import form_of, write_pages
 
     try:
         zone_name = zone or machine_zone()
         shown_in = zone_of(zone_name)
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="--zone") from None
-    statement = f"SELECT * FROM {query}" if query.lower().startswith("root") else query
+    connect = connector(host, port, user, password, compact, zone_name, DIALECTS[dialect])
     try:
-        connection = connector(host, port, user, password, compact, zone_name)()
-        connection.fetch_rows, connection.timeout_ms = FETCH_ROWS, TIMEOUT_MS
-        try:
-            found = connection.execute(statement)
-            if not isinstance(found, Results):
+        with closing(connect()) as connection, closing(DialectFallback()) as fallback:
+            connection.fetch_rows, connection.timeout_ms = FETCH_ROWS, TIMEOUT_MS
+            statement, results = _execute(connection, fallback, query)
+            if not isinstance(results, Results):
                 raise click.UsageError(f"{query} gives no rows")
-            style = Style(connection.properties.timestampPrecision, shown_in, numbers, types)
-            rows = write_results(found, output, form_of(form, output), style)
-        finally:
-            connection.close()
-    except (Refused, OSError) as error:
+            style = Style(connection.properties.timestampPrecision, shown_in, numbers, types, formula_escape)
+            with closing(current_pages(connection, statement, results, _warn)) as pages:
+                rows, escaped = write_pages(pages, output, form_of(form, output), style)
+    except (Refused, Unclear, OSError) as error:
         click.echo(str(error), err=True)
         sys.exit(BAD_ARGUMENTS)
     except (Disconnected, TApplicationException) as error:
         click.echo(f"{host}:{port}: {error}", err=True)
         sys.exit(UNREACHABLE)
+    if escaped:
+        _warn(
+            f"Note: {escaped:,} strings that a spreadsheet would run as formulas were escaped with a leading "
+            "apostrophe. iotdb import removes it; --no-formula-escape turns this off."
+        )
     if output is not None:
         click.echo(f"{output}: {rows:,} rows")
 

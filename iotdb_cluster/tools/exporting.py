@@ -1,16 +1,16 @@
-"""Carries out exports: pages of a result become a file that has its name when it is complete."""
+"""Writes the pages of a result to a file, which gets its final name only when it is complete."""
 
 from __future__ import annotations
 
 import os
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager, nullcontext
 from pathlib import Path
 from typing import IO
 
 from iotdb_cluster.files import Field, Style, packed, writer_of
-from iotdb_cluster.tools.cli_connection import Results
+from iotdb_cluster.tools.cli_connection import ResultPage
 
 _ENDINGS = {".csv": "csv", ".jsonl": "jsonl", ".ndjson": "jsonl", ".json": "jsonl", ".parquet": "parquet"}
 
@@ -37,17 +37,15 @@ def _opened(output: Path | None) -> Iterator[IO[bytes]]:
         beside.unlink(missing_ok=True)
 
 
-def write_results(results: Results, output: Path | None, form: str, style: Style) -> int:
-    """How many rows there were."""
+def write_pages(pages: Iterator[ResultPage], output: Path | None, form: str, style: Style) -> tuple[int, int]:
+    """Write pages, of which the first gives only the header. Return the numbers of rows and of escaped formulas."""
     rows = 0
+    fields = [Field(column.name, column.client_type, column.is_time) for column in next(pages).columns]
     with _opened(output) as file:
         target = packed(file, output.name if output is not None else "")
-        fields = [Field(one.name, one.cells.type, one.is_time) for one in results.empty().columns]
-        writer = writer_of(form, target, fields, style)
-        for page in results.pages():
-            writer.write([one.cells for one in page.columns])
-            rows += page.rows
-        writer.close()
-        if target is not file:
-            target.close()
-    return rows
+        compressor = nullcontext() if target is file else closing(target)
+        with compressor, closing(writer_of(form, target, fields, style)) as writer:
+            for page in pages:
+                writer.write([column.cells for column in page.columns])
+                rows += page.rows
+    return rows, writer.escaped

@@ -10,14 +10,15 @@ from pathlib import Path
 import click
 from thriftpy2.thrift import TApplicationException
 
-from iotdb_cluster.columns import DataType
+from iotdb_cluster.columns import ClientType
+from iotdb_cluster.releases import Release
 from iotdb_cluster.tools.cli_connection import Connection, Disconnected, Refused
 from iotdb_cluster.tools.connecting import connection_options, connector
-from iotdb_cluster.tools.exits import BAD_ARGUMENTS, DONE, UNREACHABLE
+from iotdb_cluster.tools.exits import BAD_ARGUMENTS, DONE, INTERRUPTED, UNREACHABLE
+from iotdb_cluster.tools.import_session import RETRY_S_DEFAULT, Unconfirmed
 from iotdb_cluster.tools.local_zone import machine_zone, zone_of
 
-GOES_ON = "the same command goes on where this one stopped"
-INTERRUPTED = 130
+RESUME = "run the same command again to resume"
 
 
 def _pairs(given: tuple[str, ...], option: str) -> dict[str, str]:
@@ -25,17 +26,17 @@ def _pairs(given: tuple[str, ...], option: str) -> dict[str, str]:
     for text in given:
         name, equals, value = text.rpartition("=")
         if not equals:
-            raise click.BadParameter(f"{text}: COLUMN=... is wanted", param_hint=option)
+            raise click.BadParameter(f"{text}: expected COLUMN=...", param_hint=option)
         found[name] = value
     return found
 
 
-def _types(given: tuple[str, ...]) -> dict[str, DataType]:
+def _types(given: tuple[str, ...]) -> dict[str, ClientType]:
     try:
-        return {name: DataType[kind.upper()] for name, kind in _pairs(given, "--type").items()}
+        return {name: ClientType[kind.upper()] for name, kind in _pairs(given, "--type").items()}
     except KeyError as error:
-        wanted = ", ".join(kind.name for kind in DataType)
-        raise click.BadParameter(f"{error.args[0]} is no type: {wanted}", param_hint="--type") from None
+        wanted = ", ".join(kind.name for kind in ClientType)
+        raise click.BadParameter(f"{error.args[0]} is not a type; use one of {wanted}", param_hint="--type") from None
 
 
 def _say(*lines: str) -> None:
@@ -57,24 +58,35 @@ def progress_bar(title: str, size: int) -> Iterator[Callable[[int], None]]:
 
 @click.command("import", context_settings={"help_option_names": ["--help", "-help"], "max_content_width": 120})
 @click.argument("files", nargs=-1, required=True, metavar="FILE...")
-@click.option("--dry-run", is_flag=True, help="Show what would be done, and write nothing.")
-@click.option("--device", help="Device of the columns without a path, such as root.plant.boiler; else the file's name.")
-@click.option("--device-column", help="The column that names the device of each row.")
-@click.option("--time", help="Column of the times; two or more, such as date,clock, with commas.")
-@click.option("--time-format", help="s, ms, us, ns, excel, day-first, month-first, or a pattern such as %d-%b-%Y.")
-@click.option("--zone", help="Zone of times without an offset, such as Europe/Berlin; else this machine's.")
-@click.option("--separator", help="Between the fields: one character, or tab, space.")
-@click.option("--decimal", type=click.Choice([".", ","]), help="Decimal sign.")
-@click.option("--encoding", help="Such as cp1250, shift_jis.")
-@click.option("--skip-rows", type=click.IntRange(0), help="Lines before the names of the columns.")
-@click.option("--names", help="Names of the columns, with commas, where the file has none.")
-@click.option("--null", "nulls", multiple=True, help="A further word for no value.")
-@click.option("--type", "types", multiple=True, metavar="COLUMN=TYPE", help="`*=DOUBLE` for all others.")
+@click.option("--dry-run", is_flag=True, help="Check the files and show the plan, but write nothing.")
+@click.option("--device", help="Device for columns without a path, such as root.plant.boiler (default: the file name).")
 @click.option(
-    "--rename", multiple=True, metavar="COLUMN=NAME", help="A measurement or a path; `COLUMN=` leaves it out."
+    "--device-column", "device_columns", multiple=True, help="Column with each row's device; can be repeated."
 )
-@click.option("--last-wins", is_flag=True, help="Rows of one time replace each other.")
-@click.option("--state", type=click.Path(path_type=Path, file_okay=False), help="Where to keep how far an import came.")
+@click.option("--measurement-column", help="Column with the quantity that each row measures.")
+@click.option("--wide", is_flag=True, help="Do not detect tag columns: store every column as a series.")
+@click.option("--time", help="Time column, or several separated by commas, such as date,clock.")
+@click.option("--time-format", help="s, ms, us, ns, excel, day-first, month-first, or a pattern such as %d-%b-%Y.")
+@click.option("--zone", help="Zone of times without an offset, such as Europe/Berlin (default: this machine's).")
+@click.option("--separator", help="Field separator: one character, tab or space.")
+@click.option("--decimal", type=click.Choice([".", ","]), help="Decimal sign.")
+@click.option("--encoding", help="Text encoding, such as cp1250 or shift_jis.")
+@click.option("--quoting", type=click.Choice(["standard", "iotdb"]), help="RFC 4180, or IoTDB's backslash escapes.")
+@click.option("--formula-escape/--no-formula-escape", default=True, help="Read '=1+1 in CSV as =1+1 (default: yes).")
+@click.option("--sheet", help="Sheet of a workbook (default: all).")
+@click.option("--skip-rows", type=click.IntRange(0), help="Number of lines above the header.")
+@click.option("--names", help="Column names, separated by commas, for a file without a header.")
+@click.option("--null", "nulls", multiple=True, help="Another word for an empty value.")
+@click.option("--type", "types", multiple=True, metavar="COLUMN=TYPE", help="`*=DOUBLE` applies to all other columns.")
+@click.option("--rename", multiple=True, metavar="COLUMN=NAME", help="Measurement or path; `COLUMN=` excludes it.")
+@click.option("--last-wins", is_flag=True, help="Keep only the last of several values for one series and time.")
+@click.option("--state", type=click.Path(path_type=Path, file_okay=False), help="Folder for the resume position.")
+@click.option(
+    "--retry-seconds",
+    type=click.FloatRange(0),
+    default=RETRY_S_DEFAULT,
+    help="How long to retry a write that the server does not confirm (default: 60).",
+)
 @connection_options
 def import_command(
     files: tuple[str, ...],
@@ -87,6 +99,7 @@ def import_command(
     types: tuple[str, ...],
     rename: tuple[str, ...],
     state: Path | None,
+    retry_seconds: float,
     host: str,
     port: int,
     user: str,
@@ -94,7 +107,7 @@ def import_command(
     compact: bool,
     **as_given: object,
 ) -> None:
-    """Store the rows of files: CSV and its kin, Parquet, JSON lines; packed or not; a folder; `-`: standard input."""
+    """Import CSV, JSON, Parquet or .xlsx files, compressed or not. FILE can be a folder, or - for standard input."""
     from iotdb_cluster.files import TIME_FORMATS, Options, Unclear  # its libraries take a while to load
     from iotdb_cluster.tools.importing import Screen, import_files
 
@@ -107,7 +120,7 @@ def import_command(
         given_zone = zone_of(zone_name)
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="--zone") from None
-    connect = connector(host, port, user, password, compact, zone_name)
+    connect = connector(host, port, user, password, compact, zone_name, Release.V1_0)
     screen = Screen(_say, progress_bar if sys.stderr.isatty() else None)
     try:
         first = connect()
@@ -126,18 +139,17 @@ def import_command(
             precision=precision,
             **as_given,  # type: ignore[arg-type]
         )
-        good = import_files(connect, files, options, screen, dry_run=dry_run, state_directory=state)
-    except Unclear as question:
-        click.echo(str(question), err=True)
+        good = import_files(
+            connect, files, options, screen, dry_run=dry_run, state_directory=state, retry_s=retry_seconds
+        )
+    except (Unclear, Refused, OSError) as error:
+        click.echo(str(error), err=True)
         sys.exit(BAD_ARGUMENTS)
-    except Refused as refused:
-        click.echo(str(refused), err=True)
-        sys.exit(BAD_ARGUMENTS)
-    except (Disconnected, TApplicationException) as error:
-        click.echo(f"{host}:{port}: {error}; {GOES_ON}", err=True)
+    except (Unconfirmed, Disconnected, TApplicationException) as error:
+        click.echo(f"{host}:{port}: {error}; {RESUME}", err=True)
         sys.exit(UNREACHABLE)
     except KeyboardInterrupt:
-        click.echo(f"interrupted; {GOES_ON}", err=True)
+        click.echo(f"interrupted; {RESUME}", err=True)
         sys.exit(INTERRUPTED)
     sys.exit(DONE if good else BAD_ARGUMENTS)
 
@@ -145,7 +157,7 @@ def import_command(
 def import_path(
     connect: Callable[[], Connection], path: str, precision: str, zone: str, say: Callable[..., None]
 ) -> bool:
-    """The shell's `import`: whether every row was taken. A file that says by itself what it means needs no plan."""
+    """Run the shell's `import`, and return whether every value was stored."""
     from iotdb_cluster.files import Options, Unclear
     from iotdb_cluster.tools.importing import Screen, import_files
 
@@ -153,9 +165,11 @@ def import_path(
         return import_files(
             connect, [path], Options(zone=zone_of(zone), zone_name=zone, precision=precision), Screen(say), quiet=True
         )
-    except Unclear as question:
-        say(str(question))
-        return False
+    except (Unclear, OSError) as error:
+        say(str(error))
+    except Unconfirmed as error:
+        say(f"{error}; {RESUME}")
+    return False
 
 
 if __name__ == "__main__":

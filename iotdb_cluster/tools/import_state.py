@@ -1,24 +1,30 @@
-"""How far an import has come, in a small file beside what it reads, so that the same command goes on from there."""
+"""Saves the position of an import next to its input, so that the same command can resume it."""
 
 from __future__ import annotations
 
 import hashlib
 import json
 import os
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
+
+from iotdb_cluster.files import Counts
 
 
 @dataclass(slots=True)
 class Progress:
-    """Of one source: everything before `offset` of its text, which is on `line`, is stored or refused."""
+    """The first `parts` parts of a file are stored or rejected."""
 
-    offset: int = 0
-    line: int = 0
-    rows: int = 0
-    points: int = 0
-    refused: int = 0
+    parts: int = 0
+    rows: int = 0  # that are stored completely
+    refused: int = 0  # rows with a rejected value
+    counts: Counts = field(default_factory=Counts)
     done: bool = False
+
+    def add(self, rows: int, refused: int, counts: Counts) -> None:
+        """Count the next part."""
+        self.parts, self.counts = self.parts + 1, self.counts + counts
+        self.rows, self.refused = self.rows + rows, self.refused + refused
 
 
 class ImportState:
@@ -35,7 +41,9 @@ class ImportState:
             return Progress()
         try:
             stored = json.loads(self._path.read_text())
-            return Progress(**stored["progress"]) if stored["key"] == self._key else Progress()
+            if stored["key"] != self._key:
+                return Progress()
+            return Progress(**stored["progress"] | {"counts": Counts(**stored["progress"]["counts"])})
         except (ValueError, KeyError, TypeError):  # not ours, or cut short by a power cut
             return Progress()
 
@@ -44,7 +52,7 @@ class ImportState:
         beside.write_text(json.dumps({"key": self._key, "progress": asdict(self.progress)}))
         os.replace(beside, self._path)
 
-    def forget(self) -> None:
+    def remove(self) -> None:
         self._path.unlink(missing_ok=True)
 
 

@@ -1,92 +1,65 @@
-"""Carries out imports: every file is decided first, then one after another goes to the server."""
+"""Runs an import: plans and checks all files first, then sends one after the other."""
 
 from __future__ import annotations
 
 import os
-import re
-import tempfile
-import threading
 import time
-from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, closing, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
-from typing import IO, Any
 
-from iotdb_cluster.columns import DataType
+from iotdb_cluster.columns import Tablet
 from iotdb_cluster.files import (
     Batch,
+    Counts,
     Options,
+    Overwrites,
     Part,
     Plan,
-    Refusal,
     Source,
+    Unclear,
     agreed,
     ahead,
     converted,
     describe,
+    explain,
     plan_of,
     sources_of,
 )
-from iotdb_cluster.schema import split_device
-from iotdb_cluster.tools.cli_connection import Connection, Refused, Results
+from iotdb_cluster.tools.cli_connection import Connection
+from iotdb_cluster.tools.import_catalog import Catalog
+from iotdb_cluster.tools.import_rejects import RejectedRows
+from iotdb_cluster.tools.import_session import RETRY_S_DEFAULT, ImportSession, Unconfirmed
 from iotdb_cluster.tools.import_state import ImportState, Progress, state_path
-from iotdb_cluster.tools.tablets import TabletSender
+from iotdb_cluster.tools.tablets import Rejection, TabletSender
 
-REASONS_SHOWN_MAX = 20
 SAVE_EVERY_S = 1.0
-_SOME_FAILED = re.compile(r"failed to insert measurements \[(.*?)\] caused by", re.DOTALL)
-
-
-class Catalog:
-    """The names and types that devices have at the server; asked once for each."""
-
-    def __init__(self, connection: Connection) -> None:
-        self._connection = connection
-        self._lock = threading.Lock()
-        self._known: dict[str, Mapping[str, tuple[str, DataType]]] = {}
-
-    def __call__(self, device: str) -> Mapping[str, tuple[str, DataType]]:
-        with self._lock:
-            if device not in self._known:
-                self._known[device] = self._ask(device)
-            return self._known[device]
-
-    def _ask(self, device: str) -> dict[str, tuple[str, DataType]]:
-        try:
-            found = self._connection.execute(f"SHOW TIMESERIES {device}")
-        except Refused:  # a name that no statement can hold has no series yet
-            return {}
-        series: dict[str, tuple[str, DataType]] = {}
-        if not isinstance(found, Results):
-            return series
-        for page in found.pages():
-            paths, aliases, kinds = (page.columns[at].cells.tolist() for at in (0, 1, 3))
-            for path, alias, kind in zip(paths, aliases, kinds, strict=True):
-                parent, name = split_device(path.decode())
-                if parent == device:
-                    series[name] = name, DataType[kind.decode()]
-                    if alias:
-                        series.setdefault(alias.decode(), series[name])
-        return series
 
 
 @dataclass(frozen=True, slots=True)
 class Screen:
-    """What the user sees: lines, and where there is a terminal how far the reading of a file has come."""
+    """What the user sees: lines, and on a terminal a progress bar."""
 
     say: Callable[..., None]
     bar: Callable[[str, int], AbstractContextManager[Callable[[int], None]]] | None = None
 
-    @contextmanager
-    def reading(self, title: str, size: int) -> Iterator[Callable[[int], None]]:
-        """Gives what is told how many bytes have been read."""
-        if self.bar is None:
-            yield lambda _: None
-        else:
-            with self.bar(title, size) as advance:
-                yield advance
+    def reading(self, source: Source, activity: str = "") -> AbstractContextManager[Callable[[int], None]]:
+        """Return a context whose value takes the number of bytes read."""
+        title = f"{source.title}: {activity}" if activity else source.title
+        return nullcontext(lambda _: None) if self.bar is None else self.bar(title, source.size)
+
+
+@dataclass(frozen=True, slots=True)
+class _Command:
+    """What the files of one command share. `resender` has its own connection, so it can run between responses."""
+
+    sender: TabletSender
+    resender: TabletSender
+    catalog: Catalog
+    overwrites: Overwrites
+    screen: Screen
+    last_wins: bool
 
 
 def import_files(
@@ -98,182 +71,157 @@ def import_files(
     dry_run: bool = False,
     quiet: bool = False,
     state_directory: Path | None = None,
+    retry_s: float = RETRY_S_DEFAULT,
 ) -> bool:
-    """Whether every row was taken. Raises Unclear before anything is written; `quiet` says nothing of plain plans."""
-    with ExitStack() as opened:
+    """Return whether no value was rejected. `quiet` omits the plans of files that needed no guessing.
 
-        def connection() -> Connection:
-            made = connect()
-            opened.callback(made.close)
-            return made
-
-        catalog = Catalog(connection())
-        plans = []
-        for source in sources_of(names):
-            with screen.reading(f"{source.name}: looking", source.size) as advance:
-                plans.append(plan_of(source, options, advance))
-        plans = [plan.known_to(catalog) for plan in agreed(plans)]
+    Raises Unclear before anything is written, and Unconfirmed if the import stops and can be resumed.
+    """
+    with ExitStack() as stack:
+        reads, writes, rewrites = sessions = [ImportSession(connect, retry_s) for _ in range(3)]
+        for session in sessions:
+            stack.callback(session.disconnect)
+        catalog = Catalog(reads)
+        plans = _plans(sources_of(names, options.sheet), options, screen)
+        overwrites = stack.enter_context(closing(Overwrites(plans, catalog)))
+        overwrites.search(lambda plan: screen.reading(plan.source, "checking for repeated times"))
+        if overwrites.example is not None and not options.last_wins:
+            raise Unclear(explain(overwrites.example, overwrites.conflicts))
         for plan in plans:
             if dry_run or not (quiet and plan.is_plain):
-                screen.say(*describe(plan, converted(plan, next(plan.parts()).head(), catalog)))
+                screen.say(*describe(plan, catalog))
+        if options.last_wins and (count := overwrites.conflicts + overwrites.duplicates):
+            screen.say(f"--last-wins excludes {count:,} values that a later value of the same series and time replaces")
+        elif overwrites.duplicates:
+            screen.say(
+                f"{overwrites.duplicates:,} values are exact duplicates: each counts as stored but adds no point"
+            )
         if dry_run:
             screen.say("Nothing was written (--dry-run)")
             return True
-        to_write = connection()
-        runs = [_Run(to_write, catalog, plan, screen, _state(plan.source, options, state_directory)) for plan in plans]
-        good = [run.run() for run in runs]
-        for run in runs:
-            run.forget()
-        return all(good)
+        command = _Command(TabletSender(writes), TabletSender(rewrites), catalog, overwrites, screen, options.last_wins)
+        key = repr((options, [plan.source.title for plan in plans]))  # the other files affect names and types
+        states = [_state(plan.source, key, state_directory) for plan in plans]
+        results = [_Run(command, number, plan, states[number]).run() for number, plan in enumerate(plans)]
+        for state in filter(None, states):
+            state.remove()
+        if len(results) > 1:
+            screen.say(f"Total of {len(results)} tables: {sum((result.counts for result in results), Counts())}")
+        return not any(result.refused for result in results)
 
 
-def _state(source: Source, options: Options, directory: Path | None) -> ImportState | None:
-    """None where nobody could find it again, or nothing can be written there."""
-    if source.name == "stdin":
+def _plans(sources: Sequence[Source], options: Options, screen: Screen) -> list[Plan]:
+    plans = []
+    for source in sources:
+        try:
+            with screen.reading(source, "analysing") as progress:
+                plans.append(plan_of(source, options, progress))
+        except Unclear as error:
+            if len(sources) == 1:
+                raise
+            hint = " (--sheet NAME imports one sheet only)" if source.sheet else ""
+            raise Unclear(f"{source.title}: {error}{hint}") from None
+    return agreed(plans)
+
+
+def _state(source: Source, key: str, directory: Path | None) -> ImportState | None:
+    """Return None if the input cannot be read again, or the state cannot be written."""
+    if source.stdin:
         return None
-    path = state_path(source.path, directory)
-    return ImportState(path, source.path, repr(options)) if os.access(path.parent, os.W_OK) else None
-
-
-@dataclass(slots=True)
-class _Flight:
-    """A block on its way, with where the next one begins; it is done when all its tablets are answered."""
-
-    batch: Batch
-    next: tuple[int, int]
-    tablets: int
+    path = state_path(source.path.with_name(source.file_name), directory)
+    return ImportState(path, source.path, key) if os.access(path.parent, os.W_OK) else None
 
 
 class _Run:
-    """One file on its way to the server."""
+    """The import of one file. Only parts for which the server has given all its final responses are counted."""
 
-    def __init__(
-        self, connection: Connection, catalog: Catalog, plan: Plan, screen: Screen, state: ImportState | None
-    ) -> None:
-        self._plan = plan
-        self._catalog = catalog
-        self._screen = screen
-        self._state = state
+    def __init__(self, command: _Command, number: int, plan: Plan, state: ImportState | None) -> None:
+        self._command, self._number, self._plan, self._state = command, number, plan, state
+        self._say = command.screen.say
         self._progress = Progress() if state is None else state.progress
-        self._sender = TabletSender(connection, self._answered)
-        self._flights: deque[_Flight] = deque()
-        self._saved = time.monotonic()
-        self._refused = _RefusedRows(plan, goes_on=self._progress.offset > 0)
+        self._rejected = RejectedRows(plan, append=self._progress.refused > 0)
         self._series: set[tuple[str, str]] = set()
+        self._saved = time.monotonic()
 
-    def forget(self) -> None:
-        """The import is complete: nothing will go on from here."""
-        if self._state is not None:
-            self._state.forget()
-
-    def run(self) -> bool:
-        """Whether every row was taken."""
-        progress, name = self._progress, self._plan.source.name
+    def run(self) -> Progress:
+        progress, title = self._progress, self._plan.source.title
         if progress.done:
-            self._screen.say(f"{name}: was imported before this command was interrupted")
-            return not progress.refused
-        if progress.offset:
-            self._screen.say(f"{name}: going on at line {progress.line:,}")
-        began, before = time.monotonic(), progress.points
+            self._say(f"{title}: was imported before this command was interrupted")
+        elif progress.parts:
+            self._say(f"{title}: resuming after {progress.rows + progress.refused:,} rows")
+        began, before = time.monotonic(), progress.counts.stored
         try:
-            self._send_all()
+            if not progress.done:
+                self._send_all()
+        except Unconfirmed:
+            self._say(f"{title}: stopped after {progress.rows + progress.refused:,} of {self._plan.rows:,} rows")
+            raise
         finally:
-            self._refused.close()
+            self._rejected.close()
             if self._state is not None:
                 self._state.save()
-        self._sum_up(time.monotonic() - began, progress.points - before)
-        return not progress.refused
+        self._summarize(time.monotonic() - began, progress.counts.stored - before)
+        return progress
+
+    def _convert(self, part: Part) -> Batch:
+        command = self._command
+        replaced = command.overwrites.replaced(self._number, part.line) if command.last_wins else None
+        return converted(self._plan, part, command.catalog, replaced)
 
     def _send_all(self) -> None:
-        plan, progress = self._plan, self._progress
-        with self._screen.reading(plan.source.name, plan.source.size) as advance:
-            parts = plan.parts(progress.offset, progress.line, advance)
-            for part, batch in ahead(parts, lambda part: converted(plan, part, self._catalog)):
-                self._send(part, batch)
-            self._sender.finish()
-        progress.done = True
+        with self._command.screen.reading(self._plan.source) as advance:
+            done = self._progress.parts
+            parts = (part for number, part in enumerate(self._plan.parts(advance)) if number >= done)
+            batches = ((batch, batch.tablets) for _, batch in ahead(parts, self._convert))
+            for batch, rejections in self._command.sender.send(batches):
+                self._count(*self._with_server_types(batch, rejections))
+        self._progress.done = True
 
-    def _send(self, part: Part, batch: Batch) -> None:
-        flight = _Flight(batch, part.next, len(batch.tablets))
-        self._flights.append(flight)
-        for number, tablet in enumerate(batch.tablets):
-            self._sender.put((flight, number), tablet)
-        self._land()
+    def _with_server_types(self, batch: Batch, rejections: list[Rejection]) -> tuple[Batch, list[Rejection]]:
+        """Convert and send a part again if the server has other types than the catalog showed."""
+        mismatches = [(rejection, kind) for rejection in rejections if (kind := rejection.series_type) is not None]
+        if not mismatches:
+            return batch, rejections
+        for rejection, kind in mismatches:
+            tablet = batch.tablets[rejection.tablet]
+            self._command.catalog.learn(tablet.device, tablet.shape.measurements[rejection.column], kind)
+        batch = self._convert(batch.part)
+        (result,) = self._command.resender.send([(batch, batch.tablets)])
+        return result
 
-    def _answered(self, tag: tuple[_Flight, int], bad: Any) -> None:
-        flight, number = tag
-        flight.tablets -= 1
-        tablet = flight.batch.tablets[number]
-        lost: Sequence[str] = ()
-        if bad is not None:
-            some = _SOME_FAILED.search(bad.message or "")
-            lost = some[1].split(", ") if some else tablet.shape.measurements
-            flight.batch.refuse(number, f"{bad.code}: {bad.message}", lost)
-        self._series.update((tablet.device, name) for name in tablet.shape.measurements if name not in lost)
-        self._land()
+    def _count(self, batch: Batch, rejections: list[Rejection]) -> None:
+        rejected: dict[tuple[int, int], int] = {}
+        for tablet, column, rows, reason, _ in rejections:
+            batch.reject(tablet, rows, reason)
+            rejected[tablet, column] = rejected.get((tablet, column), 0) + len(rows)
+        for number, tablet_sent in enumerate(batch.tablets):
+            self._series.update(_stored_series(tablet_sent, number, rejected))
+        progress, refused = self._progress, batch.refused
+        self._rejected.add(refused)
+        progress.add(batch.rows - len(refused), len(refused), batch.counts)
+        if self._state is not None and time.monotonic() - self._saved > SAVE_EVERY_S:
+            self._state.save()
+            self._saved = time.monotonic()
 
-    def _land(self) -> None:
-        """Count what is done, in the order of the file."""
-        progress = self._progress
-        while self._flights and not self._flights[0].tablets:
-            flight = self._flights.popleft()
-            refused = flight.batch.refused
-            self._refused.add(refused)
-            progress.offset, progress.line = flight.next
-            progress.rows += flight.batch.rows
-            progress.points += flight.batch.points
-            progress.refused += len(refused)
-            if self._state is not None and time.monotonic() - self._saved > SAVE_EVERY_S:
-                self._state.save()
-                self._saved = time.monotonic()
-
-    def _sum_up(self, seconds: float, points: int) -> None:
-        progress, say = self._progress, self._screen.say
+    def _summarize(self, seconds: float, stored_now: int) -> None:
+        progress, rejected = self._progress, self._rejected
         if progress.refused:
-            say(*self._refused.first)
-            if progress.refused > len(self._refused.first):
-                say(f"... and {progress.refused - len(self._refused.first)} more")
-            say(f"Rows that were not imported are in {self._refused.path}, the reasons in {self._refused.reasons_path}")
-            say(f"{progress.rows} of {progress.rows + progress.refused} rows were imported")
+            self._say(*rejected.first)
+            if progress.refused > len(rejected.first):
+                self._say(f"... and {progress.refused - len(rejected.first)} more")
+            self._say(f"Rows that were not imported are in {rejected.path}, the reasons in {rejected.reasons_path}")
+            self._say(f"{progress.rows} of {progress.rows + progress.refused} rows were imported")
         else:
-            say("Import completely!")
+            self._say("Import completely!")
         devices = len({device for device, _ in self._series})
-        say(
-            f"{progress.rows:,} rows: {progress.points:,} points, {len(self._series):,} series of {devices:,} devices, "
-            f"in {seconds:.1f} s ({points / max(seconds, 1e-3):,.0f} points/s)"
+        self._say(
+            f"{progress.rows:,} rows: {progress.counts.stored:,} points, {len(self._series):,} series of {devices:,} "
+            f"devices, in {seconds:.1f} s ({stored_now / max(seconds, 1e-3):,.0f} points/s)",
+            str(progress.counts),
         )
 
 
-class _RefusedRows:
-    """`FILE.failed`, which can be mended and imported, and beside it a reason for each of its rows."""
-
-    def __init__(self, plan: Plan, *, goes_on: bool) -> None:
-        name = "stdin" if plan.source.name == "stdin" else plan.source.path.name
-        beside = () if plan.source.name == "stdin" else (plan.source.path.parent,)
-        places = (*beside, Path(), Path(tempfile.gettempdir()))
-        place = next((one for one in places if os.access(one, os.W_OK)), places[-1])
-        self.path = place / f"{name}.failed"
-        self.reasons_path = place / f"{name}.failed.reasons"
-        self.first: list[str] = []
-        self._head = plan.layout.head
-        self._goes_on = goes_on
-        self._files: tuple[IO[str], IO[str]] | None = None
-
-    def add(self, refused: list[Refusal]) -> None:
-        if not refused:
-            return
-        if self._files is None:
-            mode = "a" if self._goes_on else "w"
-            self._files = (
-                self.path.open(mode, newline="", encoding="utf-8"),
-                self.reasons_path.open(mode, encoding="utf-8"),
-            )
-            if self._head and not self._files[0].tell():
-                self._files[0].write(self._head + "\n")
-        self._files[0].writelines(one.record + "\n" for one in refused)
-        self._files[1].writelines(one.reason + "\n" for one in refused)
-        self.first += [one.reason for one in refused[: REASONS_SHOWN_MAX - len(self.first)]]
-
-    def close(self) -> None:
-        for file in self._files or ():
-            file.close()
+def _stored_series(tablet: Tablet, number: int, rejected: dict[tuple[int, int], int]) -> Iterator[tuple[str, str]]:
+    for index, (name, column) in enumerate(zip(tablet.shape.measurements, tablet.columns, strict=True)):
+        if (number, index) not in rejected or rejected[number, index] < column.mask().sum():
+            yield tablet.device, name

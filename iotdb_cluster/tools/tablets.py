@@ -1,29 +1,41 @@
-"""Tablets to the server, several under way at once, and what it says about each."""
+"""Sends tablets to the server, several at a time, and finds out exactly which values it rejects."""
 
 from __future__ import annotations
 
-import time
+import re
+from bisect import bisect_left
 from collections import deque
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Generic, NamedTuple, TypeVar
 
 import numpy as np
 
-from iotdb_cluster.columns import Column, Tablet
-from iotdb_cluster.errors import Status
+from iotdb_cluster.columns import ClientType, Column, Int64Array, Tablet, client_shape
+from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.releases import Release, code_of
 from iotdb_cluster.rpc.idl import client
 from iotdb_cluster.rpc.results import pack_cells
-from iotdb_cluster.tools.cli_connection import Connection, first_bad
+from iotdb_cluster.sql.tree.names import needs_backquotes, shown_node, shown_path
+from iotdb_cluster.tools.cli_connection import Refused, first_bad
+from iotdb_cluster.tools.import_session import CONNECTION_ERRORS, ImportSession
 
-AHEAD = 4  # tablets that the server has before the first is answered
-RETRY_S_MAX = 60.0
-_PASSING = {
-    Status.WRITE_PROCESS_REJECT,
-    Status.PARTITION_NOT_READY,
-    Status.TIME_OUT,
-    Status.NO_LEADER,
-    Status.NO_CONNECTION,
-}
+AHEAD = 4  # tablets that are sent before the first response is read
+_METHOD = "insertTablet"
+_OUT_OF_TTL = code_of(CallerError(Status.OUT_OF_TTL, ""), Release.V1_0)
+_OTHER_ALIGNMENT = code_of(CallerError(Status.ALIGNED_TIMESERIES_ERROR, ""), Release.V1_0)
+_TYPE_MISMATCH = re.compile(r"is not consistent, registered type (\w+), inserting type \w+")
+_Tag = TypeVar("_Tag")
+
+
+class Rejection(NamedTuple):
+    """Values that the server rejects permanently. `series_type` is set if the reason is their type."""
+
+    tablet: int
+    column: int
+    rows: Int64Array
+    reason: str
+    series_type: ClientType | None
 
 
 def _nulls(columns: list[Column], rows: int) -> bytes:
@@ -40,55 +52,149 @@ def _nulls(columns: list[Column], rows: int) -> bytes:
     return b"".join(parts)
 
 
-def request_of(session: int, tablet: Tablet) -> Any:
-    """The insertTablet call."""
+def _measurement(node: str) -> str:
+    name = shown_node(node)
+    return f"`{name}`" if needs_backquotes(name) and not name.startswith("`") else name
+
+
+def request_of(session: int, tablet: Tablet, *, aligned: bool = False) -> Any:
+    """Return the insertTablet request, with names as the current dialect writes them. A BLOB holds raw bytes."""
     values = [pack_cells(Column(column.type, column.values)) for column in tablet.columns]
     return client().TSInsertTabletReq(
         session,
-        tablet.device,
-        list(tablet.shape.measurements),
+        shown_path(tablet.device),
+        [_measurement(node) for node in tablet.shape.measurements],
         b"".join([*values, _nulls(tablet.columns, len(tablet))]),
         np.ascontiguousarray(tablet.times, ">i8").tobytes(),
-        [int(kind) for kind in tablet.shape.types],
+        [int(kind) for kind in tablet.shape.client_types],
         len(tablet),
+        aligned,
     )
 
 
+@dataclass(slots=True)
+class _Group(Generic[_Tag]):
+    """Tablets that are reported together. `open` is the number without a final response."""
+
+    tag: _Tag
+    tablets: Sequence[Tablet]
+    open: int
+    rejections: list[Rejection] = field(default_factory=list)
+
+
 class TabletSender:
-    """Sends in order; `answered` gets each tablet's tag with its failing status, or None."""
+    """A retry can change the order of tablets, so they must not have different values for one series and time."""
 
-    def __init__(self, connection: Connection, answered: Callable[[Any, Any], None]) -> None:
-        self._connection = connection
-        self._answered = answered
-        self._waiting: deque[tuple[Any, Any]] = deque()
+    def __init__(self, session: ImportSession) -> None:
+        self._session = session
+        self._aligned: set[str] = set()
+        self._in_flight: deque[tuple[_Group[Any], int]] = deque()
 
-    def put(self, tag: Any, tablet: Tablet) -> None:
-        """`tag` comes back with the answer."""
-        request = request_of(self._connection.session, tablet)
-        self._connection.send("insertTablet", request)
-        self._waiting.append((tag, request))
-        if len(self._waiting) >= AHEAD:
+    def send(self, groups: Iterable[tuple[_Tag, Sequence[Tablet]]]) -> Iterator[tuple[_Tag, list[Rejection]]]:
+        """Yield each group's tag with its rejected values, in order, once all its other values are confirmed.
+
+        Raises Unconfirmed if the server gives no final response within the session's retry time.
+        """
+        waiting: deque[_Group[_Tag]] = deque()
+
+        def complete() -> Iterator[tuple[_Tag, list[Rejection]]]:
+            while waiting and not waiting[0].open:
+                group = waiting.popleft()
+                yield group.tag, group.rejections
+
+        for tag, tablets in groups:
+            waiting.append(group := _Group(tag, tablets, len(tablets)))
+            for index in range(len(tablets)):
+                self._put(group, index)
+                yield from complete()
+            while len(waiting) > AHEAD and self._in_flight:  # groups without tablets must not pile up
+                self._take()
+            yield from complete()
+        while self._in_flight:
             self._take()
+            yield from complete()
 
-    def finish(self) -> None:
-        """Wait for all answers."""
-        while self._waiting:
+    def _put(self, group: _Group[Any], index: int) -> None:
+        tablet = group.tablets[index]
+        self._in_flight.append((group, index))
+        try:
+            connection = self._session.connection
+            connection.send(_METHOD, request_of(connection.session, tablet, aligned=tablet.device in self._aligned))
+        except (*CONNECTION_ERRORS, Refused):
+            self._session.disconnect()
+            self._settle([])
+        if len(self._in_flight) >= AHEAD:
             self._take()
 
     def _take(self) -> None:
-        tag, request = self._waiting.popleft()
-        bad = first_bad(self._connection.receive("insertTablet"))
-        if bad is not None and bad.code in _PASSING:
-            self.finish()  # a repetition is a plain call
-            bad = self._again(request)
-        self._answered(tag, bad)
+        """Read one response. After a failure, read all of them, so that the connection is free for retries."""
+        failed: list[tuple[_Group[Any], int]] = []
+        try:
+            while self._in_flight:
+                status = first_bad(self._session.connection.receive(_METHOD), Release.V1_0)
+                group, index = self._in_flight.popleft()
+                if status is not None:
+                    failed.append((group, index))
+                    continue
+                group.open -= 1
+                if not failed:
+                    return
+        except CONNECTION_ERRORS:
+            self._session.disconnect()
+        self._settle(failed)
 
-    def _again(self, request: Any) -> Any:
-        """Until the server has room and a leader again."""
-        end, pause = time.monotonic() + RETRY_S_MAX, 0.1
-        while True:
-            time.sleep(pause)
-            bad = first_bad(self._connection.call("insertTablet", request))
-            if bad is None or bad.code not in _PASSING or time.monotonic() > end:
-                return bad
-            pause = min(2 * pause, 5.0)
+    def _settle(self, failed: list[tuple[_Group[Any], int]]) -> None:
+        """Send the failed and the unanswered tablets again, one by one.
+
+        A response names only one error even if most values are stored. Writes are idempotent, so a rejected tablet is
+        split until every piece is either confirmed or rejected as a whole.
+        """
+        failed += self._in_flight
+        self._in_flight.clear()
+        for group, index in failed:
+            tablet = group.tablets[index]
+            if self._insert(tablet) is not None:
+                for column in range(len(tablet.columns)):
+                    rows = np.flatnonzero(tablet.columns[column].mask())
+                    for rejected, status in self._rejected(tablet, column, rows[np.argsort(tablet.times[rows])]):
+                        mismatch = _TYPE_MISMATCH.search(status.message or "")
+                        kind = ClientType.__members__.get(mismatch[1]) if mismatch else None
+                        reason = f"{status.code}: {status.message}"
+                        group.rejections.append(Rejection(index, column, rejected, reason, kind))
+            group.open -= 1
+
+    def _insert(self, tablet: Tablet) -> Any:
+        def request(session: int) -> Any:
+            return request_of(session, tablet, aligned=tablet.device in self._aligned)
+
+        status = self._session.write(_METHOD, request)
+        if status is not None and status.code == _OTHER_ALIGNMENT:
+            self._aligned ^= {tablet.device}
+            status = self._session.write(_METHOD, request)
+        return status
+
+    def _rejected(self, tablet: Tablet, column: int, rows: Int64Array) -> Iterator[tuple[Int64Array, Any]]:
+        """Yield the rejected ones among these rows of a column, which are sorted by time, with their status."""
+        shape = client_shape((tablet.shape.measurements[column],), (tablet.shape.client_types[column],))
+
+        def insert(some: Int64Array) -> Any:
+            return self._insert(Tablet(tablet.device, shape, tablet.times[some], [tablet.columns[column][some]]))
+
+        def fails_alike(index: int) -> bool:
+            alone = insert(rows[index : index + 1])
+            return alone is not None and (alone.code == _OUT_OF_TTL == status.code or alone.message == status.message)
+
+        status: Any = insert(rows) if len(rows) else None
+        if status is None:
+            return
+        count = 0
+        if len(rows) == 1 or (fails_alike(0) and fails_alike(len(rows) - 1)):
+            count = len(rows)  # the cause is the series, not a value
+        elif status.code == _OUT_OF_TTL:
+            count = bisect_left(range(len(rows)), True, key=lambda index: not fails_alike(index))
+        if count:
+            yield rows[:count], status
+            yield from self._rejected(tablet, column, rows[count:])
+        else:
+            yield from self._rejected(tablet, column, rows[: len(rows) // 2])
+            yield from self._rejected(tablet, column, rows[len(rows) // 2 :])

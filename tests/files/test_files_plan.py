@@ -1,5 +1,6 @@
 """What is decided about files as people have them; each case is a kind."""
 
+from contextlib import closing, nullcontext
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -7,8 +8,19 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from iotdb_cluster.columns import DataType
-from iotdb_cluster.files import Batch, Options, Source, Unclear, converted, plan_of
+from iotdb_cluster.columns import ClientType
+from iotdb_cluster.files import (
+    Batch,
+    Counts,
+    Options,
+    Overwrites,
+    Source,
+    Unclear,
+    converted,
+    explain,
+    nothing_known,
+    plan_of,
+)
 from iotdb_cluster.precision import PER_SECOND
 
 FILE = "f.csv"
@@ -19,6 +31,10 @@ def read(tmp_path: Path, content: str | bytes, name: str = FILE, **options: Any)
     path = tmp_path / name
     path.write_bytes(content.encode() if isinstance(content, str) else content)
     plan = plan_of(Source(path, name), Options(**options))
+    with closing(Overwrites([plan], nothing_known)) as overwrites:
+        overwrites.search(lambda _: nullcontext(lambda _: None))
+        if overwrites.example is not None:
+            raise Unclear(explain(overwrites.example, overwrites.conflicts))
     (batch,) = (converted(plan, block, lambda _: {}) for block in plan.parts())
     series = {}
     for tablet in batch.tablets:
@@ -98,7 +114,10 @@ def test_the_answers_settle_it(tmp_path: Path) -> None:
     thousands = "time;a\n2021-01-01;1.234\n"
     assert read(tmp_path, thousands, decimal=",")[0] == {"root.f.a": {"2021-01-01T00:00": 1234}}
     assert read(tmp_path, thousands, decimal=".")[0] == {"root.f.a": {"2021-01-01T00:00": 1.234}}
-    assert set(read(tmp_path, TOWNS, device_column="town", device="root.t")[0]) == {"root.t.Rome.a", "root.t.Oslo.a"}
+    assert set(read(tmp_path, TOWNS, device_columns=("town",), device="root.t")[0]) == {
+        "root.t.Rome.a",
+        "root.t.Oslo.a",
+    }
     no_names = "2021-01-01,1\n2021-01-02,2\n"
     assert read(tmp_path, no_names, names=("time", "x"))[0] == {
         "root.f.x": {"2021-01-01T00:00": 1, "2021-01-02T00:00": 2}
@@ -127,7 +146,7 @@ def test_types_come_from_whole_columns(tmp_path: Path) -> None:
 def test_rows_that_do_not_fit_come_out_with_their_line(tmp_path: Path) -> None:
     content = 'Time,Device,i(INT32),t(TEXT)\n1,root.e,1,"x\ny"\n2,root.e,2.5,y\n\n3,,3,z\n4,root.e,4\nsoon,root.e,5,z\n'
     _, batch = read(tmp_path, content)
-    assert (batch.rows, batch.points) == (1, 2)
+    assert (batch.rows, batch.counts) == (5, Counts(read=9, stored=2, rejected=7))
     assert [(one.line, one.record) for one in batch.refused] == [
         (4, "2,root.e,2.5,y"),
         (6, "3,,3,z"),
@@ -160,14 +179,14 @@ def test_series_that_exist_keep_their_names_and_types(tmp_path: Path) -> None:
     path = tmp_path / FILE
     path.write_text('Time,root.d.temperature,"root.d.""I14.4"""\n1,20,1\n2,20.5,2\n')
     known = {
-        "t1": ("t1", DataType.FLOAT),
-        "temperature": ("t1", DataType.FLOAT),
-        '"I14.4"': ('"I14.4"', DataType.INT64),
+        "t1": ("t1", ClientType.FLOAT),
+        "temperature": ("t1", ClientType.FLOAT),
+        '"I14.4"': ('"I14.4"', ClientType.INT64),
     }
-    plan = plan_of(Source(path, FILE), Options()).known_to(lambda _: known)
-    assert [(target.path, target.kind) for target in plan.targets] == [
-        ("root.d.t1", DataType.FLOAT),
-        ('root.d."I14.4"', DataType.INT64),
+    plan = plan_of(Source(path, FILE), Options())
+    assert [(f"{device}.{name}", kind) for _, device, name, kind in plan.destinations((), lambda _: known) or ()] == [
+        ("root.d.t1", ClientType.FLOAT),
+        ('root.d."I14.4"', ClientType.INT64),
     ]
 
 
@@ -206,14 +225,14 @@ def test_nanoseconds_reach_from_1678_to_2261(tmp_path: Path) -> None:
 def test_tablets_have_sizes_that_the_server_takes(tmp_path: Path) -> None:
     _, batch = read(tmp_path, "time," + ",".join(f"s{at}" for at in range(1_500)) + "\n1" + ",2" * 1_500 + "\n")
     assert [len(tablet.columns) for tablet in batch.tablets] == [1_000, 500]
-    assert (batch.rows, batch.points) == (1, 1_500)
+    assert (batch.rows, batch.counts.stored) == (1, 1_500)
 
 
 def test_the_same_rows_twice_are_no_question(tmp_path: Path) -> None:
     day = "2021-01-01 10:00,Rome,1\n2021-01-01 11:00,Rome,2\n2021-01-01 12:00,Rome,3\n"
     series, batch = read(tmp_path, f"time,town,a\n{day}{day}")
     assert list(series["root.f.a"].values()) == [1, 2, 3]
-    assert (batch.rows, batch.points) == (6, 6)
+    assert (batch.rows, batch.counts.stored) == (6, 12)
 
 
 def test_dates_and_numbers_of_the_server_may_be_mixed(tmp_path: Path) -> None:

@@ -8,16 +8,17 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from types import ModuleType
 from typing import Any
 
 import numpy as np
 import pytest
 
 from iotdb_cluster.columns import Column, DataType, Tablet, shape_of
-from iotdb_cluster.files import Options
+from iotdb_cluster.files import Counts, Options
+from iotdb_cluster.releases import Release
 from iotdb_cluster.tools import tablets
 from iotdb_cluster.tools.cli_connection import Connection, Disconnected, Results, first_bad
+from iotdb_cluster.tools.import_session import Unconfirmed
 from iotdb_cluster.tools.importing import Screen, import_files
 from iotdb_cluster.tools.tablets import request_of
 
@@ -37,13 +38,6 @@ COLUMNS: dict[str, tuple[DataType, list[Any]]] = {
     "b": (DataType.BOOLEAN, [True, False, None] * 4 + [True]),
 }  # fmt: skip
 TIMES = [-1, 0, 1, 1_609_459_200_000, 1_625_097_600_123, *range(1_700_000_000_000, 1_700_000_000_008)]
-
-
-@pytest.fixture(scope="module")
-def port(processes: ModuleType, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    with processes.Processes(tmp_path_factory.mktemp("files"), nodes=1) as made:
-        yield str(made.ports[0])
-    assert made.complaints() == []
 
 
 def run(command: str, port: str, *words: str, given: bytes | None = None, **env: str) -> tuple[int, str]:
@@ -97,10 +91,6 @@ def test_an_export_goes_in_again(port: str, connection: Connection, tmp_path: Pa
     code, said = run("import", port, str(tmp_path / name))
     assert (code, "Import completely!" in said) == (0, True), said
     after = rows(connection, f"select {', '.join(COLUMNS)} from {device}")
-    if "jsonl" in name:  # says numbers, not which
-        for column in "f", "i", "l":
-            before.pop(f"{device}.{column}")
-            after.pop(f"{device}.{column}")
     assert after == before
 
 
@@ -159,13 +149,13 @@ def test_standard_input_and_folders(port: str, connection: Connection, tmp_path:
 
 
 class Failing(Connection):
-    """It is lost with the third tablet."""
+    """The server goes away for good with the third tablet."""
 
     tablets = 0
 
     def send(self, method: str, *arguments: Any) -> None:
-        self.tablets += method == "insertTablet"
-        if self.tablets == 3:
+        Failing.tablets += method == "insertTablet"
+        if method == "insertTablet" and Failing.tablets >= 3:
             raise Disconnected("the server has closed the connection")
         super().send(method, *arguments)
 
@@ -174,6 +164,7 @@ def test_an_interrupted_import_goes_on(
     port: str, connection: Connection, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tablets, "AHEAD", 1)
+    monkeypatch.setattr(Failing, "tablets", 0)
     file = tmp_path / "long.csv.gz"
     count = 400_000
     lines = "".join(f"{1_700_000_000 + at},{at},Störung {at}\n" for at in range(count))
@@ -182,21 +173,23 @@ def test_an_interrupted_import_goes_on(
 
     def connect(kind: type[Connection] = Connection) -> Connection:
         made = kind("127.0.0.1", int(port))
-        made.open("root", "root", "UTC")
+        made.open("root", "root", "UTC", Release.V1_0)
         return made
 
     def run_with(kind: type[Connection]) -> bool:
         said.clear()
         options = Options(device="root.long")
-        return import_files(lambda: connect(kind), [str(file)], options, Screen(lambda *lines: said.extend(lines)))
+        screen = Screen(lambda *lines: said.extend(lines))
+        return import_files(lambda: connect(kind), [str(file)], options, screen, retry_s=0)
 
-    with pytest.raises(Disconnected):
+    with pytest.raises(Unconfirmed):
         run_with(Failing)
     assert (tmp_path / ".long.csv.gz.import-state").exists()
     connection.execute("delete from root.long")  # so that what is there shows where it went on
     assert run_with(Connection)
-    assert any("going on at line" in line for line in said)
-    assert f"{count:,} rows: {2 * count:,} points" in said[-1]
+    assert any("resuming after" in line for line in said)
+    assert f"{count:,} rows: {2 * count:,} points" in said[-2]
+    assert said[-1] == str(Counts(read=2 * count, stored=2 * count))
     found = rows(connection, "select count(n), sum(n) from root.long")
     stored = int(found["count(root.long.n)"][0])
     assert 0 < stored < count
@@ -210,6 +203,6 @@ def test_what_the_server_refuses_is_counted_as_such(port: str, connection: Conne
     file.write_text("Time,root.refused.a\n1,1\n2,2\n")
     code, said = run("import", port, str(file), "-u", "robert", "-pw", "secret12")
     assert code == 1
-    assert "Line '2': 602: No permissions for this operation INSERT" in said
+    assert "Line '2': 803: No permissions for this operation" in said
     assert "0 of 2 rows were imported\n0 rows: 0 points, 0 series of 0 devices" in said
     assert (tmp_path / "y.csv.failed").read_text() == file.read_text()

@@ -1,0 +1,29 @@
+"""The account of an import: what happened to every value that was read."""
+
+from __future__ import annotations
+
+from dataclasses import astuple, dataclass
+
+
+@dataclass(slots=True)
+class Counts:
+    """A value is a cell outside the time and tag columns. `read` is counted independently of the four outcomes."""
+
+    read: int = 0
+    stored: int = 0
+    empty: int = 0
+    rejected: int = 0
+    excluded: int = 0  # by an option
+
+    def __add__(self, other: Counts) -> Counts:
+        return Counts(*(left + right for left, right in zip(astuple(self), astuple(other), strict=True)))
+
+    @property
+    def is_balanced(self) -> bool:
+        return self.read == self.stored + self.empty + self.rejected + self.excluded
+
+    def __str__(self) -> str:
+        return (
+            f"{self.read:,} values read = {self.stored:,} stored + {self.empty:,} empty + {self.rejected:,} rejected"
+            f" + {self.excluded:,} excluded by an option"
+        )

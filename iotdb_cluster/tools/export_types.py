@@ -1,0 +1,141 @@
+"""Gives the result of a 0.12 statement the names and types of the current dialect.
+
+A 0.12 session reports DATE, TIMESTAMP, BLOB and STRING as their storage types. The real types come from queries without
+rows in a second session, which need no privilege beyond that of the export itself.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Generator, Sequence
+from contextlib import closing
+from dataclasses import replace
+
+from iotdb_cluster.columns import ClientType, Column, DataType, TextColumn, bytes_of_text
+from iotdb_cluster.errors import CallerError
+from iotdb_cluster.outcomes import outcome_of_code
+from iotdb_cluster.releases import Release
+from iotdb_cluster.schema import ROOT, split_path
+from iotdb_cluster.sql import ParseContext, parse
+from iotdb_cluster.sql.statements import Aggregate, RawItem, Select
+from iotdb_cluster.sql.tree import shown_path
+from iotdb_cluster.tools.cli_connection import Connection, PageColumn, Refused, ResultPage, Results
+
+SERIES_PER_QUERY = 200
+_NO_ROWS = "WHERE time < 0 AND time > 0"
+_KEEPS_TYPE = re.compile(r"(?:first|last|min|max)_value\((.*)\)", re.IGNORECASE | re.DOTALL)
+_SHARED_STORAGE = (DataType.INT32, DataType.INT64, DataType.TEXT)
+_DEVICE = "Device"
+
+
+def current_pages(
+    connection: Connection, statement: str, results: Results, warn: Callable[[str], None]
+) -> Generator[ResultPage, None, None]:
+    """Yield a page without rows, for its header, and then the pages of the result."""
+    header = results.empty()
+    select = _select(statement, connection) if results.release is Release.V0_12 else None
+    if select is None or select.last:
+        yield header
+        yield from results.pages()
+        return
+    with closing(connection.open_another(Release.V1_0)) as current:
+        kinds = _real_types(current, select, results, warn)
+    aliases = {item.alias for item in select.items}
+    names = {name: name if name in aliases else _shown(name, select) for name in results.names}
+
+    def modern(column: PageColumn) -> PageColumn:
+        if column.is_time:
+            return column
+        cells, kind = column.cells, kinds.get(column.name, column.client_type)
+        if isinstance(cells.values, TextColumn) and kind is ClientType.BLOB:
+            cells = Column(cells.type, bytes_of_text(cells.values), cells.valid)
+        elif select.align_by_device and column.name == _DEVICE:
+            paths = cells.tolist()
+            shown = {path: shown_path(path.decode()) for path in set(paths)}
+            cells = Column.of(cells.type, [shown[path] for path in paths])
+        return replace(column, name=names[column.name], cells=cells, declared=kind)
+
+    yield ResultPage(list(map(modern, header.columns)), 0)
+    for page in results.pages():
+        yield ResultPage(list(map(modern, page.columns)), page.rows)
+
+
+def _select(statement: str, connection: Connection) -> Select | None:
+    parsed = parse(statement, ParseContext(precision=connection.properties.timestampPrecision))
+    return parsed if isinstance(parsed, Select) else None
+
+
+def _is_raw(select: Select) -> bool:
+    return all(isinstance(item.form, RawItem) for item in select.items)
+
+
+def _shown(name: str, select: Select) -> str:
+    """Quote the name of a series as the current dialect does. Other column names stay."""
+    try:
+        return shown_path(name) if _is_raw(select) else name
+    except CallerError:
+        return name
+
+
+def _source(name: str, select: Select) -> str | None:
+    """Return the path (with ALIGN BY DEVICE, the measurement) whose type a column has, if there is one."""
+    form = next((item.form for item in select.items if item.alias == name), None)
+    if isinstance(form, RawItem) or (isinstance(form, Aggregate) and _KEEPS_TYPE.fullmatch(f"{form.function}()")):
+        return form.path if select.align_by_device else f"{select.from_[0]}.{form.path}"
+    if form is not None or (select.align_by_device and name == _DEVICE):
+        return None
+    if call := _KEEPS_TYPE.fullmatch(name):
+        return call[1]
+    is_path = name.startswith(f"{ROOT}.") or (select.align_by_device and _is_raw(select))
+    return name if is_path else None
+
+
+def _real_types(
+    current: Connection, select: Select, results: Results, warn: Callable[[str], None]
+) -> dict[str, ClientType]:
+    storage = dict(zip(results.names, results.types, strict=True))
+    sources = {
+        name: source
+        for name, kind in storage.items()
+        if kind in _SHARED_STORAGE and (source := _source(name, select)) is not None
+    }
+    names = list(sources)
+    kinds: dict[str, ClientType] = {}
+    scope = ROOT
+    if select.align_by_device:
+        scope = ", ".join(f"{_quoted(prefix)}, {_quoted(prefix)}.**" for prefix in select.from_)
+    batches = [names[start : start + SERIES_PER_QUERY] for start in range(0, len(names), SERIES_PER_QUERY)]
+    while batches:
+        batch = batches.pop()
+        types = _probe(current, [sources[name] for name in batch], scope, select.align_by_device)
+        if types is not None and [kind.kept for kind in types] == [storage[name] for name in batch]:
+            kinds.update(zip(batch, types, strict=True))
+        elif len(batch) > 1:
+            batches += [batch[: len(batch) // 2], batch[len(batch) // 2 :]]
+        else:
+            warn(f"Note: {batch[0]} has no single declared type, so it is written as {storage[batch[0]].name}.")
+    return kinds
+
+
+def _quoted(path: str) -> str:
+    """Put every node but the root and wildcards in backquotes, because plain names can be keywords."""
+    nodes = [shown_path(node) for node in split_path(path)]
+    return ".".join(
+        node if node.startswith("`") or "*" in node or (node == ROOT and not index) else f"`{node}`"
+        for index, node in enumerate(nodes)
+    )
+
+
+def _probe(current: Connection, sources: Sequence[str], scope: str, by_device: bool) -> list[ClientType] | None:
+    """Return the types of these series, or None if the server refuses the query permanently."""
+    items = ", ".join(_quoted(source).removeprefix(f"{ROOT}.") for source in sources)
+    try:
+        result = current.execute(f"SELECT {items} FROM {scope} {_NO_ROWS}{' ALIGN BY DEVICE' if by_device else ''}")
+    except Refused as error:
+        if not outcome_of_code(error.code, Release.V1_0, error.message).is_final:
+            raise
+        return None
+    if not isinstance(result, Results):
+        return None
+    result.close()
+    return result.client_types[1:] if by_device else result.client_types

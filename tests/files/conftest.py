@@ -1,0 +1,88 @@
+"""Imports a file without a server, and one node for the tests that need one."""
+
+from collections.abc import Callable, Iterator
+from contextlib import closing, nullcontext
+from dataclasses import dataclass, field
+from pathlib import Path
+from types import ModuleType
+from typing import Any
+
+import pytest
+
+from iotdb_cluster.columns import ClientType
+from iotdb_cluster.files import (
+    Counts,
+    Options,
+    Overwrites,
+    Unclear,
+    agreed,
+    converted,
+    explain,
+    nothing_known,
+    plan_of,
+    sources_of,
+)
+from iotdb_cluster.sql.tree import shown_path
+
+
+@dataclass
+class Loaded:
+    """What a server would receive: the points and the type of each series."""
+
+    points: dict[str, dict[int, Any]] = field(default_factory=dict)
+    types: dict[str, str] = field(default_factory=dict)
+    counts: Counts = field(default_factory=Counts)
+    reasons: list[str] = field(default_factory=list)
+
+    @property
+    def values(self) -> dict[str, list[Any]]:
+        return {path: list(points.values()) for path, points in self.points.items()}
+
+
+def _load(paths: list[Path], options: Options) -> Loaded:
+    loaded = Loaded()
+    plans = agreed([plan_of(source, options) for source in sources_of(map(str, paths), options.sheet)])
+    with closing(Overwrites(plans, nothing_known)) as overwrites:
+        overwrites.search(lambda _: nullcontext(lambda _: None))
+        if overwrites.example is not None and not options.last_wins:
+            raise Unclear(explain(overwrites.example, overwrites.conflicts))
+        for number, plan in enumerate(plans):
+            for part in plan.parts():
+                replaced = overwrites.replaced(number, part.line) if options.last_wins else None
+                batch = converted(plan, part, nothing_known, replaced)
+                loaded.counts += batch.counts
+                loaded.reasons += [refusal.reason for refusal in batch.refused]
+                for tablet in batch.tablets:
+                    shape = tablet.shape
+                    for name, kind, column in zip(shape.measurements, shape.client_types, tablet.columns, strict=True):
+                        path = shown_path(f"{tablet.device}.{name}")
+                        assert loaded.types.setdefault(path, kind.name) == kind.name
+                        is_string = kind in (ClientType.TEXT, ClientType.STRING)
+                        for time, value in zip(tablet.times.tolist(), column.tolist(), strict=True):
+                            if value is not None:
+                                loaded.points.setdefault(path, {})[time] = value.decode() if is_string else value
+    return loaded
+
+
+@pytest.fixture
+def load(tmp_path: Path) -> Callable[..., Loaded]:
+    """load(content, ..., **options): each content is a file called `f`, or the path of an existing file."""
+
+    def load_contents(*contents: str | bytes | Path, **options: Any) -> Loaded:
+        paths = []
+        for number, content in enumerate(contents):
+            path = content if isinstance(content, Path) else tmp_path / str(number) / "f.csv"
+            if not isinstance(content, Path):
+                path.parent.mkdir(exist_ok=True)
+                path.write_bytes(content.encode() if isinstance(content, str) else content)
+            paths.append(path)
+        return _load(paths, Options(**options))
+
+    return load_contents
+
+
+@pytest.fixture(scope="module")
+def port(processes: ModuleType, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    with processes.Processes(tmp_path_factory.mktemp("files"), nodes=1) as cluster:
+        yield str(cluster.ports[0])
+    assert cluster.complaints() == []

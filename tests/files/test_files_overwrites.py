@@ -1,0 +1,131 @@
+"""Values replace each other only with --last-wins, and the counts add up."""
+
+import random
+from collections.abc import Callable
+from datetime import UTC, datetime, timedelta
+from typing import Any
+from zoneinfo import ZoneInfo
+
+import pytest
+
+from iotdb_cluster.files import Counts, Unclear, overwrites, records
+
+Load = Callable[..., Any]
+T = "2024-03-14T10:00:00Z"
+MS = 1_710_410_400_000
+BERLIN = {"zone": ZoneInfo("Europe/Berlin"), "zone_given": True}
+
+
+@pytest.mark.parametrize(
+    ("content", "cause"),
+    [
+        ("date,period,kwh\n2024-03-14,1,1.5\n2024-03-14,2,2.5\n", "say --device-column 'period', or"),
+        (f"owner,site,time,flow\ncity,north,{T},1.5\ncity,east,{T},2.5\n", "say --device-column 'site', or"),
+        (
+            f"time,hall,line,t\n{T},a,x,1.5\n{T},a,y,2.5\n{T},b,x,3.5\n{T},b,y,4.5\n",
+            "say --device-column 'hall' --device-column 'line', or",
+        ),
+        (
+            f"time,device,phase,amps\n{T},m,L1,1.5\n{T},m,L2,2.5\n",
+            "say --device-column 'device' --device-column 'phase', or",
+        ),
+        ("time,amps\n2024-03-14T10:00:00.0001Z,1.5\n2024-03-14T10:00:00.0002Z,2.5\n", "finer timestamp_precision"),
+        ("ts,amps\n1710410400000100,1.5\n1710410400000200,2.5\n", "finer timestamp_precision"),
+        (f"time,t\n{T},1.5\n2024-03-14T11:00:00+01:00,2.5\n", "are the same instant"),
+        (f"time,t\n{T},1\n{T},2\n", "no column tells the rows apart"),
+        (f'{{"time":"{T}","t":1.5}}\n\n{{"time":"{T}","t":2.5}}\n', "lines 1 and 3"),
+    ],
+)
+def test_a_conflict_is_refused_with_its_cause(load: Load, content: str, cause: str) -> None:
+    with pytest.raises(Unclear) as error:
+        load(content)
+    assert cause in str(error.value)
+    assert "--last-wins" in str(error.value)
+    assert "\n" not in str(error.value)
+
+
+def test_rows_of_one_time_may_fill_different_columns(load: Load) -> None:
+    loaded = load(f"time,a,b\n{T},1,\n{T},,2\n")
+    assert loaded.points == {"root.f.a": {MS: 1}, "root.f.b": {MS: 2}}
+    assert loaded.counts == Counts(read=4, stored=2, empty=2)
+
+
+def test_files_of_one_command_are_compared(load: Load) -> None:
+    first, second = f"time,a\n{T},1\n", f"time,a,b\n{T},2,3\n"
+    with pytest.raises(Unclear, match=r"0/f.csv, line 2, and .*1/f.csv, line 2, give root.f.a different values"):
+        load(first, second)
+    loaded = load(first, second, last_wins=True)
+    assert loaded.values == {"root.f.a": [2], "root.f.b": [3]}
+    assert loaded.counts == Counts(read=3, stored=2, excluded=1)
+    assert load(first, first).values == {"root.f.a": [1]}
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_against_a_dictionary(load: Load, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
+    """With many parts and many sort buckets. Odd seeds have a single conflict, between the first and the last row."""
+    monkeypatch.setattr(records, "BLOCK_BYTES", 700)
+    monkeypatch.setattr(overwrites, "BUCKET_RECORDS", 50)
+    monkeypatch.setattr(overwrites, "BUFFERED_RECORDS_MAX", 40)
+    rng = random.Random(seed)
+    rows = [
+        (
+            MS + (index if seed % 2 else rng.randrange(80)),
+            rng.choice("xyz"),
+            rng.randrange(9),
+            rng.choice(["p", "q", ""]),
+        )
+        for index in range(200)
+    ]
+    rows.append((*rows[0][:2], 99, ""))
+    texts = [
+        "time,device,n,s\n" + "".join(",".join(map(str, row)) + "\n" for row in half) for half in (rows[:90], rows[90:])
+    ]
+    expected: dict[str, dict[int, Any]] = {}
+    for time, device, *values in rows:
+        for name, value in zip("ns", values, strict=True):
+            if value != "":
+                expected.setdefault(f"root.f.{device}.{name}", {})[time] = value
+    for files in (texts, [texts[0] + texts[1].partition("\n")[2]]):
+        with pytest.raises(Unclear, match="would be overwritten"):
+            load(*files)
+        loaded = load(*files, last_wins=True)
+        read, stored, empty = 2 * len(rows), sum(map(len, expected.values())), sum(row[3] == "" for row in rows)
+        assert loaded.points == expected
+        assert loaded.counts == Counts(read, stored, empty, 0, read - stored - empty)
+
+
+@pytest.mark.parametrize("minutes", [60, 15, 1])
+@pytest.mark.parametrize("order", ["by time", "descending", "by device"])
+def test_the_repeated_hour_is_not_a_conflict(
+    load: Load, monkeypatch: pytest.MonkeyPatch, minutes: int, order: str
+) -> None:
+    monkeypatch.setattr(records, "BLOCK_BYTES", 1_500)
+    start = datetime(2024, 10, 26, 22, tzinfo=UTC)
+    times = [start + timedelta(minutes=step) for step in range(0, 300, minutes)]
+    rows = [(time, device) for time in (times[::-1] if order == "descending" else times) for device in "ab"]
+    if order == "by device":
+        rows.sort(key=lambda row: row[1])
+    lines = [f"{time.astimezone(BERLIN['zone']):%F %R},{device},{time.timestamp():.0f}\n" for time, device in rows]
+    expected = {int(time.timestamp()) * 1000: int(time.timestamp()) for time in times}
+    assert load("time,device,n\n" + "".join(lines), **BERLIN).points == {"root.f.a.n": expected, "root.f.b.n": expected}
+
+
+def test_a_time_that_the_clocks_skip_is_a_conflict(load: Load) -> None:
+    with pytest.raises(Unclear, match="same instant"):
+        load("time,a\n2024-03-31 02:30,1\n2024-03-31 03:30,2\n", **BERLIN)
+
+
+def test_every_value_has_one_outcome(load: Load) -> None:
+    content = (
+        "time,a(INT32),b,skip,unused\n"
+        f"{MS},1,x,7,\n"  # 2 stored, 1 excluded, 1 empty
+        f"{MS + 1},n/a,,,\n"  # 4 empty
+        f"{MS + 2},1.5,y,7,\n"  # 2 rejected, 1 excluded, 1 empty
+        "soon,4,z,,\n"  # 2 rejected, 2 empty
+        f"{MS + 3},5,w\n"  # 2 rejected
+        f"{10**13 + 1},6,,,\n"  # 1 rejected, 3 empty
+        ",,,,\n"
+    )
+    loaded = load(content, rename={"skip": ""}, time_format="ms")
+    assert loaded.counts == Counts(read=22, stored=2, empty=11, rejected=7, excluded=2)
+    assert [reason.split("'")[1] for reason in loaded.reasons] == ["4", "5", "6", "7"]
