@@ -15,10 +15,10 @@ from iotdb_cluster.columns import ClientType, Column, DataType, TextColumn, byte
 from iotdb_cluster.errors import CallerError
 from iotdb_cluster.outcomes import outcome_of_code
 from iotdb_cluster.releases import Release
-from iotdb_cluster.schema import ROOT, split_path
+from iotdb_cluster.schema import ROOT, join_path, split_path
 from iotdb_cluster.sql import ParseContext, parse
 from iotdb_cluster.sql.statements import Aggregate, RawItem, Select
-from iotdb_cluster.sql.tree import shown_path
+from iotdb_cluster.sql.tree.names import shown_node, shown_path
 from iotdb_cluster.tools.cli_connection import Connection, PageColumn, Refused, ResultPage, Results
 
 SERIES_PER_QUERY = 200
@@ -103,7 +103,8 @@ def _real_types(
     kinds: dict[str, ClientType] = {}
     scope = ROOT
     if select.align_by_device:
-        scope = ", ".join(f"{_quoted(prefix)}, {_quoted(prefix)}.**" for prefix in select.from_)
+        prefixes = [join_path([ROOT, *_quoted(split_path(prefix)[1:])]) for prefix in select.from_]
+        scope = ", ".join(f"{prefix}, {prefix}.**" for prefix in prefixes)
     batches = [names[start : start + SERIES_PER_QUERY] for start in range(0, len(names), SERIES_PER_QUERY)]
     while batches:
         batch = batches.pop()
@@ -117,18 +118,14 @@ def _real_types(
     return kinds
 
 
-def _quoted(path: str) -> str:
-    """Put every node but the root and wildcards in backquotes, because plain names can be keywords."""
-    nodes = [shown_path(node) for node in split_path(path)]
-    return ".".join(
-        node if node.startswith("`") or "*" in node or (node == ROOT and not index) else f"`{node}`"
-        for index, node in enumerate(nodes)
-    )
+def _quoted(nodes: Sequence[str]) -> list[str]:
+    """Put every node but wildcards in backquotes, because plain names can be keywords."""
+    return [node if node.startswith("`") or "*" in node else f"`{node}`" for node in map(shown_node, nodes)]
 
 
 def _probe(current: Connection, sources: Sequence[str], scope: str, by_device: bool) -> list[ClientType] | None:
     """Return the types of these series, or None if the server refuses the query permanently."""
-    items = ", ".join(_quoted(source).removeprefix(f"{ROOT}.") for source in sources)
+    items = ", ".join(join_path(_quoted(split_path(source)[0 if by_device else 1 :])) for source in sources)
     try:
         result = current.execute(f"SELECT {items} FROM {scope} {_NO_ROWS}{' ALIGN BY DEVICE' if by_device else ''}")
     except Refused as error:
