@@ -17,11 +17,12 @@ from typing import Any, Protocol, TypeVar
 from iotdb_cluster.columns import Array, Column, RowBatch, TextColumn
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.interruption import Abandoned, counter_lock, is_brief
-from iotdb_cluster.limits import MIB, QUERY_MEMORY_BYTES, SMALL_QUERY_BYTES, SMALL_QUERY_PART
+from iotdb_cluster.limits import KIB, MIB, QUERY_MEMORY_BYTES, SMALL_QUERY_BYTES, SMALL_QUERY_PART
 
 T = TypeVar("T")
 
 QUERY_KEY, NODE_KEY = "query_memory_mb", "node_query_memory_mb"
+UNCHARGED_BYTES = 4 * KIB  # smaller reservations are not counted, which keeps tiny queries fast
 DROP_BYTES = 64 * MIB
 COLUMN_OVERHEAD_BYTES = 300  # the Python objects of one column
 
@@ -150,18 +151,23 @@ class Reservation:
     As a context manager it releases them at the end of the block.
     """
 
-    __slots__ = ("_account", "_purpose", "size")
+    __slots__ = ("_account", "_charged", "_purpose", "size")
 
     def __init__(self, purpose: str, size: int = 0) -> None:
-        self._account = _current.get()
+        self._account: Account | None = None
         self._purpose = purpose
-        self.size = 0
-        self.resize(size)
+        self.size = self._charged = 0
+        if size:
+            self.resize(size)
 
     def resize(self, size: int) -> None:
         """Raises CallerError, and keeps the previous size, if the new one does not fit."""
-        if self._account is not None and size != self.size:
-            self._account.change(size - self.size, self._purpose)
+        charged = size if size > UNCHARGED_BYTES else 0
+        if charged != self._charged:
+            self._account = self._account or _current.get()
+            if self._account is not None:
+                self._account.change(charged - self._charged, self._purpose)
+            self._charged = charged
         self.size = size
 
     def add(self, size: int) -> None:
@@ -172,7 +178,8 @@ class Reservation:
 
     def resize_if_spare(self, size: int) -> bool:
         """Resize for a buffer that only saves time, unless memory is scarce. Return whether it was resized."""
-        if size > self.size and self._account is not None and not self._account.has_spare(size - self.size):
+        account = _current.get()
+        if size > self.size and account is not None and not account.has_spare(size - self.size):
             return False
         self.resize(size)
         return True
@@ -181,13 +188,14 @@ class Reservation:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.release()
+        self.resize(0)
 
 
 def scaled(amount: int) -> int:
     """Scale a batch size, chosen for the default budget, to the memory that the current query can still get."""
     account = _current.get()
-    available = QUERY_MEMORY_BYTES if account is None else min(account.available_bytes, QUERY_MEMORY_BYTES)
+    if account is None or (available := account.available_bytes) >= QUERY_MEMORY_BYTES:
+        return amount
     return max(1, amount * max(available, MIB) // QUERY_MEMORY_BYTES)
 
 

@@ -73,7 +73,8 @@ def _page_bytes(ascending: bool, batch_rows: int, rows: RowBatch) -> int:
     page_rows = min(max(_base_length(rows.times), _base_length(cells)), COMPACTED_PAGE_ROWS)
     if not ascending and 2 * len(rows) >= batch_rows:  # a reversed batch is a copy, which does not show its page
         page_rows = COMPACTED_PAGE_ROWS
-    return batch_bytes(rows) + min(rows.nbytes * max(0, page_rows - len(rows)) // len(rows), PAGE_BYTES_MAX)
+    size, count = rows.nbytes, len(rows)
+    return size + min(size * max(0, page_rows - count) // count, PAGE_BYTES_MAX)
 
 
 def _base_length(array: Array) -> int:

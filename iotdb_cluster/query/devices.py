@@ -91,6 +91,8 @@ def prepare_devices(select: Select, context: QueryContext) -> Steps[Plan]:
         columns += _columns_of(item, devices, exact=exact)
     _check_types(columns)
     columns = slice_columns(select, columns)
+    if any(column.name == "Device" for column in columns):  # clients of this planner know columns by name only
+        raise refuse("ALIGN BY DEVICE has a column named Device of its own: give the measurement an alias with AS")
     plain = select.has_aggregate and select.group_by is None
     kinds = [(column.name, column.kind) for column in columns]
     header = header_of([("Device", DataType.TEXT), *kinds], select.operation, ignore_time=plain)

@@ -189,6 +189,10 @@ class ResultSet(Protocol):
         """The next points of each series (DISABLE ALIGN), at most `rows` per series; None at the end."""
         ...
 
+    def retain(self, size: int) -> None:
+        """Count `size` bytes of fetched rows against the query's memory budget until `close`; raises CallerError."""
+        ...
+
     async def close(self) -> None: ...
 
 

@@ -144,6 +144,7 @@ async def _rows(result: ResultSet, fetched: int, asked: Asked) -> tuple[list[Row
             text = f"the answer exceeds {WEB_ANSWER_BYTES_MAX // MIB} MiB: ask for fewer rows or columns"
             raise CallerError(Status.QUERY_PROCESS_ERROR, text, later=_TOO_MANY_ROWS)
         if len(batch):
+            result.retain(batch.nbytes)
             batches.append(batch)
     return batches, False
 

@@ -179,14 +179,14 @@ def test_idle_cursors_end_behind_a_busy_one() -> None:
 def test_idle_cursors_end_early_while_query_memory_is_scarce() -> None:
     async def main() -> None:
         serving = Serving(0.001)
-        await serving.ask(messages.SCAN_PULL, await serving.opened())
+        await serving.opened()
         await asyncio.sleep(10)
         serving.points.expire()
         assert serving.points.open_cursors == 1
-        assert serving.node.query_budget.reserved_bytes > 0
-        serving.node.settings.node_query_memory_bytes = serving.node.query_budget.reserved_bytes
+        for _ in range(2):
+            Account(serving.node.query_budget, LIMITS).change(LIMITS.query_memory_bytes * 3 // 4, "other queries")
         serving.points.expire()
-        assert (serving.points.open_cursors, serving.node.query_budget.reserved_bytes) == (0, 0)
+        assert serving.points.open_cursors == 0
 
     run_virtual(main)
 

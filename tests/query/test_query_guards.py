@@ -227,3 +227,12 @@ def test_every_use_of_a_regular_expression_is_bounded(database: Any, release: Re
 def test_nested_string_functions_are_refused_with_the_setting(database: Any, expression: str) -> None:
     with pytest.raises(CallerError, match="query_memory_mb"):
         table(database, f"SELECT length({expression}) FROM root.p.d", query_mb=16)
+
+
+def test_a_measurement_named_like_the_device_column(database: Any) -> None:
+    database.create("root.q.d.Device", DataType.INT32)
+    database.put("root.q.d.Device", 1, 5)
+    with pytest.raises(CallerError, match="give the measurement an alias"):
+        table(database, "SELECT * FROM root.q.* ALIGN BY DEVICE", Release.V0_12)
+    assert table(database, "SELECT Device AS n FROM root.q.d ALIGN BY DEVICE", Release.V0_12) == [(1, b"root.q.d", 5)]
+    assert table(database, "SELECT * FROM root.q.* ALIGN BY DEVICE") == [(1, b"root.q.d", 5)]

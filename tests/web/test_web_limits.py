@@ -15,7 +15,7 @@ from iotdb_cluster.limits import MIB
 from iotdb_cluster.web.json_size import decoded_size
 from tests.web.http_calls import Caller
 
-ONE_NODE = pytest.mark.parametrize("cluster", [{"nodes": 1}], indirect=True)
+ONE_NODE = pytest.mark.parametrize("cluster", [{"nodes": 1, "query_memory_mb": 2}], indirect=True)
 CODECS: list[tuple[str, Callable[[bytes], bytes]]] = [
     ("gzip", gzip.compress),
     ("gzip", lambda data: gzip.compress(data[:9]) + gzip.compress(data[9:])),
@@ -58,6 +58,15 @@ def test_a_body_of_millions_of_tiny_values_is_refused(web: Caller, value: bytes)
     status, error = web.call("POST", "/rest/v2/insertTablet", body)
     assert status == 413
     assert "256 MiB of memory" in error["message"]
+
+
+@ONE_NODE
+def test_the_rows_of_a_response_count_against_the_budget(web: Caller) -> None:
+    sql = "INSERT INTO root.big.d(time, v) VALUES (1, 1)"
+    assert web.call("POST", "/rest/v2/nonQuery", json.dumps({"sql": sql}))[1]["code"] == 200
+    windows = "SELECT count(v) FROM root.big.d GROUP BY ([0, {}), 1ms)"
+    assert len(web.query(windows.format(20_000), row_limit=10**6)["timestamps"]) == 20_000
+    assert "query_memory_mb" in web.query(windows.format(200_000), row_limit=10**6)["message"]
 
 
 def test_punctuation_in_strings_costs_nothing() -> None:

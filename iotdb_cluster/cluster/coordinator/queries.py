@@ -271,6 +271,9 @@ class _Runner:
     def reserved_bytes(self) -> int:
         return self._account.reserved_bytes
 
+    def retain(self, size: int) -> None:
+        self._account.change(size, "the rows of its response")
+
     async def run(self, steps: Steps[T], *, inline: bool = True) -> T:
         """Return the generator's result; 701 at the deadline. `inline`: its first step may run on the event loop."""
         try:
@@ -456,6 +459,9 @@ class QueryResult:
         if batch is None:
             return None
         return [present(batch.times, column) for column in batch.columns]
+
+    def retain(self, size: int) -> None:
+        self._runner.retain(size)
 
     async def close(self) -> None:
         if self._plan is None:

@@ -49,5 +49,8 @@ class ReadyResult:
         batch = await self.fetch(rows)
         return None if batch is None else [present(batch.times, column) for column in batch.columns]
 
+    def retain(self, size: int) -> None:
+        """Its rows are few, and in memory already."""
+
     async def close(self) -> None:
         """There is nothing to release."""
