@@ -517,7 +517,4 @@ class RowBatch:
     @property
     def nbytes(self) -> int:
         """Bytes of the times and values, roughly: views of longer columns count what they show."""
-        return 8 * len(self.times) + sum(
-            column.values.nbytes if isinstance(column.values, TextColumn) else len(column) * column.type.width
-            for column in self.columns
-        )
+        return 8 * len(self.times) + sum([column.values.nbytes for column in self.columns])

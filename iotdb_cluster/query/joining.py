@@ -131,6 +131,9 @@ def next_rows(sources: Sequence[Source], types: Sequence[DataType], ascending: b
     Given are the rows up to the horizon: the least of the last times of the sources that may still give more. The
     batch ends earlier if it would exceed `JOINED_CELLS_MAX`.
     """
+    if len(sources) == 1 and sources[0].columns == tuple(range(len(types))):  # nothing to join
+        rows, sources[0].rows = sources[0].rows, None
+        return rows
     lasts = [int(source.rows.times[-1]) for source in sources if source.rows is not None and not source.done]
     horizon = (min(lasts) if ascending else max(lasts)) if lasts else None
     ready = [(source, _until(source.rows.times, horizon, ascending)) for source in sources if source.rows is not None]

@@ -231,6 +231,7 @@ class FakeReads:
     def __init__(self, auth: AuthState | None = None, known: tuple[str, ...] = ()) -> None:
         self.auth = auth or AuthState()
         self.known = known
+        self.node: Any = None
 
     def extend(self, deadline: Deadline) -> None:
         """No matter."""
@@ -243,6 +244,7 @@ class FakeReads:
 
 
 def runner(world: Any, reads: FakeReads, text: str = "select s1 from root.sg.d1", user: str = "root") -> _Runner:
+    reads.node = SimpleNamespace(world=world)
     statement = parse(text, ParseContext())
     entry = _Running(RunningQuery(0, 1, text), None)  # type: ignore[arg-type]
     return _Runner(world, reads, entry, user, statement, Deadline(world, 500), Account(NodeBudget(), LIMITS))  # type: ignore[arg-type]
