@@ -403,8 +403,7 @@ _ENGINE: list[Key] = [
     _e("default_client_dialect", "0.12", "default_dialect", "dialect", "dialect of clients that send no version at "
        "login: 0.12, 0.13 or 1.0 (which includes 2.x). Set 1.0 if all such clients are Go 1.x clients, such as "
        "Telegraf: docs/clients.md"),
-    _e("enable_mqtt_service", "false", "mqtt_enabled", "bool", "devices can publish points by MQTT: docs/mqtt.md; "
-       "needs the package amqtt"),
+    _e("enable_mqtt_service", "false", "mqtt_enabled", "bool", "devices can publish points by MQTT: docs/mqtt.md"),
     _e("mqtt_host", "127.0.0.1", "mqtt_listen_host", "listen", "listen address of mqtt_port; 0.0.0.0 means all"),
     _e("mqtt_port", "1883", "mqtt_port", "port", "port for MQTT"),
     _e("mqtt_max_message_size", "1048576", "mqtt_message_bytes_max", "positive", "size limit of an MQTT message in "
