@@ -12,7 +12,7 @@ from iotdb_cluster.files.conflicts import explain
 from iotdb_cluster.files.convert import Batch, Refusal, converted
 from iotdb_cluster.files.counts import Counts
 from iotdb_cluster.files.describe import describe
-from iotdb_cluster.files.options import TIME_FORMATS, Options, Unclear
+from iotdb_cluster.files.options import TIME_FORMATS, NoRecords, Options, Unclear
 from iotdb_cluster.files.overwrites import Overwrites
 from iotdb_cluster.files.plan import Known, Plan, agreed, nothing_known
 from iotdb_cluster.files.planning import plan_of
@@ -27,6 +27,7 @@ __all__ = [
     "Counts",
     "Field",
     "Known",
+    "NoRecords",
     "Options",
     "Overwrites",
     "Part",

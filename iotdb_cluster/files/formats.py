@@ -12,7 +12,7 @@ from dataclasses import replace
 from iotdb_cluster.files.influx import is_influx_csv, write_plain_table
 from iotdb_cluster.files.json_tables import json_table
 from iotdb_cluster.files.layout import layout_of
-from iotdb_cluster.files.options import Options, Unclear
+from iotdb_cluster.files.options import NoRecords, Options, Unclear
 from iotdb_cluster.files.parquet import parquet_table
 from iotdb_cluster.files.records import RECORD_BYTES_MAX, Block, blocks
 from iotdb_cluster.files.sources import (
@@ -46,7 +46,8 @@ def table_of(source: Source, options: Options, *, backslashes: bool = False) -> 
     if is_workbook(source.path):
         return _sheet_table(source, options)
     coding = coding_of(source.path, options)
-    sample = _sample(source, Coding(coding.encoding))
+    with closing(TextReader(source.path, Coding(coding.encoding))) as reader:
+        sample = reader.read(SAMPLE_BYTES).decode("utf-8", "ignore")
     if _JSON.match(sample):
         return json_table(source.path, coding.encoding, sample)
     if is_influx_csv(sample):
@@ -90,12 +91,12 @@ def _text_table(source: Source | TemporaryCopy, coding: Coding, options: Options
 def _sheet_table(source: Source, options: Options) -> Table:
     sheet = source.sheet or next(iter(sheet_names(source.path)), None)
     if sheet is None:
-        raise Unclear("Empty file!")
+        raise NoRecords("Empty file!")
     copy, decimal = TemporaryCopy(), options.decimal or "."
     with copy.path.open("w", encoding="utf-8", newline="") as output:
-        write_sheet(source.path, sheet, decimal, output)
+        has_decimals = write_sheet(source.path, sheet, decimal, output)
     table = _text_table(copy, _UTF8, replace(options, separator=",", quoting="standard"))
-    return replace(table, how=("workbook",), is_standard=False, is_csv=False, decimal=decimal)
+    return replace(table, how=("workbook",), is_standard=False, is_csv=False, decimal=decimal if has_decimals else None)
 
 
 def _influx_table(source: Source, encoding: str, options: Options) -> Table:

@@ -44,7 +44,7 @@ def is_iotdb_csv(chunks: Iterable[bytes]) -> bool:
                 commas = count if commas is None else commas
                 if count != commas:
                     return False
-    return True
+    return commas is not None
 
 
 def to_standard_csv(lines: bytes) -> bytes:

@@ -6,6 +6,7 @@ takes a slower path through `json_rows`.
 
 from __future__ import annotations
 
+import codecs
 import json
 from collections.abc import Callable, Iterator
 from contextlib import closing
@@ -19,7 +20,7 @@ import pyarrow.compute as pc
 import pyarrow.json
 
 from iotdb_cluster.files.json_rows import Row, document_records, parse_line, rows_of
-from iotdb_cluster.files.options import Unclear
+from iotdb_cluster.files.options import NoRecords, Unclear
 from iotdb_cluster.files.records import BLOCK_BYTES, MARK
 from iotdb_cluster.files.sources import Coding, TextReader
 from iotdb_cluster.files.tables import Progress, Table, TypedPart, flattened, typed_column, typed_layout
@@ -39,8 +40,8 @@ class _Rows(NamedTuple):
 
 def json_table(path: Path, encoding: str, sample: str) -> Table:
     """Open a JSON file that starts with `sample`. This reads it once to find all fields."""
-    chunks = partial(_chunks, path, encoding)
     is_lines = _is_lines(sample)
+    chunks = partial(_chunks, path, encoding, is_lines)
     schema = _arrow_schema(chunks(lambda _: None)) if is_lines else None
     parts: Callable[[Progress], Iterator[TypedPart]]
     if schema is not None:
@@ -58,7 +59,7 @@ def json_table(path: Path, encoding: str, sample: str) -> Table:
 
     first = next((part for part in parts(lambda _: None) if len(part.columns[0])), None) if names else None
     if first is None:
-        raise Unclear("No records!")
+        raise NoRecords("No records!")
     how = ("JSON lines" if is_lines else "JSON",)
     return Table(typed_layout(names, first), parts, how, is_standard=True, is_typed=True, decimal=".")
 
@@ -70,14 +71,14 @@ def _is_lines(sample: str) -> bool:
     return sample.lstrip().startswith("{") and 2 * objects >= len(lines)
 
 
-def _chunks(path: Path, encoding: str, progress: Progress) -> Iterator[tuple[bytes, int]]:
-    """Yield complete lines, each time with the number of the first."""
+def _chunks(path: Path, encoding: str, whole_lines: bool, progress: Progress) -> Iterator[tuple[bytes, int]]:
+    """Yield pieces of the text, each with its first line. A document can be one line of any length."""
     with closing(TextReader(path, Coding(encoding))) as reader:
         line = 1
         while not reader.at_end:
-            data = reader.read_lines(BLOCK_BYTES)
+            data = reader.read_lines(BLOCK_BYTES) if whole_lines else reader.read(BLOCK_BYTES)
             progress(reader.raw_bytes)
-            if data.strip():
+            if data.strip() or not whole_lines:
                 yield data, line
             line += data.count(b"\n")
 
@@ -148,7 +149,7 @@ def _line_rows(chunks: Iterator[tuple[bytes, int]]) -> Iterator[_Rows]:
 
 
 def _document_rows(chunks: Iterator[tuple[bytes, int]]) -> Iterator[_Rows]:
-    records = document_records(data.decode() for data, _ in chunks)
+    records = document_records(codecs.iterdecode((data for data, _ in chunks), "utf-8"))
     numbered = chain.from_iterable(((line, row) for row in rows_of(record)) for line, record in records)
     while batch := list(islice(numbered, _DOCUMENT_ROWS)):
         yield _Rows([row for _, row in batch], [line for line, _ in batch], [])

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from iotdb_cluster.files.options import Options, Unclear
+from iotdb_cluster.files.options import NoRecords, Options, Unclear
 from iotdb_cluster.files.records import Block, Dialect
 
 SAMPLE_ROWS = 500
@@ -85,7 +85,7 @@ def layout_of(text: str, options: Options) -> Layout:
             best = score, dialect, rows
     if best is None:
         if not text.strip():
-            raise Unclear("Empty file!")
+            raise NoRecords("Empty file!")
         raise Unclear("no separator was found: each line has one field; say --separator")
     return _table(best[1], best[2], text.encode(), options)
 

@@ -13,6 +13,10 @@ class Unclear(Exception):
     """The file is ambiguous or unreadable. The message names the cause and the option that resolves it."""
 
 
+class NoRecords(Unclear):
+    """The file or sheet has no rows to import. Among several files, it is skipped."""
+
+
 @dataclass(frozen=True, slots=True)
 class Options:
     """None and empty values mean: detect it from the file. Columns are given by name or by number, from 1."""

@@ -12,7 +12,7 @@ import pyarrow.parquet
 
 from iotdb_cluster.columns import ClientType
 from iotdb_cluster.files.names import named
-from iotdb_cluster.files.options import Unclear
+from iotdb_cluster.files.options import NoRecords, Unclear
 from iotdb_cluster.files.tables import Progress, Table, TypedPart, flattened, is_bytes, typed_column, typed_layout
 
 BATCH_ROWS = 65_536
@@ -38,7 +38,7 @@ def parquet_table(path: Path) -> Table:
     except pa.ArrowException as error:
         raise Unclear(f"the Parquet file cannot be read: {error}") from None
     if first is None:
-        raise Unclear("No records!")
+        raise NoRecords("No records!")
     names = [_header(field, column) for field, column in zip(schema, first.columns, strict=True)]
     return Table(typed_layout(names, first), parts, ("Parquet",), is_standard=True, is_typed=True, decimal=".")
 

@@ -13,7 +13,7 @@ from iotdb_cluster.files.evidence import ColumnEvidence
 from iotdb_cluster.files.formats import BackslashQuotes, table_of
 from iotdb_cluster.files.layout import Layout
 from iotdb_cluster.files.names import named
-from iotdb_cluster.files.options import Options, Unclear
+from iotdb_cluster.files.options import NoRecords, Options, Unclear
 from iotdb_cluster.files.paths import distinct, exact_node, is_series_path, path_of, simple_node
 from iotdb_cluster.files.plan import KeyFacts, Plan, Target, agreed
 from iotdb_cluster.files.repeats import possible_repeats
@@ -58,7 +58,7 @@ class _Planner:
     def of(cls, table: Table, options: Options) -> _Planner:
         layout, names = table.layout, table.layout.names
         if not layout.sample:
-            raise Unclear("No records!")
+            raise NoRecords("No records!")
         places = time_places(layout, looks_of(layout), options)
         check_times(layout, places, options)
         renamed = {place_of(header, names, "--rename"): name for header, name in options.rename.items()}

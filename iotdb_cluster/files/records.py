@@ -48,7 +48,7 @@ def _patterns(separator: str) -> _Patterns:
     record = rb"(?:" + field + sep + rb")*+" + field + rb"(?:\r\n|\r(?!\Z)|\n)"
     return _Patterns(
         re.compile(rb"(?:" + record + rb")*+"),
-        re.compile(record + rb"|[^\r\n]+\Z"),
+        re.compile(record + rb"|[^\r\n]+\r?\Z"),
         re.compile(
             rb"(?:(?<=[" + sep + rb"\r\n])|\A)[ ]*+\"([^\"]*+(?:\"\"[^\"]*+)*+)\"[ ]*+(?=[" + sep + rb"\r\n]|\Z)"
         ),

@@ -15,7 +15,7 @@ from itertools import repeat
 from pathlib import Path
 from typing import IO, Any
 
-from iotdb_cluster.files.options import Unclear
+from iotdb_cluster.files.options import NoRecords, Unclear
 
 _CHUNK_BYTES = 1 << 20
 _FORMULA_ELEMENT = re.compile(rb"<(?:\w+:)?f[ >/]")
@@ -57,18 +57,23 @@ def sheet_names(path: Path) -> list[str]:
         ]
 
 
-def write_sheet(path: Path, sheet: str, decimal: str, output: IO[str]) -> None:
-    """Write a sheet as CSV with one record per row, all of the same width."""
+def write_sheet(path: Path, sheet: str, decimal: str, output: IO[str]) -> bool:
+    """Write a sheet as CSV with one record per row, all of the same width. Return whether it has decimal numbers."""
+    has_decimals = False
     with tempfile.TemporaryFile("w+", encoding="utf-8", newline="") as ragged:
         width, writer = 0, csv.writer(ragged)
         for row in _rows(path, sheet):
             fields = [_field(cell, decimal) for cell in row]
+            has_decimals = has_decimals or any(isinstance(cell.value, float) for cell in row)
             while fields and not fields[-1]:
                 fields.pop()
             width = max(width, len(fields))
             writer.writerow(fields)
+        if width < 2:
+            raise NoRecords("the sheet has only one column")
         ragged.seek(0)
         csv.writer(output).writerows(row + [""] * (width - len(row)) if row else row for row in csv.reader(ragged))
+    return has_decimals
 
 
 def _rows(path: Path, sheet: str) -> Iterator[tuple[Any, ...]]:

@@ -7,19 +7,21 @@ rows in a second session, which need no privilege beyond that of the export itse
 from __future__ import annotations
 
 import re
+import time
 from collections.abc import Callable, Generator, Sequence
 from contextlib import closing
 from dataclasses import replace
 
 from iotdb_cluster.columns import ClientType, Column, DataType, TextColumn, bytes_of_text
-from iotdb_cluster.errors import CallerError
+from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.outcomes import outcome_of_code
 from iotdb_cluster.releases import Release
 from iotdb_cluster.schema import ROOT, join_path, split_path
 from iotdb_cluster.sql import ParseContext, parse
-from iotdb_cluster.sql.statements import Aggregate, RawItem, Select
+from iotdb_cluster.sql.statements import Aggregate, Constant, RawItem, Select
 from iotdb_cluster.sql.tree.names import shown_node, shown_path
 from iotdb_cluster.tools.cli_connection import Connection, PageColumn, Refused, ResultPage, Results
+from iotdb_cluster.tools.local_zone import zone_of
 
 SERIES_PER_QUERY = 200
 _NO_ROWS = "WHERE time < 0 AND time > 0"
@@ -41,7 +43,9 @@ def current_pages(
     with closing(connection.open_another(Release.V1_0)) as current:
         kinds = _real_types(current, select, results, warn)
     aliases = {item.alias for item in select.items}
-    names = {name: name if name in aliases else _shown(name, select) for name in results.names}
+    names = {
+        name: shown_path(name) if name not in aliases and _is_series(name, select) else name for name in results.names
+    }
 
     def modern(column: PageColumn) -> PageColumn:
         if column.is_time:
@@ -61,20 +65,25 @@ def current_pages(
 
 
 def _select(statement: str, connection: Connection) -> Select | None:
-    parsed = parse(statement, ParseContext(precision=connection.properties.timestampPrecision))
+    context = ParseContext(
+        zone_of(connection.zone()), time.time_ns() // 1_000_000, connection.properties.timestampPrecision
+    )
+    try:
+        parsed = parse(statement, context)
+    except CallerError as error:
+        if error.code is not Status.SQL_PARSE_ERROR:
+            raise
+        return None  # the server also accepts a few statements outside the grammar; none is a SELECT
     return parsed if isinstance(parsed, Select) else None
 
 
-def _is_raw(select: Select) -> bool:
-    return all(isinstance(item.form, RawItem) for item in select.items)
-
-
-def _shown(name: str, select: Select) -> str:
-    """Quote the name of a series as the current dialect does. Other column names stay."""
-    try:
-        return shown_path(name) if _is_raw(select) else name
-    except CallerError:
-        return name
+def _is_series(name: str, select: Select) -> bool:
+    """Return whether a column is named after a series or a measurement, not after a function or a constant."""
+    if not select.align_by_device:
+        return name.startswith(f"{ROOT}.")
+    forms = [item.form for item in select.items]
+    is_constant = any(isinstance(form, Constant) and form.text == name for form in forms)
+    return not is_constant and all(isinstance(form, RawItem | Constant) for form in forms)
 
 
 def _source(name: str, select: Select) -> str | None:
@@ -86,8 +95,7 @@ def _source(name: str, select: Select) -> str | None:
         return None
     if call := _KEEPS_TYPE.fullmatch(name):
         return call[1]
-    is_path = name.startswith(f"{ROOT}.") or (select.align_by_device and _is_raw(select))
-    return name if is_path else None
+    return name if _is_series(name, select) else None
 
 
 def _real_types(

@@ -13,6 +13,7 @@ from iotdb_cluster.columns import Tablet
 from iotdb_cluster.files import (
     Batch,
     Counts,
+    NoRecords,
     Options,
     Overwrites,
     Part,
@@ -119,8 +120,13 @@ def _plans(sources: Sequence[Source], options: Options, screen: Screen) -> list[
         except Unclear as error:
             if len(sources) == 1:
                 raise
+            if isinstance(error, NoRecords):
+                screen.say(f"{source.title}: skipped: {error}")
+                continue
             hint = " (--sheet NAME imports one sheet only)" if source.sheet else ""
             raise Unclear(f"{source.title}: {error}{hint}") from None
+    if not plans:
+        raise NoRecords("No records!")
     return agreed(plans)
 
 

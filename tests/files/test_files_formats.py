@@ -189,6 +189,10 @@ def test_csv_of_iotdb_aligned_by_device(load: Load) -> None:
     assert load(content).values == {"root.l.`a-1`.`p.max`": [1.5], "root.l.`a-1`.start": ["x\ny"]}
 
 
+def test_a_single_record_with_old_mac_line_ends(load: Load) -> None:
+    assert load(f"Time,root.f.a\r{T1},1\r").values == {"root.f.a": [1]}
+
+
 def test_backslashes_in_standard_csv_are_literal(load: Load) -> None:
     header = "Time,root.f.a,root.f.b"
     assert load(f'{header}\n{T1},"C:\\new",1\n').values["root.f.a"] == ["C:\\new"]

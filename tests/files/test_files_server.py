@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
+import openpyxl
 import pytest
 from click.testing import CliRunner, Result
 from hypothesis import HealthCheck, Phase, example, given, settings
@@ -209,6 +210,10 @@ def test_a_path_exports_everything_below_it_with_real_types(
 @pytest.mark.parametrize(
     ("query", "csv"),
     [
+        (
+            "SELECT due, 'x' FROM root.lots WHERE time < now() ALIGN BY DEVICE",
+            'Time,Device(TEXT),due(DATE),\'x\'(TEXT)\n1,"root.lots.`a-1`.d",2024-06-30,"x"\n',
+        ),
         ("SELECT raw AS r FROM root.lots.*.d", "Time,r(BLOB)\n1,0x00ff\n"),
         (
             "SELECT last_value(due), count(due) FROM root.lots.*.d",
@@ -311,6 +316,20 @@ def test_existing_series_are_found_by_their_exact_names(
     root.execute("CREATE TIMESERIES root.named.`web-1`.`a-b` INT64")
     assert run("import", file("time,device,a-b\n2024-01-01T00:00Z,web-1,1\n"), "--device", "root.named").exit_code == 0
     assert stored(root, "root.named") == {"root.named.`web-1`.`a-b`": ("INT64", {1_704_067_200_000: "1"})}
+
+
+def test_tables_without_rows_are_skipped_with_a_note(
+    root: Connection, run: Callable[..., Result], file: Callable[[str], Path]
+) -> None:
+    folder, book = file("Time,root.book.t\n").parent, openpyxl.Workbook()
+    book.active.append(["Read me first"])
+    sheet = book.create_sheet("log")
+    sheet.append(["time", "t"])
+    sheet.append(["2024-01-01T00:00Z", "20,5"])
+    book.save(folder / "book.xlsx")
+    result = run("import", folder)
+    assert (result.exit_code, result.stdout.count(": skipped: ")) == (0, 2)
+    assert stored(root, "root.book") == {"root.book.log.t": ("DOUBLE", {1_704_067_200_000: "20.5"})}
 
 
 def test_read_only_mode_is_not_a_rejection(
