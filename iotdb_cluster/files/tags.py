@@ -27,6 +27,7 @@ _QUANTITY = re.compile(
     r"(?:tag|metric|measurement|measure|quantity|variable|parameter|signal|channel|point|series|timeseries|field|item"
     r"|register|topic|datapoint|statistic|messgröße)_?(?:id|name|path)?|_field|name|key"
 )
+_NUMBERED = re.compile(r"(?:.*_|tag|sensor|device|point|meter)?id|tag|channel|register")  # tags that may be integers
 _VALUE = re.compile(r"_?value|val|reading|wert|messwert|valeur|valor|valore|(?:tag|sensor|measure|numeric)_?value")
 _STATE = "state"  # the value column of Home Assistant, and an ordinary name elsewhere
 _TYPE = re.compile(r"_?type|data_?type|value_?type")
@@ -115,7 +116,7 @@ def _sample(table: Table, place: int) -> set[str]:
 
 def _holds_tags(table: Table, place: int, *, numbers: bool = True) -> bool:
     """Tell tags from readings: a column `quantity` can hold either."""
-    is_id = _word(table.layout.names[place]).endswith("id")
+    is_id = _NUMBERED.fullmatch(_word(table.layout.names[place])) is not None
     number = r"[+-]?\d*[.,]\d+" if is_id or numbers else r"[+-]?[\d.,]+"
     cells = _sample(table, place)
     return 2 * sum(re.fullmatch(number, cell) is None for cell in cells) > len(cells)
@@ -140,10 +141,11 @@ def suspected_tags(table: Table, values: Sequence[int], tags: TagColumns, option
         word = _word(names[place])
         if named(names[place]).declared is not None or is_value_name(word) or _ATTRIBUTE.fullmatch(word):
             continue
-        is_identifier = _DEVICE.fullmatch(word) or re.fullmatch(r"tag_?(?:name|id)?|metric", word)
-        is_words = not any(
-            re.fullmatch(r"[+\-−]?[\d.,:TZ +/-]+|(?i:true|false)", cell) for cell in _sample(table, place)
-        )
+        cells = [row[place].strip() for row in table.layout.sample if place < len(row)]
+        is_words = not any(re.fullmatch(r"[+\-−]?[\d.,:TZ +/-]+|(?i:true|false)", cell) for cell in set(cells))
+        is_identifier = bool(_DEVICE.fullmatch(word) or re.fullmatch(r"tag_?(?:name|id)?|metric", word))
+        # Weaker names count in a table with one other column, unless they only number the rows.
+        is_identifier = is_identifier or (len(values) == 2 and is_tag_name(word) and len(set(cells)) < len(cells))
         if (is_identifier and _holds_tags(table, place, numbers=False)) or (has_generic_value and is_words):
             names_quantity = has_generic_value and tags.quantity is None and not _DEVICE.fullmatch(word)
             suspects[place] = "--measurement-column" if names_quantity else "--device-column"

@@ -211,10 +211,12 @@ def _booleans(known: Any) -> tuple[Column, BoolArray | None]:
 
 def texts_of(cells: Any, reading: Reading) -> Any:
     """The texts as they are stored: what stood in quotes as it is, the rest trimmed and without "no value"."""
-    in_quotes = quoted(cells) if reading.quotes_tell else None
-    cells = cells if reading.quotes_tell else unmarked(cells)
-    loose = without(pc.utf8_trim(cells, characters=_BLANKS), (*NO_VALUE, "", *reading.nulls))
-    texts = loose if in_quotes is None else pc.if_else(in_quotes, without(unmarked(cells), reading.nulls), loose)
+    in_quotes = quoted(cells)
+    texts = without(pc.utf8_trim(cells, characters=_BLANKS), (*NO_VALUE, "", *reading.nulls))
+    if in_quotes is not None:
+        # A file that quotes every field also quotes its empty values. An export never writes words for them.
+        empty = () if reading.quotes_tell else ("",) if reading.nan else (*NO_VALUE, "")
+        texts = pc.if_else(in_quotes, without(unmarked(cells), (*empty, *reading.nulls)), texts)
     return unescape_formulas(texts) if reading.formulas else texts
 
 

@@ -121,9 +121,18 @@ def _real_types(
             kinds.update(zip(batch, types, strict=True))
         elif len(batch) > 1:
             batches += [batch[: len(batch) // 2], batch[len(batch) // 2 :]]
+        elif select.align_by_device and (kind := _common_type(current, select, sources[batch[0]])) is not None:
+            kinds[batch[0]] = kind
         else:
             warn(f"Note: {batch[0]} has no single declared type, so it is written as {storage[batch[0]].name}.")
     return kinds
+
+
+def _common_type(current: Connection, select: Select, measurement: str) -> ClientType | None:
+    """Look a measurement up by its full paths, for names that ALIGN BY DEVICE does not accept, such as `root`."""
+    paths = [f"{prefix}{levels}.{measurement}" for prefix in select.from_ for levels in ("", ".**")]
+    types = set(_probe(current, paths, ROOT, by_device=False) or ())
+    return types.pop() if len(types) == 1 else None
 
 
 def _quoted(nodes: Sequence[str]) -> list[str]:

@@ -193,6 +193,11 @@ def test_a_single_record_with_old_mac_line_ends(load: Load) -> None:
     assert load(f"Time,root.f.a\r{T1},1\r").values == {"root.f.a": [1]}
 
 
+def test_an_export_that_was_saved_with_every_field_in_quotes(load: Load) -> None:
+    loaded = load('"Time","root.f.a"\n"1"," lead"\n"2","null"\n"3",""\n')
+    assert loaded.points == {"root.f.a": {1: " lead", 2: "null"}}
+
+
 def test_backslashes_in_standard_csv_are_literal(load: Load) -> None:
     header = "Time,root.f.a,root.f.b"
     assert load(f'{header}\n{T1},"C:\\new",1\n').values["root.f.a"] == ["C:\\new"]

@@ -63,6 +63,15 @@ def test_a_tag_column_that_appears_late_is_asked_about(
     assert len(load(content, wide=True).points) == 2
 
 
+def test_tags_that_are_numbers_or_have_other_names(load: Load) -> None:
+    rows = f"{T1},1001,1.5\n{T2},1002,2.5\n{T3},1001,3.5\n"
+    assert load(f"time,tag,value\n{rows}").values == {"root.f.`1001`": [1.5, 3.5], "root.f.`1002`": [2.5]}
+    for content in (f"time,id,value\n{rows}", "time,point,pv\n" + rows.replace(",100", ",FT")):
+        with pytest.raises(Unclear, match="would be mixed in one series"):
+            load(content)
+    assert load(f"time,id,value\n{T1},1,1.5\n{T2},2,2.5\n").values["root.f.id"] == [1, 2]
+
+
 def test_readings_are_not_taken_for_tags(load: Load) -> None:
     assert load(f"time,quantity,value,status\n{T1},3,1.5,ok\n{T2},4,2.5,bad\n").values == {
         "root.f.quantity": [3, 4],

@@ -139,6 +139,7 @@ def exact(name: str) -> str:
     False,
     "0.12",
 )
+@example(("d", [1], [("root", ClientType.BLOB, [b"\xff"])]), True, "0.12")
 @example(("a-1", [1], [(f"p.{kind.name}", kind, [SAMPLES.get(kind.name, 20240229)]) for kind in VALUES]), True, "0.12")
 def test_export_and_import_preserve_names_types_and_values(
     root: Connection,
@@ -212,7 +213,7 @@ def test_a_path_exports_everything_below_it_with_real_types(
     [
         (
             "SELECT due, 'x' FROM root.lots WHERE time < now() ALIGN BY DEVICE",
-            'Time,Device(TEXT),due(DATE),\'x\'(TEXT)\n1,"root.lots.`a-1`.d",2024-06-30,"x"\n',
+            """Time,Device(TEXT),due(DATE),'x'(TEXT)\n1,"root.lots.`a-1`.d",2024-06-30,"'x'"\n""",
         ),
         ("SELECT raw AS r FROM root.lots.*.d", "Time,r(BLOB)\n1,0x00ff\n"),
         (
