@@ -143,7 +143,7 @@ class Connection(asyncio.Protocol):
         assigned_id = "" if connect.client_id else f"iotdb-assigned-{session.id}"
         client_id = connect.client_id or assigned_id
         state, resumed, replaced = self._server.sessions.attach(connect, client_id, self)
-        self._send(packets.accept(self._version, resumed, self._body_bytes_max, assigned_id))
+        self._send(packets.accept(self._version, resumed, self._server.message_bytes_max, assigned_id))
         if replaced is not None:
             replaced._stop_reading(Reason.SESSION_TAKEN_OVER)
             await replaced._finished.wait()  # its messages are older than those of this connection

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from typing import Any, Protocol
 
 from iotdb_cluster.errors import CallerError, Status
@@ -17,6 +17,7 @@ logger = logging.getLogger(__name__)
 
 METHOD = "mqtt publish"  # under which metrics count the inserts
 LOGGED_IN_FULL = 10  # failures of one kind and client; after that only the 16th, 32nd and so on are logged
+VALUES_TOGETHER_MAX = 1_000  # of one write, unless a single row has more
 LOG_COUNTERS_MAX = 10_000
 _REASONS = {
     Status.ILLEGAL_PARAMETER: "payload",
@@ -37,6 +38,20 @@ class Node(Protocol):
     def clients(self) -> ClientService | None:
         """The service that runs requests; None while the node does not serve."""
         ...
+
+
+def _chunks(rows: Sequence[tuple[int, TextRow]]) -> Iterator[list[tuple[int, TextRow]]]:
+    """Split numbered rows into writes that are short enough for the node's event loop."""
+    chunk: list[tuple[int, TextRow]] = []
+    values = 0
+    for item in rows:
+        if chunk and (len(chunk) == MQTT_ROWS_TOGETHER or values + len(item[1].values) > VALUES_TOGETHER_MAX):
+            yield chunk
+            chunk, values = [], 0
+        chunk.append(item)
+        values += len(item[1].values)
+    if chunk:
+        yield chunk
 
 
 class Ingest:
@@ -68,8 +83,7 @@ class Ingest:
         errors = [message.error for message in messages]
         rows = [(index, row) for index, message in enumerate(messages) for row in message.rows]
         outage: CallerError | None = None
-        for start in range(0, len(rows), MQTT_ROWS_TOGETHER):
-            chunk = rows[start : start + MQTT_ROWS_TOGETHER]
+        for chunk in _chunks(rows):
             # After one timeout the other chunks would each wait as long; the client sends them again anyway.
             results = [outage] * len(chunk) if outage else await self._write(session, [row for _, row in chunk])
             if all(outcome_of(error) is Outcome.UNKNOWN for error in results):

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from iotdb_cluster.columns import ClientType, Column
 from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.schema.cells import Cell, Faults, Moment, infer_cell, read_cells, read_each, read_value
+from iotdb_cluster.schema.cells import Cell, Faults, Moment, infer_cell, read_cells, read_date, read_each, read_value
 from iotdb_cluster.schema.inference import InferenceRules, Value, convert, infer_type, insert_failure
 from iotdb_cluster.schema.paths import path_does_not_exist
 
@@ -62,6 +62,8 @@ def _read_either(cells: Sequence[Cell], kind: ClientType, moment: Moment) -> tup
         except CallerError as error:
             try:
                 value = convert(str(cell), kind.kept)
+                if kind is ClientType.DATE:  # clients fail to read any number that is not a date
+                    return read_date(f"{str(value)[:4]}-{str(value)[4:6]}-{str(value)[6:]}")
             except CallerError:
                 raise error from None
         # A BLOB is stored with one character per byte.

@@ -24,6 +24,7 @@ from iotdb_cluster.rpc.tallies import PublishedMessages
 from tests.writes.conftest import target as target  # a fixture
 from tests.writes.interfaces import Point, Target, password_of, rows_of, unique, until
 
+TOO_WIDE = {"measurements": [f"m{number}" for number in range(66_000)], "values": [1] * 66_000}
 CLOSED = b""
 PINGREQ, PINGRESP, DISCONNECT = b"\xc0\x00", b"\xd0\x00", b"\xe0\x00"
 
@@ -127,13 +128,16 @@ def count(target: Target, device: str) -> int:
         (message("root.m.typed", 1, "high"), "value"),
         (message("root.m.x", 1, "\ud800"), "payload"),
         (message("root.m.\ud800", 1), "payload"),
+        (message("root.m.typed", 1, 5, "day"), "value"),
+        (json.dumps({**json.loads(message("root.m.x", 1)), **TOO_WIDE}).encode(), "payload"),
         (b"\xff\xfe\x00", "payload"),
         (b"[" * 100_000, "payload"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
 def test_a_bad_message_costs_only_itself(target: Target, link: Any, bad: bytes, reason: str) -> None:
-    target.run("INSERT INTO root.m.typed(time, v) VALUES (0, 1.5)")
+    if not rows_of(target.admin, "SHOW TIMESERIES root.m.typed.*"):
+        target.run("CREATE ALIGNED TIMESERIES root.m.typed(v DOUBLE, day DATE)")
     device, gateway = f"root.m.{unique('d')}", link(connect(user=target.user("WRITE ON root.m.**")))
     counter = f'iotdb_mqtt_rejections_total{{reason="{reason}"}}'
     before, good = target.metric(counter), [message(device, time) for time in range(20)]
@@ -167,6 +171,28 @@ def test_a_message_that_waits_for_a_grant_does_not_hold_up_its_neighbours(target
     assert target.metric('iotdb_mqtt_messages_total{outcome="retryable"}') == before + 1
     assert "not stored and not acknowledged" in target.cluster.log(1)
     assert f"please add privilege WRITE_SCHEMA on [{device}.fresh]" in target.cluster.log(1)
+
+
+def test_a_message_that_no_grant_would_help_is_rejected(target: Target, link: Any) -> None:
+    path, template = f"root.{unique('tp')}", unique("template")
+    target.run(
+        f"CREATE DATABASE {path}", f"SET TTL TO {path}.old 1000", f"CREATE DEVICE TEMPLATE {template} (v DOUBLE)"
+    )
+    target.run(f"SET DEVICE TEMPLATE {template} TO {path}.t")
+    devices = ["root.bad name.d", "root.*.d", f"{path}.t.time", f"{path}.old"]
+    messages = [*(message(device, 1) for device in devices), message("root.absent.d", 1, name="time")]
+    assert link(connect(user=target.user("WRITE_DATA ON root.**"))).acknowledged(*messages) == list(range(5))
+    assert rows_of(target.admin, "SHOW DATABASES root.absent") == []
+
+
+def test_the_first_valid_message_decides_the_type_of_a_new_series(target: Target, link: Any) -> None:
+    path, template, now = f"root.{unique('tp')}", unique("template"), 4_000_000_000_000
+    target.run(f"CREATE DATABASE {path} WITH TTL=3600000", f"CREATE DEVICE TEMPLATE {template} (a DOUBLE)")
+    target.run(f"SET DEVICE TEMPLATE {template} TO {path}.t")
+    messages = [message(f"{path}.d", 1, True), message(f"{path}.d", now), message(f"{path}.t.d1", now)]
+    assert link().acknowledged(*messages, message(f"{path}.t.d2", now, True)) == list(range(4))
+    points = [Point(f"{path}.d", now, 1.5), Point(f"{path}.t.d1", now, 1.5)]
+    assert target.stored(points) == points
 
 
 def test_what_earlier_releases_stored_is_still_stored(target: Target, link: Any) -> None:
@@ -277,7 +303,7 @@ async def test_a_login_without_a_quorum_is_unavailable_not_unauthorized() -> Non
 def test_mqtt_5_assigns_a_client_id_and_announces_the_packet_size(link: Any) -> None:
     connack = link(connect(5, client_id="")).connack
     assert connack[2:4] == b"\0\0"
-    assert connack[5:10] == b"\x27" + struct.pack(">I", (1024 + 128) * 1024)
+    assert connack[5:10] == b"\x27" + struct.pack(">I", 1024 * 1024)
     assert connack[10] == 0x12
     assert connack[13:].startswith(b"iotdb-")
 

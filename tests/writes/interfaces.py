@@ -223,6 +223,8 @@ class _Thrift(Interface):
             return Reply.SEND_AGAIN
         status = getattr(response, "status", response)
         parts = status.subStatus if status.code in (302, 506) else [status]
+        if self.release is not Release.V1_0 and status.code == 506:  # there 400 is the code of a malformed path
+            parts = [client().TSStatus(315) if "legal path" in (part.message or "") else part for part in parts]
         return _reply([(part.code, part.message, part.needRetry) for part in parts], self.release or Release.V0_12)
 
     def close(self) -> None:

@@ -103,13 +103,17 @@ def test_an_expired_row_costs_only_itself(interface: type[Interface], target: Ta
 
 
 @pytest.mark.parametrize("interface", [each for each in INTERFACES if not each.copies], ids=lambda each: each.__name__)
-@pytest.mark.parametrize("fault", ["value", "path"])
+@pytest.mark.parametrize("fault", ["value", "path", "malformed path"])
 def test_an_invalid_row_costs_only_itself(interface: type[Interface], fault: str, target: Target) -> None:
     path = database(target)
     target.run(f"CREATE TIMESERIES {path}.d.v DOUBLE")
     good = [Point(f"{path}.d", T0 + row, 1.5 + row) for row in range(4)]
-    bad = Point(f"{path}.d", T0 + 9, "high", type="TEXT") if fault == "value" else Point(f"{path}.time", T0 + 9, 1.5)
-    if interface is Import and fault == "path":  # a column's name is checked or adjusted before the first write
+    bad = {
+        "value": Point(f"{path}.d", T0 + 9, "high", type="TEXT"),
+        "path": Point(f"{path}.time", T0 + 9, 1.5),
+        "malformed path": Point(f"{path}..d", T0 + 9, 1.5),
+    }[fault]
+    if interface is Import and fault != "value":  # a column's name is checked or adjusted before the first write
         bad = Point(f"{path}.d.v", T0 + 9, 1.5)
     assert send(interface, target, [*good[:2], bad, *good[2:]]) is Reply.REJECTED
     assert target.stored(good) == good

@@ -114,6 +114,32 @@ def test_only_failing_requests_change_for_a_client_without_version(target: Targe
     assert target.stored([Point(device, 1, 2.5, "`p99.9`")])
 
 
+def test_a_spelling_names_one_series_in_all_calls_of_a_client_without_version(target: Target) -> None:
+    device = f"root.{unique('go')}.d"
+    path = f"{device}.`a.b`"
+    with closing(connect(target.port, release=None)) as go:
+        go.require(
+            go.call("createTimeseries", client().TSCreateTimeseriesReq(go.session, path, DOUBLE, GORILLA, SNAPPY))
+        )
+        assert insert(go, device, "`a.b`", DOUBLE, 1.5) == 200
+        assert len(paths(target, f"{device}.*")) == 1
+        target.run(f"INSERT INTO {device}(time, `a.b`) VALUES (2, 2.5)")
+        go.require(go.call("deleteData", client().TSDeleteDataReq(go.session, [path], 0, 9)))
+        assert rows_of(target.admin, f"SELECT * FROM {device}") == []
+        go.require(go.call("deleteTimeseries", go.session, [path]))
+    assert paths(target, f"{device}.*") == [path]
+
+
+def test_a_batch_of_inserts_keeps_its_order_across_aligned_and_plain_statements(target: Target) -> None:
+    device = f"root.{unique('batch')}.d"
+    target.run(f"CREATE ALIGNED TIMESERIES {device}(v DOUBLE)")
+    words = ["", "ALIGNED", ""]
+    batch = [f"INSERT INTO {device}(time, v) {word} VALUES (1, {value})" for value, word in enumerate(words)]
+    request = client().TSExecuteBatchStatementReq(target.admin.session, batch)
+    target.admin.require(target.admin.call("executeBatchStatement", request))
+    assert rows_of(target.admin, f"SELECT v FROM {device}") == [(1, 2.0)]
+
+
 def test_the_default_dialect_applies_to_clients_without_version(target: Target) -> None:
     device, file = f"root.{unique('go')}.d", target.cluster.member(1).conf / "iotdb-engine.properties"
     file.write_text("default_client_dialect=1.0\n")

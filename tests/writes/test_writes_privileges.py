@@ -100,6 +100,7 @@ def test_only_root_sets_the_password_of_root(target: Target, login: Any, release
     assert code_of(helpdesk, "ALTER USER root SET PASSWORD 'other-1'") in DENIED
     assert code_of(helpdesk, f"ALTER USER {target.user()} SET PASSWORD 'other-1'") == 200
     connect(target.port).close()
+    assert rows_of(helpdesk, "LIST USER") == rows_of(target.admin, "LIST USER")
 
 
 @pytest.mark.parametrize("statement", ["FLUSH", "CLEAR CACHE", "SHOW QUERIES", "SHOW CLUSTER", "SHOW DATA REGIONS"])

@@ -27,6 +27,7 @@ from iotdb_cluster.schema import (
     default_encoding,
     split_device,
     split_path,
+    storage_group_for,
     template_series,
 )
 
@@ -43,20 +44,27 @@ class AutoCreation:
         self._privileges = privileges
 
     async def authorize_database(self, device: str, names: Iterable[str], user: str | None, deadline: Deadline) -> None:
-        """Raise CreationDenied if writing these series would create a database that the user may not create."""
-        meta = self._node.meta
+        """Raise CreationDenied if writing these series would create a database that the user may not create.
+
+        Raises a path error instead if no grant would help, so that the write is not kept pending forever.
+        """
+        meta, nodes = self._node.meta, split_path(device)
         if user is None or user == meta.state.auth.administrator or meta.state.storage_group_of(device) is not None:
             return
         await meta.barrier(deadline)
         if meta.state.storage_group_of(device) is None and self._node.settings.auto_create_schema:
-            paths = [f"{device}.{name}" for name in names]
+            storage_group_for(nodes, self._node.settings.storage_group_level)
+            legal, illegal = _missing(device, dict.fromkeys(names, ClientType.TEXT), Known(0, {}, {}))
+            if illegal and not legal:
+                raise next(iter(illegal.values()))
+            paths = [f"{device}.{name}" for name in legal]
             self._privileges.require_creation(user, "SET_STORAGE_GROUP", paths)
             self._privileges.require_creation(user, "CREATE_TIMESERIES", paths)
 
     async def database(
         self, device: str, names: Iterable[str], user: str | None, deadline: Deadline
     ) -> StorageGroupRef:
-        """Return the database of a device, creating it if necessary."""
+        """Return the database of a device, creating it if necessary. Raises CallerError for a malformed path."""
         await self.authorize_database(device, names, user, deadline)
         return await self._catalog.storage_group(device, deadline)
 
@@ -174,6 +182,7 @@ class AutoCreation:
             try:
                 if names and not any(known.client_type(device, name) is not None for name in names):
                     paths = [f"{device}.{name}" for name in names]
+                    check_series_path(paths[0])
                     self._privileges.require_creation(options.user, "CREATE_TIMESERIES", paths)
                 paths = [f"{device}.{name}" for name in self._new_template_columns(device, columns, known, options)]
                 self._privileges.require_creation(options.user, "EXTEND_TEMPLATE", paths)
@@ -194,7 +203,8 @@ class AutoCreation:
         for device, columns in devices.items():
             template = self._node.meta.state.templates.of(device)
             if template is not None:
-                added.setdefault(template.name, {}).update(self._new_template_columns(device, columns, known, options))
+                for name, kind in self._new_template_columns(device, columns, known, options).items():
+                    added.setdefault(template.name, {}).setdefault(name, kind)  # the first value decides
         for name, new_columns in added.items():
             await self._extend_template(name, new_columns, options.release, deadline)
         specs = [

@@ -52,7 +52,7 @@ from iotdb_cluster.sql.statements import (
     SelectItem,
     SetStorageGroup,
 )
-from iotdb_cluster.sql.tree.request_names import parse_path
+from iotdb_cluster.sql.tree.request_names import parse_path, parse_series_path
 
 logger = logging.getLogger(__name__)
 
@@ -134,7 +134,7 @@ class ClientCalls:
         query_id: int,
     ) -> ResultSet:
         """SELECT of full paths with start <= time < end_exclusive."""
-        items = _items(list(map(parse_path, paths)))
+        items = _items([parse_series_path(path, session.release) for path in paths])
         text = f"raw query of {len(paths)} paths from {start} to {end_exclusive}"
         call = StatementCall(session, text, zone_info(session.zone), fetch_rows, timeout_ms, query_id)
         low = Comparison(TIME, CompareOp.GE, Literal(LiteralKind.INT, str(start)))
@@ -219,7 +219,8 @@ class ClientCalls:
         await self._changes.create_together(names, declared, deadline)
 
     async def delete_timeseries(self, session: Session, paths: Sequence[str]) -> None:
-        await self._statements.update(session, DeleteTimeseries(tuple(map(parse_path, paths))))
+        parsed = tuple(parse_series_path(path, session.release) for path in paths)
+        await self._statements.update(session, DeleteTimeseries(parsed))
 
     async def set_storage_group(self, session: Session, path: str) -> None:
         await self._statements.update(session, SetStorageGroup(parse_path(path)))
@@ -228,7 +229,11 @@ class ClientCalls:
         await self._statements.update(session, DeleteStorageGroups(tuple(map(parse_path, paths))))
 
     async def delete_data(self, session: Session, paths: Sequence[str], start: int, end: int) -> None:
-        await self._statements.update(session, Delete(tuple(map(parse_path, paths)), start, end))
+        # Before 1.0, `a.b` has two readings. A path that matches nothing is not an error here, so delete both.
+        readings = [
+            reading for path in paths for reading in (parse_path(path), parse_series_path(path, session.release))
+        ]
+        await self._statements.update(session, Delete(tuple(dict.fromkeys(readings)), start, end))
 
     async def metadata(self, session: Session, kind: MetadataKind, column_path: str) -> str | Sequence[str]:
         return await self._metadata.fetch(session.user, kind, parse_path(column_path))

@@ -7,7 +7,7 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.auth import AuthState, Privilege, later_code, no_later_permission
+from iotdb_cluster.auth import AuthState, later_code, no_later_permission
 from iotdb_cluster.cluster.coordinator.ready_result import ReadyResult
 from iotdb_cluster.columns import Column, DataType, RowBatch
 from iotdb_cluster.errors import CallerError, Status
@@ -41,8 +41,8 @@ class TableResult(ReadyResult):
 def list_result(auth: AuthState, user: str, statement: Statement, release: Release = Release.V0_12) -> TableResult:
     """The table; empty if the user may not see it. 411 for a user or role that does not exist."""
     operation = statement.operation
-    users = auth.allowed(user, Privilege.LIST_USER)
-    roles = auth.allowed(user, Privilege.LIST_ROLE)
+    users = auth.permits(user, "LIST_USER")
+    roles = auth.permits(user, "LIST_ROLE")
     if isinstance(statement, ListUsers):
         return TableResult(["user"], [[name] for name in auth.users()] if users else [], operation)
     if isinstance(statement, ListRoles):

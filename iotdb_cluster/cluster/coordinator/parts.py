@@ -161,13 +161,18 @@ def _keep(block: Block, resolved: Resolved) -> Block | None:
     return Tablet(block.device, shape, tablet.times, columns)
 
 
+def out_of_ttl(time: int, oldest: int) -> CallerError:
+    """Return the error for a row that is older than its TTL allows."""
+    return CallerError(Status.OUT_OF_TTL, f"time {time} in current line is out of TTL: {oldest}")
+
+
 def _split_expired(origin: int, block: Block, rows: RowsOf, oldest: int) -> tuple[Block | None, RowsOf, Failure | None]:
     """(the rows from `oldest` on, which the TTL leaves, or None; their numbers; the failure of the others)."""
     times = times_of(block)
     expired = np.flatnonzero(times < oldest).astype(np.int64)
     if not len(expired):
         return block, rows, None
-    error = CallerError(Status.OUT_OF_TTL, f"time {int(times[expired[0]])} in current line is out of TTL: {oldest}")
+    error = out_of_ttl(int(times[expired[0]]), oldest)
     if len(expired) == len(times):
         return None, rows, Failure(origin, rows, error)
     keep = np.flatnonzero(times >= oldest).astype(np.int64)

@@ -9,6 +9,7 @@ import numpy as np
 
 from iotdb_cluster.cluster.coordinator.auto_creation import AutoCreation
 from iotdb_cluster.cluster.coordinator.known import Known, StorageGroupRef, WriteOptions, merged
+from iotdb_cluster.cluster.coordinator.parts import out_of_ttl
 from iotdb_cluster.cluster.coordinator.writes import Writer
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
@@ -66,21 +67,26 @@ class RowsWriter:
         """Write the inserts in order. Return for each None, or why it was not completely written."""
         errors: list[CallerError | None] = [None] * len(inserts)
         batches: dict[tuple[int, WriteOptions], tuple[StorageGroupRef, dict[int, UntypedRows]]] = {}
+        now_ms = self._node.world.clock.wall_ms()
         for index, insert in enumerate(inserts):
             try:
                 group = await self._creation.database(insert.device, insert.measurements, insert.options.user, deadline)
+                # An expired message must neither decide the type of a new series nor wait for the right to create it.
+                if insert.options.lenient and max(insert.times) < (
+                    oldest := self._node.oldest_of(now_ms, group)(insert.device)
+                ):
+                    raise out_of_ttl(max(insert.times), oldest)
                 batches.setdefault((group.id, insert.options), (group, {}))[1][index] = insert
             except CallerError as error:
                 errors[index] = error
-        blocks: dict[WriteOptions, dict[int, Block]] = {}
+        blocks: dict[int, Block] = {}
         for (_, options), (group, batch) in batches.items():
             for index, converted in (await self._convert(group, batch, options, zone, deadline)).items():
                 errors[index] = converted.error
                 if converted.block is not None:
-                    blocks.setdefault(options, {})[index] = converted.block
-        for options, by_index in blocks.items():
-            indexes = sorted(by_index)
-            ordered = [by_index[index] for index in indexes]
+                    blocks[index] = converted.block
+        for options, indexes in _rounds(inserts, sorted(blocks)):
+            ordered = [blocks[index] for index in indexes]
             for failure in await self._writer.insert(ordered, self._node.world.clock.wall_ms(), deadline, options):
                 index = indexes[failure.origin]
                 errors[index] = most_severe((failure.error, errors[index]))
@@ -146,6 +152,22 @@ class RowsWriter:
         if sum(len(insert.times) * len(insert.columns) for insert in batch.values()) <= CELLS_INLINE_MAX:
             return read()
         return await self._node.world.workers.run(read, pool=Pool.SHORT)
+
+
+def _rounds(inserts: Sequence[UntypedRows], indexes: Sequence[int]) -> list[tuple[WriteOptions, list[int]]]:
+    """Group inserts with equal options into as few writes as keep the order of each device's inserts."""
+    rounds: list[tuple[WriteOptions, list[int]]] = []
+    latest: dict[str, int] = {}
+    for index in indexes:
+        insert = inserts[index]
+        number = latest.get(insert.device, 0)
+        while number < len(rounds) and rounds[number][0] != insert.options:
+            number += 1
+        if number == len(rounds):
+            rounds.append((insert.options, []))
+        rounds[number][1].append(index)
+        latest[insert.device] = number
+    return rounds
 
 
 def _literals(options: WriteOptions) -> Literals:

@@ -13,7 +13,13 @@ from iotdb_cluster.releases import Release
 from iotdb_cluster.rpc.handler import SeriesRequest
 from iotdb_cluster.schema import SeriesSpec, check_spec, check_tags, declared, default_encoding
 from iotdb_cluster.sql.statements import CreateTimeseries
-from iotdb_cluster.sql.tree.request_names import Quoting, parse_measurements, parse_path
+from iotdb_cluster.sql.tree.request_names import (
+    Quoting,
+    parse_measurements,
+    parse_path,
+    parse_series_path,
+    quoting_before_1_0,
+)
 
 Code = TypeVar("Code", bound=IntEnum)
 # The newest codes that release 0.12 has.
@@ -26,10 +32,10 @@ _NEWEST_OF_0_12: dict[type[IntEnum], int] = {
 
 def parse_request(request: SeriesRequest, release: Release) -> SeriesRequest:
     """Return the request with its full path and its alias in internal form."""
-    quoting = Quoting.OPTIONAL if release >= Release.V1_0 else Quoting.LEGACY
+    quoting = Quoting.OPTIONAL if release >= Release.V1_0 else quoting_before_1_0(request.path)
     path, alias = request.path, request.alias
     with suppress(CallerError):  # the check of the series' path reports it, for this series only
-        path = parse_path(path)
+        path = parse_series_path(path, release) if request.measurement is None else parse_path(path)
     if request.measurement is not None:
         path = ".".join((path, *parse_measurements([request.measurement], quoting)))
     if alias and alias.startswith("`") and release >= Release.V1_0:

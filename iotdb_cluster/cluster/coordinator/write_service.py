@@ -22,7 +22,7 @@ from iotdb_cluster.columns import Block
 from iotdb_cluster.data import span_of
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import INSERTED_TIME_MS_MAX, INT64_MAX, INT64_MIN
-from iotdb_cluster.outcomes import most_severe
+from iotdb_cluster.outcomes import Outcome, most_severe, outcome_of
 from iotdb_cluster.precision import PER_MS
 from iotdb_cluster.query.requests import Write
 from iotdb_cluster.releases import Release
@@ -31,9 +31,16 @@ from iotdb_cluster.rpc.values import NOTHING_NAMED
 from iotdb_cluster.schema import split_path
 from iotdb_cluster.sql.statements import Insert
 from iotdb_cluster.sql.times import semantic_error
-from iotdb_cluster.sql.tree.request_names import Quoting, parse_measurements, parse_path, parse_shape
+from iotdb_cluster.sql.tree.request_names import (
+    Quoting,
+    parse_measurements,
+    parse_path,
+    parse_shape,
+    quoting_before_1_0,
+)
 from iotdb_cluster.sql.tree.statements import InsertRows
 
+ROW_COLUMNS_MAX = 65_535  # a log entry counts the columns of a row in 16 bits
 Errors = list[CallerError | None]
 
 
@@ -52,7 +59,9 @@ class WriteService:
     def parse_blocks(self, session: Session, blocks: Sequence[Block]) -> Sequence[Block]:
         """Return a request's blocks with their names in internal form."""
         current = session.release >= Release.V1_0
-        return [_parsed_block(block, Quoting.REQUIRED if current else _old_quoting(block.device)) for block in blocks]
+        return [
+            _parsed_block(block, Quoting.REQUIRED if current else quoting_before_1_0(block.device)) for block in blocks
+        ]
 
     async def write_blocks(
         self, session: Session, blocks: Sequence[Block], aligned: bool, deadline: Deadline
@@ -143,13 +152,24 @@ class WriteService:
     # --- checks -------------------------------------------------------------------------------------------------------
 
     async def _authorize(self, session: Session, device: str, names: Sequence[str], deadline: Deadline) -> None:
+        """Raise the errors that refuse a whole request. An invalid path is left to fail its own rows later."""
+        try:
+            split_path(device)
+        except CallerError:
+            return
         self._privileges.require_insert(session, device, names)
-        await self._creation.authorize_database(device, names, session.user, deadline)
+        try:
+            await self._creation.authorize_database(device, names, session.user, deadline)
+        except CallerError as error:
+            if outcome_of(error) is not Outcome.REJECTED:
+                raise
 
     def _validate(self, insert: UntypedRows) -> None:
         if not insert.measurements:
             raise CallerError(Status.QUERY_PROCESS_ERROR, NOTHING_NAMED)
-        split_path(insert.device)
+        if len(insert.measurements) > ROW_COLUMNS_MAX:
+            text = f"a row of {len(insert.measurements)} measurements exceeds the limit of {ROW_COLUMNS_MAX}: split it"
+            raise CallerError(Status.ILLEGAL_PARAMETER, text)
         earliest, latest = min(insert.times), max(insert.times)
         if earliest < INT64_MIN or latest > INT64_MAX:
             raise CallerError(Status.ILLEGAL_PARAMETER, f"a timestamp of {insert.device} does not fit in 64 bits")
@@ -170,13 +190,8 @@ def _options(session: Session, aligned: bool) -> WriteOptions:
     return WriteOptions(session.release, aligned, session.user, widens=not session.sent_version)
 
 
-def _old_quoting(device: str) -> Quoting:
-    """Backquotes in the device path show that the client uses them as quotes, although it did not say 1.0."""
-    return Quoting.OPTIONAL if "`" in device and _device(device) != device else Quoting.LEGACY
-
-
 def _text_quoting(session: Session, device: str) -> Quoting:
-    return Quoting.OPTIONAL if session.release >= Release.V1_0 else _old_quoting(device)
+    return Quoting.OPTIONAL if session.release >= Release.V1_0 else quoting_before_1_0(device)
 
 
 def _device(text: str) -> str:

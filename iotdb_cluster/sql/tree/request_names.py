@@ -13,6 +13,7 @@ from functools import lru_cache
 
 from iotdb_cluster.columns import Shape, shape_of
 from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.releases import Release
 from iotdb_cluster.sql.times import semantic_error
 from iotdb_cluster.sql.tree.names import needs_backquotes, node_of
 
@@ -38,6 +39,22 @@ def parse_path(text: str) -> str:
     if not _PATH.fullmatch(text):
         raise CallerError(Status.PATH_ILLEGAL, f"{text} is not a legal path")
     return ".".join(map(node_of, _NODE.findall(text)))
+
+
+def quoting_before_1_0(device: str) -> Quoting:
+    """Return how a client before 1.0 spells this device's measurements. Backquotes in the path show that it quotes."""
+    quotes = "`" in device and any(node.startswith("`") for node in _NODE.findall(device))
+    return Quoting.OPTIONAL if quotes else Quoting.LEGACY
+
+
+def parse_series_path(text: str, release: Release) -> str:
+    """As `parse_path`, but name the series that an insert of the same client with the same spelling writes."""
+    path = parse_path(text)
+    if release >= Release.V1_0 or not text.endswith("`"):
+        return path
+    name = _NODE.findall(text)[-1]
+    device = text[: -len(name)]
+    return parse_path(device[:-1]) + device[-1:] + _parse_measurement(name, quoting_before_1_0(device))
 
 
 def parse_measurements(names: Iterable[str], quoting: Quoting) -> tuple[str, ...]:
