@@ -213,3 +213,8 @@ def repeated(column: Column, index: Array, purpose: str) -> Column:
         return column[index]
     with Reservation(purpose, int(column.values.lengths[index].sum())):
         return column[index]
+
+
+def is_over_budget(error: CallerError) -> bool:
+    """Return whether a query was refused for its size. Only the message tells, since any node may have refused it."""
+    return error.message.endswith(f"or raise {QUERY_KEY}")

@@ -55,7 +55,9 @@ def test_the_image_installs_the_lock_file_which_has_every_dependency() -> None:
     assert "--require-hashes --requirement /source/requirements/server.lock" in instructions("RUN")[0]
     assert "--no-deps /source " in instructions("RUN")[1]
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    required = {re.split(r"[<>=]", line)[0] for line in project["dependencies"]}
+    required = {
+        re.split(r"[<>=]", line)[0] for line in project["dependencies"] + project["optional-dependencies"]["mqtt"]
+    }
     assert required <= set(re.findall(r"^([\w-]+)==", (ROOT / "requirements/server.lock").read_text(), re.MULTILINE))
 
 

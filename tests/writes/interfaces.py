@@ -12,6 +12,7 @@ import struct
 import subprocess
 import sys
 import time
+import weakref
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
@@ -212,6 +213,7 @@ class _Thrift(Interface):
     def __init__(self, target: Target, points: Sequence[Point], user: str = "root") -> None:
         super().__init__(target, points, user)
         self.connection = connect(target.port, user, self.release)
+        weakref.finalize(self, self.connection.abandon)  # a node may be killed before the constructor returns
 
     def request(self) -> tuple[str, Any]:
         raise NotImplementedError
@@ -400,11 +402,17 @@ class ContinuousQuery(SelectInto):
 
     def __init__(self, target: Target, points: Sequence[Point], user: str = "root", delay_s: float = 0.3) -> None:
         super().__init__(target, points, user)
-        self.name, self.due_s = unique("cq"), time.time() + delay_s
+        self.name = unique("cq")
         if user != "root":
             target.run(f"GRANT USE_CQ ON root.** TO USER {user}")
-        resample = f"EVERY 1000d BOUNDARY {int(self.due_s * 1000)} RANGE 30000d"
-        self.connection.execute(f"CREATE CQ {self.name} RESAMPLE {resample} BEGIN {self.select} END")
+        while True:
+            self.due_s = time.time() + delay_s
+            resample = f"EVERY 1000d BOUNDARY {int(self.due_s * 1000)} RANGE 30000d"
+            self.connection.execute(f"CREATE CQ {self.name} RESAMPLE {resample} BEGIN {self.select} END")
+            if time.time() < self.due_s - delay_s / 2:  # the caller has as long again to prepare a fault
+                break
+            target.run(f"DROP CQ {self.name}")
+            delay_s *= 2
 
     def _failures(self) -> list[str]:
         logs = "".join(self.target.cluster.log(member.number) for member in self.target.cluster.members)
@@ -425,11 +433,13 @@ class ContinuousQuery(SelectInto):
             except Refused:  # no quorum
                 return Reply.SEND_AGAIN if time.time() > self.due_s + 1 else None
 
-        return until(reply)
+        result = until(reply)
+        assert result is not None, "the window neither succeeded nor failed"
+        return result
 
     def close(self) -> None:
-        self.target.run(f"DROP CQ {self.name}")
         super().close()
+        self.target.run(f"DROP CQ {self.name}")
 
 
 INTERFACES: list[type[Interface]] = [

@@ -17,6 +17,7 @@ from msgspec import structs
 
 from iotdb_cluster.cluster.coordinator.list_tables import TableResult
 from iotdb_cluster.cluster.coordinator.queries import Queries, StatementCall
+from iotdb_cluster.cluster.coordinator.scans import Interrupted
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.columns import DataType
@@ -31,6 +32,7 @@ from iotdb_cluster.limits import (
 from iotdb_cluster.meta import ContinuousQuery, commands
 from iotdb_cluster.outcomes import Outcome, outcome_of
 from iotdb_cluster.precision import PER_MS, PER_SECOND, from_ms
+from iotdb_cluster.query.budget import is_over_budget
 from iotdb_cluster.releases import Release
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.zones import zone_info
@@ -43,6 +45,11 @@ logger = logging.getLogger(__name__)
 
 LOOK_MS = 1_000  # at least so often a node looks whether it leads, and what is due
 _EXISTS, _MISSING = 1402, 1400  # of 1.0 and later
+
+
+def is_permanent(error: CallerError) -> bool:
+    """Return whether a window may be skipped after this error. After any other it is retried until it succeeds."""
+    return outcome_of(error) is Outcome.REJECTED and not isinstance(error, Interrupted) and not is_over_budget(error)
 
 
 class Continuous:
@@ -98,7 +105,7 @@ class Continuous:
         try:
             await self._execute(query, select)
         except CallerError as error:
-            if outcome_of(error) is not Outcome.REJECTED and error.code is not Status.UNSUPPORTED_OPERATION:
+            if not is_permanent(error) and error.code is not Status.UNSUPPORTED_OPERATION:
                 raise
             raise CallerError(Status.CONTINUOUS_QUERY_ERROR, f"CQ: {error.message}") from None
 
@@ -162,7 +169,7 @@ class Continuous:
                     if query is None or due is None:
                         return
                     error = await self._failure_of(query, due)
-                    if outcome_of(error) is Outcome.REJECTED:  # any other failure is retried until it succeeds
+                    if error is not None and is_permanent(error):
                         refused += 1
                     if (error is None or refused == CONTINUOUS_TRIES) and await self._recorded(query, due):
                         refused = 0
@@ -177,7 +184,7 @@ class Continuous:
         try:
             await self._execute(query, self._select_of(query, due))
         except CallerError as error:
-            rejected = outcome_of(error) is Outcome.REJECTED
+            rejected = is_permanent(error)
             then = f"it is skipped after {CONTINUOUS_TRIES} attempts" if rejected else "it is retried until it succeeds"
             logger.warning(
                 "continuous query %s from %d to %d failed: %s; %s", query.name, start, end, error.message, then

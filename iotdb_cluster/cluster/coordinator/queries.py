@@ -219,9 +219,8 @@ class Queries:
                 if attempt == REPLANS_MAX - 1 or deadline.passed:
                     if isinstance(refusal, Interrupted):
                         raise
-                    raise CallerError(
-                        Status.QUERY_PROCESS_ERROR,
-                        f"data is being moved or deleted, run the query again: {refusal.message}",
+                    raise Interrupted(
+                        f"data is being moved or deleted, run the query again: {refusal.message}"
                     ) from None
                 await asyncio.sleep(0.02 * (attempt + 1))
                 continue
@@ -444,9 +443,7 @@ class QueryResult:
             batch = await self._runner.fetch(plan.fetch(rows), self._entry.timeout_ms)
         except (Moved, StaleSchema) as refusal:
             await self.close()
-            raise CallerError(
-                Status.QUERY_PROCESS_ERROR, f"the data was moved or deleted, run the query again ({refusal.message})"
-            ) from None
+            raise Interrupted(f"the data was moved or deleted, run the query again ({refusal.message})") from None
         except BaseException:
             await self.close()
             raise

@@ -27,7 +27,7 @@ _ONE_PULL = Pull((0,))  # stands for a pull of any single stream when decoding i
 
 
 class Interrupted(CallerError):
-    """A scan was lost for good. The statement can be restarted if no row has been sent to the client."""
+    """A query lost its node or its data moved. The statement can be restarted if no row has been sent to the client."""
 
     def __init__(self, message: str) -> None:
         super().__init__(Status.QUERY_PROCESS_ERROR, message)
