@@ -99,7 +99,7 @@ def test_what_fails_is_left_out_after_some_attempts(monkeypatch: pytest.MonkeyPa
             simulation.run(root.execute(CREATE.replace("CQ c", "CQ d")))
         simulation.run_until(12_000)
         assert simulation.run(root.query("SELECT n FROM root.out.d")) == []
-        simulation.run(root.execute("GRANT READ, WRITE ON root.** TO USER anna"))
+        simulation.run(root.execute("GRANT READ, WRITE, MANAGE_DATABASE ON root.** TO USER anna"))
         allowed = median_s(simulation) * 1_000
         rows = simulation.run(until_written(root, allowed + 3_000))
         assert start + 10_000 < rows[0][0] <= allowed + 6_000

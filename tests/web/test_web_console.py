@@ -209,6 +209,8 @@ def test_what_is_stored_is_text(page: Any) -> None:
     page.get_by_role("link", name="Cluster").click()
     page.get_by_text("GRANT MAINTAIN ON root.** TO USER <i>ann</i>").wait_for()
     assert page.locator("img:not([src='icon.svg']), i:not(.key-line i)").count() == 0
+    page.get_by_role("button", name="Log out").click()
+    log_in(page, "root", "root")  # the tab is shared, and only root may list queries
 
 
 def test_a_hidden_page_asks_nothing(page: Any) -> None:
