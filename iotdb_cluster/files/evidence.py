@@ -9,9 +9,9 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from iotdb_cluster.columns import ClientType
 from iotdb_cluster.files.records import MARK
 from iotdb_cluster.files.values import NO_VALUE, Reading, bare, cast, plain_numbers, trimmed, without
+from iotdb_cluster.schema import ValueClass
 
 ODD_WORDS_MAX = 50  # different ones that are remembered of a column
 _CERTAIN_POINT = (
@@ -24,9 +24,9 @@ _WITH_UNIT = r"^[+-]?[\d.,]*\d\s?(?P<u>[^\d\s.,:/+-][^\d\s]{0,7})$"
 CODE = r"^[+-]?0[\dxX]"  # 007 and 0x1f are identifiers: as numbers they would lose their form
 # How exports write the types that are not numbers or quoted strings.
 _EXPORTED_FORMS = {
-    ClientType.BLOB: r"^0x(?:[0-9a-fA-F]{2})*$",
-    ClientType.DATE: r"^\d{4}-\d\d-\d\d$",
-    ClientType.TIMESTAMP: r"^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d+(?:Z|[+-]\d\d:\d\d)$",
+    ValueClass.BINARY: r"^0x(?:[0-9a-fA-F]{2})*$",
+    ValueClass.DATE: r"^\d{4}-\d\d-\d\d$",
+    ValueClass.TIMESTAMP: r"^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d+(?:Z|[+-]\d\d:\d\d)$",
 }
 _INT32_MAX = (1 << 31) - 1
 
@@ -52,7 +52,7 @@ class ColumnEvidence:
     odd: int = 0
     odd_words: dict[str, int] = field(default_factory=dict)  # with the row of the first
     has_words: bool = False  # such as "error", which is an empty value only among numbers
-    forms: tuple[ClientType, ...] = tuple(_EXPORTED_FORMS)  # that all cells have
+    forms: tuple[ValueClass, ...] = tuple(_EXPORTED_FORMS)  # that all cells have
 
     def look(self, column: Any, reading: Reading, first_row: int, separator: str) -> None:
         """Add what these cells say."""
@@ -163,19 +163,15 @@ class ColumnEvidence:
         """Numbers but for a few cells: nobody can say whether these are texts, or missing values."""
         return bool(self.odd) and self.cells >= 5 and self.odd * 5 <= self.cells and not self.has_zeros
 
-    def kind(self, quotes_mean_text: bool) -> ClientType | None:
-        """The type that all cells have; None where there is no value."""
-        if quotes_mean_text or self.has_zeros:
-            return ClientType.TEXT
-        if not self.cells:
-            return ClientType.TEXT if self.has_words else None
-        if self.truths == self.cells:
-            return ClientType.BOOLEAN
-        if self.odd:
-            return ClientType.TEXT
-        if self.has_decimals:
-            return ClientType.FLOAT if self.is_single else ClientType.DOUBLE
-        return ClientType.INT64 if self.is_long else ClientType.INT32
+    def classes(self) -> set[ValueClass]:
+        """Return the classes of the values; none if the column is empty."""
+        seen = {
+            ValueClass.BOOLEAN: self.truths,
+            ValueClass.LONG if self.is_long else ValueClass.INTEGER: self.numbers and not self.has_decimals,
+            ValueClass.SINGLE if self.is_single else ValueClass.FLOATING: self.has_decimals,
+            ValueClass.TEXT: self.has_zeros or self.odd > self.truths or (self.has_words and not self.cells),
+        }
+        return {value_class for value_class, is_seen in seen.items() if is_seen}
 
 
 def _all_match(cells: Any, pattern: str) -> bool:

@@ -15,7 +15,7 @@ from iotdb_cluster.files.sources import Source
 from iotdb_cluster.files.tables import Part, Progress, Table
 from iotdb_cluster.files.tags import Key, TagColumns
 from iotdb_cluster.files.values import Reading
-from iotdb_cluster.schema import join_path, split_device
+from iotdb_cluster.schema import common_type, join_path, split_device
 
 # What the server knows about a device: measurement or alias -> (measurement, type).
 Known: TypeAlias = Callable[[str], Mapping[str, tuple[str, ClientType]]]
@@ -150,12 +150,5 @@ def agreed(plans: Sequence[Plan]) -> list[Plan]:
             for destination in plans[number].destinations(key, nothing_known) or ():
                 if destination.device == device:
                     kinds.setdefault(destination.measurement, set()).add(destination.kind)
-        common |= {(device, name): _common(types) for name, types in kinds.items() if len(types) > 1}
+        common |= {(device, name): common_type(types) for name, types in kinds.items() if len(types) > 1}
     return [replace(plan, agreed_kinds=common) for plan in plans]
-
-
-def _common(kinds: set[ClientType]) -> ClientType:
-    if kinds <= {ClientType.INT32, ClientType.INT64}:
-        return ClientType.INT64
-    numbers = {ClientType.INT32, ClientType.INT64, ClientType.FLOAT, ClientType.DOUBLE}
-    return ClientType.DOUBLE if kinds <= numbers else ClientType.TEXT

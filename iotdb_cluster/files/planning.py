@@ -26,7 +26,7 @@ from iotdb_cluster.files.tags import TagColumns, is_value_name, suspected_tags, 
 from iotdb_cluster.files.time_rules import check_times, needs_zone, time_rule
 from iotdb_cluster.files.values import Reading
 from iotdb_cluster.files.zones import default_zone, zone_place
-from iotdb_cluster.schema import ROOT, join_path, split_device
+from iotdb_cluster.schema import ROOT, WHOLE_COLUMN_RULES, ValueClass, join_path, series_type, split_device
 
 _PASSES_MAX = 4  # over a file whose numbers or times turn out to be written differently from its first part
 
@@ -195,11 +195,11 @@ class _Planner:
     def _inferred(self, survey: Survey, place: int, quotes_tell: bool) -> ClientType | None:
         evidence, name = survey.columns[place], self.layout.names[place]
         if self.as_exported and evidence.cells and evidence.forms:
-            return evidence.forms[0]
+            return _type_of({evidence.forms[0]})
         in_quotes = bool(evidence.in_quotes)
         if not self.as_exported:
             in_quotes = bool(evidence.needless_quotes) and evidence.in_quotes >= evidence.cells
-        kind = evidence.kind(in_quotes and quotes_tell)
+        kind = _type_of({ValueClass.TEXT} if in_quotes and quotes_tell else evidence.classes())
         if kind is ClientType.TEXT and not in_quotes and evidence.is_mostly_numbers and place not in survey.tag_types:
             raise _stray_words(name, "", evidence.odd, evidence.cells, list(evidence.odd_words))
         return kind
@@ -239,13 +239,17 @@ class _Planner:
                 if self.tags.type is not None and is_value_name(target.header) and key[-1] in ClientType.__members__:
                     kinds[index] = ClientType[key[-1]]
                     continue
-                kinds[index] = types.kind(number, quotes_mean_text=quotes_mean_text[target.place])
+                kinds[index] = _type_of(types.classes(number, quotes_mean_text=quotes_mean_text[target.place]))
                 stray = None if quotes_mean_text[target.place] else types.stray_words(number)
                 if stray is not None:
                     raise _stray_words(target.header, f" for {', '.join(key)}", stray[0], stray[1], [stray[2]])
             low, high = int(survey.spans.low[number]), int(survey.spans.high[number])
             facts[key] = KeyFacts(low, high, tuple(kinds) or None)
         return facts
+
+
+def _type_of(classes: set[ValueClass]) -> ClientType | None:
+    return series_type(classes, WHOLE_COLUMN_RULES) if classes else None
 
 
 def _stray_words(column: str, where: str, count: int, cells: int, words: Sequence[str]) -> Unclear:

@@ -1,4 +1,4 @@
-"""Infers one type per tag for the value column of a narrow table, where numbers and words share a column."""
+"""Classifies the values of each tag in a narrow table, where numbers and words share a column."""
 
 from __future__ import annotations
 
@@ -8,10 +8,11 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from iotdb_cluster.columns import BoolArray, ClientType, Int64Array
+from iotdb_cluster.columns import BoolArray, Int64Array
 from iotdb_cluster.files.evidence import CODE
 from iotdb_cluster.files.records import MARK
 from iotdb_cluster.files.values import Reading, bare, cast, flags, plain_numbers
+from iotdb_cluster.schema import ValueClass
 
 _CELLS, _NUMBERS, _DECIMALS, _LONG, _BOOLEANS, _CODES, _QUOTED = _COUNTERS = range(7)
 _INT32_MAX = (1 << 31) - 1
@@ -52,18 +53,18 @@ class TagTypes:
     def _count(self, counter: int, rows: BoolArray, keys: Int64Array) -> None:
         self._counts[counter] += np.bincount(keys[rows], minlength=self._counts.shape[1])
 
-    def kind(self, key: int, *, quotes_mean_text: bool) -> ClientType | None:
-        """Return the type of this key's cells, or None if all are empty."""
+    def classes(self, key: int, *, quotes_mean_text: bool) -> set[ValueClass]:
+        """Return the classes of this key's values; none if all its cells are empty."""
         cells, numbers, decimals, long, booleans, codes, quoted = self._counts[:, key].tolist()
         if quotes_mean_text and quoted >= max(cells, 1):
-            return ClientType.TEXT
-        if not cells:
-            return None
-        if booleans == cells:
-            return ClientType.BOOLEAN
-        if numbers < cells or (codes and not decimals):
-            return ClientType.TEXT
-        return ClientType.DOUBLE if decimals else ClientType.INT64 if long else ClientType.INT32
+            return {ValueClass.TEXT}
+        seen = {
+            ValueClass.BOOLEAN: booleans,
+            ValueClass.LONG if long else ValueClass.INTEGER: numbers > decimals,
+            ValueClass.FLOATING: decimals,
+            ValueClass.TEXT: cells > numbers + booleans or (codes and not decimals),
+        }
+        return {value_class for value_class, is_seen in seen.items() if is_seen}
 
     def stray_words(self, key: int) -> tuple[int, int, str] | None:
         """Return (words, cells, an example) if the key has numbers except for a few words."""

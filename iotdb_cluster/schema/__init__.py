@@ -6,10 +6,14 @@ from iotdb_cluster.schema.cells import Cell, Faults, Moment, infer_cell, read_bi
 from iotdb_cluster.schema.declaration import declared, takes, template_series
 from iotdb_cluster.schema.globs import Glob
 from iotdb_cluster.schema.inference import (
+    WHOLE_COLUMN_RULES,
     InferenceRules,
+    ValueClass,
+    common_type,
     convert,
     infer_type,
     insert_failure,
+    series_type,
     unquote,
 )
 from iotdb_cluster.schema.javatext import java_map_json, java_text, java_texts
@@ -53,6 +57,7 @@ __all__ = [
     "LEGACY_LITERALS",
     "LENIENT_LITERALS",
     "ROOT",
+    "WHOLE_COLUMN_RULES",
     "Aliases",
     "Alter",
     "Cell",
@@ -69,12 +74,14 @@ __all__ = [
     "SeriesSpec",
     "TagFilter",
     "TreeSnapshot",
+    "ValueClass",
     "check_measurement",
     "check_series_path",
     "check_spec",
     "check_storage_group_path",
     "check_tags",
     "check_type_and_encoding",
+    "common_type",
     "convert",
     "declared",
     "default_compressor",
@@ -93,6 +100,7 @@ __all__ = [
     "read_cells",
     "read_date",
     "rules_for",
+    "series_type",
     "split_device",
     "split_path",
     "storage_group_for",

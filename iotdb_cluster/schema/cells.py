@@ -15,7 +15,7 @@ import numpy as np
 from iotdb_cluster.columns import ClientType, Column, DataType, TextColumn, Values, offsets_of, spread
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.releases import Release
-from iotdb_cluster.schema.inference import LONG_FROM, InferenceRules, Value, convert, unquote
+from iotdb_cluster.schema.inference import LONG_FROM, InferenceRules, Value, ValueClass, convert, series_type, unquote
 
 Cell: TypeAlias = str | int | None
 """A text, in quotes where it was quoted (X'0aff' are bytes), a moment, or null."""
@@ -52,22 +52,26 @@ def rules_for(release: Release, configured: InferenceRules) -> InferenceRules:
 
 def infer_cell(cell: str | int, rules: InferenceRules) -> ClientType:
     """The type of the series that an insert of this cell creates."""
+    return series_type([_classify(cell)], rules)
+
+
+def _classify(cell: str | int) -> ValueClass:
     if isinstance(cell, int):
-        return ClientType.INT64
+        return ValueClass.TIME
     text = cell.strip()
     if text.lower() in ("true", "false"):
-        return ClientType(rules.boolean)
+        return ValueClass.BOOLEAN
     if text == "NaN":
-        return ClientType(rules.nan)
+        return ValueClass.NAN
     if _BINARY.fullmatch(cell):
-        return ClientType.BLOB
+        return ValueClass.BINARY
     if not _DECIMAL.fullmatch(text):
-        return ClientType.TEXT
+        return ValueClass.TEXT
     if not _WHOLE.fullmatch(text):
-        return ClientType(rules.floating)
+        return ValueClass.FLOATING
     digits = text.lstrip("+-0") or "0"
     large = len(digits) > len(str(LONG_FROM)) or int(digits) > LONG_FROM
-    return ClientType(rules.long if large and text[0] != "-" else rules.integer)
+    return ValueClass.LONG if large and text[0] != "-" else ValueClass.INTEGER
 
 
 def read_cells(cells: Sequence[Cell], kind: ClientType, moment: Moment) -> tuple[Column, Faults]:

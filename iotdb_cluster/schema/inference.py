@@ -7,14 +7,15 @@ from __future__ import annotations
 
 import re
 import struct
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from enum import Enum, auto
 from fractions import Fraction
 from typing import TypeAlias
 
 import numpy as np
 
-from iotdb_cluster.columns import DataType
+from iotdb_cluster.columns import ClientType, DataType
 from iotdb_cluster.errors import CallerError, Status
 
 Value: TypeAlias = bool | int | float | bytes
@@ -33,9 +34,25 @@ _BOUNDS = {DataType.INT32: (-(1 << 31), (1 << 31) - 1), DataType.INT64: (-(1 << 
 _DIGITS_MAX = 5_000  # of a number; more mean nothing and take long
 
 
+class ValueClass(Enum):
+    """What an untyped value is, whichever notation it was written in."""
+
+    BOOLEAN = auto()
+    INTEGER = auto()
+    LONG = auto()  # too large for the default integer type: above LONG_FROM in an insert, beyond 32 bits in a file
+    FLOATING = auto()
+    NAN = auto()
+    SINGLE = auto()  # a 32-bit float in a binary file
+    TIME = auto()  # a date literal in SQL, which is stored as a number
+    DATE = auto()
+    TIMESTAMP = auto()
+    BINARY = auto()
+    TEXT = auto()
+
+
 @dataclass(frozen=True, slots=True)
 class InferenceRules:
-    """The type that a series gets from the text of its first value."""
+    """The type of a new series for each class of values that has a choice."""
 
     boolean: DataType = DataType.BOOLEAN
     integer: DataType = DataType.FLOAT
@@ -45,6 +62,37 @@ class InferenceRules:
 
 
 _RULES = InferenceRules()
+# An insert sees only the first value of a series and must allow for decimals later. An import sees all of them.
+WHOLE_COLUMN_RULES = InferenceRules(integer=DataType.INT32, long=DataType.INT64, floating=DataType.DOUBLE)
+_INTEGER_TYPES = frozenset({ClientType.INT32, ClientType.INT64})
+_NUMBER_TYPES = _INTEGER_TYPES | {ClientType.FLOAT, ClientType.DOUBLE}
+
+
+def series_type(classes: Iterable[ValueClass], rules: InferenceRules) -> ClientType:
+    """Return the type of a new series for values of these classes (at least one). Every interface decides here."""
+    types: dict[ValueClass, DataType | ClientType] = {
+        ValueClass.BOOLEAN: rules.boolean,
+        ValueClass.INTEGER: rules.integer,
+        ValueClass.LONG: rules.long,
+        ValueClass.FLOATING: rules.floating,
+        ValueClass.NAN: rules.nan,
+        ValueClass.SINGLE: ClientType.FLOAT,
+        ValueClass.TIME: ClientType.INT64,
+        ValueClass.DATE: ClientType.DATE,
+        ValueClass.TIMESTAMP: ClientType.TIMESTAMP,
+        ValueClass.BINARY: ClientType.BLOB,
+        ValueClass.TEXT: ClientType.TEXT,
+    }
+    return common_type({ClientType(types[value_class]) for value_class in classes})
+
+
+def common_type(types: set[ClientType]) -> ClientType:
+    """Return the type of a series that gets values of all these types."""
+    if len(types) == 1:
+        return next(iter(types))
+    if types <= _INTEGER_TYPES:
+        return ClientType.INT64
+    return ClientType.DOUBLE if types <= _NUMBER_TYPES else ClientType.TEXT
 
 
 def _not_a_number(text: str) -> CallerError:
@@ -56,19 +104,23 @@ def infer_type(text: str, rules: InferenceRules = _RULES) -> DataType:
 
     500 for a number without a point that is no 64-bit whole number ("1e5"), as the original answers.
     """
+    return series_type([_classify(text)], rules).kept
+
+
+def _classify(text: str) -> ValueClass:
     if text.lower() in ("true", "false"):
-        return rules.boolean
+        return ValueClass.BOOLEAN
     if text == "NaN":
-        return rules.nan
+        return ValueClass.NAN
     if not _is_floating(text):
-        return DataType.TEXT
+        return ValueClass.TEXT
     if "." in text:
-        return rules.floating
+        return ValueClass.FLOATING
     try:
         whole = _whole(text, DataType.INT64)
     except CallerError as error:
         raise CallerError(Status.INTERNAL_SERVER_ERROR, error.message) from None
-    return rules.long if whole > LONG_FROM else rules.integer
+    return ValueClass.LONG if whole > LONG_FROM else ValueClass.INTEGER
 
 
 def convert(text: str, kind: DataType) -> Value:

@@ -199,6 +199,10 @@ def test_a_0_12_insert_grant_includes_auto_creation(interface: type[Interface], 
 
 _WRITES = re.compile(r"handler\.insert\w*\(|\.write_statements\(|yield Write\(|\.send\(\"insert|\.call\(\"insert")
 _INTERPRETS = re.compile(r"infer_cell|infer_type|read_cells|read_value|named_node|\.settle\(|require_insert")
+# Code that picks a type: it returns or assigns one, or reads a field of the inference rules.
+_PICKS_A_TYPE = re.compile(
+    r"(?:return|else| =) (?:Client|Data)Type\.[A-Z]\w+(?:$| if )|rules\.(?:boolean|integer|long|floating|nan)\b", re.M
+)
 
 
 def test_every_module_that_writes_belongs_to_an_interface() -> None:
@@ -208,3 +212,8 @@ def test_every_module_that_writes_belongs_to_an_interface() -> None:
     covered = {module for interface in INTERFACES for module in interface.modules}
     assert writers <= covered, "add the new interface to tests/writes/interfaces.py"
     assert [name for name in covered if _INTERPRETS.search(sources[name])] == []
+    # Notations are classified where they are read, but only `series_type` turns the classes into a type.
+    readers = covered | {name for name in sources if name.startswith(("files/", "tools/import", "schema/"))}
+    assert {name for name in readers if _PICKS_A_TYPE.search(sources[name])} == {"schema/inference.py"}
+    deciders = {name for name, text in sources.items() if re.search(r"(?<!def )\bseries_type\(", text)}
+    assert deciders == {"schema/inference.py", "schema/cells.py", "files/planning.py"}
