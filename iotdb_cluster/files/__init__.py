@@ -1,8 +1,8 @@
 """Reads and writes data files. This package does not talk to a server.
 
 `plan_of` reads a file and decides how to import it, or raises `Unclear` with the option that is needed. `agreed` aligns
-the plans of one command, `Overwrites` checks them for values that would replace each other, and `converted` turns each
-part of a file into tablets.
+the plans of one command, `check_rounding` and `Overwrites` look for values that would be changed or replaced, and
+`converted` turns each part of a file into tablets.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from iotdb_cluster.files.counts import Counts
 from iotdb_cluster.files.describe import describe
 from iotdb_cluster.files.options import TIME_FORMATS, NoRecords, Options, Unclear
 from iotdb_cluster.files.overwrites import Overwrites
-from iotdb_cluster.files.plan import Known, Plan, agreed, nothing_known
+from iotdb_cluster.files.plan import Known, Plan, agreed, check_rounding, nothing_known
 from iotdb_cluster.files.planning import plan_of
 from iotdb_cluster.files.sources import Source, sources_of, text_of
 from iotdb_cluster.files.tables import Part
@@ -39,6 +39,7 @@ __all__ = [
     "Writer",
     "agreed",
     "ahead",
+    "check_rounding",
     "converted",
     "describe",
     "explain",

@@ -14,6 +14,7 @@ from iotdb_cluster.files.records import RECORD_BYTES_MAX
 from iotdb_cluster.files.tags import is_tag_name
 
 LIST_COLUMNS_MAX = 32  # a longer list is stored as one JSON string instead of one series per item
+DOUBLE_DIGITS = 17  # the most that are needed to write a double
 Row: TypeAlias = dict[str, Any]
 _BETWEEN_RECORDS = re.compile(r"[\s,\[\]]*")
 
@@ -36,7 +37,21 @@ def _object(pairs: list[tuple[str, Any]]) -> Row:
     return fields
 
 
-_DECODER = json.JSONDecoder(object_pairs_hook=_object)
+class LongDecimal(float):
+    """A number with more digits than a double has. It may be an identifier, so its text is kept."""
+
+    text: str
+
+
+def _decimal(text: str) -> float:
+    if len(text) <= DOUBLE_DIGITS + 1 or len(text.replace(".", "").lstrip("-0")) <= DOUBLE_DIGITS:
+        return float(text)
+    number = LongDecimal(text)
+    number.text = text
+    return number
+
+
+_DECODER = json.JSONDecoder(object_pairs_hook=_object, parse_float=_decimal)
 
 
 def parse_line(line: bytes) -> list[Row]:

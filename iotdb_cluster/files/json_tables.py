@@ -19,7 +19,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.json
 
-from iotdb_cluster.files.json_rows import Row, document_records, parse_line, rows_of
+from iotdb_cluster.files.json_rows import DOUBLE_DIGITS, LongDecimal, Row, document_records, parse_line, rows_of
 from iotdb_cluster.files.options import NoRecords, Unclear
 from iotdb_cluster.files.records import BLOCK_BYTES, MARK
 from iotdb_cluster.files.sources import Coding, TextReader
@@ -29,6 +29,10 @@ COLUMNS_MAX = 20_000  # more usually means that the keys are data, such as times
 PART_CELLS_MAX = 1_000_000  # on the slow path
 _DOCUMENT_ROWS = 20_000
 _EXACT_INTEGERS = 1 << 53  # in a double
+# More than DOUBLE_DIGITS significant digits, for each number of digits before the point.
+_LONG_DECIMAL = rf"\.0*[1-9]\d{{{DOUBLE_DIGITS}}}|" + "|".join(
+    rf"[1-9]\d{{{before}}}\.\d{{{DOUBLE_DIGITS - before}}}" for before in range(DOUBLE_DIGITS)
+)
 _NOT_FINITE = frozenset({"NaN", "Infinity", "-Infinity"})  # JSON has no such numbers, so they are written as strings
 
 
@@ -99,7 +103,8 @@ def _arrow_schema(chunks: Iterator[tuple[bytes, int]]) -> Any:
         for data, _ in chunks:
             table = _read(data)
             table.validate(full=True)
-            if not all(map(_is_lossless, flattened(table).columns)):
+            has_long_decimal = pc.match_substring_regex(pa.scalar(data, pa.large_binary()), _LONG_DECIMAL).as_py()
+            if has_long_decimal or not all(map(_is_lossless, flattened(table).columns)):
                 return None
             found = pa.schema([_without_timestamps(field) for field in table.schema])
             schema = pa.unify_schemas([schema, found], promote_options="permissive")
@@ -190,9 +195,11 @@ def _column(cells: list[Any], kinds: set[str]) -> Any:
     """Return a typed column if all values have one type. Otherwise return text in which only strings are marked."""
     if len(kinds) == 1 and kinds <= {"bool", "int", "float"}:
         return pa.array(cells, {"bool": pa.bool_(), "int": pa.int64(), "float": pa.float64()}[next(iter(kinds))])
-    numbers = _NOT_FINITE if kinds & {"int", "float"} and "str" not in kinds else frozenset()
+    numbers = _NOT_FINITE if kinds & {"int", "float", "LongDecimal"} and "str" not in kinds else frozenset()
 
     def text(cell: Any) -> str:
+        if isinstance(cell, LongDecimal):
+            return cell.text
         return json.dumps(cell) if not isinstance(cell, str) else cell if cell in numbers else MARK + cell
 
     try:

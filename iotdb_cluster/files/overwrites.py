@@ -220,7 +220,7 @@ def _suspect_plans(plans: Sequence[Plan], known: Known) -> set[int]:
         for number, key in sorted(writers, key=lambda writer: plans[writer[0]].keys[writer[1]].low):
             plan = plans[number]
             columns: dict[str, int] = {}
-            low, high, _ = plan.keys[key]
+            low, high, *_ = plan.keys[key]
             for target, parent, name, _ in plan.destinations(key, known) or ():
                 if parent != device:
                     continue

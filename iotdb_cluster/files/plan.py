@@ -9,6 +9,7 @@ from typing import NamedTuple, TypeAlias
 from iotdb_cluster.columns import ClientType
 from iotdb_cluster.files.clock import Clock
 from iotdb_cluster.files.layout import Layout
+from iotdb_cluster.files.options import Unclear
 from iotdb_cluster.files.paths import exact_node, is_series_path, path_of, tag_nodes
 from iotdb_cluster.files.repeated_hour import Positions
 from iotdb_cluster.files.sources import Source
@@ -16,9 +17,11 @@ from iotdb_cluster.files.tables import Part, Progress, Table
 from iotdb_cluster.files.tags import Key, TagColumns
 from iotdb_cluster.files.values import Reading
 from iotdb_cluster.schema import common_type, join_path, split_device
+from iotdb_cluster.sql.tree import shown_path
 
 # What the server knows about a device: measurement or alias -> (measurement, type).
 Known: TypeAlias = Callable[[str], Mapping[str, tuple[str, ClientType]]]
+FLOATING_TYPES = (ClientType.FLOAT, ClientType.DOUBLE)
 _NO_TAG = "_"  # the node for an empty tag between two others
 
 
@@ -54,6 +57,7 @@ class KeyFacts(NamedTuple):
     low: int
     high: int
     kinds: tuple[ClientType | None, ...] | None
+    rounded: Mapping[int, str]  # by target: a cell that a double would change, unless the user chose such a type
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,6 +139,22 @@ def keys_by_device(plans: Sequence[Plan], known: Known) -> dict[str, list[tuple[
             for device in {destination.device for destination in plan.destinations(key, known) or ()}:
                 writers.setdefault(device, []).append((number, key))
     return writers
+
+
+def check_rounding(plans: Sequence[Plan], known: Known) -> None:
+    """Raise Unclear if a number would lose digits in the series that it goes to."""
+    affected = [(plan, key, facts) for plan in plans for key, facts in plan.keys.items() if facts.rounded]
+    for plan, key, facts in affected:
+        for index, device, measurement, kind in plan.destinations(key, known) or ():
+            if index in facts.rounded and kind in FLOATING_TYPES:
+                target, path = plan.targets[index], shown_path(f"{device}.{measurement}")
+                column = target.header or target.place + 1
+                elsewhere = " in a new series (--device or --rename)" if measurement in known(device) else ""
+                raise Unclear(
+                    f"{plan.source.title}, column {column}: {facts.rounded[index]} would be rounded in the {kind.name} "
+                    f"series {path}: say --type '{column}=TEXT' to keep all digits{elsewhere}, "
+                    f"or --type '{column}={kind.name}' to round it"
+                )
 
 
 def agreed(plans: Sequence[Plan]) -> list[Plan]:

@@ -15,7 +15,7 @@ from iotdb_cluster.files.layout import Layout
 from iotdb_cluster.files.names import named
 from iotdb_cluster.files.options import NoRecords, Options, Unclear
 from iotdb_cluster.files.paths import distinct, exact_node, is_series_path, path_of, simple_node
-from iotdb_cluster.files.plan import KeyFacts, Plan, Target, agreed
+from iotdb_cluster.files.plan import FLOATING_TYPES, KeyFacts, Plan, Target, agreed
 from iotdb_cluster.files.repeats import possible_repeats
 from iotdb_cluster.files.roles import is_as_exported, looks_of, place_of, time_places
 from iotdb_cluster.files.sources import READ_ERRORS, Source
@@ -231,6 +231,11 @@ class _Planner:
             place: self._quotes_tell(survey) and bool(survey.columns[place].needless_quotes)
             for place in survey.tag_types
         }
+        rounded: dict[int, dict[int, str]] = {}
+        checked = {t.place: index for index, t in enumerate(targets) if self._declared(t.place) not in FLOATING_TYPES}
+        for (number, place), cell in survey.rounded.items():
+            if place in checked:
+                rounded.setdefault(number, {})[checked[place]] = cell
         for key, number in survey.keys.items():
             kinds = [target.kind for target in targets] if survey.tag_types else []
             for index, target in enumerate(targets):
@@ -238,13 +243,15 @@ class _Planner:
                     continue
                 if self.tags.type is not None and is_value_name(target.header) and key[-1] in ClientType.__members__:
                     kinds[index] = ClientType[key[-1]]
+                    if kinds[index] in FLOATING_TYPES:
+                        rounded.get(number, {}).pop(index, None)
                     continue
                 kinds[index] = _type_of(types.classes(number, quotes_mean_text=quotes_mean_text[target.place]))
                 stray = None if quotes_mean_text[target.place] else types.stray_words(number)
                 if stray is not None:
                     raise _stray_words(target.header, f" for {', '.join(key)}", stray[0], stray[1], [stray[2]])
             low, high = int(survey.spans.low[number]), int(survey.spans.high[number])
-            facts[key] = KeyFacts(low, high, tuple(kinds) or None)
+            facts[key] = KeyFacts(low, high, tuple(kinds) or None, rounded.get(number, {}))
         return facts
 
 

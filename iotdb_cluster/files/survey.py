@@ -14,10 +14,12 @@ from iotdb_cluster.columns import Int64Array
 from iotdb_cluster.files.ahead import ahead
 from iotdb_cluster.files.clock import Clock, TimeColumns
 from iotdb_cluster.files.evidence import ColumnEvidence
+from iotdb_cluster.files.names import named
 from iotdb_cluster.files.options import Unclear
 from iotdb_cluster.files.records import Cells, quoted
 from iotdb_cluster.files.repeated_hour import Positions
 from iotdb_cluster.files.repeats import Repeat
+from iotdb_cluster.files.rounding import is_identifier_name, rounded_cells
 from iotdb_cluster.files.tables import Part, Progress, Table
 from iotdb_cluster.files.tag_types import TagTypes
 from iotdb_cluster.files.tags import Groups, Key, TagColumns, group_rows
@@ -71,6 +73,7 @@ class Survey:
     suspects: dict[int, dict[Key, str]]  # columns that may be tags, with their first cell for each key
     varying: dict[int, tuple[str, str]] = field(default_factory=dict)  # suspects with two cells for one key
     columns: dict[int, ColumnEvidence] = field(default_factory=dict)
+    rounded: dict[tuple[int, int], str] = field(default_factory=dict)  # see `rounded_cells`; by key number and column
     moments: TimeEvidence = field(default_factory=TimeEvidence)
     keys: dict[Key, int] = field(default_factory=dict)  # numbered in order of appearance
     spans: TimeSpans = field(default_factory=TimeSpans)
@@ -99,6 +102,9 @@ class Survey:
             column = cells.columns[place]
             evidence = self.columns.setdefault(place, ColumnEvidence())
             evidence.look(column, reading, self.rows, self.table.layout.dialect.separator)
+            is_identifier = is_identifier_name(named(self.table.layout.names[place]).text)
+            for number, cell in rounded_cells(column, reading, numbers, is_identifier=is_identifier).items():
+                self.rounded.setdefault((number, place), cell)
             if place in self.tag_types and pa.types.is_string(column.type):
                 self.tag_types[place].look(column, reading, numbers, len(self.keys))
             else:

@@ -22,6 +22,7 @@ from iotdb_cluster.files import (
     Unclear,
     agreed,
     ahead,
+    check_rounding,
     converted,
     describe,
     explain,
@@ -84,6 +85,7 @@ def import_files(
             stack.callback(session.disconnect)
         catalog = Catalog(reads)
         plans = _plans(sources_of(names, options.sheet), options, screen)
+        check_rounding(plans, catalog)
         overwrites = stack.enter_context(closing(Overwrites(plans, catalog)))
         overwrites.search(lambda plan: screen.reading(plan.source, "checking for repeated times"))
         if overwrites.example is not None and not options.last_wins:

@@ -16,6 +16,7 @@ from iotdb_cluster.files import (
     Overwrites,
     Unclear,
     agreed,
+    check_rounding,
     converted,
     explain,
     nothing_known,
@@ -42,6 +43,7 @@ class Loaded:
 def _load(paths: list[Path], options: Options) -> Loaded:
     loaded = Loaded()
     plans = agreed([plan_of(source, options) for source in sources_of(map(str, paths), options.sheet)])
+    check_rounding(plans, nothing_known)
     with closing(Overwrites(plans, nothing_known)) as overwrites:
         overwrites.search(lambda _: nullcontext(lambda _: None))
         if overwrites.example is not None and not options.last_wins:
