@@ -29,9 +29,9 @@ COLUMNS_MAX = 20_000  # more usually means that the keys are data, such as times
 PART_CELLS_MAX = 1_000_000  # on the slow path
 _DOCUMENT_ROWS = 20_000
 _EXACT_INTEGERS = 1 << 53  # in a double
-# More than DOUBLE_DIGITS significant digits, for each number of digits before the point.
-_LONG_DECIMAL = rf"\.0*[1-9]\d{{{DOUBLE_DIGITS}}}|" + "|".join(
-    rf"[1-9]\d{{{before}}}\.\d{{{DOUBLE_DIGITS - before}}}" for before in range(DOUBLE_DIGITS)
+# More than DOUBLE_DIGITS significant digits. Matching only at the start of a number makes the search much faster.
+_LONG_DECIMAL = rf"[^\d.]0\.0*[1-9]\d{{{DOUBLE_DIGITS}}}|" + "|".join(
+    rf"[^\d.][1-9]\d{{{before}}}\.\d{{{DOUBLE_DIGITS - before}}}" for before in range(DOUBLE_DIGITS)
 )
 _NOT_FINITE = frozenset({"NaN", "Infinity", "-Infinity"})  # JSON has no such numbers, so they are written as strings
 

@@ -298,6 +298,8 @@ def _readings(survey: Survey, decimal: str | None) -> dict[int, Reading]:
         elif decimal is None and point != comma:
             sign = "." if point else ","
         is_unit = evidence.odd * 2 > evidence.cells or evidence.unit in ("%", "°C", "°F")
+        # In 900, 1.2k, 3k the letter is a factor. Dropping it would change the values.
+        is_unit &= evidence.unit != "k" and not (evidence.numbers and evidence.unit in ("K", "M", "G", "B"))
         readings[place] = replace(reading, decimal=sign, unit=reading.unit or (evidence.unit if is_unit else ""))
     return readings
 

@@ -34,7 +34,7 @@ _TYPE = re.compile(r"_?type|data_?type|value_?type")
 # These describe a value; they do not identify its series.
 _ATTRIBUTE = re.compile(
     r".*(?:unit|uom|einheit|status|state|quality|flag|comment|note|remark|description|message|alarm|error|code)s?"
-    r"|q[cf]?|attributes\..*|last_(?:changed|updated|reported)"
+    r"|(?:.*_)?mode|severity|q[cf]?|attributes\..*|last_(?:changed|updated|reported)"
 )
 
 

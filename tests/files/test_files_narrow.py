@@ -150,3 +150,8 @@ def test_influxdb_annotated_csv(load: Load) -> None:
 )
 def test_other_influxdb_layouts(load: Load, content: str) -> None:
     assert load(content, device="root.i").values == {"root.i.cpu.a.load": [1.5]}
+
+
+def test_an_operating_mode_is_not_a_tag(load: Load) -> None:
+    loaded = load(f"time,mode,value\n{T1},auto,1\n{T2},manual,2\n")
+    assert loaded.values == {"root.f.mode": ["auto", "manual"], "root.f.value": [1, 2]}

@@ -83,3 +83,10 @@ def test_long_decimal_device_ids_stay_different(load: Load) -> None:
     ids = "1.00000000000000000001", "1.00000000000000000002"
     loaded = load(json_lines("id", f'{ids[0]},"t":1', f'{ids[1]},"t":2'), device_columns=("id",))
     assert sorted(loaded.values.values()) == [[1], [2]]
+
+
+@pytest.mark.parametrize("suffix", ["k", "M"])
+def test_a_magnitude_suffix_is_not_dropped_as_a_unit(load: Load, suffix: str) -> None:
+    cells = ["900", f"1.2{suffix}", f"3{suffix}"]
+    content = f"{table('n', *cells[:2])}2024-03-14T10:02:00Z;{cells[2]}\n"
+    assert load(content).values == {"root.f.n": cells}
