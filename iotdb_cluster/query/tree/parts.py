@@ -241,6 +241,7 @@ class _Batch(Operator):
         self._waiting = list(reversed(parts))
         leaves = (leaf for part in parts for value in part.values for leaf in value.leaves)
         self._calls = list(dict.fromkeys(leaf for leaf in leaves if isinstance(leaf, AggregateCall)))
+        self._positions: dict[object, int] = {leaf: index for index, leaf in enumerate((END, *self._calls))}
         condition = condition_of(together.query, parts[0].find)
         windows = together.windows
         rows = WindowRows(self._calls, windows, condition, descending=together.descending, run_size=len(windows))
@@ -259,9 +260,9 @@ class _Batch(Operator):
 
     def _rows_of(self, part: Part, rows: RowBatch) -> Operator:
         values, places = self._layout.of(part)
-        given = dict(zip((END, *self._calls), rows.columns, strict=True))
         leaves = list(dict.fromkeys(leaf for value in values for leaf in value.leaves))
-        own = RowBatch(rows.times, [given[leaf] for leaf in leaves if isinstance(leaf, str | AggregateCall)])
+        columns = [rows.columns[self._positions[leaf]] for leaf in leaves if isinstance(leaf, str | AggregateCall)]
+        own = RowBatch(rows.times, columns)
         calculated = Calculate(Memory([column.type for column in own.columns], own), leaves, values)
         return _Placed(calculated, part.labels, self._layout.types, places)
 
