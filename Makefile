@@ -24,10 +24,10 @@ env:             ## the isolated environment with everything that tests need
 	@sbin/env.sh --dev
 
 test: env        ## all tests
-	$(PY) -m pytest -n 2 --dist loadfile
+	$(PY) -m pytest -n 2 --dist loadfile --no-loadscope-reorder
 
 test-times: env  ## all tests, then the seconds that those of each directory took
-	$(PY) -m pytest -n 2 --dist loadfile --times
+	$(PY) -m pytest -n 2 --dist loadfile --no-loadscope-reorder --times
 
 package: env     ## build the package, install it into an environment of its own, use it with the stock client
 	$(PY) -m pytest -q -s tests/tools/test_tools_installed.py

@@ -69,6 +69,7 @@ class Giver(Backup):
             members_changed=1,
             table=SimpleNamespace(slots_of=lambda _: [], dump=lambda: b"table"),
             moves=(),
+            restoring=False,
             move=lambda _: None,
             groups=(SimpleNamespace(id=7),),
             nodes=(SimpleNamespace(id=1),),

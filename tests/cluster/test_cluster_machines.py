@@ -328,6 +328,7 @@ class Kept:
 def machine_of(data: Any, memory_bytes: int = 0, pinned_bytes: int = 0) -> Any:
     """A replica whose memtables have that size."""
     data.store = SimpleNamespace(memory_bytes=lambda: memory_bytes, pinned_bytes=lambda: pinned_bytes)
+    data.last_drop = 0
     return SimpleNamespace(data=data, replaced=[])
 
 
@@ -347,7 +348,7 @@ def test_over_the_budget_the_oldest_cursor_ends_where_cursors_keep_the_memory(
 ) -> None:
     async def main() -> None:
         budget = SETTINGS.memtable_bytes_max
-        machine = machine_of(SimpleNamespace(), int(used * budget), int(pinned * budget))
+        machine = machine_of(SimpleNamespace(applied=0, published=0), int(used * budget), int(pinned * budget))
         kept = Kept({7: machine}, {})
         kept.keeper.checkpoint = checkpointed([])  # type: ignore[method-assign]
         await kept.keeper.one_round()
@@ -399,7 +400,7 @@ def test_the_log_forgets_nothing_that_is_needed(steps: list[tuple[int, int, bool
     async def main() -> None:
         published, match, forgotten = 0, 0, 0
         settled: list[int] = []
-        data = SimpleNamespace(published=0)
+        data = SimpleNamespace(applied=0, published=0)
         here, away = SimpleNamespace(match=10_000, active=True), SimpleNamespace(match=0, active=False)
         status = SimpleNamespace(progress={3: here, 2: away})
         log = SimpleNamespace(first_index=lambda: forgotten + 1, last_index=lambda: forgotten, term=lambda _: 1)
@@ -410,6 +411,7 @@ def test_the_log_forgets_nothing_that_is_needed(steps: list[tuple[int, int, bool
         for more, matched, leads in steps:
             published, match = published + more, match + matched
             data.published, status.progress[2].match, group.leads = published, match, leads
+            data.applied = published
             if not leads:
                 kept.keeper.take_low_water({"7": (match, 10_000)})
             await kept.keeper.one_round()
@@ -467,6 +469,7 @@ def test_a_flush_whose_caller_goes_is_carried_out_whole() -> None:
             publisher=lambda _: lambda: published.append(1),
             applied=1,
             published=1,
+            last_drop=0,
         )
         kept = Kept({7: SimpleNamespace(data=data, members=None, members_known=True, replaced=[])}, {})
         running = asyncio.create_task(kept.keeper.run())

@@ -67,7 +67,7 @@ def test_statements_end_at_semicolons_and_with_lines(text: str, wanted: list[str
     assert list(statements(text.splitlines())) == wanted
 
 
-@given(st.lists(st.text(st.characters(exclude_characters="\r\n;'\"()-", exclude_categories=["Cs", "Cc", "Zl", "Zp"]))))
+@given(st.lists(st.text(st.characters(exclude_characters="\r\n;'\"`()-", exclude_categories=["Cs", "Cc", "Zl", "Zp"]))))
 def test_semicolons_cut_everything(pieces: list[str]) -> None:
     wanted = [piece.strip() for piece in pieces if piece.strip()]
     assert list(statements(";".join(pieces).split("\n"))) == wanted

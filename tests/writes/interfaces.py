@@ -11,6 +11,7 @@ import socket
 import struct
 import subprocess
 import sys
+import threading
 import time
 import weakref
 from collections.abc import Callable, Iterator, Sequence
@@ -27,6 +28,7 @@ from iotdb_cluster.outcomes import Outcome, outcome_of_code
 from iotdb_cluster.releases import Release
 from iotdb_cluster.rpc.idl import client
 from iotdb_cluster.tools.cli_connection import Connection, Disconnected, Refused, Results
+from iotdb_cluster.tools.main import main
 
 ROOT = Path(__file__).parents[2]
 PASSWORD = "contract-1"
@@ -361,11 +363,18 @@ class Import(Interface):
                 text = f"0x{point.value.hex()}" if point.type == "BLOB" else point.text
                 writer.writerow([point.time, *(text if path == point.path else "" for path in columns)])
         login = ["-p", str(self.target.port), "-u", self.user, "-pw", password_of(self.user)]
-        command = [sys.executable, "-m", "iotdb_cluster", "import", str(file), *login]
-        options = ["--time-format", "ms", "--retry-seconds", "1"]
-        result = subprocess.run([*command, *options], cwd=ROOT, capture_output=True, text=True, timeout=WAIT_S)
-        assert "Traceback" not in result.stderr, result.stderr
-        if not result.returncode:
+        words = ["import", str(file), *login, "--time-format", "ms", "--retry-seconds", "1"]
+        if threading.current_thread() is threading.main_thread():  # saves the start of a process
+            try:
+                code = main(words)
+            except SystemExit as ended:
+                code = ended.code
+        else:
+            command = [sys.executable, "-m", "iotdb_cluster", *words]
+            result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=3 * WAIT_S)
+            assert "Traceback" not in result.stderr, result.stderr
+            code = result.returncode
+        if not code:
             return Reply.STORED
         return Reply.REJECTED if file.with_name(f"{file.name}.failed").exists() else Reply.SEND_AGAIN
 

@@ -208,9 +208,8 @@ class Checkpointer:
             if now < status.not_before_ms:
                 continue
             rests = now - status.changed_ms > RESTING_MS and size > RESTING_BYTES and self._unpublished(number)
-            old = (
-                size or self._unpublished(number)
-            ) and now - status.checkpointed_ms > self._node.settings.memtable_flush_age_ms
+            aged = now - status.checkpointed_ms > self._node.settings.memtable_flush_age_ms
+            old = aged and (size or self._unpublished(number))
             data = self._node.machines[number].data
             frees = log_full or data.last_drop > data.published  # the log, or the schema files of a dropped database
             stale = frees and now - status.checkpointed_ms > PINNED_PAUSE_MS and self._unpublished(number)
