@@ -58,7 +58,7 @@ def exercise(session: Session) -> None:
     same("tablet", 0, session.insert_tablet(tablet))
     tablets = [Tablet(f"root.stockpy.e{n}", NAMES, TYPES, [VALUES], [n]) for n in range(3)]
     same("tablets", 0, session.insert_tablets(tablets))
-    same("wrong type", -1, session.insert_record("root.stockpy.d1", 9, ["l"], [TSDataType.INT32], [1]))
+    same("wrong type", -1, session.insert_record("root.stockpy.d1", 9, ["l"], [TSDataType.FLOAT], [1.0]))
     texts = ["True", "-7", str(1 << 40), "1.5", "-0.1", "漢字"]
     same("rows", [[time, *texts] for time in (1, 2, 3)], rows(session, "SELECT b,i,l,f,d,t FROM root.stockpy.d1"))
     same(

@@ -148,11 +148,11 @@ func inserts(session *client.Session) {
 	status, err = session.DeleteData([]string{"root.go.d4.i", "root.go.d4.t"}, 0, 2989)
 	good("delete data", status, err)
 	same("deleted", "[10,10,3000]", query(session, "SELECT count(i), count(t), count(b) FROM root.go.d4"))
-	wrong := []client.TSDataType{client.INT32}
-	status, err = session.InsertRecord("root.go.d1", []string{"l"}, wrong, []interface{}{int32(1)}, 9)
+	wrong, right := []client.TSDataType{client.FLOAT}, []client.TSDataType{client.INT32}
+	status, err = session.InsertRecord("root.go.d1", []string{"l"}, wrong, []interface{}{float32(1)}, 9)
 	bad("wrong type", 313, status, err)
 	status, err = session.InsertRecords([]string{"root.go.d1", "root.go.d1"}, [][]string{{"l"}, {"i"}},
-		[][]client.TSDataType{wrong, wrong}, [][]interface{}{{int32(1)}, {int32(2)}}, []int64{9, 10})
+		[][]client.TSDataType{wrong, right}, [][]interface{}{{float32(1)}, {int32(2)}}, []int64{9, 10})
 	bad("wrong type in records", 506, status, err)
 	same("sub statuses", "[313 200]", codes(status))
 }

@@ -306,12 +306,12 @@ public final class Clients {
     clean(session, "root.jbad");
     session.insertRecord("root.jbad.d", 1, NAMES, TYPES, VALUES);
     List<String> two = Arrays.asList("i", "l");
-    List<TSDataType> wrong = Arrays.asList(TSDataType.INT32, TSDataType.INT32);
-    fails("wrong type", "313: ", () -> session.insertRecord("root.jbad.d", 2, two, wrong, 5, 6));
+    List<TSDataType> wrong = Arrays.asList(TSDataType.INT32, TSDataType.FLOAT);
+    fails("wrong type", "313: ", () -> session.insertRecord("root.jbad.d", 2, two, wrong, 5, 6f));
     same("the good one stays", "[2:5,null]", rows(session, "SELECT i, l FROM root.jbad.d WHERE time = 2"));
     fails("wrong type in records", "failed to insert measurements [l]", () -> session.insertRecords(
         Arrays.asList("root.jbad.d", "root.jbad.d"), Arrays.asList(3L, 4L), Arrays.asList(two, NAMES.subList(1, 2)),
-        Arrays.asList(wrong, TYPES.subList(1, 2)), Arrays.asList(Arrays.asList(8, 9), Arrays.asList((Object) 10))));
+        Arrays.asList(wrong, TYPES.subList(1, 2)), Arrays.asList(Arrays.<Object>asList(8, 9f), Arrays.asList((Object) 10))));
     same("the good ones stay", "[3:8, 4:10]", rows(session, "SELECT i FROM root.jbad.d WHERE time > 2"));
     Tablet bad = new Tablet("root.jbad.d", Arrays.asList(new MeasurementSchema("t", TSDataType.INT32)), 1);
     bad.addTimestamp(0, 9);
@@ -323,7 +323,7 @@ public final class Clients {
     tablets.put("root.jbad.e", tablet("root.jbad.e", 1, 1));
     fails("wrong type in tablets", "failed to insert measurements [t]", () -> session.insertTablets(tablets));
     same("the good tablet stays", "[1:true]", rows(session, "SELECT b FROM root.jbad.e"));
-    fails("bad path", "400: root..x is not a legal path", () -> session.insertRecord("root..x", 2, two, wrong, 5, 6));
+    fails("bad path", "315: root..x is not a legal path", () -> session.insertRecord("root..x", 2, two, wrong, 5, 6f));
     fails("bad sql", "401: Error occurred while parsing SQL to physical plan: ",
         () -> session.executeNonQueryStatement("nonsense"));
     fails("query as update", "400: Statement is a query statement.",
