@@ -78,18 +78,18 @@ catch-up: env    ## a follower that was down while MB=2048 MiB were written catc
 	$(PY) bench/catch_up.py --mb $(MB) --seed $(SEED)
 
 bench-peers: env ## the same requests to VictoriaMetrics, InfluxDB and QuestDB, where they are installed; SMALL=1; QUESTDB_JAR=file
-	-@$(PY) -m pip install --quiet --disable-pip-version-check --no-input --requirement requirements/clients.txt
+	-@$(PY) -m pip install --quiet --disable-pip-version-check --no-input --no-deps --requirement requirements/clients.txt
 	$(PY) bench/peers.py $(if $(SMALL),--small)
 
 bench-restart: env ## a killed node with MB=1024 MiB of log to replay: seconds until it serves, CPU, memory
 	$(PY) bench/restart.py --mb $(if $(filter file,$(origin MB)),1024,$(MB)) --seed $(SEED)
 
 bench: env       ## what each kind of request costs beside BASE=d08a80a, on one node and three; SMALL=1 for a minute's form
-	-@$(PY) -m pip install --quiet --disable-pip-version-check --no-input --requirement requirements/clients.txt
+	-@$(PY) -m pip install --quiet --disable-pip-version-check --no-input --no-deps --requirement requirements/clients.txt
 	$(PY) bench/request_cost.py $(if $(BASE),--base $(BASE)) $(if $(SMALL),--small)
 
 curves: env      ## how costs follow clients, series and points, as docs/pictures/*.svg; SMALL=1 for a short form; POINTS=20000000
-	-@$(PY) -m pip install --quiet --disable-pip-version-check --no-input --requirement requirements/clients.txt
+	-@$(PY) -m pip install --quiet --disable-pip-version-check --no-input --no-deps --requirement requirements/clients.txt
 	$(PY) bench/curves.py $(if $(POINTS),--points $(POINTS)) $(if $(SMALL),--small)
 
 bench-storage: env ## storage alone: ingest, size, reading, late data, opening, schema; SMALL=1 for a minute's form (fetches pyarrow)

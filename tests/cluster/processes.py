@@ -45,10 +45,13 @@ def free_offset() -> int:
     offsets = list(OFFSETS)[worker % 8 :: 8]
     random.Random(f"{os.getpid()} {time.monotonic_ns()}").shuffle(offsets)
     offsets.sort(key=_held.__contains__)  # another cluster of this process may not have started yet
-    for offset in offsets:
-        if hold(offset):
-            return offset
-    raise RuntimeError(f"no distance of {list(OFFSETS)} has all its ports free")
+    end = time.monotonic() + PORTS_S_MAX
+    while time.monotonic() < end:
+        for offset in offsets:
+            if hold(offset):
+                return offset
+        time.sleep(1)  # closed connections of an earlier test keep their ports for a minute
+    raise RuntimeError(f"no offset of {offsets} had all its ports free within {PORTS_S_MAX} s")
 
 
 def hold(offset: int) -> bool:
