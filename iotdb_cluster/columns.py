@@ -3,8 +3,9 @@
 A column is a pair (values, valid). `values` is a numpy array of the type's dtype, or a `TextColumn`; `valid` is
 bool[n], or None where every cell holds a value. Cells that are not valid hold anything.
 
-Writes arrive as `Tablet` (column by column) or `Rows` (packed rows of a fixed width), both for one device, and keep the
-client's own bytes: their arrays may be big-endian views. Arrays that leave storage are native and contiguous.
+A write is a list of blocks. A block holds rows of one shape, from one device or from many, in the layout that the
+client sent: `Tablet` (column by column) or `Rows` (packed rows of a fixed width). Its arrays may be big-endian views on
+the client's bytes. Arrays that leave storage are native and contiguous.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ import numpy.typing as npt
 
 Array: TypeAlias = npt.NDArray[Any]
 Int64Array: TypeAlias = npt.NDArray[np.int64]
+Int32Array: TypeAlias = npt.NDArray[np.int32]
 BoolArray: TypeAlias = npt.NDArray[np.bool_]
 TypeBytes: TypeAlias = Callable[[bytes | bytearray | memoryview], Any]
 
@@ -452,13 +454,24 @@ def client_shape(measurements: tuple[str, ...], declared: tuple[ClientType, ...]
 
 
 @dataclass(slots=True)
+class Devices:
+    """The device of each row of a block: row i belongs to `names[index[i]]`, or to `names[i]` without an index.
+
+    A name may occur several times, and every name has at least one row.
+    """
+
+    names: Sequence[str]
+    index: Int32Array | None = None
+
+
+@dataclass(slots=True)
 class Tablet:
-    """Rows of one device, column by column; in any order of time, a later row wins over an equal time.
+    """Rows column by column, in any order; of two rows with the same device and time the later one wins.
 
     `times: int64[n]` and `columns[i].values[n]` may be big-endian views on received bytes.
     """
 
-    device: str
+    device: str | Devices
     shape: Shape
     times: Int64Array
     columns: list[Column]
@@ -469,9 +482,9 @@ class Tablet:
 
 @dataclass(slots=True)
 class Rows:
-    """Packed rows of one device without TEXT: `packed` is n rows of `shape.row_dtype`."""
+    """Packed rows without TEXT: `packed` is n rows of `shape.row_dtype`."""
 
-    device: str
+    device: str | Devices
     shape: Shape
     packed: bytes | bytearray | memoryview
 

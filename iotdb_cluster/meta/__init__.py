@@ -25,11 +25,12 @@ from iotdb_cluster.meta.records import (
     StorageGroup,
     WantedMove,
 )
-from iotdb_cluster.meta.state import LEVEL, MetaState
+from iotdb_cluster.meta.state import FLEET_LEVEL, LEVEL, MetaState
 from iotdb_cluster.meta.ttls import TtlRules
 from iotdb_cluster.meta.view import cluster_view
 
 __all__ = [
+    "FLEET_LEVEL",
     "LEVEL",
     "META_GROUP",
     "META_VOTERS_MAX",

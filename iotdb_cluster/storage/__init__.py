@@ -16,8 +16,10 @@ from iotdb_cluster.storage.caches import CacheFigures
 from iotdb_cluster.storage.chunk_view import chunk_facts
 from iotdb_cluster.storage.compaction import hidden_upto
 from iotdb_cluster.storage.copies import MirroredUnit, PinnedUnit
+from iotdb_cluster.storage.device_scan import DeviceRows, has_long_history, scan_devices
 from iotdb_cluster.storage.interface import ReadInterface
 from iotdb_cluster.storage.jobs import CompactionJob, FlushJob
+from iotdb_cluster.storage.latest import LatestPoints, latest_points
 from iotdb_cluster.storage.reader import UnitReader, digest_of
 from iotdb_cluster.storage.segments import segment_bounds
 from iotdb_cluster.storage.series_statistics import statistics_of
@@ -41,8 +43,10 @@ __all__ = [
     "AnyFlushJob",
     "CacheFigures",
     "CompactionJob",
+    "DeviceRows",
     "FileInfo",
     "FlushJob",
+    "LatestPoints",
     "MergeRequest",
     "MirroredUnit",
     "PinnedUnit",
@@ -60,9 +64,12 @@ __all__ = [
     "checksum_of",
     "chunk_facts",
     "digest_of",
+    "has_long_history",
     "hidden_upto",
+    "latest_points",
     "merged_sums",
     "round_values",
+    "scan_devices",
     "segment_bounds",
     "statistics_of",
 ]
