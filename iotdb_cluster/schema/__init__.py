@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from iotdb_cluster.schema.cells import Cell, Faults, Moment, infer_cell, read_binary, read_cells, read_date, rules_for
 from iotdb_cluster.schema.declaration import declared, takes, template_series
+from iotdb_cluster.schema.facts import Facts
 from iotdb_cluster.schema.globs import Glob
 from iotdb_cluster.schema.inference import (
     WHOLE_COLUMN_RULES,
@@ -32,7 +33,7 @@ from iotdb_cluster.schema.paths import (
     split_path,
     storage_group_for,
 )
-from iotdb_cluster.schema.selection import EVERYTHING, Aliases, Choice, Selection
+from iotdb_cluster.schema.selection import EVERYTHING, Aliases, Choice, SelectedSet, Selection
 from iotdb_cluster.schema.series import (
     DEFAULT_COMPRESSOR,
     HIDDEN_ALIGNED,
@@ -62,6 +63,7 @@ __all__ = [
     "Alter",
     "Cell",
     "Choice",
+    "Facts",
     "Faults",
     "Glob",
     "InferenceRules",
@@ -69,6 +71,7 @@ __all__ = [
     "Moment",
     "PathPattern",
     "SchemaTree",
+    "SelectedSet",
     "Selection",
     "Series",
     "SeriesSpec",

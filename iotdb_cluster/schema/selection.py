@@ -19,7 +19,7 @@ from iotdb_cluster.interruption import interruption_point
 from iotdb_cluster.schema.facts import Facts
 from iotdb_cluster.schema.globs import Glob, is_glob_node
 from iotdb_cluster.schema.nodes import Node
-from iotdb_cluster.schema.paths import join_path, split_path
+from iotdb_cluster.schema.paths import join_path, split_device, split_path
 from iotdb_cluster.schema.series import HIDDEN_ALIGNED, HIDDEN_TEMPLATE, HIDDEN_TYPE
 
 _readable = lru_cache(maxsize=4_096)(Glob.parse)
@@ -76,6 +76,18 @@ class Choice(msgspec.Struct, frozen=True):
 
 
 EVERYTHING = Choice()
+SelectedSet = tuple[list[str], tuple[tuple[str, Facts], ...]]  # callers must not modify the list of devices
+
+
+def group_by_set(series: Iterable[tuple[str, Facts, bool]]) -> list[SelectedSet]:
+    by_device: dict[str, list[tuple[str, Facts]]] = {}
+    for path, facts, _ in series:
+        device, name = split_device(path)
+        by_device.setdefault(device, []).append((name, facts._replace(tags=(), attributes=())))
+    by_set: dict[tuple[tuple[str, Facts], ...], list[str]] = {}
+    for device in sorted(by_device):
+        by_set.setdefault(tuple(sorted(by_device[device])), []).append(device)
+    return [(devices, measurements) for measurements, devices in by_set.items()]
 
 
 class Selection:

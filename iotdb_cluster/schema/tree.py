@@ -26,7 +26,7 @@ from iotdb_cluster.schema.paths import (
     path_does_not_exist,
     split_path,
 )
-from iotdb_cluster.schema.selection import EVERYTHING, Choice, Selection, is_aligned
+from iotdb_cluster.schema.selection import EVERYTHING, Choice, SelectedSet, Selection, group_by_set, is_aligned
 from iotdb_cluster.schema.series import Alter, Series, SeriesSpec, TagFilter, check_spec
 from iotdb_cluster.schema.snapshot import TreeSnapshot
 from iotdb_cluster.schema.tag_index import TagIndex
@@ -332,6 +332,10 @@ class SchemaTree:
         """The series of a `selection`; a last node that is written out finds them by their aliases too."""
         for path, facts, by_alias in self.selection(glob, choice).series(limit):
             yield self._series(path, facts, by_alias=by_alias)
+
+    def select_sets(self, glob: Glob, choice: Choice = EVERYTHING) -> list[SelectedSet]:
+        """Return the series of `select` as (sorted devices, their (measurement, facts) by name), per distinct set."""
+        return group_by_set(self.selection(glob, choice).series())
 
     def has_tag(self, key: str) -> bool:
         """Whether some series has this tag."""

@@ -2,17 +2,25 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import TypeAlias
 
 from iotdb_cluster.cluster.coordinator.catalog import SERIES_PER_ENTRY, Catalog
-from iotdb_cluster.cluster.coordinator.known import WRITE_FAILED, Known, StorageGroupRef, WriteOptions, misaligned
+from iotdb_cluster.cluster.coordinator.known import (
+    WRITE_FAILED,
+    Known,
+    Resolved,
+    StorageGroupRef,
+    WriteOptions,
+    misaligned,
+)
 from iotdb_cluster.cluster.coordinator.privileges import Privileges
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.columns import ClientType
+from iotdb_cluster.columns import ClientType, Shape
 from iotdb_cluster.data import EnsureSeries
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.meta import commands
@@ -67,6 +75,47 @@ class AutoCreation:
         """Return the database of a device, creating it if necessary. Raises CallerError for a malformed path."""
         await self.authorize_database(device, names, user, deadline)
         return await self._catalog.storage_group(device, deadline)
+
+    async def resolve(
+        self, requests: Sequence[tuple[Shape, Sequence[str]]], options: WriteOptions, deadline: Deadline
+    ) -> list[list[Resolved | CallerError]]:
+        """Check each (shape, distinct devices) against the schema, creating missing databases and series if allowed.
+
+        Returns one result per device. Devices of a request with the same outcome share one `Resolved`.
+        """
+        refusals: dict[str, CallerError] = {}
+        wanted: dict[int, dict[str, dict[str, ClientType | None]]] = {}
+        groups: dict[str, StorageGroupRef] = {}
+        for shape, devices in requests:
+            for device in devices:
+                if device in refusals:
+                    continue
+                try:
+                    group = groups[device] = await self.database(device, shape.measurements, options.user, deadline)
+                except CallerError as error:
+                    refusals[device] = error
+                    continue
+                columns = wanted.setdefault(group.id, {}).setdefault(device, {})
+                for name, kind in zip(shape.measurements, shape.client_types, strict=True):
+                    columns.setdefault(name, kind)
+
+        async def look_up(devices: dict[str, dict[str, ClientType | None]]) -> Known | CallerError:
+            try:
+                return await self.series(groups[next(iter(devices))], devices, options, deadline)
+            except CallerError as error:
+                return error
+
+        known = dict(zip(wanted, await asyncio.gather(*map(look_up, wanted.values())), strict=True))
+        shared: dict[Resolved, Resolved] = {}
+
+        def outcome(device: str, shape: Shape) -> Resolved | CallerError:
+            schema = refusals.get(device) or known[groups[device].id]
+            if isinstance(schema, CallerError):
+                return schema
+            resolved = schema.resolve(groups[device], device, shape, options)
+            return shared.setdefault(resolved, resolved)
+
+        return [[outcome(device, shape) for device in devices] for shape, devices in requests]
 
     async def series(
         self, group: StorageGroupRef, devices: Mapping[str, Columns], options: WriteOptions, deadline: Deadline
