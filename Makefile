@@ -15,7 +15,7 @@ PRECISION ?= ms
 export PYTHONPATH := $(CURDIR)
 unexport PYTHONDONTWRITEBYTECODE  # tests start hundreds of processes: none is to compile the program anew
 
-.PHONY: help env test test-times package test-clients check ci format docs sim sim-membership soak soak-membership raft-oracle failover mutants catch-up bench bench-peers bench-restart curves bench-storage storage-model powercut bitflips fuzz agree conformance
+.PHONY: help env test test-times package test-clients check ci format docs sim sim-membership soak soak-membership raft-oracle failover mutants catch-up bench bench-fleet bench-peers bench-restart curves bench-storage storage-model powercut bitflips fuzz agree conformance
 
 help:            ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*##/\t/' | expand -t 18
@@ -80,6 +80,10 @@ catch-up: env    ## a follower that was down while MB=2048 MiB were written catc
 bench-peers: env ## the same requests to VictoriaMetrics, InfluxDB and QuestDB, where they are installed; SMALL=1; QUESTDB_JAR=file
 	-@$(PY) -m pip install --quiet --disable-pip-version-check --no-input --no-deps --requirement requirements/clients.txt
 	$(PY) bench/peers.py $(if $(SMALL),--small)
+
+bench-fleet: env ## fleets beside VictoriaMetrics: DEVICES=10000 TICKS=30 SEED=1; SMALL=1; SCALE="devices ticks nodes" or all; ONLY=here
+	$(PY) bench/fleet.py --seed $(SEED) $(if $(DEVICES),--devices $(DEVICES)) $(if $(TICKS),--ticks $(TICKS)) \
+		$(if $(SMALL),--small) $(if $(SCALE),--scale $(SCALE)) $(if $(ONLY),--only $(ONLY)) $(if $(FLEETS),--fleets $(FLEETS))
 
 bench-restart: env ## a killed node with MB=1024 MiB of log to replay: seconds until it serves, CPU, memory
 	$(PY) bench/restart.py --mb $(if $(filter file,$(origin MB)),1024,$(MB)) --seed $(SEED)

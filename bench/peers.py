@@ -16,7 +16,6 @@ import asyncio
 import json
 import os
 import shutil
-import socket
 import subprocess
 import sys
 import tempfile
@@ -25,6 +24,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
+from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -37,6 +37,7 @@ sys.path.append(str(Path(__file__).parent))
 
 from cpu import cpu_ms
 from load import START_MS, STEP_MS, Connection, create, payloads, write
+from peer_commands import free_port, questdb_command, victoria_command
 from request_cost import AIMS, CLIENTS, DEVICES, ROOT, SENSORS, WRITES, cluster, options, queries, statements
 
 KINDS = sorted(AIMS, key=WRITES.__contains__)  # reads before further rows come
@@ -57,11 +58,6 @@ class Peer:
 
 
 # --- VictoriaMetrics --------------------------------------------------------------------------------------------------
-def _victoria_start(directory: str, port: int) -> tuple[list[str], dict[str, str]]:
-    flags = {"storageDataPath": directory, "httpListenAddr": f"127.0.0.1:{port}", "retentionPeriod": "100y"}
-    return ["victoria-metrics", *(f"-{name}={value}" for name, value in flags.items()), "-search.latencyOffset=0s"], {}
-
-
 def _victoria_ask(kind: str, device: int, sensor: int, rows: int) -> str:
     one, every = f'points_s{sensor}{{device="d{device}"}}', f'{{__name__=~"points_s.*",device="d{device}"}}'
     first, end = START_MS // 1000, (START_MS + rows * STEP_MS) // 1000
@@ -109,20 +105,6 @@ def _influx_ask(kind: str, device: int, sensor: int, rows: int) -> str:
 
 
 # --- QuestDB ----------------------------------------------------------------------------------------------------------
-def _questdb_start(jar: str) -> Callable[[str, int], tuple[list[str], dict[str, str]]]:
-    def start(directory: str, port: int) -> tuple[list[str], dict[str, str]]:
-        values = {
-            "QDB_HTTP_BIND_TO": f"127.0.0.1:{port}",
-            "QDB_HTTP_MIN_ENABLED": "false",
-            "QDB_PG_ENABLED": "false",
-            "QDB_LINE_TCP_ENABLED": "false",
-            "QDB_TELEMETRY_ENABLED": "false",
-        }
-        return ["java", "-p", jar, "-m", "io.questdb/io.questdb.ServerMain", "-d", directory], values
-
-    return start
-
-
 def _questdb_ask(kind: str, device: int, sensor: int, rows: int) -> str:
     def when(time_ms: int) -> str:
         return f"'{datetime.fromtimestamp(time_ms / 1000, UTC):%Y-%m-%dT%H:%M:%S.000000Z}'"
@@ -144,7 +126,7 @@ def peers(jar: str) -> Iterator[Peer]:
     """Those that are installed."""
     if shutil.which("victoria-metrics"):
         yield Peer(
-            "VictoriaMetrics", "written every 5 s", _victoria_start, "/write?precision=ms", _victoria_ask,
+            "VictoriaMetrics", "written every 5 s", victoria_command, "/write?precision=ms", _victoria_ask,
             lambda answer: int(float(answer["data"]["result"][0]["value"][1])),
         )  # fmt: skip
     if shutil.which("influxd"):
@@ -154,19 +136,12 @@ def peers(jar: str) -> Iterator[Peer]:
         )  # fmt: skip
     if jar:
         yield Peer(
-            "QuestDB", "written, not synced", _questdb_start(jar), "/write?precision=ms", _questdb_ask,
+            "QuestDB", "written, not synced", partial(questdb_command, jar), "/write?precision=ms", _questdb_ask,
             lambda answer: int(answer["dataset"][0][0]),
         )  # fmt: skip
 
 
 # --- running ----------------------------------------------------------------------------------------------------------
-def free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        port: int = probe.getsockname()[1]
-        return port
-
-
 @contextmanager
 def running(peer: Peer) -> Iterator[tuple[str, int]]:
     """The address of a new server and its process id."""

@@ -1,0 +1,43 @@
+"""The fleet benchmark runs at a tiny size, and its comparison notices wrong results. Speed is not checked."""
+
+import importlib.util
+import json
+import subprocess
+import sys
+from pathlib import Path
+from types import ModuleType
+
+import pytest
+
+BENCH = Path(__file__).parents[2] / "bench"
+
+
+def test_the_untidy_fleet_gives_correct_results_before_and_after_flush_and_restart() -> None:
+    options = ["--small", "--devices", "60", "--ticks", "9", "--seconds", "0", "--only", "here", "--fleets", "untidy"]
+    run = subprocess.run([sys.executable, BENCH / "fleet.py", *options], capture_output=True, text=True, check=False)
+    assert run.returncode == 0, run.stdout + run.stderr
+    measured = json.loads(run.stdout.splitlines()[-1])["runs"]["untidy"]["here"]
+    assert measured["checked"] >= 5 * 7 + 6
+    assert min(measured[name] for name in ("create", "write", "bytes", "last", "unflushed last", "restart")) > 0
+
+
+@pytest.fixture(scope="module")
+def fleet_data() -> ModuleType:
+    spec = importlib.util.spec_from_file_location("fleet_data", BENCH / "fleet_data.py")
+    module = sys.modules["fleet_data"] = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(module)
+    return module
+
+
+@pytest.mark.parametrize("kind", ["last", "count", "threshold", "hourly", "history", "max8"])
+def test_a_changed_cell_or_a_missing_row_is_reported(fleet_data: ModuleType, kind: str) -> None:
+    fleet = fleet_data.Fleet(400, 12, seed=1, untidy=True)
+    fleet.stored[:] = fleet.sent
+    query = fleet.query(kind)
+    rows = fleet.expected(query)
+    assert fleet.difference(query, {name: cells[::-1] for name, cells in rows.items()}) == ""
+    assert fleet.difference(query, {name: cells[1:] for name, cells in rows.items()})
+    for name, cells in rows.items():
+        changed = cells.astype(float)
+        changed[-1] += 0.01
+        assert fleet.difference(query, rows | {name: changed})
