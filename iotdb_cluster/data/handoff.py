@@ -50,7 +50,7 @@ class Export:
             "dropped": sorted(state.dropped.items()),
             "requests": state.requests.dump(),
         }
-        self._trees: list[TreeSnapshot] = [one.tree.still() for _, one in groups]
+        self._trees: list[TreeSnapshot] = [one.tree.snapshot() for _, one in groups]
 
     def step(self) -> bool:
         """Copy more of the schema trees, for some milliseconds. False when all is copied."""

@@ -158,7 +158,7 @@ def check_intent(state: StorageGroupState, storage_group: int, body: DeleteInten
             Status.WRITE_PROCESS_REJECT,
             f"the unfinished deletes in storage group {storage_group} concern {pairs} partitions: try again later",
         )
-    if body.intent is IntentKind.TIMESERIES and not any(state.tree.count(pattern) for pattern in body.patterns):
+    if body.intent is IntentKind.TIMESERIES and not any(state.tree.match(one, limit=1) for one in body.patterns):
         texts = " ".join(str(pattern) for pattern in body.patterns)
         raise CallerError(Status.TIMESERIES_NOT_EXIST, f"Path [{texts}] does not exist")
     return partitions
@@ -188,7 +188,8 @@ def _real_patterns(state: StorageGroupState, patterns: Sequence[PathPattern]) ->
     real = list(patterns)
     for pattern in patterns:
         if not pattern.has_wildcard:
-            real.extend(PathPattern.exact(found.path) for found in state.tree.match(pattern) if found.by_alias)
+            named = state.tree.match(PathPattern(pattern.nodes, False, pattern.prefix_stars))
+            real.extend(PathPattern.exact(series.path) for series in named if series.by_alias)
     return tuple(real)
 
 
@@ -207,7 +208,7 @@ def retire(state: StorageGroupState, body: DeleteRetire, index: int) -> dict[str
     intent = state.remove_intent(body.number)
     if intent is None or intent.delete.intent is not IntentKind.TIMESERIES:
         return {"series": 0}
-    removed = sum(len(state.tree.delete(pattern)) for pattern in intent.delete.patterns)
+    removed = sum(map(state.tree.delete, intent.delete.patterns))
     if removed:
         state.changed = index
     return {"series": removed}

@@ -179,7 +179,7 @@ class GroupView:
     def alignments(self, storage_group: int, slot: int, slot_epoch: int, devices: Iterable[str]) -> dict[str, bool]:
         """Whether the series of these devices are aligned, by device that has some. Raises as `schema`."""
         known = self.schema(storage_group, slot, slot_epoch)
-        found = {} if known is None else {device: known.tree.alignment(device) for device in devices}
+        found = {} if known is None else {device: known.tree.measurements(device).aligned for device in devices}
         return {device: aligned for device, aligned in found.items() if aligned is not None}
 
     def match(

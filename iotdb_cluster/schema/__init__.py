@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from iotdb_cluster.schema.cells import Cell, Faults, Moment, infer_cell, read_binary, read_cells, read_date, rules_for
+from iotdb_cluster.schema.choice import EVERYTHING, Aliases, Choice
 from iotdb_cluster.schema.declaration import declared, takes, template_series
 from iotdb_cluster.schema.facts import Facts
 from iotdb_cluster.schema.globs import Glob
@@ -33,7 +34,7 @@ from iotdb_cluster.schema.paths import (
     split_path,
     storage_group_for,
 )
-from iotdb_cluster.schema.selection import EVERYTHING, Aliases, Choice, SelectedSet, Selection
+from iotdb_cluster.schema.selection import Selection
 from iotdb_cluster.schema.series import (
     DEFAULT_COMPRESSOR,
     HIDDEN_ALIGNED,
@@ -47,8 +48,9 @@ from iotdb_cluster.schema.series import (
     default_compressor,
     default_encoding,
 )
-from iotdb_cluster.schema.snapshot import TreeSnapshot
+from iotdb_cluster.schema.series_scan import SelectedSet
 from iotdb_cluster.schema.tree import SchemaTree
+from iotdb_cluster.schema.view import SchemaView, TreeSnapshot
 
 __all__ = [
     "CURRENT_LITERALS",
@@ -71,6 +73,7 @@ __all__ = [
     "Moment",
     "PathPattern",
     "SchemaTree",
+    "SchemaView",
     "SelectedSet",
     "Selection",
     "Series",

@@ -24,6 +24,11 @@ _CJK = "\u2e80-\u9fff"
 _SERIES_NODE = re.compile(rf"[A-Za-z0-9{_CJK}/ ,:@#$%&{{}}()*=?!~\[\]\-+_]+")
 _STORAGE_GROUP_NODE = re.compile(rf"[\w\-{_CJK}]+")
 _RESERVED = frozenset({"time", "timestamp"})
+_ONE_NODE = re.compile(_ANY_NODE, re.DOTALL)
+_PLAIN_NODE = rf'(?:(?!(?i:time|timestamp)(?:\.|\Z)){_SERIES_NODE.pattern[:-1]}{{1,200}}+(?<!\*)|"[^"\\\n\0]{{1,200}}")'
+# Quick tests for the usual names: a plain device and a plain measurement always form a legal series path.
+is_plain_device = re.compile(rf"{ROOT}(?:\.{_PLAIN_NODE}){{1,100}}").fullmatch
+is_plain_measurement = re.compile(_PLAIN_NODE).fullmatch
 
 
 def illegal_path(path: str, reason: str = "") -> CallerError:
@@ -107,6 +112,11 @@ def check_series_path(path: str) -> tuple[str, ...]:
         raise illegal_path(path)
     _check_series_nodes(path, nodes[1:])
     return nodes
+
+
+def is_node(name: str) -> bool:
+    """Whether the text is exactly one node."""
+    return _ONE_NODE.fullmatch(name) is not None
 
 
 def check_measurement(name: str) -> None:

@@ -1,280 +1,119 @@
-"""What a pattern of the tree dialect finds in the tree of one storage group: series, devices, nodes and their numbers.
-
-Series may have to fulfil more than the pattern (`Choice`). Numbers are taken from the nodes' totals where a pattern
-takes everything below a node.
-"""
+"""What a pattern of the tree dialect finds in the schema of one database: series, devices, nodes and their counts."""
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
-from enum import IntEnum
-from functools import cached_property, lru_cache
-from itertools import islice
-
-import msgspec
-from msgspec import structs
+from collections.abc import Iterator
+from itertools import chain, islice
 
 from iotdb_cluster.interruption import interruption_point
-from iotdb_cluster.schema.facts import Facts
-from iotdb_cluster.schema.globs import Glob, is_glob_node
-from iotdb_cluster.schema.nodes import Node
-from iotdb_cluster.schema.paths import join_path, split_device, split_path
-from iotdb_cluster.schema.series import HIDDEN_ALIGNED, HIDDEN_TEMPLATE, HIDDEN_TYPE
-
-_readable = lru_cache(maxsize=4_096)(Glob.parse)
-
-
-class Aliases(IntEnum):
-    """Which last nodes of a pattern find a series by its alias, too."""
-
-    NONE = 0
-    WRITTEN = 1  # those without a wildcard
-    ALL = 2
-
-
-class Choice(msgspec.Struct, frozen=True):
-    """What a series must be beside its path; fields that are empty ask for nothing.
-
-    `tag`: (key, value), where `contains` the value is a part. `named`: a part of its path. `type`: that of its values,
-    as clients name it. `template`: the device template that it comes from, "" for none, "*" for any. `readable`:
-    patterns, one of which must match its path; None: all is readable.
-    """
-
-    tag: tuple[str, str] | None = None
-    contains: bool = False
-    named: str = ""
-    type: str = ""
-    template: str | None = None
-    aliases: Aliases = Aliases.WRITTEN
-    readable: tuple[str, ...] | None = None
-
-    def takes(self, path: str, facts: Facts) -> bool:
-        """Whether the series is one."""
-        if self.tag is not None:
-            key, wanted = self.tag
-            found = next((value for name, value in facts.tags if name == key), None)
-            if found is None or not (wanted in found if self.contains else wanted == found):
-                return False
-        if self.template is not None:
-            given = dict(facts.properties).get(HIDDEN_TEMPLATE, "")
-            if given != self.template and not (given and self.template == "*"):
-                return False
-        if self.named not in path or (
-            self.type and self.type != dict(facts.properties).get(HIDDEN_TYPE, facts.type.name)
-        ):
-            return False
-        return self.readable is None or self.covers(split_path(path))
-
-    def covers(self, nodes: Sequence[str]) -> bool:
-        """Whether the path with these nodes is readable."""
-        return self.readable is None or any(_readable(text).matches(nodes) for text in self.readable)
-
-    def sees(self, nodes: Sequence[str]) -> bool:
-        """Whether something at or below these nodes is readable."""
-        return self.readable is None or any(_readable(text).touches(nodes) for text in self.readable)
-
-
-EVERYTHING = Choice()
-SelectedSet = tuple[list[str], tuple[tuple[str, Facts], ...]]  # callers must not modify the list of devices
-
-
-def group_by_set(series: Iterable[tuple[str, Facts, bool]]) -> list[SelectedSet]:
-    by_device: dict[str, list[tuple[str, Facts]]] = {}
-    for path, facts, _ in series:
-        device, name = split_device(path)
-        by_device.setdefault(device, []).append((name, facts._replace(tags=(), attributes=())))
-    by_set: dict[tuple[tuple[str, Facts], ...], list[str]] = {}
-    for device in sorted(by_device):
-        by_set.setdefault(tuple(sorted(by_device[device])), []).append(device)
-    return [(devices, measurements) for measurements, devices in by_set.items()]
+from iotdb_cluster.schema.choice import EVERYTHING, Choice
+from iotdb_cluster.schema.device_index import DeviceIndex, Page
+from iotdb_cluster.schema.device_patterns import DevicePattern, Nodes, group_by_ancestor, split_series_pattern
+from iotdb_cluster.schema.measurement_sets import MeasurementSet
+from iotdb_cluster.schema.paths import split_device, split_path
+from iotdb_cluster.schema.series_scan import MatchedSeries, Memo, SelectedSet, SeriesScan
 
 
 class Selection:
-    """`path`: of the storage group, whose node `root` is."""
+    """Evaluates `nodes` on the devices of `database`. Lists are in the order of their paths."""
 
-    def __init__(self, path: str, root: Node, glob: Glob, choice: Choice = EVERYTHING) -> None:
-        self._path = path
-        self._root = root
-        self._glob = glob
+    def __init__(self, database: str, index: DeviceIndex, nodes: Nodes, choice: Choice = EVERYTHING) -> None:
+        self._database = database
+        self._index = index
+        self._nodes = nodes
         self._choice = choice
 
-    @cached_property
-    def _nodes(self) -> tuple[str, ...]:
-        return split_path(self._path)
+    def _scan(self, choice: Choice) -> SeriesScan:
+        return SeriesScan(self._index, *split_series_pattern(self._nodes), choice)
 
-    @cached_property
-    def _state(self) -> int:
-        return self._glob.after(self._nodes)
+    # --- series -------------------------------------------------------------------------------------------------------
 
-    @cached_property
-    def _takes_all(self) -> bool:
-        """Whether nothing is asked of a series but its path."""
-        return structs.replace(self._choice, aliases=Aliases.WRITTEN) == EVERYTHING
+    def series(self, limit: int | None = None) -> Iterator[MatchedSeries]:
+        """Yield (path, facts, whether it matched by its alias) of the matching series."""
+        return islice(self._scan(self._choice).series(), limit)
 
-    @cached_property
-    def _by_alias(self) -> bool:
-        last = Aliases.ALL if is_glob_node(self._glob.nodes[-1]) else Aliases.WRITTEN
-        return self._choice.aliases >= last
-
-    def _named_otherwise(self, node: Node, state: int) -> set[str]:
-        """The children that match by their alias."""
-        if not node.aliases or not self._by_alias:
-            return set()
-        found = node.aliases.items()
-        return {real for alias, real in found if self._glob.accepts(self._glob.step(state, alias))}
-
-    def _below(self, node: Node, state: int, *, inner: bool = False) -> Iterator[tuple[str, Node, int]]:
-        """(name, child, state) of what may match at or below a child. An alias stands for its series alone.
-
-        `inner`: only children that have some of their own.
-        """
-        children = node.children or {}
-        same = self._glob.behind_any(state)
-        if same is not None:
-            interruption_point()
-            if same:
-                yield from ((name, child, same) for name, child in children.items() if child.children or not inner)
-            return
-        others = self._named_otherwise(node, state)
-        names = self._glob.names(state)
-        if names is None:
-            interruption_point()
-            wanted: Iterable[str] = children
-        else:
-            wanted = dict.fromkeys((*(name for name in names if name in children), *others))
-        for name in wanted:
-            if inner and not children[name].children:
-                continue
-            following = self._glob.step(state, name) | (self._glob.end if name in others else 0)
-            if following:
-                yield name, children[name], following
-
-    def series(self, limit: int | None = None) -> Iterator[tuple[str, Facts, bool]]:
-        """(path, facts, by alias) of all that match, parents before children, otherwise by path."""
-        return islice(self._series(), limit)
-
-    def _series(self) -> Iterator[tuple[str, Facts, bool]]:
-        stack = [(self._path, self._root, self._state, False)]
-        while stack:
-            path, node, state, by_alias = stack.pop()
-            if node.facts is not None and self._glob.accepts(state) and self._choice.takes(path, node.facts):
-                yield path, node.facts, by_alias
-            if node.children is None:
-                continue
-            aliases = bool(node.aliases)
-            stack.extend(
-                (f"{path}.{name}", child, following, aliases and not self._glob.accepts(self._glob.step(state, name)))
-                for name, child, following in sorted(self._below(node, state), key=_name, reverse=True)
-            )
-
-    # --- numbers ------------------------------------------------------------------------------------------------------
+    def sets(self) -> list[SelectedSet]:
+        """Return the matching series, grouped by measurement set."""
+        return self._scan(self._choice).sets()
 
     def count(self) -> int:
-        """The number of series."""
-        return self._count(self._root, self._state) if self._takes_all else sum(1 for _ in self._series())
-
-    def _count(self, top: Node, state: int) -> int:
-        count = 0
-        stack = [(top, state)]
-        while stack:
-            node, state = stack.pop()
-            own = node.facts is not None
-            count += own and self._glob.accepts(state)
-            if self._glob.takes_all_below(state):
-                count += node.total - own
-            else:
-                stack.extend((child, following) for _, child, following in self._below(node, state))
-        return count
+        """Return the number of matching series."""
+        return self._scan(self._choice).count()
 
     def count_by_level(self, level: int) -> dict[str, int]:
-        """For each path of `level` + 1 nodes (root is level 0) the number of series at and below it."""
-        length = level + 1
-        if not self._takes_all:
-            paths = (split_path(path) for path, _, _ in self._series())
-            return dict(Counter(join_path(nodes[:length]) for nodes in paths if len(nodes) >= length))
-        if length <= len(self._nodes):
-            total = self.count()
-            return {join_path(self._nodes[:length]): total} if total else {}
-        tops = self._at_depth(length - len(self._nodes))
-        found = ((path, self._count(node, state)) for path, node, state in tops)
-        return {path: count for path, count in found if count}
+        """Return for each path of `level` + 1 nodes (root is level 0) the number of series at and below it."""
+        return dict(self._scan(self._choice).count_by_level(level))
 
-    def _at_depth(self, depth: int) -> Iterator[tuple[str, Node, int]]:
-        """The nodes so many levels below the storage group at or below which something may match."""
-        stack = [(self._path, self._root, self._state, depth)]
-        while stack:
-            path, node, state, left = stack.pop()
-            if not left:
-                yield path, node, state
-            else:
-                stack.extend((f"{path}.{name}", child, at, left - 1) for name, child, at in self._below(node, state))
+    # --- devices ------------------------------------------------------------------------------------------------------
+
+    def _device_pages(self) -> Iterator[Page]:
+        named = self._choice.named
+        for page in self._index.scan(DevicePattern.of(self._nodes)):
+            visible = page.take(self._choice.visible(page.paths))
+            yield visible.where([named in path for path in visible.paths]) if named else visible
+
+    def devices(self, limit: int | None = None) -> list[tuple[str, bool, str | None]]:
+        """Return (path, whether it is aligned, its template) of the matching devices."""
+        templates = Memo(MeasurementSet.template)
+        devices = chain.from_iterable(zip(page.paths, page.sets, strict=True) for page in self._device_pages())
+        return [(path, bool(shared.aligned), templates[shared]) for path, shared in islice(devices, limit)]
+
+    def count_devices(self) -> int:
+        return sum(len(page.paths) for page in self._device_pages())
 
     # --- nodes --------------------------------------------------------------------------------------------------------
 
-    def devices(self, limit: int | None = None) -> list[tuple[str, bool, str | None]]:
-        """(path, whether it is aligned, its template) of nodes that match and have a series right below, in order."""
-        found = ((path, _first_series(node)) for path, node in self._matching(inner=True) if self._choice.named in path)
-        return sorted((path, *_of_device(facts)) for path, facts in found if facts is not None)[:limit]
+    def nodes(self, limit: int | None = None) -> list[tuple[str, str]]:
+        """Return (path, TIMESERIES, DEVICE or INTERNAL) of the matching nodes below the database."""
+        series = {path for path, _, _ in self._scan(Choice(aliases=self._choice.aliases)).series()}
+        paths = self._inner_nodes()
+        if series:
+            paths = sorted(series.union(paths))
+        visible = (paths[position] for position in self._choice.visible(paths))
+        return [
+            (path, "TIMESERIES" if path in series else "DEVICE" if self._index.get(path)[0].items else "INTERNAL")
+            for path in islice((path for path in visible if self._choice.named in path), limit)
+        ]
 
-    def nodes(self) -> list[tuple[str, str]]:
-        """(path, TIMESERIES, DEVICE or INTERNAL) of all nodes below the storage group that match, in order."""
-        found = [(path, _kind(node)) for path, node in self._matching() if node is not self._root]
-        return sorted(found)
-
-    def _matching(self, *, inner: bool = False) -> Iterator[tuple[str, Node]]:
-        stack = [(self._path, self._nodes, self._root, self._state)]
-        while stack:
-            path, nodes, node, state = stack.pop()
-            if self._glob.accepts(state):
-                yield path, node
-            for name, child, following in self._below(node, state, inner=inner):
-                below = (*nodes, name)
-                if self._choice.sees(below):
-                    stack.append((f"{path}.{name}", below, child, following))
+    def _inner_nodes(self) -> list[str]:
+        """Return the matching nodes below the database that have children."""
+        nodes: dict[str, None] = {}
+        for page in self._index.scan(DevicePattern.of(self._nodes, below=True)):
+            if None not in self._nodes:
+                nodes.update((path, None) for path, _, _ in group_by_ancestor(page.paths, len(self._nodes)))
+                continue
+            for path in page.paths:
+                ancestor = path
+                while ancestor not in nodes and len(ancestor) > len(self._database):
+                    nodes[ancestor] = None
+                    ancestor = split_device(ancestor)[0]
+        paths = sorted(path for path in nodes if len(path) > len(self._database))
+        if None not in self._nodes:
+            return paths
+        return [paths[position] for position in DevicePattern.of(self._nodes).positions(paths)]
 
     def count_nodes(self, level: int) -> int:
-        """How many nodes of a level below the storage group match, or have a matching one below them.
+        """Return how many nodes of a level match or have a matching node below them, not counting the database's own.
 
-        For a level of the storage group's own path: 1 if any node below it matches.
+        For a level of the database's path: 1 if any node below the database matches.
         """
-        depth = level + 1 - len(self._nodes)
         if self._choice.readable is not None:
-            below = [split_path(path) for path, node in self._matching() if node is not self._root]
-            return len({nodes[: level + 1] for nodes in below if len(nodes) > level})
-        if depth > 0:
-            return sum(self._any(node, state) for _, node, state in self._at_depth(depth))
-        return int(any(self._any(child, state) for _, child, state in self._below(self._root, self._state)))
-
-    def _any(self, top: Node, state: int) -> bool:
-        stack = [(top, state)]
-        while stack:
-            node, state = stack.pop()
-            if self._glob.accepts(state):
-                return True
-            stack.extend((child, following) for _, child, following in self._below(node, state))
-        return False
-
-
-def _name(found: tuple[str, Node, int]) -> str:
-    return found[0]
+            return len(_ancestors([path for path, _ in self.nodes()], level))
+        ancestors = _ancestors(self._inner_nodes(), level)
+        leaves: dict[str, tuple[tuple[str, object], ...]] = {}  # series of this level, by device
+        for page, matched in self._scan(Choice(aliases=self._choice.aliases)).pages():
+            for path, length, span in group_by_ancestor(page.paths, level + 1):
+                if length > level:
+                    ancestors.add(path)
+                elif length == level:
+                    leaves[path] = matched[span.start].items
+        twice = 0  # series that are also inner nodes
+        for path in ancestors if leaves else ():
+            interruption_point()
+            device = ".".join(split_path(path)[:-1])
+            twice += any(f"{device}.{name}" == path for name, _ in leaves.get(device, ()))
+        return len(ancestors) + sum(map(len, leaves.values())) - twice
 
 
-def _first_series(node: Node) -> Facts | None:
-    """A series right below; None where the node is no device."""
-    return next((child.facts for child in (node.children or {}).values() if child.facts is not None), None)
-
-
-def is_aligned(facts: Facts) -> bool:
-    return any(key == HIDDEN_ALIGNED for key, _ in facts.properties)
-
-
-def _of_device(facts: Facts) -> tuple[bool, str | None]:
-    """What one of its series tells of a device: whether it is aligned, and its template."""
-    return is_aligned(facts), dict(facts.properties).get(HIDDEN_TEMPLATE)
-
-
-def _kind(node: Node) -> str:
-    if node.facts is not None:
-        return "TIMESERIES"
-    return "INTERNAL" if _first_series(node) is None else "DEVICE"
+def _ancestors(paths: list[str], level: int) -> set[str]:
+    return {path for path, length, _ in group_by_ancestor(paths, level + 1) if length > level}

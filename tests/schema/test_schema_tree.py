@@ -77,21 +77,21 @@ class TreeMachine(RuleBasedStateMachine):
     @rule(path=paths)
     def delete_one(self, path: str) -> None:
         expected = [path] if path in self.model else []
-        assert self.tree.delete(PathPattern.exact(path)) == expected
+        assert self.tree.delete(PathPattern.exact(path)) == len(expected)
         self.model.pop(path, None)
 
     @rule(pattern=PATTERNS)
     def delete(self, pattern: PathPattern) -> None:
         expected = sorted(path for path in self.model if pattern.matches(split_path(path)))
-        assert self.tree.delete(pattern) == expected
+        assert self.tree.delete(pattern) == len(expected)
         for path in expected:
             del self.model[path]
 
-    @rule()
-    def reload(self) -> None:
-        data = self.tree.dump()
+    @rule(compact=st.booleans())
+    def reload(self, compact: bool) -> None:
+        data = self.tree.dump(compact)
         self.tree = SchemaTree.load(data)
-        assert self.tree.dump() == data
+        assert self.tree.dump(compact) == data
 
     @rule(pattern=PATTERNS, offset=st.integers(0, 3), limit=st.integers(0, 3) | st.none())
     def match(self, pattern: PathPattern, offset: int, limit: int | None) -> None:
@@ -139,6 +139,7 @@ class TreeMachine(RuleBasedStateMachine):
     @invariant()
     def size(self) -> None:
         assert len(self.tree) == len(self.model)
+        assert [series.path for series in self.tree.iterate(PathPattern(("root",)))] == sorted(self.model)
 
     @invariant()
     def dumps_are_canonical(self) -> None:
@@ -146,6 +147,7 @@ class TreeMachine(RuleBasedStateMachine):
         for _, spec in sorted(self.model.items()):
             fresh.create_series(spec)
         assert fresh.dump() == self.tree.dump()
+        assert fresh.dump(compact=True) == self.tree.dump(compact=True)
 
 
 def _common(left: tuple[str, ...], right: tuple[str, ...]) -> list[str]:
@@ -355,16 +357,17 @@ def test_alter_of_what_is_not_there() -> None:
 @given(st.data())
 @settings(max_examples=60)
 def test_damaged_checkpoints_are_refused(data: st.DataObject) -> None:
+    compact = data.draw(st.booleans())
     tree = SchemaTree(SG)
     for name in "abc":
         tree.create_series(spec_of(f"{SG}.d.{name}", alias=f"alias_{name}"))
-    saved = bytearray(tree.dump())
+    saved = bytearray(tree.dump(compact))
     at = data.draw(st.integers(0, len(saved) - 1))
     saved[at] ^= data.draw(st.integers(1, 255))
     with pytest.raises(CorruptData):
         SchemaTree.load(bytes(saved))
     with pytest.raises(CorruptData):
-        SchemaTree.load(tree.dump()[:at])
+        SchemaTree.load(tree.dump(compact)[:at])
 
 
 def test_specs_and_series_travel_as_json() -> None:

@@ -1,0 +1,194 @@
+"""The bytes of a database's schema in checkpoints and slot moves. Equal schemas give equal bytes.
+
+Envelope, big-endian: "TREE", u8 version, u32 CRC32C of the rest; then a packed message (`packing`). The two versions
+are described in docs/design/schema.md. Version 1 lists every series; version 2 (`compact`) lists each set once.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from itertools import chain, pairwise
+from sys import intern
+from typing import Any, NamedTuple, TypeAlias, TypeVar
+
+import msgspec
+import numpy as np
+import zstandard
+
+from iotdb_cluster import packing
+from iotdb_cluster.columns import Compressor, DataType, Encoding
+from iotdb_cluster.errors import CorruptData
+from iotdb_cluster.schema.device_index import Page
+from iotdb_cluster.schema.facts import Facts, Labels, Pairs, interned_facts, interned_labels
+from iotdb_cluster.schema.measurement_sets import LabelSet, MeasurementSet
+from iotdb_cluster.schema.series_scan import Memo
+
+ZSTD_LEVEL = 3
+
+_ENVELOPE_1 = packing.Envelope("a schema checkpoint", b"TREE", 1)
+_ENVELOPE = packing.Envelope("a schema checkpoint", b"TREE", 1, 2)
+
+T = TypeVar("T")
+_Measurement: TypeAlias = tuple[str, DataType, Encoding, Compressor, str | None, Pairs]
+_SET = msgspec.json.Decoder(list[_Measurement])
+_LABELS = msgspec.json.Decoder(list[tuple[Pairs, Pairs, list[str]]])
+_PLAIN_FACTS = msgspec.json.Decoder(tuple[DataType, Encoding, Compressor])
+_FULL_FACTS = msgspec.json.Decoder(tuple[DataType, Encoding, Compressor, str | None, Pairs, Pairs, Pairs])
+
+
+class Decoded(NamedTuple):
+    """A schema. Device i has item `set_of[i]` of `sets` and item `labels_of[i]` of `labels`; both are read once."""
+
+    database: str
+    devices: list[str]  # sorted
+    set_of: list[int]
+    labels_of: list[int]
+    sets: Iterator[Mapping[str, Facts]]
+    labels: Iterator[Mapping[str, Labels]]
+
+
+def encode_schema(database: str, pages: Sequence[Page], compact: bool) -> bytes:
+    """Return version 2 if `compact`, else version 1, which nodes below the fleet level can read."""
+    devices = Page(*(list(chain.from_iterable(column)) for column in zip(*pages, strict=True)))
+    if compact:
+        return _ENVELOPE.seal(_encode_2(database, devices))
+    return _ENVELOPE_1.seal(_encode_1(database, devices))
+
+
+def decode_schema(data: bytes | memoryview) -> Decoded:
+    """Read either version. Raises CorruptData if the checksum does not match or the version is unknown."""
+    version, content = _ENVELOPE.open(data)
+    head, buffers = packing.unpack(content)
+    return _decode_2(head, buffers) if version == 2 else _decode_1(head, buffers)
+
+
+def _numbering() -> Memo[Any, int]:
+    """Return a map that numbers its keys in the order of their first use."""
+    numbers: Memo[Any, int] = Memo(lambda _: len(numbers))
+    return numbers
+
+
+# --- version 2 --------------------------------------------------------------------------------------------------------
+
+
+def _set_line(measurements: MeasurementSet) -> bytes:
+    return msgspec.json.encode(
+        [(name, *facts[:4], facts.properties) for name, facts in sorted(measurements.items.items())]
+    )
+
+
+def _labels_line(labels: LabelSet) -> bytes:
+    names: dict[Labels, list[str]] = {}
+    for name, pair in sorted(labels.items.items()):
+        names.setdefault(pair, []).append(name)
+    return msgspec.json.encode([(*pair, sharing) for pair, sharing in names.items()])
+
+
+def _dictionary_encoded(column: list[T], line_of: Callable[[T], bytes]) -> tuple[bytes, bytes]:
+    """Return (the distinct lines, the line number of each device as four byte planes, which compress better)."""
+    lines = _numbering()
+    number_of: Memo[T, int] = Memo(lambda shared: lines[line_of(shared)])
+    numbers = np.array([number_of[shared] for shared in column], "<u4")
+    return b"\n".join(lines), numbers.view(np.uint8).reshape(-1, 4).T.tobytes()
+
+
+def _encode_2(database: str, devices: Page) -> bytes:
+    sections = (
+        "\n".join(devices.paths).encode(),
+        *_dictionary_encoded(devices.sets, _set_line),
+        *_dictionary_encoded(devices.labels, _labels_line),
+    )
+    compressor = zstandard.ZstdCompressor(level=ZSTD_LEVEL)
+    return packing.pack({"storage_group": database}, [compressor.compress(section) for section in sections])
+
+
+def _decode_2(head: Any, buffers: list[memoryview]) -> Decoded:
+    try:
+        paths, sets, set_planes, labels, label_planes = map(zstandard.ZstdDecompressor().decompress, buffers)
+    except zstandard.ZstdError as error:
+        raise CorruptData(f"a schema checkpoint cannot be decompressed: {error}") from None
+    set_of, labels_of = (
+        np.frombuffer(np.frombuffer(planes, np.uint8).reshape(4, -1).T.tobytes(), "<u4").tolist()
+        for planes in (set_planes, label_planes)
+    )
+    devices = paths.decode().split("\n") if paths else []
+    return Decoded(
+        head["storage_group"],
+        devices,
+        set_of,
+        labels_of,
+        ({intern(item[0]): interned_facts(*item[1:]) for item in _SET.decode(line)} for line in sets.splitlines()),
+        map(_decoded_labels, labels.splitlines()),
+    )
+
+
+def _decoded_labels(line: bytes) -> dict[str, Labels]:
+    labels: dict[str, Labels] = {}
+    for tags, attributes, names in _LABELS.decode(line):
+        labels |= dict.fromkeys(map(intern, names), interned_labels(tags, attributes))
+    return labels
+
+
+# --- version 1 --------------------------------------------------------------------------------------------------------
+
+
+def _declaration(facts: Facts) -> str:
+    items: list[Any] = [int(facts.type), int(facts.encoding), int(facts.compressor)]
+    if not facts.plain:
+        items += [facts.alias, facts.tags, facts.attributes, facts.properties]
+    return json.dumps(items, separators=(",", ":"), ensure_ascii=False)
+
+
+def _sorted_with_ranks(texts: list[str], numbers: list[bytes]) -> tuple[list[str], bytes]:
+    """Sort the texts, and translate arrays of u32 indexes into them to one array of indexes into the result."""
+    order = sorted(range(len(texts)), key=texts.__getitem__)
+    ranks = np.argsort(np.array(order, np.int64)).astype("<u4")
+    return [texts[index] for index in order], ranks[np.frombuffer(b"".join(numbers), "<u4")].tobytes()
+
+
+def _encode_1(database: str, devices: Page) -> bytes:
+    names, declarations = _numbering(), _numbering()
+
+    def encoded(key: tuple[MeasurementSet, LabelSet]) -> tuple[str, bytes, bytes]:
+        items, labels = sorted(key[0].items.items()), key[1].items
+        name_numbers = [names[name] for name, _ in items]
+        fact_numbers = [declarations[facts.labelled(labels.get(name))] for name, facts in items]
+        return items[0][0], np.array(name_numbers, "<u4").tobytes(), np.array(fact_numbers, "<u4").tobytes()
+
+    by_sets = Memo(encoded)
+    rows = [by_sets[key] for key in zip(devices.sets, devices.labels, strict=True)]
+    first_series = [f"{path}.{row[0]}" for path, row in zip(devices.paths, rows, strict=True)]
+    order = sorted(range(len(rows)), key=first_series.__getitem__)
+    rows = [rows[index] for index in order]
+    sorted_names, name_buffer = _sorted_with_ranks(list(names), [row[1] for row in rows])
+    texts, fact_buffer = _sorted_with_ranks(list(map(_declaration, declarations)), [row[2] for row in rows])
+    paths = [devices.paths[index] for index in order]
+    head = {"storage_group": database, "devices": paths, "names": sorted_names, "facts": texts}
+    return packing.pack(head, [np.array([len(row[1]) // 4 for row in rows], "<u4").tobytes(), name_buffer, fact_buffer])
+
+
+def _parsed_declaration(text: str) -> tuple[Facts, Labels | None]:
+    if not text.endswith("]]"):
+        return interned_facts(*_PLAIN_FACTS.decode(text), None, ()), None
+    kind, encoding, compressor, alias, tags, attributes, properties = _FULL_FACTS.decode(text)
+    labels = interned_labels(tags, attributes) if tags or attributes else None
+    return interned_facts(kind, encoding, compressor, alias, properties), labels
+
+
+def _decode_1(head: Any, buffers: list[memoryview]) -> Decoded:
+    names, declarations = list(map(intern, head["names"])), list(map(_parsed_declaration, head.pop("facts")))
+    name_buffer, fact_buffer = bytes(buffers[1]), bytes(buffers[2])
+    offsets = [0, *(np.cumsum(np.frombuffer(buffers[0], "<u4"), dtype=np.int64) * 4).tolist()]
+    distinct = _numbering()
+    numbers = [distinct[name_buffer[start:stop], fact_buffer[start:stop]] for start, stop in pairwise(offsets)]
+    number_of = dict(zip(head["devices"], numbers, strict=True))
+    devices = sorted(number_of)
+
+    def maps(part: int) -> Iterator[dict[str, Any]]:
+        for name_numbers, fact_numbers in distinct:
+            pairs = zip(*(np.frombuffer(data, "<u4").tolist() for data in (name_numbers, fact_numbers)), strict=True)
+            yield {names[name]: declarations[fact][part] for name, fact in pairs if declarations[fact][part]}
+
+    numbers = [number_of[device] for device in devices]
+    return Decoded(head["storage_group"], devices, numbers, numbers, maps(0), maps(1))

@@ -1,0 +1,93 @@
+"""Conditions on series besides their path pattern."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from enum import IntEnum
+from functools import lru_cache
+
+import msgspec
+
+from iotdb_cluster.schema.device_patterns import DevicePattern, NamePattern, glob_nodes, split_series_pattern
+from iotdb_cluster.schema.facts import Facts, Pairs
+from iotdb_cluster.schema.globs import Glob
+
+GRANTS_CACHED_MAX = 4_096  # parsed patterns of privileges
+
+_parsed = lru_cache(maxsize=GRANTS_CACHED_MAX)(Glob.parse)
+
+
+class Aliases(IntEnum):
+    """Which last nodes of a pattern also find a series by its alias."""
+
+    NONE = 0
+    WRITTEN = 1  # those without a wildcard
+    ALL = 2
+
+
+class Choice(msgspec.Struct, frozen=True):
+    """Conditions that a series must meet; empty fields impose none.
+
+    `tag`: (key, value); with `contains` the value is a substring. `named`: a substring of its path. `type`: its type as
+    clients name it. `template`: the device template that it comes from, "" for none, "*" for any. `readable`: patterns,
+    one of which must match its path; None if everything is readable.
+    """
+
+    tag: tuple[str, str] | None = None
+    contains: bool = False
+    named: str = ""
+    type: str = ""
+    template: str | None = None
+    aliases: Aliases = Aliases.WRITTEN
+    readable: tuple[str, ...] | None = None
+
+    def accepts_facts(self, facts: Facts) -> bool:
+        """Whether a series meets `type` and `template`."""
+        if self.template is not None:
+            template = facts.template or ""
+            if template != self.template and not (template and self.template == "*"):
+                return False
+        return not self.type or self.type == facts.client_type.name
+
+    def accepts_tags(self, tags: Pairs) -> bool:
+        """Whether a series meets `tag`."""
+        if self.tag is None or self.tag in tags:
+            return True
+        return self.contains and any(key == self.tag[0] and self.tag[1] in value for key, value in tags)
+
+    def covers(self, nodes: Sequence[str]) -> bool:
+        """Whether the path with these nodes is readable."""
+        return self.readable is None or any(_parsed(text).matches(nodes) for text in self.readable)
+
+    def sees(self, nodes: Sequence[str]) -> bool:
+        """Whether something at or below these nodes is readable."""
+        return self.readable is None or any(_parsed(text).touches(nodes) for text in self.readable)
+
+    def visible(self, paths: list[str]) -> Sequence[int]:
+        """Return the ascending indexes of those sorted paths that it `sees`."""
+        if self.readable is None:
+            return range(len(paths))
+        visible: set[int] = set()
+        for text in self.readable:
+            for pattern in _visible_nodes(text):
+                visible.update(pattern.positions(paths))
+            if len(visible) == len(paths):
+                return range(len(paths))
+        return sorted(visible)
+
+
+EVERYTHING = Choice()
+
+
+@lru_cache(maxsize=GRANTS_CACHED_MAX)
+def granted_series(text: str) -> tuple[DevicePattern, NamePattern]:
+    """Return the patterns for the series that one of `Choice.readable` matches."""
+    return split_series_pattern(glob_nodes(_parsed(text)))
+
+
+@lru_cache(maxsize=GRANTS_CACHED_MAX)
+def _visible_nodes(text: str) -> list[DevicePattern]:
+    nodes = glob_nodes(_parsed(text))
+    fixed = nodes.index(None) if None in nodes else len(nodes)
+    ancestors = [DevicePattern.of(nodes[:length]) for length in range(1, fixed)]
+    return [*ancestors, DevicePattern.of(nodes[:fixed], below=fixed < len(nodes))]

@@ -1,0 +1,129 @@
+"""The devices of a database, sorted by path, in pages that are copied on write so that snapshots are cheap."""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterator, Sequence
+from itertools import compress
+from typing import NamedTuple
+
+from iotdb_cluster.interruption import interruption_point
+from iotdb_cluster.schema.device_patterns import DevicePattern
+from iotdb_cluster.schema.measurement_sets import NO_LABELS, NO_MEASUREMENTS, LabelSet, MeasurementSet
+
+PAGE_DEVICES_MAX = 1_024  # a fuller page is split in half
+
+
+class Page(NamedTuple):
+    """Devices in the order of their paths, by column."""
+
+    paths: list[str]
+    sets: list[MeasurementSet]
+    labels: list[LabelSet]
+
+    def sliced(self, start: int, stop: int | None = None) -> Page:
+        return Page(self.paths[start:stop], self.sets[start:stop], self.labels[start:stop])
+
+    def take(self, positions: Sequence[int]) -> Page:
+        if isinstance(positions, range):
+            return self.sliced(positions.start, positions.stop)
+        paths, sets, labels = self
+        return Page([paths[i] for i in positions], [sets[i] for i in positions], [labels[i] for i in positions])
+
+    def where(self, mask: Sequence[object]) -> Page:
+        return Page(
+            list(compress(self.paths, mask)), list(compress(self.sets, mask)), list(compress(self.labels, mask))
+        )
+
+
+class DeviceIndex:
+    """Maps the path of each device, a node with a series directly below it, to its measurements and labels."""
+
+    def __init__(self, devices: Page | None = None) -> None:
+        size = PAGE_DEVICES_MAX // 2
+        devices = devices or Page([], [], [])
+        self._pages = [devices.sliced(start, start + size) for start in range(0, len(devices.paths) or 1, size)]
+        self._bounds = [page.paths[0] for page in self._pages[1:]]  # page i + 1 has the paths from _bounds[i] on
+        self._shared = [False] * len(self._pages)  # with a snapshot
+
+    def snapshot(self) -> DeviceIndex:
+        """Return a copy that later changes do not affect."""
+        copy = DeviceIndex()
+        self._shared = [True] * len(self._pages)
+        copy._pages, copy._bounds, copy._shared = self._pages.copy(), self._bounds.copy(), self._shared.copy()
+        return copy
+
+    def get(self, path: str) -> tuple[MeasurementSet, LabelSet]:
+        """Return the measurements and labels of a device; empty ones if it does not exist."""
+        paths, sets, labels = self._pages[bisect_right(self._bounds, path)]
+        index = bisect_left(paths, path)
+        if index < len(paths) and paths[index] == path:
+            return sets[index], labels[index]
+        return NO_MEASUREMENTS, NO_LABELS
+
+    def has_children(self, path: str) -> bool:
+        """Whether there is a device at or below this path."""
+        return next(self.scan(DevicePattern(path, (), True)), None) is not None
+
+    def pages(self) -> Sequence[Page]:
+        """Return all devices. Read only."""
+        return self._pages
+
+    def _covering(self, low: str, high: str) -> list[Page]:
+        return self._pages[bisect_right(self._bounds, low) : bisect_left(self._bounds, high) + 1]
+
+    def candidates(self, pattern: DevicePattern) -> int:
+        """Return how many devices a scan has to test."""
+        low, high = pattern.bounds()
+        pages = self._covering(low, high)
+        total = sum([len(page.paths) for page in pages[:-1]])
+        return total + bisect_left(pages[-1].paths, high) - bisect_left(pages[0].paths, low)
+
+    def scan(self, pattern: DevicePattern) -> Iterator[Page]:
+        """Yield the matching devices in order, as non-empty copies of parts of pages."""
+        for page in self._covering(*pattern.bounds()):
+            interruption_point()
+            positions = pattern.positions(page.paths)
+            if positions:
+                yield page.take(positions)
+
+    def put(self, path: str, measurements: MeasurementSet, labels: LabelSet) -> None:
+        """Add or replace a device; one without measurements is removed."""
+        number = bisect_right(self._bounds, path)
+        if self._shared[number]:
+            self._pages[number], self._shared[number] = self._pages[number].sliced(0), False
+        page = self._pages[number]
+        index = bisect_left(page.paths, path)
+        if index == len(page.paths) or page.paths[index] != path:
+            page.paths.insert(index, path)
+            page.sets.insert(index, measurements)
+            page.labels.insert(index, labels)
+        else:
+            page.sets[index], page.labels[index] = measurements, labels
+        if measurements is NO_MEASUREMENTS:
+            del page.paths[index], page.sets[index], page.labels[index]
+        if not 0 < len(page.paths) <= PAGE_DEVICES_MAX:
+            self._store(number, page)
+
+    def put_scanned(self, devices: Page) -> None:
+        """As `put` for the devices of one page that `scan` has yielded."""
+        number = bisect_right(self._bounds, devices.paths[0])
+        page = self._pages[number].sliced(0)
+        if len(page.paths) == len(devices.paths):
+            page = devices
+        else:
+            for path, measurements, labels in zip(*devices, strict=True):
+                index = bisect_left(page.paths, path)
+                page.sets[index], page.labels[index] = measurements, labels
+        self._store(number, page.where([measurements is not NO_MEASUREMENTS for measurements in page.sets]))
+
+    def _store(self, number: int, page: Page) -> None:
+        """Replace a page; split it if it is too large and drop it if it is empty."""
+        self._pages[number], self._shared[number] = page, False
+        if len(page.paths) > PAGE_DEVICES_MAX:
+            half = len(page.paths) // 2
+            self._pages[number : number + 1] = page.sliced(0, half), page.sliced(half)
+            self._shared.insert(number, False)
+            self._bounds.insert(number, page.paths[half])
+        elif not page.paths and self._bounds:
+            del self._pages[number], self._shared[number], self._bounds[max(number - 1, 0)]

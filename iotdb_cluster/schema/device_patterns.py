@@ -1,0 +1,179 @@
+"""Patterns of both dialects, split into a pattern for devices and one for measurements.
+
+A device pattern is evaluated on sorted lists of paths: its literal prefix by binary search, the rest by one regular
+expression.
+"""
+
+from __future__ import annotations
+
+import re
+from bisect import bisect_left
+from collections.abc import Iterator, Sequence
+from functools import lru_cache
+from itertools import compress, repeat
+from typing import NamedTuple, TypeAlias
+
+from iotdb_cluster.schema.globs import ANY_DEPTH, Glob, is_glob_node
+from iotdb_cluster.schema.paths import PathPattern, split_path
+
+COMPILED_MAX = 1_024  # cached regular expressions
+
+Pieces: TypeAlias = tuple[str, ...]  # the literal parts of a node, around its stars
+Nodes: TypeAlias = tuple[Pieces | None, ...]  # None matches one or more nodes
+ANY_NODE: Pieces = ("", "")
+
+_ABOVE_ALL = "\U0010ffff"
+_END = r"(?:\.|\Z)"
+_NODE = rf"(?:[^.]++{_END})"
+# Names contain neither NUL nor a line feed, so NUL can replace the dots inside quotes.
+_MASK = str.maketrans({".": "\0", "\0": "\n"})
+
+
+def glob_nodes(glob: Glob) -> Nodes:
+    return tuple(
+        [
+            None if node == ANY_DEPTH else tuple(node.split("*")) if is_glob_node(node) else (node,)
+            for node in glob.nodes
+        ]
+    )
+
+
+def prefix_nodes(pattern: PathPattern) -> tuple[Pieces, ...]:
+    return tuple([(node[:-1], "") if pattern.is_wildcard(node) else (node,) for node in pattern.nodes])
+
+
+def _node_regex(pieces: Pieces) -> str:
+    first, *others = (re.escape(piece.translate(_MASK)) for piece in pieces)
+    if not others:
+        return first + _END
+    if pieces == ANY_NODE:
+        return _NODE
+    middle = "".join(f"(?>[^.]*?{piece})" for piece in others[:-1])
+    return f"(?=[^.]){first}{middle}[^.]*{others[-1]}{_END}"
+
+
+@lru_cache(maxsize=COMPILED_MAX)
+def _compiled(nodes: Nodes, below: bool) -> re.Pattern[str]:
+    """Compile with atomic groups: the earliest match of an inner part is the best, so nothing backtracks for long."""
+    parts = [""]
+    for pieces in nodes:
+        if pieces is None:
+            parts.append("")
+        else:
+            parts[-1] += _node_regex(pieces)
+    first, *others = parts
+    middle = "".join(f"(?>{_NODE}+?{part})" for part in others[:-1])
+    last = f"{_NODE}+{others[-1]}" if others else ""
+    return re.compile(first + middle + last + (".*" if below else ""), re.DOTALL)
+
+
+def _masked(path: str) -> str:
+    return ".".join([node.translate(_MASK) for node in split_path(path)]) if '"' in path else path
+
+
+class NamePattern(NamedTuple):
+    """A pattern for one measurement."""
+
+    pieces: Pieces
+
+    @property
+    def literal(self) -> str | None:
+        return self.pieces[0] if len(self.pieces) == 1 else None
+
+    def matches(self, name: str) -> bool:
+        if len(self.pieces) == 1:
+            return name == self.pieces[0]
+        return self.pieces == ANY_NODE or bool(_compiled((self.pieces,), False).fullmatch(name.translate(_MASK)))
+
+
+ANY_NAME = NamePattern(ANY_NODE)
+
+
+class DevicePattern(NamedTuple):
+    """Matches paths that consist of `prefix`, then `rest`, and with `below` any further nodes."""
+
+    prefix: str
+    rest: Nodes
+    below: bool
+
+    @classmethod
+    def of(cls, nodes: Nodes, below: bool = False) -> DevicePattern:
+        if nodes and nodes[-1] is None:
+            nodes, below = (*nodes[:-1], ANY_NODE), True
+        literal: list[str] = []
+        for pieces in nodes:
+            if pieces is None or len(pieces) > 1:
+                break
+            literal += pieces
+        return cls(".".join(literal), nodes[len(literal) :], below)
+
+    def bounds(self) -> tuple[str, str]:
+        """Return (low, high) such that low <= path < high for every matching path."""
+        if self.rest or self.below:
+            low, high = self._descendants()
+            return (low if self.rest else self.prefix), high
+        return self.prefix, self.prefix + "\0"
+
+    def _descendants(self) -> tuple[str, str]:
+        start = self.prefix + "." if self.prefix else ""
+        if self.rest and self.rest[0] is not None:
+            start += self.rest[0][0]
+        return start, start + _ABOVE_ALL
+
+    def positions(self, paths: list[str]) -> Sequence[int]:
+        """Return the ascending indexes of the matching paths in a sorted list."""
+        own = range(0)
+        if not self.rest:
+            index = bisect_left(paths, self.prefix)
+            own = range(index, index + (paths[index : index + 1] == [self.prefix]))
+            if not self.below:
+                return own
+        low, high = self._descendants()
+        span = range(bisect_left(paths, low), bisect_left(paths, high))
+        if not self.rest:
+            return [*own, *span] if own else span
+        first = self.rest[0]
+        if not span or (self.below and len(self.rest) == 1 and first is not None and first[1:] == ("",)):
+            return span
+        return self._filtered(paths[span.start : span.stop], span)
+
+    def _filtered(self, paths: list[str], span: range) -> Sequence[int]:
+        text = "\n".join(paths)
+        if not all(piece in text for pieces in self.rest for piece in pieces or ()):
+            return ()
+        if '"' in text:
+            paths = list(map(_masked, paths))
+        skipped = len(self.prefix) + 1 if self.prefix else 0
+        matching = list(compress(span, map(_compiled(self.rest, self.below).fullmatch, paths, repeat(skipped))))
+        return span if len(matching) == len(span) else matching
+
+
+def split_series_pattern(nodes: Nodes) -> tuple[DevicePattern, NamePattern]:
+    """Return the patterns that the device and the measurement of a matching series satisfy."""
+    last = nodes[-1]
+    return DevicePattern.of(nodes[:-1], below=last is None), ANY_NAME if last is None else NamePattern(last)
+
+
+def split_prefix_pattern(pattern: PathPattern) -> list[tuple[DevicePattern, NamePattern]]:
+    """As `split_series_pattern` for a 0.12 pattern, which may need two alternatives. They match different devices."""
+    nodes = prefix_nodes(pattern)
+    alternatives = [split_series_pattern(nodes)] if nodes else []
+    if pattern.below:
+        alternatives.append((DevicePattern.of(nodes, below=True), ANY_NAME))
+    return alternatives
+
+
+def group_by_ancestor(paths: list[str], length: int) -> Iterator[tuple[str, int, slice]]:
+    """Yield (the first `length` nodes, how many those are, the sorted paths that start with them).
+
+    An ancestor that is itself in `paths` is yielded for itself and again for its descendants.
+    """
+    start = 0
+    while start < len(paths):
+        path, stop = paths[start], start + 1
+        nodes = split_path(path) if '"' in path else path.split(".")
+        if len(nodes) > length:
+            path = ".".join(nodes[:length])
+            stop = bisect_left(paths, path + "/", start)
+        yield path, min(len(nodes), length), slice(start, stop)
+        start = stop

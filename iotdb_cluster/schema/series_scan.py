@@ -1,0 +1,213 @@
+"""Finds series: the devices page by page, and their measurements once per measurement set."""
+
+from __future__ import annotations
+
+import heapq
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from itertools import compress
+from operator import attrgetter
+from typing import TypeAlias, TypeVar
+
+from iotdb_cluster.schema.choice import EVERYTHING, Aliases, Choice, granted_series
+from iotdb_cluster.schema.device_index import DeviceIndex, Page
+from iotdb_cluster.schema.device_patterns import ANY_NAME, DevicePattern, NamePattern, group_by_ancestor
+from iotdb_cluster.schema.facts import Facts
+from iotdb_cluster.schema.measurement_sets import LabelSet, MeasurementSet
+
+K = TypeVar("K")
+V = TypeVar("V")
+Measurements: TypeAlias = tuple[tuple[str, Facts], ...]  # sorted by name
+SelectedSet: TypeAlias = tuple[list[str], Measurements]  # sorted devices, and the measurements that each of them has
+MatchedSeries: TypeAlias = tuple[str, Facts, bool]  # path, facts with labels, whether it matched by its alias
+
+_ITEMS = attrgetter("items")
+
+
+class Memo(dict[K, V]):
+    """Computes missing values, so that `map(memo.__getitem__, keys)` runs Python code only for distinct keys."""
+
+    def __init__(self, compute: Callable[[K], V]) -> None:
+        self._compute = compute
+
+    def __missing__(self, key: K) -> V:
+        value = self[key] = self._compute(key)
+        return value
+
+
+class Matched:
+    """The matching measurements of a device. Within a scan, equal content is one object, hashed by identity."""
+
+    __slots__ = ("items",)
+
+    def __init__(self, items: Measurements) -> None:
+        self.items = items
+
+
+class SeriesScan:
+    """The series whose device and measurement match and that meet a choice. The index must not change meanwhile."""
+
+    def __init__(
+        self,
+        index: DeviceIndex,
+        devices: DevicePattern,
+        names: NamePattern,
+        choice: Choice = EVERYTHING,
+        *,
+        nodes_hide_aliases: bool = False,
+    ) -> None:
+        """`nodes_hide_aliases`: as in 0.12, an alias does not match if the device has an inner node of that name."""
+        self._index = index
+        self._devices = devices
+        self._names = names
+        self._choice = choice
+        self._nodes_hide_aliases = nodes_hide_aliases
+        self._by_alias = choice.aliases >= (Aliases.ALL if names.literal is None else Aliases.WRITTEN)
+        self._interned: Memo[Measurements, Matched] = Memo(Matched)
+
+    def pages(self) -> Iterator[tuple[Page, list[Matched]]]:
+        """Yield the devices that have matching series, in order, with those series."""
+        choice, by_set = self._choice, Memo(self._match)
+        containing, permitted = Memo(self._containing), Memo(self._permitted)
+        for page in self._index.scan(self._devices):
+            matched = list(map(by_set.__getitem__, page.sets))
+            if self._nodes_hide_aliases and any(measurements.aliases for measurements in set(page.sets)):
+                matched = list(map(self._unless_hidden, page.paths, matched))
+            if choice.readable is not None:
+                matched = self._readable(page.paths, matched, permitted)
+            if choice.tag is not None:
+                matched = list(map(self._tagged, matched, page.labels))
+            if choice.named:
+                matched = self._named(page.paths, matched, containing)
+            items = list(map(_ITEMS, matched))
+            if all(items):
+                yield page, matched
+            elif any(items):
+                yield page.where(items), list(compress(matched, items))
+
+    def _match(self, measurements: MeasurementSet) -> Matched:
+        names, literal = self._names, self._names.literal
+        if literal is not None:
+            name = measurements.real_name(literal) if self._by_alias else literal
+            items = [(name, measurements.items[name])] if name is not None and name in measurements.items else []
+        elif names == ANY_NAME:
+            items = sorted(measurements.items.items())
+        else:
+            items = sorted(
+                (name, facts)
+                for name, facts in measurements.items.items()
+                if names.matches(name) or (self._by_alias and facts.alias is not None and names.matches(facts.alias))
+            )
+        if self._choice.type or self._choice.template is not None:
+            items = [item for item in items if self._choice.accepts_facts(item[1])]
+        return self._interned[tuple(items)]
+
+    def _narrowed(self, matched: Matched, keep: Callable[[str], bool]) -> Matched:
+        return self._interned[tuple([item for item in matched.items if keep(item[0])])]
+
+    def _unless_hidden(self, device: str, matched: Matched) -> Matched:
+        literal = self._names.literal
+        by_alias = literal is not None and matched.items and matched.items[0][0] != literal
+        return self._interned[()] if by_alias and self._index.has_children(f"{device}.{literal}") else matched
+
+    def _readable(
+        self,
+        paths: list[str],
+        matched: list[Matched],
+        permitted: Memo[tuple[Matched, tuple[NamePattern, ...]], Matched],
+    ) -> list[Matched]:
+        granted: list[tuple[NamePattern, ...]] = [()] * len(paths)
+        for devices, names in map(granted_series, self._choice.readable or ()):
+            positions = devices.positions(paths)
+            if names == ANY_NAME and len(positions) == len(paths):
+                return matched
+            for position in positions:
+                granted[position] += (names,)
+        return list(map(permitted.__getitem__, zip(matched, granted, strict=True)))
+
+    def _permitted(self, key: tuple[Matched, tuple[NamePattern, ...]]) -> Matched:
+        matched, granted = key
+        if ANY_NAME in granted:
+            return matched
+        return self._narrowed(matched, lambda name: any(names.matches(name) for names in granted))
+
+    def _tagged(self, matched: Matched, labels: LabelSet) -> Matched:
+        accepted = {pair for pair in set(labels.items.values()) if self._choice.accepts_tags(pair[0])}
+        if not accepted:
+            return self._interned[()]
+        return self._narrowed(matched, lambda name: labels.items.get(name) in accepted)
+
+    def _named(self, paths: list[str], matched: list[Matched], containing: Memo[Matched, Matched]) -> list[Matched]:
+        text = self._choice.named
+        heads = tuple(text[:index] for index, character in enumerate(text) if character == ".")
+
+        def narrowed(device: str, measurements: Matched) -> Matched:
+            if text in device:
+                return measurements
+            if device.endswith(heads):  # the text may span the dot before the measurement
+                return self._narrowed(measurements, lambda name: text in f"{device}.{name}")
+            return containing[measurements]
+
+        return list(map(narrowed, paths, matched))
+
+    def _containing(self, matched: Matched) -> Matched:
+        return self._narrowed(matched, lambda name: self._choice.named in name)
+
+    def series(self) -> Iterator[MatchedSeries]:
+        """Yield the series in the order of their paths."""
+        # The series of a device and of the devices below it interleave; each sorts after its device's own path.
+        heap: list[tuple[MatchedSeries, Iterator[MatchedSeries]]] = []
+        for page, matched in self.pages():
+            for device, labels, measurements in zip(page.paths, page.labels, matched, strict=True):
+                yield from _drained(heap, device)
+                remaining = self._series_of(device, labels, measurements)
+                heapq.heappush(heap, (next(remaining), remaining))
+        yield from _drained(heap, None)
+
+    def _series_of(self, device: str, labels: LabelSet, matched: Matched) -> Iterator[MatchedSeries]:
+        for name, facts in matched.items:
+            by_alias = facts.alias is not None and not self._names.matches(name)
+            yield f"{device}.{name}", facts.labelled(labels.items.get(name)), by_alias
+
+    def sets(self) -> list[SelectedSet]:
+        """Return the series grouped by their devices' matching measurements, in the order of the first devices."""
+        devices: Memo[Matched, list[str]] = Memo(lambda _: [])
+        for page, matched in self.pages():
+            if matched.count(matched[0]) == len(matched):
+                devices[matched[0]] += page.paths
+            else:
+                for path, measurements in zip(page.paths, matched, strict=True):
+                    devices[measurements].append(path)
+        return [(paths, measurements.items) for measurements, paths in devices.items()]
+
+    def count(self) -> int:
+        if self._names == ANY_NAME and self._choice == Choice(aliases=self._choice.aliases):
+            return sum(_total(page.sets) for page in self._index.scan(self._devices))
+        return sum(_total(matched) for _, matched in self.pages())
+
+    def count_by_level(self, level: int) -> Counter[str]:
+        """Return for each path of `level` + 1 nodes the number of series at and below it."""
+        counts: Counter[str] = Counter()
+        for page, matched in self.pages():
+            for ancestor, length, span in group_by_ancestor(page.paths, level + 1):
+                if length > level:
+                    counts[ancestor] += _total(matched[span])
+                elif length == level:
+                    counts.update([f"{ancestor}.{name}" for name, _ in matched[span.start].items])
+        return counts
+
+
+def _total(devices: Iterable[Matched | MeasurementSet]) -> int:
+    return sum(map(len, map(_ITEMS, devices)))
+
+
+def _drained(heap: list[tuple[MatchedSeries, Iterator[MatchedSeries]]], before: str | None) -> Iterator[MatchedSeries]:
+    """Remove and yield the series whose paths are less than `before`, or all."""
+    while heap and (before is None or heap[0][0][0] < before):
+        series, remaining = heap[0]
+        yield series
+        following = next(remaining, None)
+        if following is None:
+            heapq.heappop(heap)
+        else:
+            heapq.heapreplace(heap, (following, remaining))

@@ -1,0 +1,213 @@
+"""The reading side of a database's schema. All paths are full ones, and lists are in the order of their paths."""
+
+from __future__ import annotations
+
+import heapq
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from itertools import chain, islice
+
+from iotdb_cluster.limits import PATH_NODES_MAX
+from iotdb_cluster.schema.checkpoint import encode_schema
+from iotdb_cluster.schema.choice import EVERYTHING, Aliases, Choice
+from iotdb_cluster.schema.device_index import DeviceIndex
+from iotdb_cluster.schema.device_patterns import (
+    ANY_NODE,
+    DevicePattern,
+    Nodes,
+    glob_nodes,
+    prefix_nodes,
+    split_prefix_pattern,
+    split_series_pattern,
+)
+from iotdb_cluster.schema.globs import Glob
+from iotdb_cluster.schema.measurement_sets import LabelSet, MeasurementSet
+from iotdb_cluster.schema.paths import PathPattern, join_path, split_path
+from iotdb_cluster.schema.selection import Selection
+from iotdb_cluster.schema.series import Series, TagFilter
+from iotdb_cluster.schema.series_scan import SelectedSet, SeriesScan
+
+CACHED_SELECTIONS_MAX = 16  # results of `select_sets` per version; each takes 8 bytes per device
+CACHED_DEVICES_MIN = 32  # smaller results are not worth caching
+DEVICES_PER_NODE = 8  # devices that are tested against a pattern in the time that returning one series takes
+
+
+class SchemaView:
+    """The series of one database. A `SchemaTree` may be read only on the thread that changes it; a snapshot on any."""
+
+    def __init__(self, storage_group: str) -> None:
+        self._path = storage_group
+        self._nodes = split_path(storage_group)
+        self._index = DeviceIndex()
+        self._total = 0
+        self._tag_keys: Counter[str] = Counter()  # series by tag key
+        self._selected: dict[tuple[Glob, Choice], list[SelectedSet]] = {}  # shared with the snapshot of this version
+        self.version = 0  # increases with each change
+
+    @property
+    def storage_group(self) -> str:
+        return self._path
+
+    def __len__(self) -> int:
+        return self._total
+
+    def dump(self, compact: bool = False) -> bytes:
+        """Return the bytes of a checkpoint. Only nodes at the fleet level can read the `compact` format."""
+        return encode_schema(self._path, self._index.pages(), compact)
+
+    # --- named series -------------------------------------------------------------------------------------------------
+
+    def get(self, path: str) -> Series | None:
+        """Return the series with this path, or with this alias in place of the last node."""
+        nodes = split_path(path)
+        device = join_path(nodes[:-1])
+        return _series(device, nodes[-1], *self._index.get(device))
+
+    def resolve(self, device: str, measurements: Sequence[str]) -> list[Series | None]:
+        """Return the series of these measurements (or aliases) of a device, None for each that does not exist."""
+        split_path(device)
+        shared, labels = self._index.get(device)
+        return [_series(device, name, shared, labels) for name in measurements]
+
+    def measurements(self, device: str) -> MeasurementSet:
+        """Return the measurement set of a device; an empty one if there is none. Valid until the next change."""
+        return self._index.get(device)[0]
+
+    def has_tag(self, key: str) -> bool:
+        """Whether some series has this tag."""
+        return key in self._tag_keys
+
+    def reach(self, nodes: Sequence[str]) -> int:
+        """Return the length of the longest prefix of these nodes that is a node of the tree."""
+        for length, name in enumerate(nodes):
+            if length < len(self._nodes):
+                exists = name == self._nodes[length]
+            else:
+                parent = join_path(nodes[:length])
+                exists = name in self.measurements(parent).items or self._index.has_children(f"{parent}.{name}")
+            if not exists:
+                return length
+        return len(nodes)
+
+    # --- patterns of the tree dialect ---------------------------------------------------------------------------------
+
+    def selection(self, glob: Glob, choice: Choice = EVERYTHING) -> Selection:
+        """Return what a pattern finds; the schema must not change while that is used."""
+        return Selection(self._path, self._index, glob_nodes(glob), choice)
+
+    def select(self, glob: Glob, choice: Choice = EVERYTHING, limit: int | None = None) -> Iterator[Series]:
+        """Yield the series of a `selection`."""
+        for path, facts, by_alias in self.selection(glob, choice).series(limit):
+            yield facts.series(path, by_alias)
+
+    def select_sets(self, glob: Glob, choice: Choice = EVERYTHING) -> list[SelectedSet]:
+        """Return the series of `select` as (sorted devices, their (measurement, facts) by name), per distinct set.
+
+        The facts have no tags or attributes. The result is cached until the schema changes: do not modify it.
+        """
+        cache = self._selected
+        selected = cache.get((glob, choice))
+        if selected is None:
+            selected = self.selection(glob, choice).sets()
+            if self.candidates(glob) >= CACHED_DEVICES_MIN:
+                for oldest in list(cache)[: 1 - CACHED_SELECTIONS_MAX]:
+                    cache.pop(oldest, None)  # another thread may have evicted it
+                cache[glob, choice] = selected
+        return selected
+
+    def cached_sets(self, glob: Glob, choice: Choice = EVERYTHING) -> list[SelectedSet] | None:
+        """Return the result of `select_sets` if it is cached."""
+        return self._selected.get((glob, choice))
+
+    def candidates(self, glob: Glob) -> int:
+        """Return how many devices a search for these series has to test."""
+        return self._index.candidates(split_series_pattern(glob_nodes(glob))[0])
+
+    # --- patterns of 0.12 ---------------------------------------------------------------------------------------------
+
+    def _scans(self, pattern: PathPattern, choice: Choice = EVERYTHING) -> list[SeriesScan]:
+        return [
+            SeriesScan(self._index, devices, names, choice, nodes_hide_aliases=True)
+            for devices, names in split_prefix_pattern(pattern)
+        ]
+
+    def match(
+        self, pattern: PathPattern, *, tag: TagFilter | None = None, limit: int | None = None, offset: int = 0
+    ) -> list[Series]:
+        """Return at most `limit` matching series, after the first `offset`.
+
+        Without `tag`, a literal last node of the pattern also finds a series by its alias.
+        """
+        return list(islice(self.iterate(pattern, tag), offset, None if limit is None else offset + limit))
+
+    def iterate(self, pattern: PathPattern, tag: TagFilter | None = None) -> Iterator[Series]:
+        """As `match`, one by one; the schema must not change meanwhile."""
+        choice = EVERYTHING if tag is None else Choice((tag.key, tag.value), tag.contains, aliases=Aliases.NONE)
+        for path, facts, by_alias in heapq.merge(*(scan.series() for scan in self._scans(pattern, choice))):
+            yield facts.series(path, by_alias)
+
+    def count(self, pattern: PathPattern) -> int:
+        """Return the number of matching series."""
+        return sum(scan.count() for scan in self._scans(pattern))
+
+    def is_quick(self, pattern: PathPattern, most: int) -> bool:
+        """Whether finding the matches takes no longer than listing about `most` series."""
+        if self._total <= most:
+            return True
+        for devices, names in split_prefix_pattern(pattern):
+            most -= self._index.candidates(devices) // DEVICES_PER_NODE
+            if most < 0:
+                return False
+            for page in self._index.scan(devices):
+                most -= len(page.sets) if names.literal else sum([len(shared.items) for shared in page.sets])
+        return most >= 0
+
+    def count_by_level(self, pattern: PathPattern, level: int) -> dict[str, int]:
+        """Return for each path of `level` + 1 nodes (root is level 0) the number of matching series at and below it."""
+        counts: Counter[str] = Counter()
+        for scan in self._scans(pattern):
+            counts.update(scan.count_by_level(level))
+        return dict(sorted(counts.items()))
+
+    def devices(self, pattern: PathPattern, *, limit: int | None = None, offset: int = 0) -> list[str]:
+        """Return the devices whose paths match."""
+        pages = self._index.scan(DevicePattern.of(prefix_nodes(pattern), pattern.below))
+        paths = chain.from_iterable(page.paths for page in pages)
+        return list(islice(paths, offset, None if limit is None else offset + limit))
+
+    def child_paths(self, pattern: PathPattern) -> list[str]:
+        """Return the nodes directly below those that the pattern matches exactly."""
+        return self.nodes_at_level(PathPattern(pattern.nodes, True, pattern.prefix_stars), len(pattern.nodes))
+
+    def nodes_at_level(self, pattern: PathPattern, level: int) -> list[str]:
+        """Return the nodes of a level (root is 0) at and below what the pattern matches.
+
+        The nodes of the database's own path count even if it has no series.
+        """
+        missing = level + 1 - len(pattern.nodes)
+        if missing < 0 or not pattern.touches(self._nodes):
+            return []
+        if level < len(self._nodes):
+            return [join_path(self._nodes[: level + 1])]
+        if missing and not pattern.below:
+            return []
+        nodes: Nodes = (*prefix_nodes(pattern), *[ANY_NODE] * min(missing, PATH_NODES_MAX))
+        return [path for path, _ in Selection(self._path, self._index, nodes, Choice(aliases=Aliases.NONE)).nodes()]
+
+
+class TreeSnapshot(SchemaView):
+    """An immutable schema."""
+
+    def step(self) -> bool:
+        """Return False: a snapshot is complete from the start."""
+        return False
+
+    def encode(self) -> bytes:
+        return self.dump()
+
+
+def _series(device: str, name: str, measurements: MeasurementSet, labels: LabelSet) -> Series | None:
+    real = measurements.real_name(name)
+    if real is None:
+        return None
+    return measurements.items[real].labelled(labels.items.get(real)).series(f"{device}.{real}", real != name)
