@@ -193,3 +193,23 @@ def check_history(name: str, history: History) -> None:
         check_operations(f"{name}, cell {cell}", project(history.operations, cell), 1)
     if history.narrow:
         check_operations(name, history.operations, history.width)
+
+
+def count_bounds(history: History, invoked: int, returned: int) -> tuple[int, int]:
+    """Return the fewest and the most points that a read between these two moments can see in a series."""
+
+    def precedes(first: Operation, moment: int) -> bool:
+        return first.returned is not None and first.returned < moment
+
+    def is_overridden(change: Operation, others: list[Operation]) -> bool:
+        return any(precedes(change, other.invoked) and precedes(other, invoked) for other in others)
+
+    fewest = most = 0
+    for cell in range(history.width):
+        changes = [change for change in project(history.operations, cell) if change.invoked < returned]
+        writes = [change for change in changes if isinstance(change.action, Write)]
+        deletes = [change for change in changes if isinstance(change.action, Delete)]
+        written = any(precedes(write, invoked) for write in writes)
+        fewest += written and all(is_overridden(delete, writes) for delete in deletes)
+        most += not all(is_overridden(write, deletes) for write in writes)
+    return fewest, most

@@ -6,12 +6,16 @@ import asyncio
 import json
 import struct
 from collections.abc import Sequence
-from typing import Any, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
+import numpy as np
+
+from iotdb_cluster.columns import DataType
 from iotdb_cluster.errors import CallerError, OutcomeUnknown, Status
 from iotdb_cluster.rpc.checker import decode, encode
 from iotdb_cluster.rpc.idl import client
 from iotdb_cluster.rpc.wire import BINARY, MessageKind
+from iotdb_cluster.tools.cli_blocks import decode_ts_block
 from iotdb_cluster.world import World
 
 GOOD = (200, 707)
@@ -19,6 +23,32 @@ UNKNOWN = frozenset({Status.TIME_OUT, Status.INTERNAL_SERVER_ERROR})  # what was
 PAGE_ROWS = 100_000
 Value: TypeAlias = float | int | bool | bytes
 _FORMATS = {"BOOLEAN": "?", "INT32": "i", "INT64": "q", "FLOAT": "f", "DOUBLE": "d"}
+_TYPES = {bool: DataType.BOOLEAN, int: DataType.INT64, float: DataType.DOUBLE, bytes: DataType.TEXT}
+
+
+class Record(NamedTuple):
+    """A row to insert. The Python type of a value decides its data type."""
+
+    device: str
+    time: int
+    values: dict[str, Value]
+
+
+def _packed(value: Value) -> bytes:
+    if isinstance(value, bytes):
+        return struct.pack(">i", len(value)) + value
+    return struct.pack(">" + _FORMATS[_TYPES[type(value)].name], value)
+
+
+def _tablet(rows: Sequence[Record]) -> tuple[list[str], list[int], bytes]:
+    """Return the measurements, types and values of a tablet. Bitmaps of the missing cells follow the columns."""
+    examples = {name: value for row in rows for name, value in row.values.items()}
+    data = b"".join(_packed(row.values.get(name, example)) for name, example in examples.items() for row in rows)
+    for name in examples:
+        missing = [name not in row.values for row in rows]
+        bitmap = np.packbits(missing, bitorder="little").tobytes().ljust(len(rows) // 8 + 1, b"\0")
+        data += b"\1" + bitmap if any(missing) else b"\0"
+    return list(examples), [int(_TYPES[type(value)]) for value in examples.values()], data
 
 
 def _values(kind: str, data: bytes, bits: bytes, count: int) -> list[Value | None]:
@@ -164,14 +194,56 @@ class SimulatedClient:
 
         Where some were written the error has `parts`, one for each point.
         """
+        await self.insert_records([Record(device, time, {name: value}) for device, name, time, value in points])
+
+    async def insert_records(self, rows: Sequence[Record]) -> None:
+        """Insert rows in one request. If only some were written, the error has one part per row."""
+        cells = [[bytes([_TYPES[type(value)]]) + _packed(value) for value in row.values.values()] for row in rows]
         status = await self.call(
             "insertRecords",
-            deviceIds=[device for device, *_ in points],
-            measurementsList=[[measurement] for _, measurement, *_ in points],
-            valuesList=[struct.pack(">bd", 4, value) for *_, value in points],
-            timestamps=[time for _, _, time, _ in points],
+            deviceIds=[row.device for row in rows],
+            measurementsList=[list(row.values) for row in rows],
+            valuesList=list(map(b"".join, cells)),
+            timestamps=[row.time for row in rows],
         )
         _raise(status)
+
+    async def insert_tablets(self, tablets: Sequence[Sequence[Record]]) -> None:
+        """Insert tablets, each with rows of one device. If only some were written, the error has a part per tablet."""
+        measurements, types, values = zip(*map(_tablet, tablets), strict=True)
+        status = await self.call(
+            "insertTablets",
+            deviceIds=[rows[0].device for rows in tablets],
+            measurementsList=list(measurements),
+            valuesList=list(values),
+            timestampsList=[struct.pack(f">{len(rows)}q", *(row.time for row in rows)) for rows in tablets],
+            typesList=list(types),
+            sizeList=list(map(len, tablets)),
+        )
+        _raise(status)
+
+    async def select(self, statement: str) -> list[dict[str, Any]]:
+        """Run a query as a 2.0 client does, and return all its rows by column name, including "Time" if it has one.
+
+        Raises OutcomeUnknown for every failure, because `Status` does not have the status codes of that dialect.
+        """
+        header = response = await self.call(
+            "executeQueryStatementV2", statement=statement, statementId=self._statement, fetchSize=PAGE_ROWS
+        )
+        rows: list[dict[str, Any]] = []
+        while True:
+            if response.status.code != Status.SUCCESS:
+                raise OutcomeUnknown(f"{response.status.code}: {response.status.message}")
+            for times, columns in map(decode_ts_block, response.queryResult or ()):
+                cells = {name: columns[header.columnNameIndexMap[name]].tolist() for name in header.columns}
+                if not header.ignoreTimeStamp:
+                    cells["Time"] = times.tolist()
+                rows += [dict(zip(cells, row, strict=True)) for row in zip(*cells.values(), strict=True)]
+            if not response.moreData:
+                return rows
+            response = await self.call(
+                "fetchResultsV2", statement=statement, fetchSize=PAGE_ROWS, queryId=header.queryId, isAlign=True
+            )
 
     async def query(self, statement: str) -> list[tuple[int, tuple[Value | None, ...]]]:
         """Rows of a query: time (0 where it has none) and values. Raises what the server answered, or OutcomeUnknown.

@@ -14,14 +14,16 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from iotdb_cluster.errors import CallerError
-from iotdb_cluster.simulation.client import UNKNOWN, SimulatedClient
-from iotdb_cluster.simulation.nodes import Written
+from iotdb_cluster.simulation.client import UNKNOWN, Record, SimulatedClient, Value
+from iotdb_cluster.simulation.nodes import FLEET_NODE, Written
 
 TIME_STEP = 97
 FLUSH_S = 0.4  # between two FLUSH
 PAUSE_S = 0.02  # at most, between two calls of a writer
 REFUSED_S = 0.05
-WISHES = {"insert": 89, "delete": 8, "delete series": 2, "drop group": 1}
+WISHES = {"insert": 64, "insert fleet": 22, "delete": 8, "delete fleet": 3, "delete series": 2, "drop group": 1}
+FLEET_DEVICES = 6  # of each writer
+LATE_SHARE, LATE_CALLS_MAX = 0.2, 40
 
 
 @dataclass(slots=True)
@@ -48,6 +50,7 @@ class _Writer:
     points: Points
     count: int = 0  # calls; it gives each insert its time and value
     lives: dict[str, int] = field(default_factory=dict)  # how many names of a kind were left alone
+    undecided_until: int = -1  # a delete of the fleet up to this time may still take effect
 
     def _name(self, kind: str) -> str:
         return f"{kind}{self.lives.get(kind, 0) or ''}"
@@ -65,8 +68,13 @@ class _Writer:
         kind, device = self.rng.choice(self._devices())
         if wish == "insert":
             return await self._insert(f"{device}.s1", self.count * TIME_STEP)
+        if wish == "insert fleet":
+            return await self._insert_fleet()
         if wish == "delete":
-            return await self._delete(f"{device}.s1")
+            return await self._delete(f"{device}.s1", [f"{device}.s1"])
+        if wish == "delete fleet":
+            series = [f"{self._fleet}.d{number}.s1" for number in range(FLEET_DEVICES)]
+            return await self._delete(f"{self._fleet}.*.s1", series)
         if wish == "delete series" or not kind.startswith("root.gone"):
             return await self._drop(kind, f"{device}.s1", f"DELETE TIMESERIES {device}.s1")
         return await self._drop(kind, f"{device}.s1", f"DELETE STORAGE GROUP {self._name(kind)}")
@@ -75,11 +83,30 @@ class _Writer:
         client = self.rng.choice(self.clients)
         return await _outcome(lambda: self.points.insert(client, series, time, float(self.count))) is not False
 
-    async def _delete(self, series: str) -> bool:
+    @property
+    def _fleet(self) -> str:
+        return f"root.cut0.{FLEET_NODE}.w{self.number}"
+
+    async def _insert_fleet(self) -> bool:
+        """Insert a row into most devices. Some rows are late, and every second device has a second measurement."""
+        rows = []
+        for number in self.rng.sample(range(FLEET_DEVICES), self.rng.randint(2, FLEET_DEVICES)):
+            late = self.rng.randint(1, LATE_CALLS_MAX) if self.rng.random() < LATE_SHARE else 0
+            time = (self.count - late) * TIME_STEP + late  # no other call has this time
+            if time > self.undecided_until:
+                names = self.rng.choice([["s1", "s2"], ["s1", "s2"], ["s2"]]) if number % 2 else ["s1"]
+                values: dict[str, Value] = {name: self.count + number / 8 + int(name[1]) / 64 for name in names}
+                rows.append(Record(f"{self._fleet}.d{number}", time, values))
+        client = self.rng.choice(self.clients)
+        return not rows or await _outcome(lambda: self.points.insert_records(client, rows)) is not False
+
+    async def _delete(self, path: str, matched: Sequence[str]) -> bool:
         high = self.rng.randrange(self.count) * TIME_STEP
         low = max(0, high - self.rng.choice((0, 5, 20)) * TIME_STEP)
-        done = await self._change(f"DELETE FROM {series} WHERE time >= {low} AND time <= {high}")
-        if done is not False:
+        done = await self._change(f"DELETE FROM {path} WHERE time >= {low} AND time <= {high}")
+        if done is None and len(matched) > 1:
+            self.undecided_until = max(self.undecided_until, high)
+        for series in matched if done is not False else ():
             self.points.gone(series, low, high, surely=done is True)
         return done is not False
 

@@ -12,6 +12,7 @@ import asyncio
 import random
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
+from itertools import repeat, takewhile
 from typing import Any, Final
 
 from iotdb_cluster.cluster.config import Settings
@@ -25,6 +26,7 @@ from iotdb_cluster.schema.inference import InferenceRules
 from iotdb_cluster.simulation.aftermath import check_nothing_is_left
 from iotdb_cluster.simulation.checker import check_history
 from iotdb_cluster.simulation.client import SimulatedClient
+from iotdb_cluster.simulation.fleet import FleetClients
 from iotdb_cluster.simulation.invariants import Invariants
 from iotdb_cluster.simulation.nodes import (
     CLIENT_PORT,
@@ -43,6 +45,8 @@ from iotdb_cluster.world import World
 
 NODES_MAX: Final = 6
 CLIENTS: Final = 3
+FLEET_PAUSE_S: Final = 0.7
+FLEET_BURSTS_MAX: Final = 25
 FORMED_MS = 60_000
 CHANGE_MS = 240_000  # of one change, crashes included
 SETTLED_MS = 3_000
@@ -70,6 +74,7 @@ class Growth:
         self.left: set[str] = set()
         self.crashes = 0
         self.clients = Clients(registers(from_ms(self.partition_ms, self.precision)), Workload.draw(rng))
+        self.fleet = FleetClients(from_ms(self.partition_ms, self.precision))
         self._tasks: list[asyncio.Task[Any]] = []
         self._stop = self._quiet = False  # no more crashes, no more wishes
         self._made = NODES
@@ -135,6 +140,9 @@ class Growth:
         simulation.check_turn = invariants.turn
         for number in range(CLIENTS):
             self._tasks.append(simulation.spawn(self._client(simulation, f"client{number}")))
+        pauses = takewhile(lambda _: not self._quiet, repeat(FLEET_PAUSE_S, FLEET_BURSTS_MAX))
+        fleet = self.fleet.run(simulation.world("fleet"), "fleet", random.Random(self.seed), self.members, pauses)
+        self._tasks.append(simulation.spawn(fleet))
         nemesis = simulation.spawn(self._crash(simulation))
         for _ in range(self.changes):
             simulation.run(self._change(simulation, world), CHANGE_MS)
@@ -146,12 +154,14 @@ class Growth:
         simulation.run(until_serving(world, self.serving), FORMED_MS)
         simulation.run(self._finished(world), CHANGE_MS)
         simulation.run(self._read_all(world), FORMED_MS)
+        simulation.run(self.fleet.read_through(world, self.serving), FORMED_MS)
         simulation.run(self._compare(world), FORMED_MS)
         simulation.run_until(SETTLED_MS)
         for name in self.serving:
             check_nothing_is_left(simulation, name, self.running[name], len(self.members))
         for series, history in self.clients.histories.items():
             check_history(series, history)
+        self.fleet.check()
 
     async def _client(self, simulation: Simulation, name: str) -> None:
         """Wishes through whatever member serves."""

@@ -6,7 +6,7 @@ Scenarios (`smoke.py`, `powercut.py`, `swarm.py`, `growth.py`) and tests build o
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -14,12 +14,13 @@ from iotdb_cluster.cluster.config import NodeAddress, Settings
 from iotdb_cluster.cluster.node import Node
 from iotdb_cluster.errors import CallerError
 from iotdb_cluster.limits import KIB, MIB
-from iotdb_cluster.simulation.client import UNKNOWN, SimulatedClient, ask_admin
+from iotdb_cluster.simulation.client import UNKNOWN, Record, SimulatedClient, ask_admin
 from iotdb_cluster.simulation.world import Main
 from iotdb_cluster.world import World
 
 META_PORT, DATA_PORT, CLIENT_PORT, NODETOOL_PORT = 9003, 40010, 55560, 31999
 PARTITION_MS = 1_000
+FLEET_NODE = "fleet"  # `verify` reads all series below a node of this name with one query
 SERVES_AGAIN_MS = 60_000
 
 
@@ -109,6 +110,34 @@ class Written:
         self.maybe.get(series, {}).pop(time, None)
         self.acknowledged.setdefault(series, {})[time] = value
 
+    async def insert_records(self, client: SimulatedClient, rows: Sequence[Record]) -> None:
+        """Insert rows of DOUBLE values in one request and record the outcome of each. Raises the server's error."""
+        try:
+            await client.insert_records(rows)
+        except CallerError as error:
+            self._record(rows, error.parts or [error] * len(rows))
+            raise
+        self._record(rows, [None] * len(rows))
+
+    def _record(self, rows: Sequence[Record], errors: Sequence[CallerError | None]) -> None:
+        for row, error in zip(rows, errors, strict=True):
+            if error is None or error.code in UNKNOWN:
+                points = self.maybe if error else self.acknowledged
+                for measurement, value in row.values.items():
+                    points.setdefault(f"{row.device}.{measurement}", {})[row.time] = float(value)
+
+
+async def _fleet_points(client: SimulatedClient) -> dict[str, dict[int, float]]:
+    """Return the points below all fleet nodes, by series."""
+    points: dict[str, dict[int, float]] = {}
+    for row in await client.select(f"SELECT * FROM root.*.{FLEET_NODE}.** ALIGN BY DEVICE"):
+        device, time = row.pop("Device").decode(), row.pop("Time")
+        for measurement, value in row.items():
+            if value is not None:
+                points.setdefault(f"{device}.{measurement}", {})[time] = value
+    client.drop()
+    return points
+
 
 async def verify(
     world: World,
@@ -120,8 +149,12 @@ async def verify(
     names = list(names)
     for name in names:
         client = SimulatedClient(world, name, CLIENT_PORT)
-        for series, points in sorted(written.acknowledged.items()):
-            found, maybe = await client.points(series), written.maybe.get(series, {})
+        fleet: dict[str, dict[int, float]] = {}
+        if any(f".{FLEET_NODE}." in series for series in written.acknowledged):
+            fleet = await _fleet_points(SimulatedClient(world, name, CLIENT_PORT, version="V_1_0"))
+        for series in sorted({*written.acknowledged, *fleet}):
+            points, maybe = written.acknowledged.get(series, {}), written.maybe.get(series, {})
+            found = fleet.get(series, {}) if f".{FLEET_NODE}." in series else await client.points(series)
             lost = [time for time, value in points.items() if found.get(time) not in (value, maybe.get(time, value))]
             if lost:
                 raise AssertionError(f"{len(lost)} acknowledged points of {series} are lost, seen through {name}")

@@ -26,6 +26,7 @@ from iotdb_cluster.schema.inference import InferenceRules
 from iotdb_cluster.simulation.aftermath import check_nothing_is_left, has_leaders
 from iotdb_cluster.simulation.checker import check_history
 from iotdb_cluster.simulation.client import SimulatedClient
+from iotdb_cluster.simulation.fleet import FleetClients
 from iotdb_cluster.simulation.invariants import Invariants
 from iotdb_cluster.simulation.nemesis import Nemesis
 from iotdb_cluster.simulation.nodes import (
@@ -51,6 +52,8 @@ ELECTIONS_MAX = 10  # election time-outs until a healed majority has leaders
 STARTED_MS = 1_000  # a node that starts reads its log first
 SETTLED_MS = 3_000  # until what clients left behind is gone
 LINES_SHOWN = 30
+FLEET_SHARE = 0.5  # of the seeds also have fleet clients
+FLEET_CLIENTS, FLEET_BURSTS = 2, 7  # bursts of each
 PORTS = {
     "meta": (META_PORT,), "meta heartbeats": (META_PORT + 1,),
     "data": (DATA_PORT, DATA_PORT + 1), "data heartbeats": (DATA_PORT + 1,), "data log": (DATA_PORT,),
@@ -126,6 +129,8 @@ class Swarm:
         self.running: dict[str, Node] = {}
         self.partition = from_ms(self.shape.partition_ms, self.precision)
         self.clients = Clients(registers(self.partition), self.workload)
+        has_fleet = random.Random(f"fleet:{self.seed}").random() < FLEET_SHARE
+        self.fleet = FleetClients(self.partition) if has_fleet else None
         self.nemesis: Nemesis | None = None
         self._tasks: list[asyncio.Task[None]] = []
         self.faulty = False  # while the nemesis is at work
@@ -218,15 +223,7 @@ class Swarm:
             simulation, rng, self.names, self.running, self.plan,
             lambda victim, lasting_ms: self._chase(simulation, victim, lasting_ms), PORTS,
         )  # fmt: skip
-        between_ms = self.shape.clients * self.plan.faults_ms * SPREAD / self.shape.operations
-        for number in range(self.shape.clients):
-            name = f"client{number}"
-            own = simulation.world(name)
-            sessions = [SimulatedClient(own, node, CLIENT_PORT, self.shape.patience_ms) for node in self.names]
-            client = self.clients.run(
-                name, random.Random(f"{self.seed}:{name}"), sessions, between_ms, self.shape.operations
-            )
-            self._tasks.append(simulation.spawn(client))
+        self._start_clients(simulation)
         serving = self.names
         if faults:
             self.faulty = True
@@ -253,12 +250,34 @@ class Swarm:
         self.clients.hurry = True
         simulation.run_until(lambda: all(task.done() for task in self._tasks), SERVES_AGAIN_MS)
         simulation.run(self._read_all(world, serving), SERVES_AGAIN_MS)
+        if self.fleet:
+            simulation.run(self.fleet.read_through(world, serving), SERVES_AGAIN_MS)
         simulation.run(self._compare(world, serving), SERVES_AGAIN_MS)
         simulation.run_until(SETTLED_MS)
         for name in serving:
             check_nothing_is_left(simulation, name, self.running[name], len(self.names))
         for series, history in self.clients.histories.items():
             check_history(series, history)
+        if self.fleet:
+            self.fleet.check()
+
+    def _start_clients(self, simulation: Simulation) -> None:
+        between_ms = self.shape.clients * self.plan.faults_ms * SPREAD / self.shape.operations
+        for number in range(self.shape.clients):
+            name = f"client{number}"
+            own = simulation.world(name)
+            sessions = [SimulatedClient(own, node, CLIENT_PORT, self.shape.patience_ms) for node in self.names]
+            client = self.clients.run(
+                name, random.Random(f"{self.seed}:{name}"), sessions, between_ms, self.shape.operations
+            )
+            self._tasks.append(simulation.spawn(client))
+        if self.fleet is None:
+            return
+        for number in range(FLEET_CLIENTS):
+            name, pauses = f"fleet{number}", [self.plan.faults_ms / FLEET_BURSTS / 1000] * FLEET_BURSTS
+            rng = random.Random(f"{self.seed}:{name}")
+            client = self.fleet.run(simulation.world(name), name, rng, self.names, pauses)
+            self._tasks.append(simulation.spawn(client))
 
     def _leaders_within(self, simulation: Simulation, names: Sequence[str]) -> None:
         """Each group of the healed nodes has a leader among them, which all of them know, soon."""
