@@ -1,11 +1,11 @@
 """Random queries on random data with late writes, deletes and flushes: real clusters against the naive models.
 
-    python tests/query/agree.py [--queries N] [--seed S] [--every-port] [--precision ms|us|ns]
+    python tests/query/agree.py [--queries N] [--seed S] [--every-port] [--fleets] [--precision ms|us|ns]
 
 starts one node and three nodes, runs the same random scripts on both, by turns as a client of 0.12 and as one of a
 later release, and holds each answer against the model's and the two clusters' answers against each other: equal, but
-for sums and averages, which may differ by one unit in the last place. `--every-port` asks each of the three nodes. The
-last line is a JSON object; exit 0 only where all agreed.
+for sums and averages, which may differ by one unit in the last place. Every fifth script is a fleet of up to 300
+devices. `--every-port` asks each of the three nodes. The last line is a JSON object; exit 0 only where all agreed.
 """
 
 from __future__ import annotations
@@ -25,7 +25,8 @@ sys.path[:0] = [
     str(HERE.parents[1]), str(HERE.parent / "cluster"), str(HERE.parent / "conformance"), str(HERE),
 ]  # fmt: skip
 
-from model import Query, Refused, Row, float32  # noqa: E402 - the directories above must be on the path first
+from fleet_scripts import FleetScript, Records  # noqa: E402 - the directories above must be on the path first
+from model import Query, Refused, Row, float32  # noqa: E402
 from processes import Processes  # noqa: E402
 from replay import Case, Peer, same  # noqa: E402
 from scripts import Change, Script  # noqa: E402
@@ -33,6 +34,7 @@ from tree_scripts import TreeScript  # noqa: E402
 
 HOST = "127.0.0.1"
 ROUND = 100  # queries of one database
+FLEET_EVERY = 5  # every fifth database is a fleet
 BATCHES = 4  # changes of one database
 SHOWN_MAX = 5
 SHOW_EVERY = 5  # every so many queries one is a SHOW or COUNT
@@ -131,12 +133,16 @@ class Server:
     def __init__(self, ports: list[int], **settings: str) -> None:
         self.peers = [Peer(HOST, port, settings) for port in ports]
 
-    def say(self, statements: list[str], at: int) -> None:
-        """Statements one by one."""
-        for statement in statements:
-            answer = self.peers[at % len(self.peers)].answer(statement)
-            if answer != ["ok"]:
-                raise Disagreement(f"{statement}: {answer}")
+    def say(self, changes: list[str | Records], at: int) -> None:
+        """Send statements and insertRecords requests one by one."""
+        peer = self.peers[at % len(self.peers)]
+        for change in changes:
+            if isinstance(change, Records):
+                status = peer.client.insertRecords(peer.types.TSInsertRecordsReq(peer.session, *vars(change).values()))
+                if status.code != 200:
+                    raise Disagreement(f"insertRecords: {status.code} {status.message}")
+            elif (answer := peer.answer(change)) != ["ok"]:
+                raise Disagreement(f"{change}: {answer}")
 
     def apply(self, change: Change, at: int) -> None:
         peer = self.peers[at % len(self.peers)]
@@ -213,9 +219,14 @@ def run_script(seed: int, clusters: list[list[int]], queries: int, every_port: b
     return done
 
 
-def run_tree_script(seed: int, clusters: list[list[int]], queries: int, every_port: bool, precision: str) -> int:
+def first_difference(model: list[str], server: list[str]) -> str:
+    line = next((number for number, (a, b) in enumerate(zip(model, server, strict=False)) if a != b), 0)
+    sides = [f"{name} {len(lines)} lines {lines[line:][:9]}" for name, lines in (("model ", model), ("server", server))]
+    return "\n".join([f"from line {line}:", *sides])
+
+
+def run_tree_script(script: TreeScript, clusters: list[list[int]], queries: int, every_port: bool) -> int:
     """As `run_script`, as a client of 1.0 or later."""
-    script = TreeScript(seed, precision)
     servers = [Server(ports, version="V_1_0") for ports in clusters]
     text, done = "setting up", 0
     try:
@@ -234,26 +245,38 @@ def run_tree_script(seed: int, clusters: list[list[int]], queries: int, every_po
                     for peer in server.peers if every_port else [script.random.choice(server.peers)]:
                         got = peer.answer(text)
                         if not same(wanted, got):
-                            raise Disagreement(f"model  {wanted.want[:9]}\nserver {got[:9]}")
+                            raise Disagreement(first_difference(wanted.want, got))
                         wanted = replace(wanted, want=got)
                 done += 1
         for server in servers:
             server.say(script.end(), 0)
     except Disagreement as found:
-        raise Disagreement(f"seed {seed}, query {done} of it, as a later client: {text}\n{found}") from None
+        raise Disagreement(f"seed {script.seed}, query {done} of it, as a later client: {text}\n{found}") from None
     finally:
         for server in servers:
             server.close()
     return done
 
 
-def run(clusters: list[list[int]], queries: int, seed: int, every_port: bool, precision: str = "ms") -> tuple[int, str]:
+def run(
+    clusters: list[list[int]],
+    queries: int,
+    seed: int,
+    every_port: bool,
+    precision: str = "ms",
+    fleet_every: int = FLEET_EVERY,
+) -> tuple[int, str]:
     """(queries that agreed, what did not or "")."""
     done, at = 0, 0
     while done < queries:
         try:
-            script = run_tree_script if at % 2 else run_script
-            done += script(seed * 1_000_000 + at, clusters, ROUND, every_port, precision)
+            script_seed = seed * 1_000_000 + at
+            if at % fleet_every == fleet_every - 1:
+                done += run_tree_script(FleetScript(script_seed, precision), clusters, ROUND, every_port)
+            elif at % 2:
+                done += run_tree_script(TreeScript(script_seed, precision), clusters, ROUND, every_port)
+            else:
+                done += run_script(script_seed, clusters, ROUND, every_port, precision)
         except Disagreement as found:
             return done, str(found)
         at += 1
@@ -268,6 +291,7 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--every-port", action="store_true")
     parser.add_argument("--precision", choices=("ms", "us", "ns"), default="ms", help="of the clusters' timestamps")
+    parser.add_argument("--fleets", action="store_true", help="only run scripts of fleets")
     options = parser.parse_args()
     began = time.monotonic()
     with (
@@ -276,7 +300,8 @@ def main() -> int:
         Processes(Path(scratch) / "three", 3, 3, timestamp_precision=options.precision) as three,
     ):
         ports = [one.ports, three.ports]
-        done, wrong = run(ports, options.queries, options.seed, options.every_port, options.precision)
+        fleet_every = 1 if options.fleets else FLEET_EVERY
+        done, wrong = run(ports, options.queries, options.seed, options.every_port, options.precision, fleet_every)
     if wrong:
         print(wrong)
     figures = {

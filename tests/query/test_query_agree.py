@@ -28,6 +28,7 @@ def test_one_node_three_nodes_and_the_model_agree(new_cluster: Callable[..., Any
     one, three = new_cluster(nodes=1), new_cluster(nodes=3)
     with one, three:
         done, wrong = agree.run([one.ports, three.ports], QUERIES, seed=1, every_port=True)
+        agree.run_tree_script(agree.FleetScript(1, devices=40), [one.ports, three.ports], 40, every_port=False)
         complaints = [*one.complaints(), *three.complaints()]
     assert not wrong, wrong
     assert done >= QUERIES

@@ -32,7 +32,7 @@ class TreeScript:
     """
 
     def __init__(self, seed: int, unit: str = "ms", name: str = "tree") -> None:
-        self.random = random.Random(seed)
+        self.seed, self.random = seed, random.Random(seed)
         self.unit, self.group = unit, f"root.{name}"
         self.week = 7 * 86_400 * PER_SECOND[unit]  # the length of a partition
         self.tree = Tree()
