@@ -15,7 +15,7 @@ PRECISION ?= ms
 export PYTHONPATH := $(CURDIR)
 unexport PYTHONDONTWRITEBYTECODE  # tests start hundreds of processes: none is to compile the program anew
 
-.PHONY: help env test test-times package test-clients check ci format docs sim sim-membership soak soak-membership raft-oracle failover mutants catch-up bench bench-fleet bench-peers bench-restart curves bench-storage storage-model powercut bitflips fuzz agree conformance
+.PHONY: help env test test-times package test-clients check ci format docs sim sim-membership soak soak-fleet soak-membership raft-oracle failover mutants catch-up bench bench-fleet bench-peers bench-restart curves bench-storage storage-model powercut bitflips fuzz agree conformance
 
 help:            ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*##/\t/' | expand -t 18
@@ -56,6 +56,10 @@ format: env      ## format the code
 soak: env        ## three nodes for MINUTES=30 at 70 % of the most that they take: latencies; memory, files and tasks stay flat
 	$(PY) bench/soak.py --minutes $(or $(MINUTES),30)
 
+soak-fleet: env  ## DEVICES=100000 send a row every 10 s for MINUTES=30: checked queries; memory and backlogs stay flat; FLEET=untidy
+	$(PY) bench/fleet_soak.py --minutes $(or $(MINUTES),30) --seed $(SEED) $(if $(DEVICES),--devices $(DEVICES)) \
+		$(if $(FLEET),--fleet $(FLEET)) $(if $(NODES),--nodes $(NODES))
+
 raft-oracle: env ## N random directives through our Raft core and etcd's, identical text (needs Go); JOBS=n processes
 	$(PY) tests/raft/oracle.py --n $(N) --seed $(SEED) $(if $(JOBS),--jobs $(JOBS))
 
@@ -83,14 +87,15 @@ bench-peers: env ## the same requests to VictoriaMetrics, InfluxDB and QuestDB, 
 
 bench-fleet: env ## fleets beside VictoriaMetrics: DEVICES=10000 TICKS=30 SEED=1; SMALL=1; SCALE="devices ticks nodes" or all; ONLY=here
 	$(PY) bench/fleet.py --seed $(SEED) $(if $(DEVICES),--devices $(DEVICES)) $(if $(TICKS),--ticks $(TICKS)) \
-		$(if $(SMALL),--small) $(if $(SCALE),--scale $(SCALE)) $(if $(ONLY),--only $(ONLY)) $(if $(FLEETS),--fleets $(FLEETS))
+		$(if $(SMALL),--small) $(if $(SCALE),--scale $(SCALE)) $(if $(ONLY),--only $(ONLY)) $(if $(FLEET),--fleets $(FLEET))
 
 bench-restart: env ## a killed node with MB=1024 MiB of log to replay: seconds until it serves, CPU, memory
 	$(PY) bench/restart.py --mb $(if $(filter file,$(origin MB)),1024,$(MB)) --seed $(SEED)
 
-bench: env       ## what each kind of request costs beside BASE=d08a80a, on one node and three; SMALL=1 for a minute's form
+bench: env       ## what each kind of request costs beside BASE=d08a80a, on one node and three; NODES=1, PARTS="reads writes thin", SMALL=1
 	-@$(PY) -m pip install --quiet --disable-pip-version-check --no-input --no-deps --requirement requirements/clients.txt
-	$(PY) bench/request_cost.py $(if $(BASE),--base $(BASE)) $(if $(SMALL),--small)
+	$(PY) bench/request_cost.py $(if $(BASE),--base $(BASE)) $(if $(SMALL),--small) $(if $(NODES),--nodes $(NODES)) \
+		$(if $(PARTS),--parts $(PARTS))
 
 curves: env      ## how costs follow clients, series and points, as docs/pictures/*.svg; SMALL=1 for a short form; POINTS=20000000
 	-@$(PY) -m pip install --quiet --disable-pip-version-check --no-input --no-deps --requirement requirements/clients.txt
@@ -112,8 +117,8 @@ bitflips: env    ## FLIPS=2000 flipped bits in every kind of file: noticed or ha
 fuzz: env        ## nonsense for a cluster of its own, MINUTES=1: no answer but a status, nobody else is disturbed
 	$(PY) tests/conformance/fuzz.py --minutes $(or $(MINUTES),1) --seed $(SEED)
 
-agree: env       ## N random queries: a naive model, one node and three nodes give the same answers; PRECISION=us, ns
-	$(PY) tests/query/agree.py --queries $(N) --seed $(SEED) --precision $(PRECISION)
+agree: env       ## N random queries: a naive model, one node and three nodes give the same answers; PRECISION=us, ns; FLEETS=1: only fleets
+	$(PY) tests/query/agree.py --queries $(N) --seed $(SEED) --precision $(PRECISION) $(if $(FLEETS),--fleets)
 
 conformance: env ## every transcript of a real 0.12.5 through every node, also with everything flushed in between; PRECISION=us, ns
 	$(PY) tests/conformance/run.py --long --precision $(PRECISION)

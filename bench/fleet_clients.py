@@ -16,7 +16,6 @@ from fleet_data import (
     BOOLEAN,
     LEVEL_MAX,
     SLOTS,
-    START_MS,
     STATES,
     TEMPLATE_MODELS,
     TEXT,
@@ -117,7 +116,7 @@ class TreeClient:
         self.session.send("insertRecords", frame)
 
     def delete(self, delete: Delete) -> None:
-        begin, end = (START_MS + tick * TICK_MS for tick in (delete.ticks.start, delete.ticks.stop))
+        begin, end = (self.fleet.start_ms + tick * TICK_MS for tick in (delete.ticks.start, delete.ticks.stop))
         self.session.execute(f"DELETE FROM {delete.paths} WHERE time >= {begin} AND time < {end}")
 
     def publish(self) -> None:
@@ -301,7 +300,7 @@ class VictoriaClient(LineClient):
             rows.sort(key=lambda row: -row[-1])
         table = table_of("device slot end value", rows)
         if query.kind == "threshold":
-            table["tick"] = (table["end"] - START_MS) // TICK_MS
+            table["tick"] = (table["end"] - self.fleet.start_ms) // TICK_MS
         elif query.kind in ("hourly", "max8"):
             table["window"] = np.rint((table["end"] - query.begin) / query.window_ms) - 1
         return table

@@ -88,18 +88,20 @@ class Query:
 class Fleet:
     """The rows that a fleet sends, and in `stored` the cells that a server should have at the moment."""
 
-    def __init__(self, devices: int, ticks: int, seed: int, *, untidy: bool) -> None:
+    def __init__(self, devices: int, ticks: int, seed: int, *, untidy: bool, part: int = 0) -> None:
+        """Parts 1, 2, ... continue part 0 with the same devices and the following ticks."""
+        self.start_ms = START_MS + part * ticks * TICK_MS
         self.devices, self.ticks, self.untidy = devices, ticks, untidy
-        self.rng = rng = np.random.default_rng(seed)
+        self.rng = rng = np.random.default_rng([seed, part])
         self.levels = random_walks(rng, ticks, devices)
         self.model = np.arange(devices) % (MODELS if untidy else 1)
         self.site = np.arange(devices) // MODELS % SITES
         self.model_types = np.full((MODELS if untidy else 1, SLOTS), DOUBLE)
-        self.times = np.repeat(START_MS + TICK_MS * np.arange(ticks)[:, None], devices, axis=1)
+        self.times = np.repeat(self.start_ms + TICK_MS * np.arange(ticks)[:, None], devices, axis=1)
         self.sent = np.ones(self.levels.shape, bool)
         self.arrival = np.repeat(np.arange(ticks, dtype=np.int32)[:, None], devices, axis=1)
         if untidy:
-            self._disorder()
+            self._disorder(np.random.default_rng(seed))
         self.stored = np.zeros(self.levels.shape, bool)
         self.types = self.model_types[self.model]
         self.names = [[f"{PREFIXES[kind]}{slot}" for slot, kind in enumerate(row)] for row in self.model_types]
@@ -109,9 +111,9 @@ class Fleet:
         self.deletes = self._plan_deletes() if untidy else {}
         self._counters: dict[str, Iterator[int]] = defaultdict(itertools.count)
 
-    def _disorder(self) -> None:
+    def _disorder(self, model_rng: np.random.Generator) -> None:
         rng, variable = self.rng, SLOTS - COMMON_SLOTS
-        codes = rng.choice(len(TYPE_NAMES) ** variable, MODELS, replace=False)
+        codes = model_rng.choice(len(TYPE_NAMES) ** variable, MODELS, replace=False)
         self.model_types[:, COMMON_SLOTS:] = np.column_stack(np.unravel_index(codes, [len(TYPE_NAMES)] * variable))
         self.times += rng.integers(0, JITTER_MS, self.times.shape)
         for tick in range(self.ticks):
@@ -179,7 +181,7 @@ class Fleet:
         number, ticks = next(self._counters[kind]), before_tick or self.ticks
         skipped = 0 if kind in ("last", "count", "history") else int(self.rng.integers(ticks // 10 + 1)) + (ticks > 1)
         shift = 1 + number % GAP_MS
-        begin, end = (START_MS + tick * TICK_MS - shift for tick in (skipped, ticks))
+        begin, end = (self.start_ms + tick * TICK_MS - shift for tick in (skipped, ticks))
         if kind == "max8":
             end = min(end, begin + HOUR_MS)
         devices = tuple(self.rng.choice(self.devices, 8, replace=False).tolist())
@@ -189,7 +191,7 @@ class Fleet:
 
     def expected(self, query: Query) -> Table:
         """Return the rows of a query in any order, except for empty windows. For top10, return every device."""
-        first, stop = (-((START_MS - bound) // TICK_MS) for bound in (query.begin, query.end))
+        first, stop = (-((self.start_ms - bound) // TICK_MS) for bound in (query.begin, query.end))
         times, levels, stored = self.times[first:stop], self.levels[first:stop], self.stored[first:stop]
         if query.kind == "count":
             return {"value": np.array([np.count_nonzero(stored)])}

@@ -17,7 +17,7 @@ from typing import Any
 
 import numpy as np
 from cpu import cpu_ms, memory_mb
-from fleet_data import LATE_TICKS_MAX, START_MS, Batch, Fleet, Query
+from fleet_data import GAP_MS, LATE_TICKS_MAX, Batch, Fleet, Query
 from fleet_servers import FAILURES, Server, metrics, node_pids
 
 ENCODED_ROWS_MAX = 300_000  # requests are encoded this far ahead, while nothing is measured
@@ -120,7 +120,7 @@ class Run:
         device = self._probed_devices[number % len(self._probed_devices)]
         (acknowledged,) = np.nonzero(fleet.stored[:, device, 0])
         began = time.perf_counter()
-        points = client.latest(device, START_MS - number)
+        points = client.latest(device, fleet.start_ms - 1 - number % GAP_MS)
         latency_ms = 1_000 * (time.perf_counter() - began)
         ticks = [tick for tick in np.flatnonzero(fleet.sent[:, device, 0]) if tick >= acknowledged.max(initial=0)]
         allowed = [[(fleet.times[tick, device], fleet.levels[tick, device, 0] / 100)] for tick in ticks]

@@ -1,12 +1,12 @@
 """What each kind of request costs: server CPU of all nodes, in turns with another commit, on one node and on three.
 
-    python bench/request_cost.py [--base d08a80a] [--nodes 1 3] [--rows 40000] [--rounds 4] [--small]
+    python bench/request_cost.py [--base d08a80a] [--nodes 1 3] [--rows 40000] [--rounds 5] [--parts writes] [--small]
 
 Starts the clusters itself, the base's from an export of that commit, and writes 50 devices of 10 DOUBLE series with so
 many rows each. Ten connections of the stock client's protocol (requirements/clients.txt) then send each kind, in rounds
 that alternate between the commits. Queries are new to the server, which remembers small results; those of `AGAIN` are
 also measured with each question asked ten times. Prints a table of ms per request (medians of the rounds) beside the
-aim, then JSON.
+aim, with the ratio to the base, then JSON.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ import sys
 import tarfile
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from types import SimpleNamespace
@@ -58,6 +58,7 @@ WINDOWS_ROWS = 40_000  # of a device, that GROUP BY goes over
 AGAIN = ("count, avg, max", "GROUP BY 1 h", "LAST of 10")
 ASKED_AGAIN = ", again"
 WRITES = {"insertRecord": "record", "insertRecords 100 x 10": "records", "insertTablet 1,000 x 10": "tablet"}
+PARTS = ("reads", "writes", "thin")
 # Runs a cluster with the code of the directory that it is started in, until its input ends.
 DRIVER = """
 import json, sys
@@ -181,7 +182,9 @@ def export(commit: str, directory: str) -> Path:
     return Path(directory)
 
 
-async def measure(clusters: dict[str, dict[str, list[int]]], rows: int, rounds: int) -> dict[str, dict[str, float]]:
+async def measure(
+    clusters: dict[str, dict[str, list[int]]], rows: int, rounds: int, parts: Sequence[str]
+) -> dict[str, dict[str, float]]:
     """Medians by kind and commit."""
     for running in clusters.values():
         filling = options("tablet", rows // 1_000 * DEVICES)
@@ -190,6 +193,8 @@ async def measure(clusters: dict[str, dict[str, list[int]]], rows: int, rounds: 
     found: dict[str, dict[str, float]] = {}
     asked = [one for one in AIMS if one not in WRITES] + [one + ASKED_AGAIN for one in AGAIN]
     for kind in [*asked, *WRITES]:  # reads before further rows come
+        if ("writes" if kind in WRITES else "reads") not in parts:
+            continue
         spent: dict[str, list[float]] = {name: [] for name in clusters}
         for turn in range(rounds + 1):
             for name in list(clusters)[:: 1 if turn % 2 else -1]:
@@ -209,7 +214,8 @@ def main() -> None:
     parser.add_argument("--base", default="d08a80a", help="the commit to compare with; empty: none")
     parser.add_argument("--nodes", type=int, nargs="+", default=[1, 3])
     parser.add_argument("--rows", type=int, default=40_000, help="of each device, in thousands")
-    parser.add_argument("--rounds", type=int, default=4)
+    parser.add_argument("--rounds", type=int, default=5, help="measured ones, after one to warm up")
+    parser.add_argument("--parts", nargs="+", choices=PARTS, default=PARTS, help="thin is only run on one node")
     parser.add_argument("--small", action="store_true", help="a form of a minute or two: speeds are not judged")
     asked: Any = parser.parse_args()
     rows, rounds = (2_000, 1) if asked.small else (asked.rows, asked.rounds)
@@ -220,8 +226,8 @@ def main() -> None:
         for nodes in asked.nodes:
             with ExitStack() as stack:
                 clusters = {name: stack.enter_context(cluster(tree, nodes)) for name, tree in trees.items()}
-                found = asyncio.run(measure(clusters, rows, rounds))
-                if nodes == 1:
+                found = asyncio.run(measure(clusters, rows, rounds, asked.parts))
+                if nodes == 1 and "thin" in asked.parts:
                     found |= asyncio.run(measure_thin(clusters, rounds))
             figures[f"{nodes} nodes"] = found
             print(
@@ -229,7 +235,8 @@ def main() -> None:
             )
             for kind, by in found.items():
                 aim = THIN_AIMS[kind] if kind in THIN_AIMS else AIMS[kind.removesuffix(ASKED_AGAIN)][nodes > 1]
-                print(f"{kind:32} {aim:8.2f}" + "".join(f"{by[name]:10.2f}" for name in trees), flush=True)
+                ratio = f"{by['now'] / by[asked.base]:10.2f} x" if asked.base else ""
+                print(f"{kind:32} {aim:8.2f}" + "".join(f"{by[name]:10.3f}" for name in trees) + ratio, flush=True)
     print(json.dumps({"target": "bench", "ok": True, **figures, "seconds": round(time.monotonic() - began)}))
 
 

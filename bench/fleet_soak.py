@@ -1,0 +1,155 @@
+"""A fleet that sends a row per device every 10 s for a long time: memory and backlogs must stay flat.
+
+After each tick one fleet query runs, and during each tick small ones; all results are compared with numpy's. Prints a
+line per minute and a line of JSON. Exits with 1 if a result was wrong, a request failed, or a measurement was clearly
+higher in the last third of the run than in the second third.
+"""
+
+from __future__ import annotations
+
+import argparse
+import itertools
+import json
+import statistics
+import sys
+import time
+from contextlib import ExitStack
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+from cpu import cpu_ms, memory_mb
+from fleet_data import KINDS, MODELS, START_MS, Fleet
+from fleet_run import Run
+from fleet_servers import Server, metrics, this_server
+from measuring import commit
+
+ROUND_TICKS = 6  # the expected data is only kept for the current round
+GROWTH_MAX = 0.15
+# What each measurement may grow by in addition. Tiered compaction adds a few files whenever the data doubles.
+ALLOWANCES = {"memory_mb": 0, "flush_queue": 1, "data_files": 8, "open_files": 8, "tasks": 5, "lag_s": 5}
+METRICS = {
+    "memtable_mb": ("iotdb_memtable_bytes", 1e6),
+    "flush_queue": ("iotdb_flush_queue", 1),
+    "flushes": ("iotdb_flush_seconds_count", 1),
+    "compactions": ("iotdb_compaction_seconds_count", 1),
+    "log_mb": ("iotdb_log_pinned_bytes", 1e6),
+    "tasks": ("iotdb_event_loop_tasks", 1),
+}
+
+
+class Soak(Run):
+    """Writes round after round of a fleet at a fixed pace, and samples the nodes after every tick."""
+
+    def __init__(self, server: Server, options: argparse.Namespace) -> None:
+        super().__init__(server, self._round_data(options, 0), options)
+        self.samples: list[dict[str, float]] = []
+        self.outcome.points = 0
+        self._kinds = itertools.cycle(KINDS)
+
+    @staticmethod
+    def _round_data(options: argparse.Namespace, number: int) -> Fleet:
+        return Fleet(options.devices, ROUND_TICKS, options.seed, untidy=options.fleet == "untidy", part=number)
+
+    def soak(self) -> None:
+        rounds = max(1, round(60 * self.options.minutes / (ROUND_TICKS * self.options.tick_seconds)))
+        began = time.monotonic()
+        with self._noting_failure("soak"):
+            for number in range(rounds):
+                self.fleet = self._round_data(self.options, number)
+                self._round(number, began + number * ROUND_TICKS * self.options.tick_seconds)
+                worst = {name: max(row[name] for row in self.samples[-ROUND_TICKS:]) for name in self.samples[0]}
+                cells = " ".join(f"{name}={value:.0f}" for name, value in worst.items())
+                print(f"{(time.monotonic() - began) / 60:5.1f} min  {cells}", flush=True)
+        self.outcome.failed += self.server.cluster.complaints()[:5]
+
+    def _wait_until_idle(self) -> None:
+        """Do not wait: flushes and compaction have to keep up with the pace."""
+
+    def _round(self, number: int, began: float) -> None:
+        with ExitStack() as stack:
+            control = stack.enter_context(self._connect(number))
+            writers = [stack.enter_context(self._connect(index)) for index in range(self.options.clients)]
+            for tick in range(ROUND_TICKS):
+                due = began + tick * self.options.tick_seconds
+                time.sleep(max(0.0, due - time.monotonic()))
+                lag_s = time.monotonic() - due
+                self._write_ticks("ingest" if number or tick else "create", range(tick, tick + 1), control, writers)
+                self.samples.append(self._sample() | {"lag_s": lag_s})
+                query = self.fleet.query(next(self._kinds))
+                with self._measuring(query.kind):
+                    result = control.run(query)
+                self._check(control, query, result, f"round {number}")
+            self._count_everything(control)
+
+    def _count_everything(self, client: Any) -> None:
+        self.outcome.points += int(np.count_nonzero(self.fleet.stored))
+        query = replace(self.fleet.query("count"), begin=START_MS)
+        with self._measuring("count of all rounds"):
+            result = client.run(query)
+        (counted,) = client.decode(query, result)["value"]
+        self.outcome.checked += 1
+        if counted != self.outcome.points:
+            self._note_wrong(f"the fleet has {counted:.0f} points instead of {self.outcome.points}")
+
+    def _sample(self) -> dict[str, float]:
+        """Return each measurement's maximum over the nodes."""
+        nodes = []
+        for member, pid in zip(self.server.cluster.members, self.server.pids, strict=True):
+            values = metrics(self.server.cluster, member.number)
+            nodes.append(
+                {
+                    "memory_mb": memory_mb(pid),
+                    **{name: values[metric] / unit for name, (metric, unit) in METRICS.items()},
+                    "data_files": sum(1 for _ in (member.directory / "data" / "data").rglob("*.chunk")),
+                    "open_files": len(list(Path(f"/proc/{pid}/fd").iterdir())),
+                    "cpu_s": cpu_ms(pid) / 1_000,
+                }
+            )
+        return {name: max(node[name] for node in nodes) for name in nodes[0]}
+
+
+def thirds(samples: list[dict[str, float]]) -> dict[str, list[float]]:
+    """Return the medians of the second and of the last third of the samples."""
+    third = len(samples) // 3
+    parts = samples[third : 2 * third], samples[2 * third :]
+    return {name: [round(statistics.median(row[name] for row in part), 1) for part in parts] for name in ALLOWANCES}
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    add = parser.add_argument
+    add("--minutes", type=float, default=30)
+    add("--devices", type=int, default=100_000)
+    add("--tick-seconds", type=float, default=10, help="the pace; timestamps are always 10 s apart")
+    add("--fleet", choices=("tidy", "untidy"), default="tidy")
+    add("--nodes", type=int, default=1)
+    add("--seed", type=int, default=1)
+    parser.set_defaults(batch=1_000, clients=4, timeout=60, queries=KINDS, profile=None)
+    options, began = parser.parse_args(), time.monotonic()
+    if options.devices < 2 * MODELS or options.tick_seconds <= 0:
+        parser.error(f"a fleet needs at least {2 * MODELS} devices, and a positive time between ticks")
+    with this_server(options.nodes) as server:
+        soak = Soak(server, options)
+        soak.soak()
+    outcome, medians = soak.outcome, thirds(soak.samples) if len(soak.samples) >= 3 else {}
+    grown = [name for name, (middle, end) in medians.items() if end > middle * (1 + GROWTH_MAX) + ALLOWANCES[name]]
+    result = {
+        "target": "soak-fleet",
+        "ok": not (grown or outcome.wrong or outcome.failed),
+        "grown": grown,
+        "second_and_last_third": medians,
+        "memory_mb_max": round(max((row["memory_mb"] for row in soak.samples), default=0)),
+        "slowest_small_query_ms": {phase: round(wait) for phase, wait in outcome.waits_ms.items()},
+        "points": outcome.points,
+        "checked": outcome.checked,
+        "wrong": outcome.wrong[:5],
+        "failed": outcome.failed,
+    }
+    print(json.dumps({**result, "seed": options.seed, "commit": commit(), "seconds": round(time.monotonic() - began)}))
+    return 0 if result["ok"] else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())
