@@ -17,10 +17,11 @@ from iotdb_cluster.storage.chunk_view import chunk_facts
 from iotdb_cluster.storage.compaction import hidden_upto
 from iotdb_cluster.storage.copies import MirroredUnit, PinnedUnit
 from iotdb_cluster.storage.device_scan import DeviceRows, has_long_history, scan_devices
+from iotdb_cluster.storage.digest import digest_of
 from iotdb_cluster.storage.interface import ReadInterface
 from iotdb_cluster.storage.jobs import CompactionJob, FlushJob
 from iotdb_cluster.storage.latest import LatestPoints, latest_points
-from iotdb_cluster.storage.reader import UnitReader, digest_of
+from iotdb_cluster.storage.reader import UnitReader
 from iotdb_cluster.storage.segments import segment_bounds
 from iotdb_cluster.storage.series_statistics import statistics_of
 from iotdb_cluster.storage.shared_jobs import AnyCompactionJob, AnyFlushJob

@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import struct
+from typing import NamedTuple
 
 import numpy as np
 
-VERSION = 2
+ROW_GROUPS_VERSION = 2
+TABLES_VERSION = 3  # adds table groups
+VERSIONS = (ROW_GROUPS_VERSION, TABLES_VERSION)
+TABLE_PAGE_ROWS = 8_192  # at most; a reader of one device decodes a whole page
 MAGIC = b"ITSCHUNK"
 END_MAGIC = b"KNUHCSTI"
 
@@ -25,8 +29,6 @@ PAGE = np.dtype(
         ("spare", "<u2"),
     ]
 )
-
-PAGE_RECORD = struct.Struct("<QIIIBBH")  # the same, one at a time
 
 # head of a row group: rows, columns, rows of a page, rows of a statistics block (divides the former), order position of
 # its first and of its last write (epoch, index each)
@@ -52,8 +54,6 @@ COLUMN = np.dtype(
     ]
 )
 
-COLUMN_RECORD = struct.Struct("<QIIIB3xQqq")  # the same, one at a time
-
 # a row group in the file's index: which device, where its head stands, and of its rows the count and times
 GROUP = np.dtype(
     [
@@ -69,6 +69,28 @@ GROUP = np.dtype(
 
 # head of the index: devices, row groups, bytes of the names
 INDEX = struct.Struct("<III")
+
+# after the row groups in the index of version 3: table groups; offset, length and CRC32C of the device directory
+DIRECTORY = struct.Struct("<IQII")
+
+
+class TableRecord(NamedTuple):
+    """A table group in the index: the location, unpacked length and CRC32C of its head, and its extent."""
+
+    offset: int
+    length: int
+    raw: int
+    crc: int
+    devices: int
+    rows: int
+    first_time: int
+    last_time: int
+
+
+TABLE = struct.Struct("<QIIIIQqq")
+
+# head of a table group: columns, pages
+TABLE_HEAD = struct.Struct("<II")
 
 # the last bytes of a file: offset, length, unpacked length and CRC32C of the index, version, nothing, magic;
 # behind them their own CRC32C (u32)

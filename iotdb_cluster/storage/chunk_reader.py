@@ -2,35 +2,34 @@
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from operator import itemgetter
 from typing import Any
 
-import lz4.block
 import numpy as np
 import numpy.typing as npt
-from crc32c import crc32c
 
-from iotdb_cluster.columns import BoolArray, Column, DataType, Int64Array, TextColumn, Values, concat_columns
+from iotdb_cluster.columns import BoolArray, Column, DataType, Int64Array, TextColumn, concat_columns
 from iotdb_cluster.errors import CorruptData
-from iotdb_cluster.interruption import interruption_point
+from iotdb_cluster.interruption import interruptible, interruption_point
+from iotdb_cluster.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.storage import chunk_layout as layout
-from iotdb_cluster.storage.caches import Cache, is_cheap
-from iotdb_cluster.storage.codec_ids import take_nested
-from iotdb_cluster.storage.codecs import decode_bits, decode_values
-from iotdb_cluster.storage.durable import disk_faults, open_file
+from iotdb_cluster.storage.caches import Cache
+from iotdb_cluster.storage.chunk.index import Directory, FileIndex, load_directory, load_index
+from iotdb_cluster.storage.chunk.pages import Fields, PageReader, PageRecord
+from iotdb_cluster.storage.chunk.table_reader import DeviceSource, TableGroup
+from iotdb_cluster.storage.device_table import device_shape
+from iotdb_cluster.storage.durable import open_file
 from iotdb_cluster.storage.grouping import SeriesKey
-from iotdb_cluster.storage.number_codecs import Parts, decode_some
-from iotdb_cluster.storage.segments import Total, total_of_blocks, unpack_blocks
+from iotdb_cluster.storage.number_codecs import Parts
+from iotdb_cluster.storage.segments import Total, total_of_blocks, total_of_points, unpack_blocks
 from iotdb_cluster.storage.tables import Table
 from iotdb_cluster.storage.tombstones import Ranges
 from iotdb_cluster.storage.types import FileInfo, Position
-from iotdb_cluster.world import File, FileSystem, file_checksum
+from iotdb_cluster.world import FileSystem, file_checksum
 
 Array = npt.NDArray[Any]
-INDEX_RAW_FACTOR = 260  # lz4 does not shrink by more: bounds what a damaged length may ask for
 
 SMALL_FILE_BYTES = 64 * 1024  # a file of up to this size tells the totals of all its series together
 CUT_BYTES = 500  # memory that the statistics of a range take, with their key
@@ -38,15 +37,12 @@ INDEX_BYTES = 600  # memory that a column's index takes, roughly: of itself, and
 TOTALS_BYTES, TOTAL_BYTES = 300, 250  # memory that the totals of a series take, roughly: of all, and of each
 
 
-Place = tuple[int, ...]  # a PAGE record: offset, length, CRC32C, cells, codec, version, spare
-
-
 @dataclass(slots=True)
 class ColumnIndex:
     """Where the pages of a column stand."""
 
-    pages: list[Place]
-    bitmaps: list[Place]
+    pages: list[PageRecord]
+    bitmaps: list[PageRecord]
 
 
 @dataclass(slots=True)
@@ -61,50 +57,12 @@ class Group:
     columns: Array  # COLUMN[m]
     rows_of_page: int
     blocks_of_page: int
-    time_pages: list[Place]
+    time_pages: list[PageRecord]
     first_times: Int64Array  # [b]
     last_times: Int64Array  # [b]
 
     def page_rows(self, page: int) -> int:
         return min(self.rows_of_page, self.rows - page * self.rows_of_page)
-
-
-class _Cut:
-    """Takes parts off the front of bytes; CorruptData where they are too short."""
-
-    def __init__(self, data: bytes, name: str) -> None:
-        self._data = data
-        self._at = 0
-        self._name = name
-
-    def take(self, length: int) -> bytes:
-        part = self._data[self._at : self._at + length]
-        if len(part) != length:
-            raise CorruptData(f"{self._name} is {len(self._data)} bytes long, too short for what it says it holds")
-        self._at += length
-        return part
-
-    def rest(self) -> bytes:
-        return self._data[self._at :]
-
-    def times(self, count: int) -> Int64Array:
-        """A page of INT64 inside these bytes."""
-        codec, version, inner, self._at = take_nested(self._data, self._at)
-        values = decode_values(DataType.INT64, codec, version, inner, count)
-        if isinstance(values, TextColumn):
-            raise CorruptData(f"{self._name} has texts for times")
-        return values
-
-    def array(self, dtype: Any, count: int) -> Array:
-        kind = np.dtype(dtype)
-        return np.frombuffer(self.take(kind.itemsize * count), kind)
-
-    def names(self, count: int) -> list[str]:
-        lengths = self.array("<u4", count).tolist()
-        try:
-            return [self.take(length).decode() for length in lengths]
-        except UnicodeDecodeError as error:
-            raise CorruptData(f"{self._name} has a name that is not UTF-8") from error
 
 
 class ChunkFile:
@@ -118,31 +76,14 @@ class ChunkFile:
         self.pins = 1
         self._files = files
         self.cache = cache
-        self._lock = threading.Lock()
-        self._file: File | None = None
-        self._devices: dict[str, list[int]] | None = None
-        self._groups: Array = np.empty(0, layout.GROUP)
+        self._pages = PageReader(files, info.path, cache)
+        self._index: FileIndex | None = None
 
     def __repr__(self) -> str:
         return f"ChunkFile({self.info.path})"
 
     def close(self) -> None:
-        with self._lock:
-            if self._file is not None:
-                self._file.close()
-                self._file = None
-
-    def _read(self, offset: int, length: int, crc: int, what: str) -> bytes:
-        with self._lock:
-            if self._file is None:
-                with disk_faults(self.info.path):
-                    self._file = self._files.open(self.info.path)
-            file = self._file
-        with disk_faults(self.info.path):
-            data = file.read(offset, length)
-        if len(data) != length or crc32c(data) != crc:
-            raise CorruptData(f"{self.info.path}: {what} at {offset} ({length} bytes) does not match its checksum")
-        return data
+        self._pages.close()
 
     def verify(self) -> None:
         """Read the whole file and compare it with its checksum; CorruptData."""
@@ -153,56 +94,60 @@ class ChunkFile:
 
     # --- index --------------------------------------------------------------------------------------------------------
 
-    def devices(self) -> dict[str, list[int]]:
-        """The numbers of the row groups of each device, in the order of time."""
-        devices = self._devices
-        return self._load_index() if devices is None else devices
+    @property
+    def index(self) -> FileIndex:
+        if self._index is None:
+            self._index = load_index(self._files, self.info, self._pages)
+        return self._index
+
+    def row_groups(self) -> dict[str, list[int]]:
+        """Return the numbers of the row groups of each device that has some, in the order of time."""
+        return self.index.row_groups
+
+    def has_device(self, device: str) -> bool:
+        index = self.index
+        return device in index.row_groups or (bool(index.tables) and self._directory().names.find(device) >= 0)
 
     def group_times(self, number: int) -> tuple[int, int]:
         """(first, last) time of a row group."""
-        self.devices()
-        row = self._groups[number]
-        return int(row["first_time"]), int(row["last_time"])
+        first, last = self.index.groups.item(number)[-2:]
+        return first, last
 
     def last_span(self, device: str) -> tuple[int, int] | None:
-        """(first, last) time of the row group of a device that ends last; None where it has none."""
-        return max(map(self.group_times, self.devices().get(device, ())), key=itemgetter(1), default=None)
+        """Return the time range of the group with rows of a device that ends last; None if there is no such group."""
+        index = self.index
+        spans = list(map(self.group_times, index.row_groups.get(device, ())))
+        numbers = self._directory().groups_of(device) if index.tables else []
+        spans += [(index.tables[number].first_time, index.tables[number].last_time) for number in numbers]
+        return max(spans, key=itemgetter(1), default=None)
 
-    def _load_index(self) -> dict[str, list[int]]:
-        path, size = self.info.path, self.info.bytes
-        length = layout.TRAILER.size + 4
-        with open_file(self._files, path) as file:
-            self.info.check_size(file.size())
-            head = file.read(0, layout.HEADER.size)
-            trailer = file.read(max(0, size - length), length)
-        if head != layout.HEADER.pack(layout.MAGIC, layout.VERSION):
-            raise CorruptData(f"{path}: not a chunk file of version {layout.VERSION}: it begins with {head.hex()}")
-        if len(trailer) != length or crc32c(trailer[:-4]) != int.from_bytes(trailer[-4:], "little"):
-            raise CorruptData(f"{path}: the trailer does not match its checksum")
-        offset, packed_bytes, raw, crc, version, magic = layout.TRAILER.unpack(trailer[:-4])
-        if magic != layout.END_MAGIC or version != layout.VERSION:
-            raise CorruptData(f"{path}: has version {version}, this program knows {layout.VERSION}")
-        packed = self._read(offset, packed_bytes, crc, "the index")
-        cut = _Cut(_unpack(packed, raw, path), path)
-        device_count, group_count, _ = layout.INDEX.unpack(cut.take(layout.INDEX.size))
-        names = cut.names(device_count)
-        groups = cut.array(layout.GROUP, group_count)
-        devices: dict[str, list[int]] = {name: [] for name in names}
-        for number, device in enumerate(groups["device"].tolist()):
-            devices[names[device]].append(number)
-        with self._lock:
-            self._groups = groups
-            self._devices = devices
-        return devices
+    def _directory(self) -> Directory:
+        return self.cache.get((self.info.path, "directory"), lambda: load_directory(self.index, self._pages))
+
+    def tables(
+        self, devices: Sequence[str] | None = None, low: int = INT64_MIN, high: int = INT64_MAX
+    ) -> list[TableGroup]:
+        """Return the table groups that may hold rows of these devices (None: of any) in a time range."""
+        records = self.index.tables
+        if not records:
+            return []
+        directory = self._directory()
+        numbers: Iterable[int] = range(len(records))
+        if devices is not None and len(devices) <= len(records):
+            numbers = sorted({number for device in devices for number in directory.groups_of(device)})
+        return [
+            TableGroup(self._pages, number, records[number], directory)
+            for number in interruptible(numbers)
+            if records[number].first_time <= high and records[number].last_time >= low
+        ]
 
     def group(self, number: int) -> Group:
-        self.devices()
         return self.cache.get((self.info.path, number), lambda: self._load_group(number))
 
     def _load_group(self, number: int) -> tuple[Group, int]:
-        row = self._groups[number]
-        data = self._read(int(row["offset"]), int(row["length"]), int(row["crc"]), "a row group")
-        cut = _Cut(data, self.info.path)
+        row = self.index.groups[number]
+        data = self._pages.read(int(row["offset"]), int(row["length"]), int(row["crc"]), "a row group")
+        cut = Fields(data, self.info.path)
         rows, column_count, page_rows, block_rows, *bounds = layout.HEAD.unpack(cut.take(layout.HEAD.size))
         if not page_rows or not block_rows or page_rows % block_rows:
             raise CorruptData(f"{self.info.path}: a row group has pages of {page_rows} and blocks of {block_rows} rows")
@@ -220,8 +165,8 @@ class ChunkFile:
             page_rows,
             page_rows // block_rows,
             cut.array(layout.PAGE, pages).tolist(),
-            cut.times(blocks),
-            cut.times(blocks),
+            cut.integers(blocks),
+            cut.integers(blocks),
         )
         return group, len(data) + 16 * blocks + 120 * column_count + 1000
 
@@ -248,8 +193,8 @@ class ChunkFile:
     def _described(self, group: Group, place: int) -> tuple[ColumnIndex, Callable[[], Array]]:
         """(where its pages stand, what unpacks its statistics) of a column."""
         row, pages = group.columns[place], len(group.time_pages)
-        packed = self._read(int(row["offset"]), int(row["length"]), int(row["crc"]), "a column's description")
-        cut = _Cut(_unpack(packed, int(row["raw"]), self.info.path), self.info.path)
+        packed = self._pages.read(int(row["offset"]), int(row["length"]), int(row["crc"]), "a column's description")
+        cut = Fields.of_lz4(packed, int(row["raw"]), self.info.path)
         index = ColumnIndex(cut.array(layout.PAGE, pages).tolist(), cut.array(layout.PAGE, pages).tolist())
 
         def blocks() -> Array:
@@ -265,9 +210,11 @@ class ChunkFile:
 
         A small file tells of all its series at once: thin data have many files, and are mostly asked for whole.
         """
-        numbers = self.devices().get(device)
-        if not numbers:
-            return []
+        numbers = self.row_groups().get(device)
+        if not numbers:  # a file never has a device in both kinds of groups
+            if not self.has_device(device):
+                return []
+            return self.cache.get((self.info.path, device, key), lambda: self._load_table_totals(device, key))
         if self.info.bytes <= SMALL_FILE_BYTES:
             return self.cache.get((self.info.path, "totals"), self._load_all_totals).get((device, key), [])
         return self.cache.get((self.info.path, device, key), lambda: self._load_totals(numbers, key))
@@ -282,11 +229,22 @@ class ChunkFile:
                 found.append(total_of_blocks(key[1], self.blocks(group, place, passing=True)))
         return found, TOTALS_BYTES + TOTAL_BYTES * len(found)
 
+    def _load_table_totals(self, device: str, key: SeriesKey) -> tuple[list[Total], int]:
+        totals: list[Total] = []
+        for table in self.tables((device,)):
+            rows = table.rows_of(device)
+            # Statistics of strings are counts and times only.
+            column = table.column(key, rows) if key[1] is not DataType.TEXT else _text_presence(table, key, rows)
+            total = None if column is None else total_of_points(column, table.times(rows))
+            if total is not None:
+                totals.append(total)
+        return totals, TOTALS_BYTES + TOTAL_BYTES * len(totals)
+
     def _load_all_totals(self) -> tuple[dict[tuple[str, tuple[str, DataType]], list[Total]], int]:
         """Nothing else of the groups is remembered, which would take several times as much memory."""
         found: dict[tuple[str, tuple[str, DataType]], list[Total]] = {}
         size = TOTALS_BYTES
-        for device, numbers in self.devices().items():
+        for device, numbers in self.row_groups().items():
             interruption_point()
             for number in numbers:
                 group, _ = self._load_group(number)
@@ -298,24 +256,16 @@ class ChunkFile:
         return found, size
 
     def shapes(self, device: str) -> Iterator[tuple[Collection[SeriesKey], int, int]]:
-        """(its series, rows, cells) of each row group of a device."""
-        for number in self.devices().get(device, ()):
+        """Yield (series, rows, cells) of a device for each group that has rows of it."""
+        for table in self.tables((device,)):
+            yield device_shape(table, table.rows_of(device))
+        for number in self.row_groups().get(device, ()):
             group = self.group(number)
             yield group.places, group.rows, int(group.columns["count"].sum())
 
-    def spans(self) -> Iterator[tuple[str, SeriesKey, int, int]]:
-        """(device, series, first, last time) of every series with a cell, once for each row group that has one."""
-        for device, numbers in self.devices().items():
-            for number in numbers:
-                group = self.group(number)
-                for key, place in group.places.items():
-                    column = group.columns[place]
-                    if column["count"]:
-                        yield device, key, int(column["first_time"]), int(column["last_time"])
-
     def extents(self) -> Iterator[tuple[str, int, int, int]]:
         """Yield (series path, first time, last time, points) for each column of each row group, bypassing the cache."""
-        for device, numbers in self.devices().items():
+        for device, numbers in self.row_groups().items():
             for number in numbers:
                 group, _ = self._load_group(number)
                 columns = group.columns[["first_time", "last_time", "count"]].tolist()
@@ -324,104 +274,60 @@ class ChunkFile:
                         yield f"{device}.{name}", first, last, count
 
     def device_spans(self) -> list[tuple[str, int, int, int]]:
-        """Return (device, first time, last time, rows) for each row group; reads only the file's index."""
-        devices = self.devices()
-        spans = self._groups[["first_time", "last_time", "rows"]].tolist()
-        return [(device, *spans[number]) for device, numbers in devices.items() for number in numbers]
+        """Return (device, first time, last time, rows) for each device of each group."""
+        spans = self.index.groups[["first_time", "last_time", "rows"]].tolist()
+        result = [(device, *spans[number]) for device, numbers in self.row_groups().items() for number in numbers]
+        for table in self.tables():
+            names = map(table.names.names.__getitem__, table.devices.tolist())
+            firsts, lasts = table.times(table.starts[:-1]), table.times(table.starts[1:] - 1)
+            result += zip(names, firsts.tolist(), lasts.tolist(), np.diff(table.starts).tolist(), strict=True)
+        return result
 
     def row_sources(
         self, device: str, wanted: Sequence[SeriesKey], hidden: Sequence[Ranges], low: int, high: int
-    ) -> Iterator[GroupSource]:
+    ) -> Iterator[GroupSource | DeviceSource]:
         """What has rows of some series of a device with low <= time <= high, less what is `hidden` of each."""
-        for number in self.devices().get(device, ()):
+        numbers = self.row_groups().get(device, ())
+        for number in numbers:
             first, last = self.group_times(number)
             if first <= high and last >= low:
                 source = source_of(self, number, wanted, hidden)
                 if source is not None:
                     yield source
+        for table in () if numbers else self.tables((device,), low, high):
+            rows = DeviceSource.of(table, device, wanted, hidden, low, high)
+            if rows is not None:
+                yield rows
 
     # --- pages --------------------------------------------------------------------------------------------------------
 
     def times(self, group: Group, page: int) -> Int64Array:
         """The times of a page of rows."""
-        values = self._values(DataType.INT64, group.time_pages[page], group.page_rows(page))
-        if isinstance(values, TextColumn) or len(values) != group.page_rows(page):
-            raise CorruptData(f"{self.info.path}: a page of times has {len(values)} rows")
-        return values
+        return self._pages.times(group.time_pages[page], group.page_rows(page))
 
     def some_times(self, group: Group, page: int, parts: Parts, out: Int64Array) -> None:
         """Some of the times of a page, one after another, into `out: int64[parts.cells]`."""
-        self._some(DataType.INT64, group.time_pages[page], parts, out)
+        self._pages.some_numbers(DataType.INT64, group.time_pages[page], parts, out)
 
     def some_cells(self, group: Group, place: int, kind: DataType, page: int, parts: Parts, out: Array) -> bool:
         """Some of the numbers of a page, as `some_times`; False where rows have no cell, or these are no numbers."""
         index = self.column(group, place)
         if not kind.is_numeric or index.bitmaps[page][1] or not index.pages[page][1]:
             return False
-        self._some(kind, index.pages[page], parts, out)
+        self._pages.some_numbers(kind, index.pages[page], parts, out)
         return True
-
-    def _some(self, kind: DataType, place: Place, parts: Parts, out: Array) -> None:
-        offset, length, crc, count, codec, version, _ = place
-        if count != parts.rows:
-            raise CorruptData(f"{self.info.path}: the page at {offset} has {count} cells of {parts.rows} rows")
-        key, pages = (self.info.path, offset), self.cache.pages
-        whole = None
-        if not is_cheap(out.itemsize * count, length):
-            whole = pages.get(key)
-            if whole is None and pages.is_due(key):
-                whole = self._values(kind, place, parts.rows)
-        if whole is not None and not isinstance(whole, TextColumn):
-            parts.pick(whole, out)
-            return
-        data = self._read(offset, length, crc, "a page")
-        try:
-            decode_some(kind.dtype, codec, version, data, count, parts, out)
-        except CorruptData as error:
-            raise CorruptData(f"{self.info.path}: the page at {offset}: {error}") from error
-
-    def _values(self, kind: DataType, place: Place, rows: int) -> Values:
-        """`rows`: so many cells it may have at most."""
-        offset, length, crc, count, codec, version, _ = place
-        if count > rows:
-            raise CorruptData(f"{self.info.path}: the page at {offset} has {count} cells of {rows} rows")
-        key, pages = (self.info.path, offset), self.cache.pages
-        known = pages.get(key)
-        if known is not None:
-            return known
-        data = self._read(offset, length, crc, "a page")
-        try:
-            values = decode_values(kind, codec, version, data, count)
-        except CorruptData as error:
-            raise CorruptData(f"{self.info.path}: the page at {offset}: {error}") from error
-        pages.offer(key, values, length)
-        return values
 
     def cells(self, group: Group, place: int, kind: DataType, page: int) -> Column | None:
         """The cells of one column in one page of rows; None if the page has none."""
-        index, rows = self.column(group, place), group.page_rows(page)
-        offset, length, crc, count, codec, version, _ = index.bitmaps[page]
-        if not index.pages[page][1]:
-            return None
-        values = self._values(kind, index.pages[page], rows)
-        if not length:
-            if len(values) != rows:
-                raise CorruptData(f"{self.info.path}: a page of {rows} rows has {len(values)} cells and no bitmap")
-            return Column(kind, values)
-        valid = decode_bits(codec, version, self._read(offset, length, crc, "a bitmap"), rows)
-        places = np.cumsum(valid) - 1
-        if count != len(values) or int(places[-1]) + 1 != count:
-            raise CorruptData(f"{self.info.path}: a page of {count} cells has a bitmap of {int(places[-1]) + 1}")
-        return Column(kind, values[np.maximum(places, 0)], valid)
+        index = self.column(group, place)
+        return self._pages.cells(kind, index.pages[page], index.bitmaps[page], group.page_rows(page))
 
 
-def _unpack(packed: bytes, raw: int, path: str) -> bytes:
-    if raw > INDEX_RAW_FACTOR * len(packed) + 64:
-        raise CorruptData(f"{path}: {len(packed)} bytes of index cannot hold {raw}")
-    try:
-        return bytes(lz4.block.decompress(packed, uncompressed_size=raw))
-    except lz4.block.LZ4BlockError as error:
-        raise CorruptData(f"{path}: an index cannot be unpacked: {error}") from error
+def _text_presence(table: TableGroup, key: SeriesKey, rows: slice) -> Column | None:
+    """Return a column of empty strings that has the nulls of a TEXT column."""
+    if key not in table.keys:
+        return None
+    return Column(DataType.TEXT, TextColumn.full(rows.stop - rows.start, b""), table.presence(key, rows))
 
 
 class GroupSource:
@@ -526,15 +432,10 @@ class GroupSource:
         times = self._file.times(self._group, page)
         if touched:
             columns = [
-                column if column is None or not hidden else _without(column, hidden, times)
+                column if column is None or not hidden else hidden.without(column, times)
                 for column, hidden in zip(columns, self._hidden, strict=True)
             ]
         return Table(times, columns)
-
-
-def _without(column: Column, hidden: Ranges, times: Int64Array) -> Column:
-    dead = hidden.mask(times)
-    return Column(column.type, column.values, column.mask() & ~dead) if dead.any() else column
 
 
 def source_of(

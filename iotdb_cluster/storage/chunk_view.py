@@ -10,8 +10,8 @@ import numpy as np
 from iotdb_cluster.columns import DataType, TextColumn
 from iotdb_cluster.errors import CorruptData
 from iotdb_cluster.limits import MIB
-from iotdb_cluster.storage import chunk_layout as layout
 from iotdb_cluster.storage.caches import Cache
+from iotdb_cluster.storage.chunk.table_reader import TableGroup
 from iotdb_cluster.storage.chunk_reader import ChunkFile, Group
 from iotdb_cluster.storage.codec_ids import Codec
 from iotdb_cluster.storage.durable import open_file
@@ -32,19 +32,23 @@ def chunk_facts(files: FileSystem, path: str, *, check: bool = False, blocks: bo
         size, crc = raw.size(), file_checksum(raw)
     file = ChunkFile(files, FileInfo(path, path, size, crc, NOWHERE, NOWHERE, NOWHERE, 0, 0), Cache(64 * MIB))
     try:
-        devices = file.devices()
+        devices = file.row_groups()
+        tables = file.tables()
         groups = sorted((number, device) for device, numbers in devices.items() for number in numbers)
         yield {
             "what": "file",
             "path": path,
             "bytes": size,
             "crc32c": f"{crc:08x}",
-            "version": layout.VERSION,
-            "devices": len(devices),
+            "version": file.index.version,
+            "devices": len(devices) + (len(tables[0].names) if tables else 0),
             "row_groups": len(groups),
+            "table_groups": len(tables),
         }
         for number, device in groups:
             yield from _group_facts(file, file.group(number), device, check, blocks)
+        for table in tables:
+            yield from _table_facts(table, check)
         if check:
             yield {"what": "checked", "path": path}
     finally:
@@ -93,6 +97,36 @@ def _group_facts(file: ChunkFile, group: Group, device: str, check: bool, blocks
             _check_column(file, group, at, (name, kind))
 
 
+def _table_facts(table: TableGroup, check: bool) -> Iterator[dict[str, Any]]:
+    head, names = table.head, table.names.names
+    yield {
+        "what": "table group",
+        "number": table.number,
+        "devices": len(table.devices),
+        "first_device": names[table.devices[0]],
+        "last_device": names[table.devices[-1]],
+        "rows": head.page_starts[-1],
+        "first_time": table.first_time,
+        "last_time": table.last_time,
+        "columns": len(head.columns),
+    }
+    for page, record in enumerate(head.times.tolist()):
+        yield _page_fact("times", page, record)
+    for key, number in head.columns.items():
+        name, size = key[0], int(head.values[number]["length"].sum() + head.bitmaps[number]["length"].sum())
+        yield {"what": "chunk", "measurement": name, "type": key[1].name, "cells": table.cell_count(key), "bytes": size}
+        for page, (values, bitmap) in enumerate(
+            zip(head.values[number].tolist(), head.bitmaps[number].tolist(), strict=True)
+        ):
+            yield _page_fact(name, page, values)
+            if bitmap[1]:
+                yield _page_fact(f"{name} (bitmap)", page, bitmap)
+            if check:
+                table.column(key, slice(*head.page_starts[page : page + 2]))
+    if check:
+        _check_table_times(table)
+
+
 def _page_fact(of: str, number: int, place: tuple[int, ...]) -> dict[str, Any]:
     offset, length, crc, count, codec, version, _ = place
     name = Codec(codec).name if codec in list(Codec) else str(codec)
@@ -120,6 +154,15 @@ def _statistics(kind: DataType, blocks: Any) -> dict[str, Any]:
 
 
 # --- checking ---------------------------------------------------------------------------------------------------------
+
+
+def _check_table_times(table: TableGroup) -> None:
+    times = table.times(slice(0, table.head.page_starts[-1]))
+    rising = times[1:] > times[:-1]
+    rising[table.starts[1:-1] - 1] = True
+    in_order = rising.all() and (np.diff(table.devices) > 0).all()
+    if not in_order or (int(times.min()), int(times.max())) != (table.first_time, table.last_time):
+        raise CorruptData(f"{table.pages.path}: the rows of table group {table.number} are not what the index says")
 
 
 def _check_times(file: ChunkFile, group: Group, first: int, last: int) -> None:

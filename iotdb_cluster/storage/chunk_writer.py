@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import compress
 from typing import Any
 
 import lz4.block
@@ -14,19 +15,14 @@ from iotdb_cluster.columns import Column, DataType, Int64Array, TextColumn, nati
 from iotdb_cluster.errors import SystemFault, check
 from iotdb_cluster.limits import PAGE_ROWS, STATISTICS_ROWS
 from iotdb_cluster.storage import chunk_layout as layout
+from iotdb_cluster.storage.chunk.index import encode_directory
+from iotdb_cluster.storage.chunk.table_writer import TableWriter
 from iotdb_cluster.storage.codec_ids import CODEC_VERSION, Codec, pack_nested
 from iotdb_cluster.storage.codecs import PageEncoder, encode_bits, encode_values
 from iotdb_cluster.storage.durable import SyncedWriter
 from iotdb_cluster.storage.merge import pages_of
 from iotdb_cluster.storage.number_codecs import Hints
 from iotdb_cluster.storage.segments import BLOCK, block_statistics, pack_blocks
-from iotdb_cluster.storage.small_groups import (
-    GROUPS_TOGETHER,
-    SmallGroup,
-    small_group,
-    statistics_together,
-    write_small,
-)
 from iotdb_cluster.storage.tables import Table
 from iotdb_cluster.storage.types import Position
 from iotdb_cluster.world import FileSystem
@@ -35,15 +31,21 @@ STACK_ROWS_MAX = 2_048  # columns of shorter pages have their statistics compute
 STACK_COLUMNS = 32  # ... so many at a time
 BLOCKS_LEVEL = 4  # of statistics, which are few: trials of what suits them best would cost more than their encoding
 GROUP_ROWS_MAX = 1 << 20  # rows of one row group; its description is read as a whole
+TABLE_ROWS_MAX = 1 << 22  # a table group ends with the device that reaches this; its head is read as a whole
 PAGE_BYTES_MAX = 32 << 20  # a page of rows that takes more memory ends early, and its row group with it
 WIDE_COLUMNS = 64  # row groups of more columns have pages of PAGE_ROWS at most
 Array = npt.NDArray[Any]
 
 
 class ChunkWriter:
-    """One new chunk file: groups of rows, then `finish`."""
+    """One new chunk file: row groups and table groups, then `finish`.
 
-    def __init__(self, files: FileSystem, path: str, level: int, page_rows: int) -> None:
+    Without `table_groups` the file has version 2, which nodes below cluster level 5 can read.
+    """
+
+    def __init__(self, files: FileSystem, path: str, level: int, page_rows: int, *, table_groups: bool) -> None:
+        self.table_groups = table_groups
+        self._version = layout.TABLES_VERSION if table_groups else layout.ROW_GROUPS_VERSION
         self._page_rows = page_rows
         self._out = SyncedWriter(files, path)
         self._level = level
@@ -51,12 +53,13 @@ class ChunkWriter:
         self._crc = 0
         self._devices: dict[str, int] = {}
         self._groups: list[tuple[int, int, int, int, int, int, int]] = []
-        self._small: list[SmallGroup] = []  # not written yet
-        self._append(layout.HEADER.pack(layout.MAGIC, layout.VERSION))
+        self._tables: list[tuple[layout.TableRecord, Int64Array, Int64Array]] = []
+        self._table_names: Sequence[str] = ()
+        self._append(layout.HEADER.pack(layout.MAGIC, self._version))
 
     @property
     def is_empty(self) -> bool:
-        return not self._groups and not self._small
+        return not self._groups and not self._tables
 
     @property
     def size(self) -> int:
@@ -65,7 +68,9 @@ class ChunkWriter:
     @property
     def times(self) -> tuple[int, int]:
         """(first, last) time of all rows; not of an empty file."""
-        return min(group[5] for group in self._groups), max(group[6] for group in self._groups)
+        spans = [group[5:] for group in self._groups]
+        spans += [(record.first_time, record.last_time) for record, _, _ in self._tables]
+        return min(first for first, _ in spans), max(last for _, last in spans)
 
     def _append(self, data: bytes) -> int:
         """Returns the offset."""
@@ -78,18 +83,6 @@ class ChunkWriter:
         """Write a page; returns its PAGE record."""
         return (self._append(data), len(data), crc32c(data), count, int(codec), CODEC_VERSION, 0)
 
-    def write_rows(
-        self,
-        device: str,
-        series: Sequence[tuple[str, DataType]],
-        tables: Iterable[Table],
-        low: Position,
-        high: Position,
-    ) -> None:
-        """Rows of a device, in the order of time; none, no group."""
-        for _ in self.write_pages(device, series, tables, low, high):
-            pass
-
     def write_pages(
         self,
         device: str,
@@ -98,7 +91,7 @@ class ChunkWriter:
         low: Position,
         high: Position,
     ) -> Iterator[None]:
-        """As `write_rows`, resting after each page for as long as the caller likes."""
+        """Write the rows of one device, in the order of time, as row groups. Yields after each page."""
         page_rows = self._page_rows if len(series) <= WIDE_COLUMNS else min(self._page_rows, PAGE_ROWS)
         group: GroupWriter | None = None
         for table in pages_of(tables, page_rows, PAGE_BYTES_MAX):
@@ -106,14 +99,6 @@ class ChunkWriter:
                 self._finish_group(group)
                 group = None
             if group is None:
-                few = small_group(device, series, table, (*low, *high), page_rows, STATISTICS_ROWS)
-                if few is not None:
-                    self._small.append(few)
-                    if len(self._small) >= GROUPS_TOGETHER:
-                        self._write_small()
-                    yield
-                    continue
-                self._write_small()  # groups stand in the order in which they came
                 group = GroupWriter(self, device, series, (*low, *high), self._level, page_rows)
             group.append(table)
             yield
@@ -121,22 +106,49 @@ class ChunkWriter:
             self._finish_group(group)
 
     def _finish_group(self, group: GroupWriter) -> None:
-        self._add_group(group.device, group.finish(self._append), group.rows, group.first_time, group.last_time)
-
-    def _write_small(self) -> None:
-        groups, self._small = self._small, []
-        for group, blocks in zip(groups, statistics_together(groups), strict=True):
-            head = write_small(group, blocks, self.page, self._append)
-            self._add_group(group.device, head, len(group.times), int(group.times[0]), int(group.times[-1]))
-
-    def _add_group(self, device: str, head: bytes, rows: int, first_time: int, last_time: int) -> None:
-        number = self._devices.setdefault(device, len(self._devices))
+        head = group.finish(self._append)
+        number = self._devices.setdefault(group.device, len(self._devices))
         offset = self._append(head)
-        self._groups.append((number, len(head), crc32c(head), rows, offset, first_time, last_time))
+        self._groups.append((number, len(head), crc32c(head), group.rows, offset, group.first_time, group.last_time))
+
+    def write_table(
+        self,
+        names: Sequence[str],
+        series: Sequence[tuple[str, DataType]],
+        slices: Iterable[tuple[Int64Array, Int64Array, Table]],
+    ) -> Iterator[None]:
+        """Write rows of many devices as table groups. Yields after each slice.
+
+        `names` are sorted, and the same in every call. A slice is (devices as ascending indexes into `names`, their
+        row counts, the rows).
+        """
+        check(self.table_groups, "a table group in a file of version %d", self._version)
+        self._table_names = names
+        table: TableWriter | None = None
+        for devices, counts, rows in slices:
+            if table is not None and table.rows >= TABLE_ROWS_MAX and not table.continues(int(devices[0])):
+                self._tables.append(table.finish())
+                table = None
+            table = table or TableWriter(self._append, series, self._level, self.hints)
+            table.append(devices, counts, rows)
+            yield
+        if table is not None:
+            self._tables.append(table.finish())
+
+    def _write_directory(self) -> bytes:
+        """Write the device directory; return the part of the index that describes the table groups."""
+        if not self._tables:
+            return layout.DIRECTORY.pack(0, 0, 0, 0)
+        records, devices, counts = zip(*self._tables, strict=True)
+        numbers = np.concatenate(devices)
+        used = np.bincount(numbers, minlength=len(self._table_names)) > 0
+        names = list(compress(self._table_names, used.tolist()))
+        data = encode_directory(names, (np.cumsum(used) - 1)[numbers], np.concatenate(counts), self._level)
+        head = layout.DIRECTORY.pack(len(records), self._append(data), len(data), crc32c(data))
+        return head + b"".join([layout.TABLE.pack(*record) for record in records])
 
     def finish(self) -> tuple[int, int]:
         """Write the index and sync; returns (bytes, CRC32C) of the file."""
-        self._write_small()
         names = [device.encode() for device in self._devices]
         lengths = np.array([len(name) for name in names], "<u4").tobytes()
         plain = b"".join(
@@ -145,11 +157,12 @@ class ChunkWriter:
                 lengths,
                 *names,
                 np.array(self._groups, layout.GROUP).tobytes(),
+                self._write_directory() if self.table_groups else b"",
             )
         )
         packed: bytes = lz4.block.compress(plain, store_size=False)
         offset = self._append(packed)
-        trailer = layout.TRAILER.pack(offset, len(packed), len(plain), crc32c(packed), layout.VERSION, layout.END_MAGIC)
+        trailer = layout.TRAILER.pack(offset, len(packed), len(plain), crc32c(packed), self._version, layout.END_MAGIC)
         self._append(trailer + crc32c(trailer).to_bytes(4, "little"))
         self._out.close_synced()
         return self._out.position, self._crc

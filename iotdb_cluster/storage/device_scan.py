@@ -1,17 +1,28 @@
-"""Scans the rows of many devices at once."""
+"""Scans the rows of many devices at once.
+
+Devices are read in slices: each table contributes its rows of the slice's devices, and these are merged by one sort.
+A device that has row groups, or more rows than a slice holds, is merged page by page instead.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
 import numpy as np
 
-from iotdb_cluster.columns import BoolArray, Column, Int32Array, Int64Array
+from iotdb_cluster.columns import BoolArray, Column, DataType, Int32Array, Int64Array, TextColumn, offsets_of
+from iotdb_cluster.interruption import interruption_point
+from iotdb_cluster.storage.device_table import group_starts, sort_rows
 from iotdb_cluster.storage.grouping import SeriesKey
-from iotdb_cluster.storage.reader import UnitReader
+from iotdb_cluster.storage.merge import in_batches
+from iotdb_cluster.storage.snapshot import SnapshotReader
+from iotdb_cluster.storage.table_sources import Located, Piece, Selection, file_uses, reporting, table_sources
+from iotdb_cluster.storage.tables import Table, collapse, concat_optional, finished, live_rows
 
-SLICE_CELLS = 1 << 19  # times and values that a scan holds at a time
+SLICE_CELLS = 1 << 19  # times and values that a scan holds at a time; 8 bytes of strings count as a value
+LONG_HISTORY_ROWS = 8_192  # unflushed rows from which a device's cached statistics beat a scan
 
 
 @dataclass(slots=True)
@@ -31,8 +42,22 @@ class DeviceRows:
         return len(self.times)
 
 
+class Scan(NamedTuple):
+    """What to read. Of the `presence_only` columns only `valid` is meaningful."""
+
+    readers: Sequence[SnapshotReader]
+    devices: Sequence[str]
+    located: Sequence[Located]
+    has_row_groups: BoolArray
+    wanted: Sequence[SeriesKey]
+    low: int
+    high: int
+    presence_only: Collection[SeriesKey] = ()
+    slice_cells: int = SLICE_CELLS
+
+
 def scan_devices(
-    readers: Sequence[UnitReader],
+    readers: Sequence[SnapshotReader],
     devices: Sequence[str],
     wanted: Sequence[SeriesKey],
     low: int,
@@ -47,14 +72,128 @@ def scan_devices(
     A device with more rows than a slice holds continues in the next slice. Of the columns numbered in `presence_only`,
     only `valid` is meaningful, which saves decoding their values.
     """
-    del presence_only
-    for position, device in enumerate(devices):
-        for reader in readers:
-            for rows in reader.read_device(device, wanted, low, high, True, max(1, slice_cells // (len(wanted) + 1))):
-                yield DeviceRows(np.array([position], np.int32), np.array([0, len(rows)]), rows.times, rows.columns)
+    uses = file_uses(readers, low, high)
+    sources, selection = table_sources(readers, uses, devices, wanted, low, high), Selection(devices)
+    decoded = {key for number, key in enumerate(wanted) if number not in presence_only}
+    located, has_row_groups = selection.locate(sources), selection.with_row_groups(uses)
+    scan = Scan(readers, devices, located, has_row_groups, wanted, low, high, set(wanted) - decoded, slice_cells)
+    for piece in pieces_of(scan):
+        count = len(piece.times)
+        columns = [_finished(kind, column, count) for (_, kind), column in zip(wanted, piece.columns, strict=True)]
+        times = np.ascontiguousarray(piece.times)
+        yield DeviceRows(piece.positions.astype(np.int32), offsets_of(piece.counts), times, columns)
 
 
-def has_long_history(readers: Sequence[UnitReader], devices: Sequence[str]) -> BoolArray:
+def has_long_history(readers: Sequence[SnapshotReader], devices: Sequence[str]) -> BoolArray:
     """Return for each device whether it has so many rows that `statistics_of` aggregates it faster than a scan."""
-    files = [file for reader in readers for file in reader.snapshot.files]
-    return np.array([any(device in file.devices() for file in files) for device in devices], np.bool_)
+    runs = [
+        source
+        for source in table_sources(readers, (), devices, None)
+        if source.table.starts.item(-1) * 8 >= LONG_HISTORY_ROWS * len(source.table.devices)
+    ]
+    selection, rows = Selection(devices), np.zeros(len(devices), np.int64)
+    for source, positions, indexes in selection.locate(runs):
+        rows[positions] += np.diff(source.table.starts)[indexes]
+    return selection.with_row_groups(file_uses(readers)) | (rows >= LONG_HISTORY_ROWS)
+
+
+def pieces_of(scan: Scan) -> Iterator[Piece]:
+    """Yield the merged live rows of a scan, slice by slice."""
+    complete = _complete_columns(scan)
+    read = [key for key in scan.wanted if key not in complete]
+    for begin, end, is_streamed in _slices(scan, read):
+        interruption_point()
+        if is_streamed:
+            yield from _streamed(scan, begin)
+            continue
+        pieces, distinct = [], True
+        for source, positions, indexes in scan.located:
+            first, last = positions.searchsorted((begin, end)).tolist()
+            if first < last:
+                part = slice(first, last)
+                piece = source.read(positions[part], indexes[part], read, scan.low, scan.high, scan.presence_only)
+                if piece is not None:
+                    pieces.append(piece)
+                    distinct = distinct and source.distinct
+        merged = None if not pieces else pieces[0] if len(pieces) == 1 and distinct else _merged(pieces)
+        if merged is not None and complete:
+            columns, full = iter(merged.columns), Column(DataType.BOOLEAN, np.zeros(len(merged.times), np.bool_))
+            merged.columns = [full if key in complete else next(columns) for key in scan.wanted]
+        elif merged is not None and (live := live_rows(Table(merged.times, merged.columns))) is not None:
+            merged = merged.where(live)
+        if merged is not None:
+            yield merged
+
+
+def _complete_columns(scan: Scan) -> set[SeriesKey]:
+    """Return the presence-only columns that have a value in every row, and so need not be read."""
+    if not scan.presence_only or any(source.deletions for source, _, _ in scan.located):
+        return set()
+    tables = [source.table for source, _, _ in scan.located]
+    return {
+        key
+        for key in scan.presence_only
+        if all(key in table.keys and table.cell_count(key) == table.starts.item(-1) for table in tables)
+    }
+
+
+def _slices(scan: Scan, read: Sequence[SeriesKey]) -> Iterator[tuple[int, int, bool]]:
+    """Yield ranges of device positions, and whether the range is a single device that must be streamed."""
+    decoded = [key for key in read if key not in scan.presence_only]
+    row_cells = 1 + len(decoded) + (len(scan.wanted) - len(decoded)) // 8
+    cells = np.zeros(len(scan.devices), np.int64)
+    for source, positions, indexes in scan.located:
+        begins, ends = source.table.starts[indexes], source.table.starts[indexes + 1]
+        cells[positions] += (ends - begins) * row_cells
+        before, after = source.table.text_bytes(decoded, begins), source.table.text_bytes(decoded, ends)
+        if before is not None and after is not None:
+            cells[positions] += (after - before) // 8
+    streamed = np.flatnonzero(scan.has_row_groups | (cells > scan.slice_cells)).tolist()
+    totals, begin = offsets_of(cells), 0
+    for stop in [*streamed, len(cells)]:
+        while begin < stop:
+            end = min(stop, int(totals.searchsorted(totals.item(begin) + scan.slice_cells, "right")) - 1)
+            if totals.item(end) > totals.item(begin):
+                yield begin, end, False
+            begin = end
+        if stop < len(cells):
+            yield stop, stop + 1, True
+        begin = stop + 1
+
+
+def _streamed(scan: Scan, position: int) -> Iterator[Piece]:
+    rows_max = max(1, scan.slice_cells // (len(scan.wanted) + 1))
+    for reader in scan.readers:
+        with reporting((reader,)):
+            for table in in_batches(reader.rows(scan.devices[position], scan.wanted, scan.low, scan.high), rows_max):
+                yield Piece(np.array([position]), np.array([len(table)]), table.times, table.columns, 0)
+
+
+def _merged(pieces: Sequence[Piece]) -> Piece:
+    """Merge rows by device and time; of several values for one cell, that of the highest rank wins."""
+    lengths = [len(piece.times) for piece in pieces]
+
+    def ranks() -> Int64Array:
+        return np.concatenate([np.broadcast_to(piece.ranks, len(piece.times)) for piece in pieces])
+
+    unsorted = np.concatenate([np.repeat(piece.positions, piece.counts) for piece in pieces])
+    order, owners, times, changes = sort_rows(unsorted, np.concatenate([piece.times for piece in pieces]), ranks)
+    owners = unsorted if owners is None else owners
+    columns = []
+    for parts in zip(*(piece.columns for piece in pieces), strict=True):
+        column = concat_optional(list(zip(lengths, parts, strict=True)))
+        columns.append(column if column is None or order is None else column[order])
+    rows = Table(times, columns)
+    if changes is not None:
+        rows, owners = collapse(times, columns, changes), owners[np.append(True, changes)]
+    starts = group_starts(owners)
+    return Piece(owners[starts[:-1]], np.diff(starts), rows.times, rows.columns, 0)
+
+
+def _finished(kind: DataType, column: Column | None, count: int) -> Column:
+    """Return a column of the wanted type, also for a stand-in without values."""
+    if column is not None and column.type is not kind:
+        values = TextColumn.full(count, b"") if kind is DataType.TEXT else np.broadcast_to(kind.dtype.type(0), count)
+        valid = None if column.valid is None or column.valid.all() else column.valid
+        return Column(kind, values, valid)
+    return finished(kind, column, count)

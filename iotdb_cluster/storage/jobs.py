@@ -7,19 +7,18 @@ from collections.abc import Callable, Collection, Generator, Iterator, Sequence
 from typing import NamedTuple, Protocol, TypeVar
 
 from iotdb_cluster.errors import SystemFault
-from iotdb_cluster.limits import COMPACTED_PAGE_ROWS, INT64_MAX, INT64_MIN, PAGE_ROWS
+from iotdb_cluster.limits import COMPACTED_PAGE_ROWS, PAGE_ROWS
 from iotdb_cluster.storage.caches import Cache
+from iotdb_cluster.storage.chunk.rewrite import rewrite
 from iotdb_cluster.storage.chunk_reader import ChunkFile
 from iotdb_cluster.storage.chunk_writer import ChunkWriter
 from iotdb_cluster.storage.durable import disk_faults, make_directory
 from iotdb_cluster.storage.filenames import chunk_name
-from iotdb_cluster.storage.grouping import SeriesKey, shared_groups
 from iotdb_cluster.storage.manifest import Manifest
 from iotdb_cluster.storage.memtable import Memtable
 from iotdb_cluster.storage.parts import UnitFile
 from iotdb_cluster.storage.reader import UnitReader
 from iotdb_cluster.storage.shared_files import SharedFiles
-from iotdb_cluster.storage.tables import live_rows
 from iotdb_cluster.storage.types import FileInfo, Position, StoreOptions, UnitId
 from iotdb_cluster.storage.unit import Sealed, Unit
 from iotdb_cluster.world import FileSystem
@@ -35,6 +34,8 @@ class Surroundings(Protocol):
     cache: Cache
     shared: SharedFiles
 
+    @property
+    def table_groups(self) -> bool: ...
     def flush_finished(self, unit: Unit, upto: Sealed) -> None: ...
     def compaction_finished(self, unit: Unit, old: Sequence[UnitFile], new: UnitFile | None) -> None: ...
     def discard(self, path: str) -> None: ...
@@ -58,7 +59,7 @@ def write_file(
 
     Rests with the bytes written so far, wherever `fill` rests; to close it then is to give the file up.
     """
-    writer = ChunkWriter(store.files, path, level, page_rows)
+    writer = ChunkWriter(store.files, path, level, page_rows, table_groups=store.table_groups)
     try:
         for _ in fill(writer):
             yield writer.size
@@ -202,7 +203,7 @@ class FlushJob(_FileJob):
                 self._write(
                     self._store.options.flush_level,
                     PAGE_ROWS,
-                    lambda writer: write_memtable(writer, memtable),
+                    lambda writer: write_memtable(writer, self.unit, memtable),
                     memtable.low,
                     memtable.high,
                     (0, 0),
@@ -237,26 +238,9 @@ def at_once(work: Generator[int, None, T]) -> T:
             return result
 
 
-def write_memtable(writer: ChunkWriter, memtable: Memtable) -> Iterator[None]:
-    low, high = memtable.low, memtable.high
-    if low is None:
-        return
-    for device in memtable.devices():
-        for group in memtable.flush_groups(device):
-            table = memtable.table(device, group, INT64_MAX, memtable.tombstones)
-            live = live_rows(table) if len(table) else None
-            if live is not None:
-                table = table[live]
-            if len(table):
-                writer.write_rows(device, group, [table], low, high)
-        yield
-
-
-def series_together(files: Sequence[UnitFile]) -> Iterator[tuple[str, list[SeriesKey]]]:
-    """Of each device the series in groups that are to share a time column."""
-    for device in sorted({device for file in files for device in file.devices()}):
-        for series in shared_groups([shape for file in files for shape in file.shapes(device)]):
-            yield device, series
+def write_memtable(writer: ChunkWriter, unit: UnitId, memtable: Memtable) -> Iterator[None]:
+    """Write a frozen memtable, without what its own tombstones hide."""
+    return rewrite(writer, [UnitReader.of_memtable(unit, memtable)], (memtable.low or memtable.high, memtable.high))
 
 
 class CompactionJob(SteppedWork, _FileJob):
@@ -314,8 +298,7 @@ class CompactionJob(SteppedWork, _FileJob):
             return
         infos = [file.info for file in self._inputs]
         low, high = min(info.low for info in infos), max(info.high for info in infos)
-        for device, series in series_together(self._inputs):
-            yield from writer.write_pages(device, series, reader.rows(device, series, INT64_MIN, INT64_MAX), low, high)
+        yield from rewrite(writer, [reader], (low, high))
 
     def finish(self) -> None:
         """Put the new file in the place of the old ones, or give up what is not done.

@@ -1,283 +1,113 @@
 """Points that are not in a file yet.
 
-Per device and shape (the measurements of a write) a list of the tablets as they came, and one byte buffer of packed
-rows. Whoever first reads or flushes a shape sorts it into a run; runs of like size are merged, so a shape that is
-read after each write costs n log n in all. A run keeps for each row the sequence number of its write: a view of the
-memtable as it was at some write leaves out the rows with higher ones.
+Blocks of similar shape are appended to one buffer, whichever devices they are from. The first reader, or the flush,
+sorts what has arrived into a run, and runs of similar size are merged. Each row keeps the sequence number of its write,
+so a snapshot is a number: it ignores rows with higher ones.
 
-The loop alone writes. Readers are on any thread: `_gate` guards the hand-over of what was written (a few instructions),
-`_sorting` lets one thread sort. The loop sorts little, and waits for others but a moment: its reader is given up.
+Only the event loop writes. Readers are on any thread: `_gate` guards the hand-over of new blocks (a few instructions),
+and `_sorting` lets one thread sort. A reader on the event loop is abandoned if it would sort much or wait long.
 """
 
 from __future__ import annotations
 
-import sys
 import threading
 from array import array
-from bisect import bisect_right
-from collections.abc import Collection, Iterator, Sequence
-from operator import itemgetter
+from collections.abc import Collection, Iterable, Sequence
 
 import numpy as np
 
-from iotdb_cluster.columns import (
-    Block,
-    BoolArray,
-    Column,
-    DataType,
-    Int64Array,
-    Rows,
-    Shape,
-    Tablet,
-    concat_columns,
-)
+from iotdb_cluster.columns import Block, Column, Devices, Int64Array, Rows, Shape, Tablet, shape_of
 from iotdb_cluster.errors import check
-from iotdb_cluster.interruption import Abandoned, OrderlyLock, is_brief
+from iotdb_cluster.interruption import Abandoned, OrderlyLock, interruption_point, is_brief
 from iotdb_cluster.limits import BRIEF_SORTED_MAX, INT64_MAX, INT64_MIN
-from iotdb_cluster.storage.grouping import SeriesKey, shared_groups
-from iotdb_cluster.storage.segments import Total, total_of_points
-from iotdb_cluster.storage.tables import Table, collapse, concat_optional, finished, is_ascending
+from iotdb_cluster.storage.device_names import GrowingNames
+from iotdb_cluster.storage.device_table import RowIndex, sort_rows
+from iotdb_cluster.storage.grouping import SeriesKey
+from iotdb_cluster.storage.runs import Run, Written
+from iotdb_cluster.storage.segments import Total
+from iotdb_cluster.storage.tables import Table, collapse, concat_optional
 from iotdb_cluster.storage.tombstones import Tombstone
 from iotdb_cluster.storage.types import Point, Position
 
-TABLET_OVERHEAD_BYTES = 400  # Python objects of a tablet and its columns, roughly
-DEVICE_OVERHEAD_BYTES = 600
-SERIES_OVERHEAD_BYTES = 250
-WAITING_SEARCHED_MAX = 1  # tablets that a search for the latest point goes through; more are sorted first
-JOIN_FACTOR = 2  # a run is merged with the one before it unless that has more than so many times its rows
+# Estimates of the memory that is used besides times and values.
+TABLET_OVERHEAD_BYTES = 400
+DEVICE_OVERHEAD_BYTES = 160
+SHAPE_OVERHEAD_BYTES = 600
+COLUMN_OVERHEAD_BYTES = 250
+ROW_OVERHEAD_BYTES = 16  # its sequence number, and its device or its position in a run
+
+JOIN_FACTOR = 2  # a run is merged with the one before it unless that has more than so many times its rows, ...
+JOINED_ROWS_MAX = 1 << 18  # ... or the result would take a reader too long to make
+OWN_BUFFER_ROWS_MIN = (
+    64  # a device that sends tablets of this size gets its own buffer, which rarely needs sorting, ...
+)
+OWN_BUFFERS_MAX = 256  # ... up to this many in a memtable
+WIDENING_MAX = 2  # a buffer has at most this many times the columns of its narrowest shape
+BUFFERS_TRIED_MAX = 32  # for a new shape
 
 
-class _Run:
-    """Rows sorted by (time, sequence); `distinct` if no time is there twice."""
+class _Packed:
+    """Packed rows of one shape."""
 
-    __slots__ = ("columns", "distinct", "newest", "sequences", "times", "totals")
-
-    def __init__(self, times: Int64Array, sequences: Int64Array, columns: list[Column]) -> None:
-        if not is_ascending(times):
-            if (sequences[1:] >= sequences[:-1]).all():
-                order = np.argsort(times, kind="stable")
-            else:
-                order = np.lexsort((sequences, times))
-            times, sequences = times[order], sequences[order]
-            columns = [column[order] for column in columns]
-        self.times = times
-        self.sequences = sequences
-        self.columns = columns
-        self.distinct = is_ascending(times)
-        self.newest = int(sequences.max())
-        self.totals: dict[int, Total | None] = {}  # by column, once asked for
-
-    def total(self, place: int) -> Total | None:
-        """The statistics of a column; None where it has no cell. Only of distinct times."""
-        if place not in self.totals:
-            self.totals[place] = total_of_points(self.columns[place], self.times)
-        return self.totals[place]
-
-
-def _joined(parts: Sequence[Tablet]) -> tuple[Int64Array, list[Column]]:
-    """Tablets of one shape one after another, in native byte order."""
-    times = np.concatenate([part.times for part in parts], dtype=np.int64)
-    columns = []
-    for place, kind in enumerate(parts[0].shape.types):
-        pieces = [part.columns[place] for part in parts]
-        if kind is DataType.TEXT:
-            columns.append(concat_columns(pieces))
-            continue
-        values = np.concatenate([np.asarray(piece.values) for piece in pieces], dtype=kind.dtype)
-        valid = None
-        if any(piece.valid is not None for piece in pieces):
-            valid = np.concatenate([piece.mask() for piece in pieces])
-        columns.append(Column(kind, values, valid))
-    return times, columns
-
-
-class _ShapeTable:
-    """The rows of one device that have the same measurements."""
-
-    __slots__ = ("oldest", "packed", "packed_sequences", "places", "runs", "sequences", "shape", "tablets")
-
-    def __init__(self, shape: Shape, sequence: int) -> None:
-        self.shape = shape
-        self.places = shape.places
-        self.oldest = sequence
-        self.tablets: list[Tablet] = []
-        self.sequences: list[int] = []
-        self.packed = bytearray()
-        self.packed_sequences = array("q")
-        self.runs: list[_Run] = []
-
-    def take(self) -> tuple[list[Tablet], list[int]]:
-        """What was written since the last take; the caller holds the gate."""
-        tablets, sequences = self.tablets, self.sequences
-        if tablets:
-            self.tablets, self.sequences = [], []
-        return tablets, sequences
-
-    def take_packed(self) -> tuple[bytearray, array[int]]:
-        packed, sequences = self.packed, self.packed_sequences
-        if packed:
-            self.packed, self.packed_sequences = bytearray(), array("q")
-        return packed, sequences
-
-    def sort(self, gate: threading.Lock) -> list[_Run]:
-        """All rows as runs; the caller holds the sorting lock. Raises Abandoned where it is much, on the event loop."""
-        rows_max = sys.maxsize
-        if is_brief():
-            rows_max = BRIEF_SORTED_MAX // len(self.shape.types)
-            if self._waiting(gate) > rows_max:
-                raise Abandoned
-        with gate:
-            tablets, numbers = self.take()
-            packed, packed_numbers = self.take_packed()
-        if packed:
-            tablets = [*tablets, Rows("", self.shape, packed).to_tablet()]
-        if tablets:
-            lengths = [len(tablet) for tablet in tablets[: len(numbers)]]
-            sequences = np.repeat(np.array(numbers, np.int64), lengths)
-            if packed:
-                sequences = np.concatenate([sequences, np.frombuffer(packed_numbers, np.int64)])
-            self.runs.append(_Run(*_merge_arguments(tablets, sequences)))
-            self._join_runs(rows_max)
-        return list(self.runs)
-
-    def _join_runs(self, rows_max: int) -> None:
-        """The last ones, as long as the one before them is not much larger than they are together.
-
-        Never more than `rows_max` rows.
-        """
-        begin = len(self.runs) - 1
-        rows = len(self.runs[begin].times)
-        while begin > 0 and len(self.runs[begin - 1].times) <= min(JOIN_FACTOR * rows, rows_max - rows):
-            begin -= 1
-            rows += len(self.runs[begin].times)
-        some = self.runs[begin:]
-        if len(some) > 1:
-            self.runs[begin:] = [
-                _Run(
-                    np.concatenate([run.times for run in some]),
-                    np.concatenate([run.sequences for run in some]),
-                    [concat_columns(columns) for columns in zip(*(run.columns for run in some), strict=True)],
-                )
-            ]
-
-    def add_all(self, other: _ShapeTable) -> None:
-        """What another one holds of other times; the caller holds that one's locks."""
-        self.tablets += other.tablets
-        self.sequences += other.sequences
-        if other.packed:
-            self.packed += other.packed
-            self.packed_sequences += other.packed_sequences
-        if other.runs:
-            self.runs += other.runs
-
-    def times(self) -> list[Int64Array]:
-        """Of all rows, in pieces; the caller holds both locks."""
-        found = [tablet.times for tablet in self.tablets]
-        if self.runs:
-            found += [run.times for run in self.runs]
-        if self.packed:
-            found.append(np.frombuffer(bytes(self.packed), self.shape.row_dtype)["time"])
-        return found
-
-    def has_cells(self, gate: threading.Lock, place: int, limit: int) -> bool:
-        """Whether column `place` got any cell up to sequence number `limit`; the caller holds the sorting lock."""
-        with gate:
-            if self.packed and self.packed_sequences[0] <= limit:
-                return True
-            tablets, sequences = list(self.tablets), list(self.sequences)
-        for tablet, sequence in zip(tablets, sequences, strict=True):
-            if sequence <= limit and _any_cell(tablet.columns[place]):
-                return True
-        for run in self.runs:
-            column = run.columns[place]
-            if _any_cell(column if run.newest <= limit else column[run.sequences <= limit]):
-                return True
-        return False
-
-    def latest(self, gate: threading.Lock, place: int, after: int, limit: int) -> tuple[int, int, Column] | None:
-        """(time, sequence, its one cell) of the latest cell of column `place` among the writes after < number <= limit.
-
-        The caller holds the sorting lock, so that nothing goes from the waiting ones to the runs meanwhile.
-        """
-        if len(self.tablets) > WAITING_SEARCHED_MAX:
-            self.sort(gate)
-        with gate:
-            begin, end = bisect_right(self.sequences, after), bisect_right(self.sequences, limit)
-            tablets, numbers = self.tablets[begin:end], self.sequences[begin:end]
-            first, last = bisect_right(self.packed_sequences, after), bisect_right(self.packed_sequences, limit)
-            width = self.shape.row_bytes if first < last else 0
-            packed = bytes(self.packed[first * width : last * width])
-            packed_numbers = self.packed_sequences[first:last]
-        found: list[tuple[int, int, Column]] = []
-        for run in self.runs:
-            if run.newest <= after:
-                continue
-            column, newest = run.columns[place], int(run.sequences[-1])
-            if after < newest <= limit and (column.valid is None or column.valid[-1]):
-                found.append((int(run.times[-1]), newest, column[len(run.times) - 1 :]))
-            else:
-                there = np.flatnonzero((run.sequences > after) & (run.sequences <= limit) & column.mask())
-                if len(there):
-                    row = int(there[-1])
-                    found.append((int(run.times[row]), int(run.sequences[row]), column[row : row + 1]))
-        for tablet, number in zip(tablets, numbers, strict=True):
-            row = _latest_row(tablet, place)
-            if row >= 0:
-                found.append((int(tablet.times[row]), number, tablet.columns[place][row : row + 1]))
-        if packed:
-            rows = Rows("", self.shape, packed).to_tablet()
-            row = _latest_row(rows, place)
-            found.append((int(rows.times[row]), packed_numbers[row], rows.columns[place][row : row + 1]))
-        return max(found, key=itemgetter(0, 1), default=None)
-
-    def size(self, gate: threading.Lock) -> int:
-        """How many rows."""
-        return self._waiting(gate) + sum(len(run.times) for run in self.runs)
-
-    def _waiting(self, gate: threading.Lock) -> int:
-        """How many rows are in no run yet."""
-        with gate:
-            return sum(map(len, self.tablets)) + len(self.packed_sequences)
-
-
-def _latest_row(tablet: Tablet, place: int) -> int:
-    """The row of the latest cell, of equal times the last one; -1 where there is none."""
-    times, valid = tablet.times, tablet.columns[place].valid
-    if len(times) and (valid is None or valid[-1]) and times[-1] == times.max():
-        return len(times) - 1
-    there = np.arange(len(times)) if valid is None else np.flatnonzero(valid)
-    if not len(there):
-        return -1
-    some = times[there]
-    return int(there[np.flatnonzero(some == some.max())[-1]])
-
-
-def _any_cell(column: Column) -> bool:
-    return len(column) > 0 if column.valid is None else bool(column.valid.any())
-
-
-class _Device:
-    """What was written of one device: its shapes, and in which of them each series is."""
-
-    __slots__ = ("latest", "newest", "shapes", "tables")
+    __slots__ = ("data", "devices", "sequences")
 
     def __init__(self) -> None:
-        self.newest = 0  # sequence number of the last write ...
-        self.latest: _ShapeTable | None = None  # ... and where it went
-        self.shapes: dict[Shape, _ShapeTable] = {}
-        self.tables: dict[SeriesKey, list[_ShapeTable]] = {}
+        self.data = bytearray()
+        self.devices = array("q")
+        self.sequences = array("q")
 
-    def add(self, shape: Shape, sequence: int) -> _ShapeTable:
-        """A new shape; the caller holds the gate."""
-        table = self.shapes[shape] = _ShapeTable(shape, sequence)
-        for key in table.places:
-            self.tables.setdefault(key, []).append(table)
-        return table
+    def written(self, shape: Shape) -> Written:
+        devices, sequences = np.frombuffer(self.devices, np.int64), np.frombuffer(self.sequences, np.int64)
+        return Written(Rows("", shape, self.data).to_tablet(), devices, sequences)
 
 
-def _merge_arguments(tablets: Sequence[Tablet], sequences: Int64Array) -> tuple[Int64Array, Int64Array, list[Column]]:
-    times, columns = _joined(tablets)
-    return times, sequences, columns
+class _Buffer:
+    """Rows of similar shapes. `device` is set for as long as all rows are from that device."""
+
+    __slots__ = ("device", "keys", "narrowest", "newest", "oldest", "packed", "runs", "tablets", "unsorted")
+
+    def __init__(self, shape: Shape, device: int | None, sequence: int) -> None:
+        self.keys = dict.fromkeys(shape.places)
+        self.narrowest = len(shape)
+        self.device = device
+        self.oldest = self.newest = sequence
+        self.tablets: list[Written] = []
+        self.packed: dict[Shape, _Packed] = {}
+        self.unsorted = 0  # rows in `tablets` and `packed`
+        self.runs: list[Run] = []  # replaced, never modified
+
+    def accepts(self, shape: Shape) -> bool:
+        """Whether adding the shape would leave most cells of every row in use."""
+        width = len(self.keys) + sum(key not in self.keys for key in shape.places)
+        return width <= WIDENING_MAX * min(self.narrowest, len(shape))
+
+    def sort(self, names: GrowingNames, gate: threading.Lock) -> list[Run]:
+        """Return all rows as runs; the caller holds the sorting lock."""
+        if not self.unsorted:
+            return self.runs
+        rows_max = JOINED_ROWS_MAX
+        if is_brief():
+            rows_max = BRIEF_SORTED_MAX // (len(self.keys) + (0 if self.device is not None else 8))
+            if self.unsorted > rows_max:
+                raise Abandoned
+        with gate:
+            tablets, packed, count = self.tablets, self.packed, self.unsorted
+            self.tablets, self.packed, self.unsorted = [], {}, 0
+        written = tablets + [rows.written(shape) for shape, rows in packed.items()]
+        try:
+            runs = self.runs = [*self.runs, Run.of(names, written)]
+        except MemoryError:  # the query fails, but the rows must reach the flush
+            with gate:
+                self.tablets += written
+                self.unsorted += count
+            raise
+        begin, rows = len(runs) - 1, len(runs[-1])
+        while begin > 0 and len(runs[begin - 1]) <= min(JOIN_FACTOR * rows, rows_max - rows):
+            begin -= 1
+            rows += len(runs[begin])
+        if begin < len(runs) - 1:
+            self.runs = [*runs[:begin], Run.joined(runs[begin:])]
+        return self.runs
 
 
 class Memtable:
@@ -289,32 +119,40 @@ class Memtable:
         self.bytes = 0
         self.pins = 0  # readers; Store alone changes it
         self.tombstones: list[Tombstone] = []
-        self._devices: dict[str, _Device] = {}
+        self.names = GrowingNames()
+        # For writes:
+        self._by_shape: dict[Shape, _Buffer] = {}
+        self._by_key: dict[SeriesKey, list[_Buffer]] = {}
+        self._own: dict[tuple[int, Shape], _Buffer] = {}
+        # For reads; each buffer is in one of them:
+        self._of_device: dict[int, list[_Buffer]] = {}
+        self._of_many: dict[SeriesKey, list[_Buffer]] = {}
         self._gate = threading.Lock()
         self._sorting = OrderlyLock()
 
     @classmethod
     def joined(cls, others: Sequence[Memtable]) -> tuple[Memtable, list[list[Int64Array]]]:
-        """What several frozen ones of disjoint times hold, tombstones apart: to be written together.
+        """Combine frozen memtables of disjoint times, without their tombstones, to write them into one file.
 
-        And the times of all rows of each, in pieces and in any order.
+        Also returns the times of all rows of each, in pieces and in any order.
         """
-        found, times = cls(), []
+        combined, times = cls(), []
         for other in others:
             if other.low is not None:
-                found.low = other.low if found.low is None else min(found.low, other.low)
-            found.high = max(found.high, other.high)
-            pieces: list[Int64Array] = []
-            with other._sorting, other._gate:
-                for name, device in other._devices.items():
-                    mine = found._devices.get(name)
-                    if mine is None:
-                        mine = found._devices[name] = _Device()
-                    for shape, table in device.shapes.items():
-                        (mine.shapes.get(shape) or mine.add(shape, table.oldest)).add_all(table)
-                        pieces += table.times()
-            times.append(pieces)
-        return found, times
+                combined.low = other.low if combined.low is None else min(combined.low, other.low)
+            combined.high = max(combined.high, other.high)
+            runs = other.runs()
+            numbers = combined.names.add_all(other.names.names)
+            for run in runs:
+                keys, rows = list(run.keys), slice(0, len(run))
+                shape = shape_of(tuple(name for name, _ in keys), tuple(kind for _, kind in keys))
+                columns = [column for key in keys if (column := run.column(key, rows)) is not None]
+                devices = np.repeat(numbers[run.devices], np.diff(run.starts))
+                buffer = combined._shared_buffer(shape, None, 0)
+                buffer.tablets.append(Written(Tablet("", shape, run.all_times, columns), devices, run.all_sequences))
+                buffer.unsorted += len(run)
+            times.append([run.all_times for run in runs])
+        return combined, times
 
     @property
     def is_empty(self) -> bool:
@@ -322,7 +160,9 @@ class Memtable:
 
     @property
     def has_rows(self) -> bool:
-        return bool(self._devices)
+        return bool(self.names.names)
+
+    # --- writing ------------------------------------------------------------------------------------------------------
 
     def touch(self, position: Position) -> None:
         """Note that something was written at a position."""
@@ -338,99 +178,158 @@ class Memtable:
     def write(self, position: Position, blocks: Sequence[Block], sequence: int) -> int:
         """Attach blocks, the i-th under the number sequence + i; returns the bytes they pin."""
         self.touch(position)
-        before = self.bytes
+        before, known_devices = self.bytes, len(self.names.names)
         with self._gate:
             for number, block in enumerate(blocks, sequence):
-                if len(block) > 0:
-                    self._attach(block, number)
+                count = len(block)
+                if count:
+                    self._attach(block, count, number)
+        self.bytes += DEVICE_OVERHEAD_BYTES * (len(self.names.names) - known_devices)
         return self.bytes - before
 
-    def _attach(self, block: Block, sequence: int) -> None:
-        device = self._devices.get(block.device)
-        if device is None:
-            device = self._devices[block.device] = _Device()
-            self.bytes += DEVICE_OVERHEAD_BYTES
-        device.newest = sequence
-        shape, table = block.shape, device.latest
-        if table is None or table.shape is not shape:
-            table = device.shapes.get(shape)
-            if table is None:
-                table = device.add(shape, sequence)
-                self.bytes += DEVICE_OVERHEAD_BYTES + SERIES_OVERHEAD_BYTES * len(shape)
-            device.latest = table
+    def _attach(self, block: Block, count: int, sequence: int) -> None:
+        shape, devices = block.shape, self._numbers(block.device, count)
+        device = devices if isinstance(devices, int) else None
+        buffer = (
+            self._own_buffer(shape, device, sequence) if device is not None and count >= OWN_BUFFER_ROWS_MIN else None
+        )
+        if buffer is None:
+            buffer = self._shared_buffer(shape, device, sequence)
+        buffer.newest = sequence
         if isinstance(block, Rows):
-            size = len(block.packed)
-            count, rest = divmod(size, shape.row_bytes)
-            check(not rest, "packed rows of %d bytes", size)
-            table.packed += block.packed
-            table.packed_sequences.extend((sequence,) * count)
-            self.bytes += size + 8 * count
-            return
-        table.tablets.append(block)
-        table.sequences.append(sequence)
-        self.bytes += TABLET_OVERHEAD_BYTES + 16 * len(block)
-        for column in block.columns:
-            self.bytes += column.values.nbytes + (0 if column.valid is None else len(column.valid))
+            check(len(block.packed) == count * shape.row_bytes, "packed rows of %d bytes", len(block.packed))
+            packed = buffer.packed.get(shape)
+            if packed is None:
+                packed = buffer.packed[shape] = _Packed()
+            packed.data += block.packed
+            if isinstance(devices, int):
+                packed.devices.extend((devices,) * count)
+                packed.sequences.extend((sequence,) * count)
+            else:
+                packed.devices.frombytes(devices.tobytes())
+                packed.sequences.frombytes(np.full(count, sequence).tobytes())
+            self.bytes += len(block.packed) + ROW_OVERHEAD_BYTES * count
+        else:
+            buffer.tablets.append(Written(block, devices, sequence))
+            self.bytes += TABLET_OVERHEAD_BYTES + (ROW_OVERHEAD_BYTES + (0 if device is not None else 8)) * count
+            for column in block.columns:
+                self.bytes += column.values.nbytes + (0 if column.valid is None else count)
+        buffer.unsorted += count
+
+    def _numbers(self, device: str | Devices, count: int) -> int | Int64Array:
+        if isinstance(device, str):
+            return self.names.add(device)
+        numbers = self.names.add_all(device.names)
+        numbers = numbers if device.index is None else numbers[device.index]
+        check(len(numbers) == count, "a block of %d rows names devices for %d", count, len(numbers))
+        return numbers
+
+    def _own_buffer(self, shape: Shape, device: int, sequence: int) -> _Buffer | None:
+        buffer = self._own.get((device, shape))
+        if buffer is None and len(self._own) < OWN_BUFFERS_MAX:
+            buffer = self._own[device, shape] = _Buffer(shape, device, sequence)
+            self._of_device.setdefault(device, []).append(buffer)
+            self.bytes += SHAPE_OVERHEAD_BYTES + COLUMN_OVERHEAD_BYTES * len(shape)
+        return buffer
+
+    def _shared_buffer(self, shape: Shape, device: int | None, sequence: int) -> _Buffer:
+        buffer = self._by_shape.get(shape)
+        if buffer is None:
+            buffer = self._by_shape[shape] = self._buffer_for(shape, device, sequence)
+            self.bytes += SHAPE_OVERHEAD_BYTES + COLUMN_OVERHEAD_BYTES * len(shape)
+        if buffer.device is not None and buffer.device != device:
+            self._of_device[buffer.device].remove(buffer)
+            buffer.device = None
+            self._index(self._of_many, buffer, buffer.keys)
+        return buffer
+
+    def _buffer_for(self, shape: Shape, device: int | None, sequence: int) -> _Buffer:
+        """Find a buffer that can take a new shape and widen it, or make one."""
+        related = next(filter(None, map(self._by_key.get, shape.places)), [])
+        buffer = next((buffer for buffer in related[-BUFFERS_TRIED_MAX:] if buffer.accepts(shape)), None)
+        if buffer is None:
+            buffer, added = _Buffer(shape, device, sequence), list(shape.places)
+            if device is not None:
+                self._of_device.setdefault(device, []).append(buffer)
+        else:
+            added = [key for key in shape.places if key not in buffer.keys]
+            buffer.keys = buffer.keys | dict.fromkeys(added)
+            buffer.narrowest = min(buffer.narrowest, len(shape))
+        self._index(self._by_key, buffer, added)
+        if buffer.device is None:
+            self._index(self._of_many, buffer, added)
+        return buffer
+
+    @staticmethod
+    def _index(index: dict[SeriesKey, list[_Buffer]], buffer: _Buffer, keys: Iterable[SeriesKey]) -> None:
+        for key in keys:
+            index.setdefault(key, []).append(buffer)
 
     # --- reading ------------------------------------------------------------------------------------------------------
 
-    def devices(self) -> list[str]:
-        with self._gate:
-            return sorted(self._devices)
+    def runs(
+        self, wanted: Collection[SeriesKey] | None = None, devices: Sequence[str] | None = None, limit: int = INT64_MAX
+    ) -> list[Run]:
+        """Return the runs that may hold any of these columns of these devices (None: all) up to sequence `limit`."""
+        numbers: Iterable[int] | None = None
+        if devices is not None and len(devices) < len(self._of_device):
+            numbers = map(self.names.find, devices)
+        return self._runs(wanted, numbers, -1, limit)
 
-    def series(self, device: str, limit: int) -> list[SeriesKey]:
-        """What was written of a device up to sequence number `limit`, with at least one cell; tombstones apart."""
+    def _runs(
+        self, wanted: Collection[SeriesKey] | None, devices: Iterable[int] | None, after: int, limit: int
+    ) -> list[Run]:
         with self._gate:
-            found = self._devices.get(device)
-            series = [(key, list(tables)) for key, tables in found.tables.items()] if found is not None else []
-        with self._sorting:
-            return sorted(
-                key
-                for key, tables in series
-                if any(
-                    table.oldest <= limit and table.has_cells(self._gate, table.places[key], limit) for table in tables
-                )
-            )
+            buffers = {
+                buffer: None
+                for key in (self._of_many if wanted is None else wanted)
+                for buffer in self._of_many.get(key, ())
+            }
+            for device in self._of_device if devices is None else devices:
+                for buffer in self._of_device.get(device, ()):
+                    if wanted is None or not buffer.keys.keys().isdisjoint(wanted):
+                        buffers[buffer] = None
+        runs: list[Run] = []
+        for buffer in buffers:
+            if buffer.oldest <= limit and buffer.newest > after:
+                if buffer.unsorted:
+                    interruption_point()
+                with self._sorting:
+                    runs += buffer.sort(self.names, self._gate)
+        return runs
+
+    def device_runs(
+        self, device: str, wanted: Collection[SeriesKey] | None, limit: int, after: int = -1
+    ) -> list[tuple[Run, slice]]:
+        """Return the runs that have rows of a device, with those rows; the arguments only rule runs out."""
+        number = self.names.find(device)
+        if number < 0:
+            return []
+        runs = self._runs(wanted, (number,), after, limit)
+        return [(run, rows) for run in runs if run.newest > after and (rows := run.rows_of(number)) is not None]
 
     def latest(self, device: str, key: SeriesKey, after: int, limit: int) -> Point | None:
-        """The latest point of a series among the writes after < sequence number <= limit; tombstones apart."""
-        with self._gate:
-            found = self._devices.get(device)
-            if found is None or found.newest <= after:
-                return None
-        with self._sorting:
-            cells = [
-                cell
-                for table in self._tables(device, [key], limit)
-                if (cell := table.latest(self._gate, table.places[key], after, limit)) is not None
-            ]
-        if not cells:
-            return None
-        time, _, column = max(cells, key=itemgetter(0, 1))
-        return time, finished(key[1], column, 1).values.tolist()[0]
+        """Return the latest point of a series among the writes after < sequence <= limit, ignoring tombstones."""
+        best: tuple[int, int, Run, int] | None = None
+        for run, rows in self.device_runs(device, (key,), limit, after):
+            row = _latest_row(run, rows, key, after, limit)
+            if row >= 0:
+                time, sequence = run.all_times.item(row), run.all_sequences.item(row)
+                if best is None or (time, sequence) > best[:2]:
+                    best = time, sequence, run, row
+        column = None if best is None else best[2].column(key, slice(best[3], best[3] + 1))
+        return None if best is None or column is None else (best[0], column.values.tolist()[0])
 
     def totals(self, device: str, key: SeriesKey, limit: int) -> list[Total] | None:
-        """What it has of a series up to sequence number `limit`; None where that takes a look at rows."""
-        found: list[Total] = []
-        for table in self._tables(device, [key], limit):
-            with self._sorting:
-                runs = table.sort(self._gate)
-            for run in runs:
-                if run.newest > limit or not run.distinct:
-                    return None
-                total = run.total(table.places[key])
-                if total is not None:
-                    found.append(total)
-        return found
-
-    def _tables(self, device: str, wanted: Sequence[SeriesKey], limit: int) -> list[_ShapeTable]:
-        """Those that hold any of the series, each once."""
-        with self._gate:
-            found = self._devices.get(device)
-            if found is None:
-                return []
-            tables = dict.fromkeys(table for key in wanted for table in found.tables.get(key, ()))
-        return [table for table in tables if table.oldest <= limit]
+        """Return the statistics of a series up to sequence `limit`; None if its rows must be merged for that."""
+        totals: list[Total] = []
+        for run, rows in self.device_runs(device, (key,), limit):
+            if run.newest > limit or not run.distinct:
+                return None
+            total = run.total(key, rows)
+            if total is not None:
+                totals.append(total)
+        return totals
 
     def table(
         self,
@@ -441,73 +340,71 @@ class Memtable:
         low: int = INT64_MIN,
         high: int = INT64_MAX,
     ) -> Table:
-        """The rows of some series as they are after the writes up to sequence number `limit`.
+        """Return the rows of some series of a device as they are after the writes up to sequence `limit`.
 
-        `tombstones` are those up to `limit`; rows may come without any cell.
+        `tombstones` are those up to `limit`. Rows may come without any cell.
         """
-        parts: list[tuple[Int64Array, Int64Array, list[Column | None]]] = []
-        distinct = True
-        for table in self._tables(device, wanted, limit):
-            with self._sorting:
-                runs = table.sort(self._gate)
-            for run in runs:
-                part = _part_of(run, [table.places.get(key) for key in wanted], limit, low, high)
-                if len(part[0]):
-                    parts.append(part)
-                    distinct = distinct and run.distinct
+        runs = self.device_runs(device, wanted, limit)
+        parts = [(run, index) for run, rows in runs if (index := _visible(run, rows, limit, low, high)) is not None]
         if not parts:
             return Table(np.empty(0, np.int64), [None] * len(wanted))
-        times, sequences, columns = _concat_parts(parts)
-        if len(parts) > 1 and not is_ascending(times):
-            order = np.lexsort((sequences, times))
-            times, sequences = times[order], sequences[order]
-            columns = [None if column is None else column[order] for column in columns]
+        if len(parts) == 1:
+            ((run, index),) = parts
+            times, sequences, distinct = run.times(index), run.sequences(index), run.distinct
+            columns = [run.column(key, index) for key in wanted]
+        else:
+            times, sequences, columns = _merged(parts, wanted)
             distinct = False
-        elif len(parts) > 1:
-            distinct = True
-        columns = [
-            column if column is None else _without_deleted(f"{device}.{name}", column, times, sequences, tombstones)
-            for column, (name, _) in zip(columns, wanted, strict=True)
-        ]
+        if tombstones:
+            columns = [
+                column if column is None else _without_deleted(f"{device}.{name}", column, times, sequences, tombstones)
+                for column, (name, _) in zip(columns, wanted, strict=True)
+            ]
         return Table(times, columns) if distinct else collapse(times, columns)
 
-    def flush_groups(self, device: str) -> Iterator[list[SeriesKey]]:
-        """The series of a device in groups that are to share a time column in a file."""
-        shapes = self._devices[device].shapes
-        if len(shapes) == 1:
-            return iter([list(table.places) for table in shapes.values()])
-        parts: list[tuple[Collection[SeriesKey], int, int]] = []
-        for table in shapes.values():
-            rows = table.size(self._gate)
-            parts.append((table.places, rows, rows * len(table.places)))
-        return shared_groups(parts)
+
+def _latest_row(run: Run, rows: slice, key: SeriesKey, after: int, limit: int) -> int:
+    """Return the last of a device's rows with a value that was written in the range of sequence numbers, or -1."""
+    if key not in run.keys:
+        return -1
+    last = slice(rows.stop - 1, rows.stop)
+    if after < run.all_sequences.item(last.start) <= limit and ((valid := run.presence(key, last)) is None or valid[0]):
+        return int(last.start)
+    sequences, valid = run.sequences(rows), run.presence(key, rows)
+    eligible = np.flatnonzero((sequences > after) & (sequences <= limit) & (True if valid is None else valid))
+    return int(rows.start + eligible[-1]) if len(eligible) else -1
 
 
-def _part_of(
-    run: _Run, places: Sequence[int | None], limit: int, low: int, high: int
+def _visible(run: Run, rows: slice, limit: int, low: int, high: int) -> RowIndex | None:
+    """Return those of a device's rows that are in the time range and the snapshot; None if there are none."""
+    if low > run.first_time or high < run.last_time:
+        times = run.all_times[rows]
+        begin, end = int(times.searchsorted(low, "left")), int(times.searchsorted(high, "right"))
+        if begin >= end:
+            return None
+        rows = slice(rows.start + begin, rows.start + end)
+    if run.newest <= limit:
+        return rows
+    index = np.flatnonzero(run.sequences(rows) <= limit) + rows.start
+    return index if len(index) else None
+
+
+def _merged(
+    parts: Sequence[tuple[Run, RowIndex]], wanted: Sequence[SeriesKey]
 ) -> tuple[Int64Array, Int64Array, list[Column | None]]:
-    if low == INT64_MIN and high == INT64_MAX and run.newest <= limit:
-        return run.times, run.sequences, [None if place is None else run.columns[place] for place in places]
-    begin = int(np.searchsorted(run.times, low, "left"))
-    end = int(np.searchsorted(run.times, high, "right"))
-    index: slice | BoolArray = slice(begin, end)
-    if run.newest > limit:
-        seen = np.zeros(len(run.times), np.bool_)
-        seen[begin:end] = run.sequences[begin:end] <= limit
-        index = seen
-    columns = [None if place is None else run.columns[place][index] for place in places]
-    return run.times[index], run.sequences[index], columns
-
-
-def _concat_parts(
-    parts: Sequence[tuple[Int64Array, Int64Array, list[Column | None]]],
-) -> tuple[Int64Array, Int64Array, list[Column | None]]:
-    if len(parts) == 1:
-        return parts[0]
+    """Return times, sequence numbers and columns of a device's rows in several runs, sorted by time and sequence."""
+    pieces = [run.times(index) for run, index in parts]
+    sequences = np.concatenate([run.sequences(index) for run, index in parts])
     columns = [
-        concat_optional([(len(times), columns[at]) for times, _, columns in parts]) for at in range(len(parts[0][2]))
+        concat_optional(
+            [(len(times), run.column(key, index)) for times, (run, index) in zip(pieces, parts, strict=True)]
+        )
+        for key in wanted
     ]
-    return np.concatenate([part[0] for part in parts]), np.concatenate([part[1] for part in parts]), columns
+    order, _, times, _ = sort_rows(None, np.concatenate(pieces), lambda: sequences)
+    if order is None:
+        return times, sequences, columns
+    return times, sequences[order], [None if column is None else column[order] for column in columns]
 
 
 def _without_deleted(

@@ -56,7 +56,7 @@ class SharedFile:
 
     def blocks(self, device: str, key: SeriesKey) -> Array:
         """BLOCK[p]: all that each part has of a series, with a count of 0 where it has nothing."""
-        if device not in self.file.devices():
+        if not self.file.has_device(device):
             return np.zeros(len(self.bounds()[0]), BLOCK)
         name = (self.file.info.path, "parts", device, key, len(self._spans))
         return self.file.cache.get(name, lambda: self._load_blocks(device, key))
@@ -103,24 +103,17 @@ class FilePart:
         """See `ChunkFile.verify`."""
         self.shared.file.verify()
 
-    def devices(self) -> Collection[str]:
-        """Those of the whole file: this part may have no row of some."""
-        return self.shared.file.devices()
+    def has_device(self, device: str) -> bool:
+        """Whether the whole file has the device: this part may have no row of it."""
+        return self.shared.file.has_device(device)
 
     def last_span(self, device: str) -> tuple[int, int] | None:
         """See `ChunkFile.last_span`; of all devices together."""
-        return (self.info.first_time, self.info.last_time) if device in self.devices() else None
+        return (self.info.first_time, self.info.last_time) if self.has_device(device) else None
 
     def shapes(self, device: str) -> Iterator[tuple[Collection[SeriesKey], int, int]]:
         """See `ChunkFile.shapes`; of the whole file, which is alike."""
         return self.shared.file.shapes(device)
-
-    def spans(self) -> Iterator[tuple[str, SeriesKey, int, int]]:
-        """See `ChunkFile.spans`."""
-        for device in self.shared.file.devices():
-            for key in {key for keys, _, _ in self.shapes(device) for key in keys}:
-                for total in self.totals(device, key):
-                    yield device, key, total.first_time, total.last_time
 
     def totals(self, device: str, key: tuple[str, DataType]) -> list[Total]:
         """See `ChunkFile.totals`."""

@@ -2,43 +2,30 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
-from hashlib import blake2b
 from itertools import pairwise
 from operator import itemgetter
 
 import numpy as np
 
-from iotdb_cluster.columns import DataType, Int64Array, RowBatch, TextColumn, Values
+from iotdb_cluster.columns import DataType, Int64Array, RowBatch, Values
 from iotdb_cluster.errors import CorruptData, check
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN, SCAN_BATCH_ROWS
 from iotdb_cluster.storage.chunk_reader import GroupSource
+from iotdb_cluster.storage.digest import digest_of, series_of
 from iotdb_cluster.storage.grouping import SeriesKey
 from iotdb_cluster.storage.last_cache import LastCache, LastPoint
 from iotdb_cluster.storage.memtable import Memtable
 from iotdb_cluster.storage.merge import MemorySource, Source, in_batches, merged
 from iotdb_cluster.storage.parts import FilePart, UnitFile, whole_file
-from iotdb_cluster.storage.segments import Total, to_bits
+from iotdb_cluster.storage.segments import Total
 from iotdb_cluster.storage.series_statistics import statistics_of
+from iotdb_cluster.storage.snapshot import Snapshot
 from iotdb_cluster.storage.tables import Table, finished, live_rows
-from iotdb_cluster.storage.tombstones import NOTHING_DELETED, Ranges, Tombstone, ranges_of
+from iotdb_cluster.storage.tombstones import NOTHING_DELETED, Ranges, ranges_of
 from iotdb_cluster.storage.types import Point, Statistics, UnitId
 from iotdb_cluster.storage.windows import BlockSource, StoredBlocks
-
-
-@dataclass(frozen=True, slots=True)
-class Snapshot:
-    """What a unit consists of at one moment; each part from the earliest writes to the latest."""
-
-    unit: UnitId
-    files: tuple[UnitFile, ...]
-    memtables: tuple[Memtable, ...]
-    tombstones: tuple[Tombstone, ...]
-    sequence: int  # of the last write that belongs to it
-    settled: int  # ... of the last one that is not in these memtables, or of the last deletion
-    number: int  # of the unit in the running program
 
 
 class UnitReader:
@@ -56,6 +43,13 @@ class UnitReader:
         self._on_corrupt = on_corrupt
         self._last_points = last_points
         self._closed = False
+        self.met_corruption = False
+
+    @classmethod
+    def of_memtable(cls, unit: UnitId, memtable: Memtable) -> UnitReader:
+        """Return a reader of one frozen memtable, which pins nothing."""
+        snapshot = Snapshot(unit, (), (memtable,), tuple(memtable.tombstones), INT64_MAX, 0, 0)
+        return cls(snapshot, lambda _: None, lambda _: None, LastCache(0))
 
     def __enter__(self) -> UnitReader:
         return self
@@ -84,8 +78,13 @@ class UnitReader:
         try:
             yield
         except CorruptData as error:
-            self._on_corrupt(str(error))
+            self.report_corruption(error)
             raise
+
+    def report_corruption(self, error: CorruptData) -> None:
+        """Mark the unit as corrupt."""
+        self.met_corruption = True
+        self._on_corrupt(str(error))
 
     # --- sources ------------------------------------------------------------------------------------------------------
 
@@ -99,7 +98,7 @@ class UnitReader:
     def _file_sources(
         self, file: UnitFile, device: str, wanted: Sequence[SeriesKey], low: int, high: int
     ) -> Iterator[Source]:
-        if device in file.devices():
+        if file.info.first_time <= high and file.info.last_time >= low and file.has_device(device):
             hidden = [self._hidden(file, device, name) for name, _ in wanted]
             yield from file.row_sources(device, wanted, hidden, low, high)
 
@@ -133,22 +132,7 @@ class UnitReader:
     def series(self) -> list[tuple[str, str, DataType]]:
         """(device, measurement, type) of every series with a live point, sorted."""
         with self._guard():
-            certain: set[tuple[str, str, DataType]] = set()
-            doubtful: set[tuple[str, str, DataType]] = set()
-            for file in self.snapshot.files:
-                for device, (name, kind), first, last in file.spans():
-                    if (device, name, kind) not in certain:
-                        touched = self._hidden(file, device, name).touches(first, last)
-                        (doubtful if touched else certain).add((device, name, kind))
-            stones = any(stone.sequence for stone in self.snapshot.tombstones)
-            for memtable in self.snapshot.memtables:
-                for device in memtable.devices():
-                    for name, kind in memtable.series(device, self.snapshot.sequence):
-                        (doubtful if stones else certain).add((device, name, kind))
-            for device, name, kind in doubtful - certain:
-                if next(self.rows(device, [(name, kind)], INT64_MIN, INT64_MAX, True), None) is not None:
-                    certain.add((device, name, kind))
-            return sorted(certain)
+            return series_of([self])
 
     def read(
         self,
@@ -320,27 +304,5 @@ class UnitReader:
 
     def digest(self) -> int:
         """See `digest_of`."""
-        return digest_of([self])
-
-
-def digest_of(units: Sequence[UnitReader], without: Collection[tuple[str, str, DataType]] = ()) -> int:
-    """64 bits over all series, times and value bits, whatever files and memtables they stand in.
-
-    Successive partitions of a storage group give the digest that they would have as one. Series in `without`
-    are skipped.
-    """
-    total = blake2b(digest_size=8)
-    for device, measurement, kind in sorted({series for unit in units for series in unit.series()}.difference(without)):
-        times, values, bytes_ = blake2b(digest_size=16), blake2b(digest_size=16), blake2b(digest_size=16)
-        batches = (batch for unit in units for batch in unit.read(device, measurement, kind, INT64_MIN, INT64_MAX))
-        for batch_times, batch_values in batches:
-            times.update(batch_times.astype("<i8").data)
-            if isinstance(batch_values, TextColumn):
-                values.update(batch_values.lengths.astype("<i8").data)
-                bytes_.update(batch_values.packed())
-            else:
-                values.update(to_bits(batch_values).astype("<u8").data)
-        name = f"{device}\0{measurement}\0{int(kind)}\0".encode()
-        total.update(len(name).to_bytes(4, "little") + name)
-        total.update(times.digest() + values.digest() + bytes_.digest())
-    return int.from_bytes(total.digest(), "big")
+        with self._guard():
+            return digest_of([self])

@@ -9,16 +9,17 @@ import threading
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TypeAlias
 
 import numpy as np
 
 from iotdb_cluster.columns import Int64Array
 from iotdb_cluster.limits import COMPACTED_PAGE_ROWS, INT64_MAX, INT64_MIN, PAGE_ROWS
+from iotdb_cluster.storage.chunk.rewrite import rewrite
 from iotdb_cluster.storage.chunk_writer import ChunkWriter
 from iotdb_cluster.storage.compaction import Choice
 from iotdb_cluster.storage.filenames import chunk_name
-from iotdb_cluster.storage.grouping import SeriesKey
 from iotdb_cluster.storage.jobs import (
     CompactionJob,
     FlushJob,
@@ -26,15 +27,13 @@ from iotdb_cluster.storage.jobs import (
     Surroundings,
     WrittenFile,
     at_once,
-    series_together,
     write_file,
     write_memtable,
 )
 from iotdb_cluster.storage.manifest import ManifestState
 from iotdb_cluster.storage.memtable import Memtable
-from iotdb_cluster.storage.parts import FilePart, UnitFile, whole_file
+from iotdb_cluster.storage.parts import FilePart, UnitFile
 from iotdb_cluster.storage.reader import UnitReader
-from iotdb_cluster.storage.tables import Table
 from iotdb_cluster.storage.types import FileInfo, Position, UnitId
 from iotdb_cluster.storage.unit import Sealed, Unit
 
@@ -161,7 +160,8 @@ class SharedFlushJob:
         if joined.has_rows:
             number, path = store.shared.new_file()
             options = store.options.flush_level, PAGE_ROWS
-            written = at_once(write_file(store, path, *options, lambda writer: write_memtable(writer, joined)))
+            fill = partial(write_memtable, unit=members[0][0].id, memtable=joined)
+            written = at_once(write_file(store, path, *options, fill))
         units = list(zip((unit for unit, _ in members), _rows_of(memtables, times), strict=True))
         added = _parts(number, written, units)
         changes = [
@@ -220,16 +220,6 @@ class _Member:
         low, high = min(info.low for info in infos), max(info.high for info in infos)
         return cls(unit, chosen.files, reader, _Rows(low, high, max([*stones, *(info.folded for info in infos)])))
 
-    def tables(self, device: str, series: list[SeriesKey]) -> Iterator[Table]:
-        """Its rows of some series of a device."""
-        if self.reader is None:
-            return
-        for table in self.reader.rows(device, series, INT64_MIN, INT64_MAX):
-            self.rows.first_time = min(self.rows.first_time, int(table.times[0]))
-            self.rows.last_time = max(self.rows.last_time, int(table.times[-1]))
-            self.rows.count += len(table)
-            yield table
-
 
 class SharedCompactionJob(SteppedWork):
     """Does for several units of a storage group what a `CompactionJob` does for one; what is alive shares a file."""
@@ -239,21 +229,25 @@ class SharedCompactionJob(SteppedWork):
         super().__init__()
         self._store = store
         self._members = [_Member.of(*one) for one in chosen]
-        self._at = self._members[0].unit
         self._ended = False
         for member in self._members:
             member.unit.busy += 1
             member.unit.compacting = True
 
     @property
+    def _current(self) -> Unit:
+        failed = (member for member in self._members if member.reader is not None and member.reader.met_corruption)
+        return next(failed, self._members[0]).unit
+
+    @property
     def unit(self) -> UnitId:
-        """The one at work: it is damaged where the job fails by `CorruptData`."""
-        return self._at.id
+        """The first unit, or the corrupt one if the job has failed with `CorruptData`."""
+        return self._current.id
 
     @property
     def is_void(self) -> bool:
         """Whether that unit was dropped, or another one took its place."""
-        return self._at.dropped
+        return self._current.dropped
 
     @property
     def files(self) -> int:
@@ -282,20 +276,20 @@ class SharedCompactionJob(SteppedWork):
         self._written = 0 if written is None else written.bytes
 
     def _merge(self, writer: ChunkWriter) -> Iterator[None]:
-        files = {
-            file.info.path: whole_file(file)
-            for member in self._members
-            if member.reader is not None
-            for file in member.files
-        }
-        low, high = min(member.rows.low for member in self._members), max(member.rows.high for member in self._members)
-        for device, series in series_together(list(files.values())):
-            yield from writer.write_pages(device, series, self._tables(device, series), low, high)
+        live = [(member, member.reader) for member in self._members if member.reader is not None]
+        starts = np.array([min(file.info.first_time for file in member.files) for member, _ in live])
 
-    def _tables(self, device: str, series: list[SeriesKey]) -> Iterator[Table]:
-        for member in self._members:
-            self._at = member.unit
-            yield from member.tables(device, series)
+        def count(times: Int64Array) -> None:
+            times = np.sort(times)
+            bounds = np.append(times.searchsorted(starts), len(times))
+            for number in np.flatnonzero(np.diff(bounds)).tolist():
+                rows, (begin, end) = live[number][0].rows, bounds[number : number + 2].tolist()
+                rows.first_time = min(rows.first_time, int(times[begin]))
+                rows.last_time = max(rows.last_time, int(times[end - 1]))
+                rows.count += end - begin
+
+        low, high = min(member.rows.low for member in self._members), max(member.rows.high for member in self._members)
+        return rewrite(writer, [reader for _, reader in live], (low, high), count)
 
     def finish(self) -> None:
         """Put the new parts in the place of the old files, or give up what is not done.

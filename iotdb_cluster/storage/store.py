@@ -26,13 +26,14 @@ from iotdb_cluster.storage.jobs import CompactionJob, FlushJob
 from iotdb_cluster.storage.manifest import ManifestState, manifest_bytes
 from iotdb_cluster.storage.memtable import Memtable
 from iotdb_cluster.storage.parts import FilePart, UnitFile
-from iotdb_cluster.storage.reader import Snapshot, UnitReader
+from iotdb_cluster.storage.reader import UnitReader
 from iotdb_cluster.storage.shared_jobs import (
     AnyCompactionJob,
     AnyFlushJob,
     SharedCompactionJob,
     SharedFlushJob,
 )
+from iotdb_cluster.storage.snapshot import Snapshot
 from iotdb_cluster.storage.survey import SURVEY_UNITS_MAX, Subject, Survey, unsurveyed
 from iotdb_cluster.storage.tombstones import Tombstone
 from iotdb_cluster.storage.types import FileInfo, MergeRequest, Position, UnitId

@@ -7,13 +7,12 @@ from typing import NamedTuple
 
 import numpy as np
 
-from iotdb_cluster.columns import BoolArray
 from iotdb_cluster.errors import CorruptData
 from iotdb_cluster.storage.chunk_reader import ChunkFile
 from iotdb_cluster.storage.parts import UnitFile, whole_file
 from iotdb_cluster.storage.reader import UnitReader
 from iotdb_cluster.storage.tombstones import Tombstone
-from iotdb_cluster.storage.types import FileInfo, UnitId
+from iotdb_cluster.storage.types import FileInfo, Float64Array, UnitId
 from iotdb_cluster.storage.unit import HiddenShare, Unit, settled_at
 
 SURVEY_UNITS_MAX = 1_024  # units that one survey pins
@@ -36,14 +35,27 @@ def unsurveyed(unit: Unit) -> list[UnitFile]:
 
 
 class _Series:
-    """The time range and number of points of each series in each row group of a chunk file."""
+    """The time range and number of points of each column of each group of a chunk file."""
 
     def __init__(self, file: ChunkFile) -> None:
         extents = list(file.extents())
         self._paths = [path for path, *_ in extents]
+        self._columns = [(table, key) for table in file.tables() for key in table.keys]
+        numbers = [numbers for _, *numbers in extents]
+        numbers += [[table.first_time, table.last_time, table.cell_count(key)] for table, key in self._columns]
         # Floats, because differences of 64-bit timestamps can overflow.
-        self._first, self._last, self._points = np.array([numbers for _, *numbers in extents], float).reshape(-1, 3).T
-        self._covered: dict[str | None, BoolArray] = {}
+        self._first, self._last, self._points = np.array(numbers, float).reshape(-1, 3).T
+        self._covered: dict[str | None, Float64Array] = {}
+
+    def _covered_shares(self, stone: Tombstone) -> Float64Array:
+        """Return the share of each column's rows that belong to series which the tombstone covers."""
+        shares = list(map(float, map(stone.covers, self._paths)))
+        for table, (name, _) in self._columns:
+            covered = table.names.covered(stone, name)
+            indexes = table.devices.searchsorted(covered)
+            indexes = indexes[table.devices.take(indexes, mode="clip") == covered]
+            shares.append(int((table.starts[indexes + 1] - table.starts[indexes]).sum()) / table.starts.item(-1))
+        return np.array(shares)
 
     def hidden_share(self, info: FileInfo, stones: Sequence[Tombstone]) -> float:
         """Estimate the share of the points in `info`'s time range that are hidden, assuming evenly spaced points."""
@@ -52,7 +64,7 @@ class _Series:
         hidden = np.zeros_like(length)
         for stone in stones:
             if stone.pattern not in self._covered:
-                self._covered[stone.pattern] = np.fromiter(map(stone.covers, self._paths), np.bool_, len(self._paths))
+                self._covered[stone.pattern] = self._covered_shares(stone)
             overlap = np.minimum(last, float(stone.high)) - np.maximum(first, float(stone.low)) + 1
             hidden += np.maximum(overlap, 0) * self._covered[stone.pattern]
         density = self._points / (self._last - self._first + 1)

@@ -47,9 +47,13 @@ def live_rows(table: Table) -> BoolArray | None:
     return None if live.all() else live
 
 
-def collapse(times: Int64Array, columns: list[Column | None]) -> Table:
-    """Rows sorted by time, equal times from the earliest write to the latest: of each cell the latest stays."""
-    changes = times[1:] != times[:-1]
+def collapse(times: Int64Array, columns: list[Column | None], changes: BoolArray | None = None) -> Table:
+    """Merge neighbouring rows of equal time, which are in write order: the last value of each cell wins.
+
+    `changes[i]` says that rows i and i + 1 stay apart, if that depends on more than their times.
+    """
+    if changes is None:
+        changes = times[1:] != times[:-1]
     if changes.all():
         return Table(times, columns)
     starts = np.flatnonzero(np.concatenate(([True], changes)))

@@ -6,18 +6,50 @@ import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
+from itertools import repeat
+from operator import add
 from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.columns import BoolArray, Int64Array
+from iotdb_cluster.columns import BoolArray, Column, Int64Array
 from iotdb_cluster.errors import CorruptData
 from iotdb_cluster.storage.types import Position
+
+_TOKEN = re.compile(r"\\.|\[\^?\]?(?:\\.|[^]\\])*\]|\(\?s:|.", re.DOTALL)  # of a regular expression
+_LITERAL = re.compile(r"\\[^A-Za-z0-9]|[^][\\.^$*+?{}|()]")
 
 
 @lru_cache(maxsize=4096)
 def _compiled(pattern: str) -> re.Pattern[str]:
     return re.compile(pattern)
+
+
+@lru_cache(maxsize=4096)
+def _prefixes(pattern: str) -> tuple[str, ...]:
+    alternatives: list[list[tuple[str, int]]] = [[]]  # of the whole pattern: each token with its nesting depth
+    depth = 0
+    for token in _TOKEN.findall(pattern):
+        depth -= token == ")"
+        if token == "|" and not depth:
+            alternatives.append([])
+        else:
+            alternatives[-1].append((token, depth))
+        depth += token.startswith("(")
+    return tuple(map(_literal_start, alternatives))
+
+
+def _literal_start(tokens: list[tuple[str, int]]) -> str:
+    if tokens and tokens[0][0] == "(?s:":
+        tokens = tokens[1:-1]
+        if any(depth == 0 or (token, depth) == ("|", 1) for token, depth in tokens):
+            return ""
+    start = ""
+    for token, _ in tokens:
+        if not _LITERAL.fullmatch(token):
+            return start[:-1] if token in "*?{" else start
+        start += token[-1]
+    return start
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +68,17 @@ class Tombstone:
 
     def covers(self, path: str) -> bool:
         return self.pattern is None or _compiled(self.pattern).fullmatch(path) is not None
+
+    def covers_each(self, devices: Iterable[str], measurement: str) -> BoolArray:
+        """Return for each device whether its series of this measurement is covered."""
+        pattern = _compiled("(?s:.*)" if self.pattern is None else self.pattern)
+        paths = map(add, devices, repeat(f".{measurement}"))
+        return np.fromiter(map(bool, map(pattern.fullmatch, paths)), np.bool_)
+
+    @property
+    def prefixes(self) -> tuple[str, ...]:
+        """Every covered path starts with one of these strings."""
+        return ("",) if self.pattern is None else _prefixes(self.pattern)
 
     def to_json(self) -> list[Any]:
         return [*self.position, self.pattern, self.low, self.high]
@@ -92,7 +135,14 @@ class Ranges:
 
     def mask(self, times: Int64Array) -> BoolArray:
         """bool[n]: which times are in a range."""
+        if len(self.lows) == 1:
+            return np.logical_and(times >= self.lows[0], times <= self.highs[0])
         return self.touch_each(times, times)
+
+    def without(self, column: Column, times: Int64Array) -> Column:
+        """Return the column with nulls at the times that are in a range."""
+        dead = self.mask(times)
+        return Column(column.type, column.values, column.mask() & ~dead) if dead.any() else column
 
 
 NOTHING_DELETED = Ranges(())

@@ -34,7 +34,7 @@ class StoreOptions:
     compaction_files_min: int = 4  # so many neighbours of like size are joined
     compaction_bytes_max: int = 512 * MIB  # a join stops growing here
     tombstones_max: int = 16  # a unit with more of them has them folded in
-    cache_bytes_max: int = 32 * MIB  # parsed indexes of chunk files
+    cache_bytes_max: int = 64 * MIB  # parsed indexes of chunk files, and their latest values
 
 
 class MergeRequest(IntEnum):

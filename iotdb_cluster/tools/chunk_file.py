@@ -16,7 +16,7 @@ from iotdb_cluster.storage import chunk_facts
 from iotdb_cluster.tools.exits import BAD_ARGUMENTS, DATA_UNUSABLE
 from iotdb_cluster.world import RealFileSystem
 
-INDENT = {"row group": 1, "chunk": 2, "page": 3, "block": 3}
+INDENT = {"row group": 1, "table group": 1, "chunk": 2, "page": 3, "block": 3}
 
 
 def _line(fact: dict[str, Any]) -> str:

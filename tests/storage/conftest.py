@@ -7,18 +7,45 @@ import re
 import struct
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from hashlib import blake2b
 from typing import Any
 from unittest.mock import patch
 
 import numpy as np
 import pytest
 
-from iotdb_cluster.columns import Block, Column, DataType, Rows, Tablet, TextColumn, shape_of
-from iotdb_cluster.storage import Position, ReadInterface, Store, UnitId
+from iotdb_cluster.columns import Block, Column, DataType, Devices, Rows, Tablet, TextColumn, shape_of
+from iotdb_cluster.storage import (
+    Position,
+    ReadInterface,
+    Store,
+    UnitId,
+    UnitReader,
+    digest_of,
+    latest_points,
+    scan_devices,
+)
 
 MIN, MAX = -(1 << 63), (1 << 63) - 1
 KINDS = list(DataType)
 FLOATS = [0.0, -0.0, 1.5, -2.25, 0.1, float("nan"), float("inf"), float("-inf"), 1e300, 5e-324, 1e-3, 123456.789]
+DEVICES = ["root.sg.d0", "root.sg.d1", "root.sg.d10", "root.sg.d1.x"]
+TINY_LIMITS = {
+    "chunk_layout.TABLE_PAGE_ROWS": 5,
+    "chunk.table_writer.PAGE_BYTES_MAX": 200,
+    "chunk_writer.TABLE_ROWS_MAX": 20,
+    "chunk.rewrite.SHORT_ROWS": 12,
+    "chunk.rewrite.FEW_DEVICES": 2,
+    "chunk.rewrite.LONG_ROWS": 30,
+    "inventory.SLICE_CELLS": 90,
+    "latest.SLICE_CELLS": 20,
+    "digest.DEVICES_PER_STEP": 3,
+    "device_names.NAMES_PER_STEP": 2,
+    "device_table.SORTED_RUNS_MAX": 2,
+    "memtable.OWN_BUFFER_ROWS_MIN": 10,
+    "memtable.OWN_BUFFERS_MAX": 3,
+    "memtable.JOINED_ROWS_MAX": 50,
+}
 Series = tuple[str, str, DataType]
 
 
@@ -46,6 +73,24 @@ def random_value(rng: random.Random, kind: DataType) -> Any:
     return value
 
 
+def devices_of_rows(tablet: Tablet) -> list[str]:
+    device = tablet.device
+    if isinstance(device, str):
+        return [device] * len(tablet)
+    return list(device.names) if device.index is None else [device.names[number] for number in device.index]
+
+
+def random_devices(rng: random.Random, rows: int) -> str | Devices:
+    """One of the first two devices, which so get long histories, or any device for each row."""
+    if rng.random() < 0.6:
+        return rng.choice(DEVICES[:2])
+    names = rng.choices(DEVICES, k=rows)
+    if rng.random() < 0.5:
+        return Devices(names)
+    distinct = list(dict.fromkeys(names))
+    return Devices(distinct, np.array([distinct.index(name) for name in names], np.int32))
+
+
 class Model:
     """Points of one unit, the slow way."""
 
@@ -55,11 +100,12 @@ class Model:
     def write(self, blocks: Sequence[Block]) -> None:
         for block in blocks:
             tablet = block.to_tablet() if isinstance(block, Rows) else block
-            times = tablet.times.tolist()
+            times, devices = tablet.times.tolist(), devices_of_rows(tablet)
             for name, column in zip(tablet.shape.measurements, tablet.columns, strict=True):
-                cells = column.tolist()
-                series = self.points.setdefault((tablet.device, name, column.type), {})
-                series.update({time: cell for time, cell in zip(times, cells, strict=True) if cell is not None})
+                for device, time, cell in zip(devices, times, column.tolist(), strict=True):
+                    series = self.points.setdefault((device, name, column.type), {})
+                    if cell is not None:
+                        series[time] = cell
 
     def delete(self, pattern: str | None, low: int, high: int) -> None:
         for (device, name, _), points in self.points.items():
@@ -74,7 +120,6 @@ class Model:
 def random_blocks(rng: random.Random, spread: int) -> list[Block]:
     blocks: list[Block] = []
     for _ in range(rng.choice([1, 1, 2])):
-        device = f"root.sg.d{rng.randrange(2)}"
         names = rng.sample(["a", "b", "c", "d", "e", "f"], rng.randint(1, 4))
         if rng.random() < 0.5:  # shapes that come again and again: rows of equal times meet before they are sorted
             names = [["a"], ["b", "c"], ["e", "f"]][rng.randrange(3)]
@@ -87,6 +132,7 @@ def random_blocks(rng: random.Random, spread: int) -> list[Block]:
         if rng.random() < 0.05:
             times[0] = rng.choice([MIN, MAX, MIN + 1, MAX - 1])
         count = len(times)
+        device = random_devices(rng, count)
         shape = shape_of(tuple(names), tuple(kinds))
         nulls = rng.choice([0.0, 0.0, 0.4])
         columns = []
@@ -124,10 +170,13 @@ def expected_statistics(kind: DataType, points: dict[int, Any], low: int, high: 
     return found
 
 
-def check_reader(reader: ReadInterface, model: Model, rng: random.Random) -> None:
+def check_reader(reader: UnitReader, model: Model, rng: random.Random) -> None:
     """Every way to read gives what the model holds."""
     assert reader.series() == model.series()
+    check_devices([reader], model.points, rng)
     for (device, name, kind), points in model.points.items():
+        if device in DEVICES[2:] and rng.random() < 0.7:  # `check_devices` has compared their points
+            continue
         low, high = rng.choice([(MIN, MAX), tuple(sorted((rng.randrange(60), rng.randrange(60))))])
         want = [(time, bits(kind, points[time])) for time in sorted(points) if low <= time <= high]
         for ascending in (True, False):
@@ -193,7 +242,7 @@ def check_windows(reader: ReadInterface, series: Series, points: dict[int, Any],
 
 
 def check_rows(reader: ReadInterface, model: Model, rng: random.Random) -> None:
-    for device in ("root.sg.d0", "root.sg.d1"):
+    for device in DEVICES:
         mine = [(name, kind) for place, name, kind in model.points if place == device]
         if not mine:
             continue
@@ -221,9 +270,80 @@ def check_rows(reader: ReadInterface, model: Model, rng: random.Random) -> None:
         assert got == (want if ascending else want[::-1])
 
 
+def check_devices(readers: Sequence[UnitReader], points: dict[Series, dict[int, Any]], rng: random.Random) -> None:
+    """The multi-device reads of some units give the points of these units."""
+    assert digest_of(readers) == expected_digest(points)
+    keys = sorted({series[1:] for series in points}) or [("a", DataType.BOOLEAN)]
+    names = sorted({"root.sg.none", *(series[0] for series in points)})
+    times = sorted({time for series in points.values() for time in series}) or [0]
+    for _ in range(len(readers) // 2 + 1):
+        devices = rng.sample(names, rng.randint(1, len(names)))
+        devices = sorted(devices) if rng.random() < 0.7 else devices
+        wanted = rng.sample(keys, rng.randint(1, len(keys)))
+        low, high = rng.choice([(MIN, MAX), sorted(rng.choices(times, k=2))])
+        check_scan(readers, points, devices, wanted, (low, high), rng)
+        for (name, kind), (last_times, column) in zip(
+            wanted, latest_points(readers, devices, wanted, low), strict=True
+        ):
+            assert column.type is kind
+            for device, time, value in zip(devices, last_times.tolist(), column.tolist(), strict=True):
+                series = points.get((device, name, kind), {})
+                last = max((time for time in series if time >= low), default=None)
+                expected = None if last is None else (last, bits(kind, series[last]))
+                assert (None if value is None else (time, bits(kind, value))) == expected
+
+
+def check_scan(
+    readers: Sequence[UnitReader],
+    points: dict[Series, dict[int, Any]],
+    devices: list[str],
+    wanted: list[tuple[str, DataType]],
+    bounds: tuple[int, int],
+    rng: random.Random,
+) -> None:
+    undecoded = {number for number in range(len(wanted)) if rng.random() < 0.3}
+
+    def cell(number: int, value: Any) -> bytes | None:
+        return None if value is None else b"" if number in undecoded else bits(wanted[number][1], value)
+
+    expected = []
+    for device in devices:
+        columns = [points.get((device, *key), {}) for key in wanted]
+        for time in sorted(time for time in set().union(*columns) if bounds[0] <= time <= bounds[1]):
+            expected.append((device, time, [cell(number, column.get(time)) for number, column in enumerate(columns)]))
+    actual = []
+    slice_cells = rng.choice([1, 60, 300, 1 << 20])
+    for rows in scan_devices(readers, devices, wanted, *bounds, presence_only=undecoded, slice_cells=slice_cells):
+        assert len(rows)
+        assert (np.diff(rows.starts) > 0).all()
+        assert [column.type for column in rows.columns] == [kind for _, kind in wanted]
+        owners = np.repeat(rows.devices, np.diff(rows.starts)).tolist()
+        for owner, time, *values in zip(owners, rows.times.tolist(), *map(Column.tolist, rows.columns), strict=True):
+            actual.append((devices[owner], time, [cell(*item) for item in enumerate(values)]))
+    assert actual == expected
+
+
+def expected_digest(points: dict[Series, dict[int, Any]]) -> int:
+    """Backups record this digest, and nodes of different releases compare it: its definition is fixed."""
+    total = blake2b(digest_size=8)
+    for (device, name, kind), series in sorted(points.items()):
+        if series:
+            cells = [bits(kind, series[time]) for time in sorted(series)]
+            is_text = kind is DataType.TEXT
+            numbers = [len(cell).to_bytes(8, "little") if is_text else cell.ljust(8, b"\0") for cell in cells]
+            label = f"{device}\0{name}\0{int(kind)}\0".encode()
+            total.update(len(label).to_bytes(4, "little") + label)
+            for parts in ([struct.pack("<q", time) for time in sorted(series)], numbers, cells if is_text else []):
+                total.update(blake2b(b"".join(parts), digest_size=16).digest())
+    return int.from_bytes(total.digest(), "big")
+
+
 @contextmanager
 def tiny_pages() -> Iterator[None]:
-    """Pages of 8 rows (12 compacted) and statistics blocks of 2, so that small tables have many of both."""
+    """Pages of 8 rows (12 compacted) and statistics blocks of 2, so that small tables have many of both.
+
+    Other limits shrink too, so that a few rows take every path and files have both kinds of groups.
+    """
     base = "iotdb_cluster.storage."
     with ExitStack() as stack:
         for module in ("chunk_writer", "merge", "jobs"):
@@ -232,6 +352,8 @@ def tiny_pages() -> Iterator[None]:
         stack.enter_context(patch(f"{base}chunk_writer.STATISTICS_ROWS", 2))
         stack.enter_context(patch(f"{base}chunk_writer.GROUP_ROWS_MAX", 24))
         stack.enter_context(patch(f"{base}segments.PACKED_BLOCKS_MIN", 5))
+        for name, value in TINY_LIMITS.items():
+            stack.enter_context(patch(base + name, value))
         yield
 
 
@@ -259,6 +381,7 @@ class Tools:
     bits = staticmethod(bits)
     random_value = staticmethod(random_value)
     random_blocks: Callable[..., list[Block]] = staticmethod(random_blocks)
+    check_devices = staticmethod(check_devices)
     check_reader = staticmethod(check_reader)
     tiny_pages = staticmethod(tiny_pages)
     flush = staticmethod(flush)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import re
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from crc32c import crc32c
@@ -158,7 +159,9 @@ def make_entry(tools: Any, log: Log, op: str, rng: random.Random) -> tuple[int, 
     low, high = sorted((rng.randrange(-5, 70), rng.randrange(-5, 70)))
     if rng.random() < 0.3:
         low, high = tools.MIN, tools.MAX
-    pattern = rng.choice([re.escape(f"root.sg.d0.{rng.choice('abcdef')}"), r"root\.sg\.d1\..*", r".*\.[ace]", "none"])
+    series = re.escape(f"root.sg.d0.{rng.choice('abcdef')}")
+    either = rf"(?s:{series})|(?s:root\.sg\.d10(?:\..+)?)"
+    pattern = rng.choice([series, either, r"root\.sg\.d1\..*", r"root\.sg\.d10?\.b", r".*\.[ace]", "none"])
     return log.add("delete", (pattern, low, high), rng)
 
 
@@ -185,7 +188,8 @@ def run_history(tools: Any, script: list[tuple[str, int]], seed: int) -> None:
                 apply(store, entry)
                 apply_to_model(model, entry)
             elif op == "flush":
-                tools.flush(store)
+                with patch.object(store, "allows_table_groups", return_value=argument % 4 > 0):  # also older files
+                    tools.flush(store)
                 assert old or store.memory_bytes() == 0
             elif op == "half":  # sealed, run but not finished: a snapshot is taken in between
                 jobs = store.seal()

@@ -172,11 +172,16 @@ class History:
             starts, ends = np.array([0, *edges]), np.array([*edges, WIDTH * PARTITIONS]) - 1
             readers = [store.reader(unit) for unit in units]
             found = statistics_of(readers, series, starts, ends)
+            together: dict[Any, dict[int, Any]] = {}
+            for unit in units:
+                for name, points in self.models[unit].points.items():
+                    together.setdefault(name, {}).update(points)
+            self.tools.check_devices(readers, together, self.rng)
             for reader in readers:
                 reader.close()
             wanted = []
             for one in series:
-                points = [time for unit in units for time in self.models[unit].points.get(one, {})]
+                points = together.get(one, {})
                 for low, high in zip(starts.tolist(), ends.tolist(), strict=True):
                     inside = [time for time in points if low <= time <= high]
                     wanted.append((len(inside), min(inside, default=0), max(inside, default=0)))

@@ -15,7 +15,8 @@ def entry_text(payload: bytes) -> str:
             units = [(unit.storage_group, unit.partition) for unit in units_of(kind, header, payload)]
             blocks = [block for some in decode_points(kind, payload) for block in some]
             places = ", ".join(f"storage group {group} partition {partition}" for group, partition in units[:3])
-            devices = ", ".join(sorted({block.device for block in blocks})[:3])
+            names = ([block.device] if isinstance(block.device, str) else block.device.names for block in blocks)
+            devices = ", ".join(sorted(set().union(*names))[:3])
             text = f"insert of {places}: {sum(map(len, blocks))} rows of {devices}"
         else:
             text = f"{kind.name.lower().replace('_', ' ')} of storage group {header.storage_group}"

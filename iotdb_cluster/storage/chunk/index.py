@@ -1,0 +1,136 @@
+"""The index at the end of a chunk file, and the directory of the devices in its table groups."""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Sequence
+from functools import cached_property
+from sys import intern
+from typing import NamedTuple
+from weakref import WeakValueDictionary
+
+import msgspec
+import numpy as np
+from crc32c import crc32c
+
+from iotdb_cluster.columns import Array, DataType, Int64Array, offsets_of
+from iotdb_cluster.errors import CorruptData
+from iotdb_cluster.interruption import Abandoned, is_brief
+from iotdb_cluster.storage import chunk_layout as layout
+from iotdb_cluster.storage.byte_codecs import THOROUGH_LEVEL, decode_bytes, encode_bytes
+from iotdb_cluster.storage.chunk.pages import Fields, PageReader
+from iotdb_cluster.storage.codec_ids import pack_nested
+from iotdb_cluster.storage.codecs import encode_values
+from iotdb_cluster.storage.device_names import NAMES_PER_STEP, DeviceNames
+from iotdb_cluster.storage.durable import open_file
+from iotdb_cluster.storage.types import FileInfo
+from iotdb_cluster.world import FileSystem
+
+BRIEF_DEVICES_MAX = 20_000  # a larger directory is not loaded on the event loop
+DEVICE_BYTES = 48  # memory of a directory for each device of each table group; the names are shared between files
+
+# Successive files of a fleet list the same devices, and can then share lookups and tombstone matches.
+_shared_names: WeakValueDictionary[bytes, DeviceNames] = WeakValueDictionary()
+
+
+class FileIndex(NamedTuple):
+    version: int
+    row_groups: dict[str, list[int]]  # by device, in the order of time
+    groups: Array  # GROUP records
+    tables: list[layout.TableRecord]
+    directory: tuple[int, ...]  # a DIRECTORY record, if there are tables
+
+
+def load_index(files: FileSystem, info: FileInfo, pages: PageReader) -> FileIndex:
+    """Read the header, trailer and index. Raises CorruptData."""
+    path, length = info.path, layout.TRAILER.size + 4
+    with open_file(files, path) as file:
+        info.check_size(file.size())
+        header = file.read(0, layout.HEADER.size)
+        trailer = file.read(max(0, info.bytes - length), length)
+    known = " or ".join(map(str, layout.VERSIONS))
+    if header not in [layout.HEADER.pack(layout.MAGIC, version) for version in layout.VERSIONS]:
+        raise CorruptData(f"{path}: not a chunk file of version {known}: it begins with {header.hex()}")
+    if len(trailer) != length or crc32c(trailer[:-4]) != int.from_bytes(trailer[-4:], "little"):
+        raise CorruptData(f"{path}: the trailer does not match its checksum")
+    offset, packed_bytes, size, crc, version, magic = layout.TRAILER.unpack(trailer[:-4])
+    if magic != layout.END_MAGIC or header != layout.HEADER.pack(layout.MAGIC, version):
+        raise CorruptData(f"{path}: the trailer has version {version}, but the file begins with {header.hex()}")
+    fields = Fields.of_lz4(pages.read(offset, packed_bytes, crc, "the index"), size, path)
+    device_count, group_count, _ = layout.INDEX.unpack(fields.take(layout.INDEX.size))
+    names = fields.names(device_count)
+    groups = fields.array(layout.GROUP, group_count)
+    row_groups: dict[str, list[int]] = {name: [] for name in names}
+    for number, device in enumerate(groups["device"].tolist()):
+        row_groups[names[device]].append(number)
+    if version < layout.TABLES_VERSION:
+        return FileIndex(version, row_groups, groups, [], ())
+    table_count, *directory = layout.DIRECTORY.unpack(fields.take(layout.DIRECTORY.size))
+    tables = list(map(layout.TableRecord._make, layout.TABLE.iter_unpack(fields.take(table_count * layout.TABLE.size))))
+    return FileIndex(version, row_groups, groups, tables, tuple(directory))
+
+
+class Directory:
+    """Which devices each table group has, and where their rows begin."""
+
+    def __init__(self, names: DeviceNames, devices: Int64Array, counts: Int64Array, sizes: Sequence[int]) -> None:
+        """`devices` and their row `counts` are those of all groups in turn; group i has `sizes[i]` of them."""
+        bounds = offsets_of(np.array(sizes, np.int64))
+        self.names = names
+        self.devices = np.split(devices, bounds[1:-1])
+        self.starts = [offsets_of(part) for part in np.split(counts, bounds[1:-1])]
+        self._all_devices, self._bounds = devices, bounds
+
+    @cached_property
+    def _by_device(self) -> tuple[Int64Array, Int64Array]:
+        """The groups of device n are `groups[starts[n]:starts[n + 1]]`."""
+        groups = np.repeat(np.arange(len(self.devices)), np.diff(self._bounds))
+        starts = offsets_of(np.bincount(self._all_devices, minlength=len(self.names)))
+        return starts, groups[np.argsort(self._all_devices, kind="stable")]
+
+    def groups_of(self, device: str) -> list[int]:
+        """Return the numbers of the table groups that have rows of a device."""
+        number = self.names.find(device)
+        if number < 0 or len(self.devices) == 1:
+            return [] if number < 0 else [0]
+        starts, groups = self._by_device
+        numbers: list[int] = groups[starts.item(number) : starts.item(number + 1)].tolist()
+        return numbers
+
+
+def encode_directory(names: Sequence[str], devices: Int64Array, counts: Int64Array, level: int) -> bytes:
+    """Serialize sorted names, and the device numbers and row counts of all table groups in turn."""
+    text = msgspec.json.encode(names)
+    pages = [
+        encode_bytes(text, THOROUGH_LEVEL),
+        *(encode_values(DataType.INT64, part, level) for part in (devices, counts)),
+    ]
+    return struct.pack("<Q", len(text)) + b"".join(map(pack_nested, pages))
+
+
+def load_directory(index: FileIndex, pages: PageReader) -> tuple[Directory, int]:
+    """Return the directory of a file that has table groups, and its size in memory. Raises CorruptData."""
+    sizes = [record.devices for record in index.tables]
+    if sum(sizes) > BRIEF_DEVICES_MAX and is_brief():
+        raise Abandoned
+    offset, length, crc = index.directory
+    fields = Fields(pages.read(offset, length, crc, "the device directory"), pages.path)
+    (text_bytes,) = struct.unpack("<Q", fields.take(8))
+    codec, version, packed = fields.nested()
+    names = _shared_names.get(packed)
+    if names is None:
+        names = _shared_names[packed] = _decode_names(decode_bytes(codec, version, packed, text_bytes), pages.path)
+    devices, counts = fields.integers(sum(sizes)), fields.integers(sum(sizes))
+    if int(devices.min()) < 0 or int(devices.max()) >= len(names) or int(counts.min()) < 1:
+        raise CorruptData(f"{pages.path}: the device directory refers to devices or rows that do not exist")
+    return Directory(names, devices, counts, sizes), DEVICE_BYTES * len(devices) + 400 * len(sizes)
+
+
+def _decode_names(text: bytes, path: str) -> DeviceNames:
+    try:
+        names = msgspec.json.decode(text, type=list[str])
+    except msgspec.DecodeError as error:
+        raise CorruptData(f"{path}: the device names cannot be decoded: {error}") from error
+    for begin in range(0, len(names), NAMES_PER_STEP):
+        names[begin : begin + NAMES_PER_STEP] = map(intern, names[begin : begin + NAMES_PER_STEP])
+    return DeviceNames(names)

@@ -1,0 +1,60 @@
+"""Writes the live rows of unit snapshots into a new chunk file: the common part of flush and compaction."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+
+import numpy as np
+
+from iotdb_cluster.columns import BoolArray, Int64Array
+from iotdb_cluster.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.storage.chunk_writer import ChunkWriter
+from iotdb_cluster.storage.grouping import SeriesKey
+from iotdb_cluster.storage.inventory import DeviceGroup, Inventory
+from iotdb_cluster.storage.snapshot import SnapshotReader
+from iotdb_cluster.storage.table_sources import reporting
+from iotdb_cluster.storage.tables import Table
+from iotdb_cluster.storage.types import Position
+
+# Row groups have statistics, which make aggregates over long histories cheap, but each costs about a kilobyte to store
+# and Python work to read. A device gets them if it has LONG_ROWS in the file, or SHORT_ROWS where few devices do.
+LONG_ROWS = 16_384
+SHORT_ROWS = 256
+FEW_DEVICES = 128
+
+
+def rewrite(
+    writer: ChunkWriter,
+    readers: Sequence[SnapshotReader],
+    positions: tuple[Position, Position],
+    on_rows: Callable[[Int64Array], None] = lambda _: None,
+) -> Iterator[None]:
+    """Write units with disjoint, ascending times; yields between steps of bounded size.
+
+    `positions` are those of the first and last write. `on_rows` receives the times of all rows that are written.
+    """
+    inventory = Inventory(readers)
+
+    def device_rows(device: str, keys: Sequence[SeriesKey]) -> Iterator[Table]:
+        for reader in readers:
+            with reporting((reader,)):
+                for table in reader.rows(device, keys, INT64_MIN, INT64_MAX):
+                    on_rows(table.times)
+                    yield table
+
+    def group_rows(group: DeviceGroup) -> Iterator[tuple[Int64Array, Int64Array, Table]]:
+        for piece in inventory.scan(group):
+            on_rows(piece.times)
+            yield piece.positions, piece.counts, Table(piece.times, piece.columns)
+
+    own = _get_row_groups(inventory.row_counts()) if writer.table_groups else np.ones(len(inventory.names), np.bool_)
+    for device in map(inventory.names.__getitem__, np.flatnonzero(own).tolist()):
+        for keys in inventory.key_groups(device):
+            yield from writer.write_pages(device, keys, device_rows(device, keys), *positions)
+    for group in () if own.all() else inventory.groups(~own):
+        yield from writer.write_table(inventory.names, group.keys, group_rows(group))
+
+
+def _get_row_groups(rows: Int64Array) -> BoolArray:
+    candidates = rows >= SHORT_ROWS
+    return candidates if np.count_nonzero(candidates) <= FEW_DEVICES else rows >= LONG_ROWS

@@ -1,0 +1,130 @@
+"""Writes table groups: the rows of many devices in pages that run across devices."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+import lz4.block
+import numpy as np
+from crc32c import crc32c
+
+from iotdb_cluster.columns import Column, DataType, Int64Array, TextColumn, native
+from iotdb_cluster.storage import chunk_layout as layout
+from iotdb_cluster.storage.chunk.pages import PageRecord
+from iotdb_cluster.storage.codec_ids import CODEC_VERSION, Codec
+from iotdb_cluster.storage.codecs import PageEncoder, encode_bits
+from iotdb_cluster.storage.grouping import SeriesKey
+from iotdb_cluster.storage.merge import together
+from iotdb_cluster.storage.number_codecs import Hints
+from iotdb_cluster.storage.tables import Table
+
+PAGE_BYTES_MAX = 4 << 20  # a page of all columns ends early at this size in memory
+NO_PAGE: PageRecord = (0, 0, 0, 0, 0, CODEC_VERSION, 0)
+
+
+class TableWriter:
+    """One table group on its way into a file. `write` appends bytes to the file and returns their offset."""
+
+    def __init__(self, write: Callable[[bytes], int], keys: Sequence[SeriesKey], level: int, hints: Hints) -> None:
+        self.rows = 0
+        self._write = write
+        self._keys = keys
+        self._level = level
+        self._time_encoder = PageEncoder(DataType.INT64, level)
+        self._encoders = [PageEncoder(kind, level, hints, name) for name, kind in keys]
+        self._devices: list[Int64Array] = []
+        self._counts: list[Int64Array] = []
+        self._bounds: list[int] = []
+        self._waiting: list[Table] = []
+        self._waiting_rows = self._waiting_bytes = 0
+        self._times: list[PageRecord] = []
+        self._values: list[list[PageRecord]] = [[] for _ in keys]
+        self._bitmaps: list[list[PageRecord]] = [[] for _ in keys]
+        self._text_bytes: list[list[int]] = [[] for _ in keys]
+
+    def append(self, devices: Int64Array, counts: Int64Array, rows: Table) -> None:
+        """Add rows of further devices; the first of them may continue the last one."""
+        if self._devices and self._devices[-1][-1] == devices[0]:
+            self._counts[-1][-1] += counts[0]
+            devices, counts = devices[1:], counts[1:]
+        if len(devices):
+            self._devices.append(devices)
+            self._counts.append(counts.copy())
+        self.rows += len(rows)
+        self._bounds += [int(rows.times.min()), int(rows.times.max())]
+        self._waiting.append(rows)
+        self._waiting_rows += len(rows)
+        self._waiting_bytes += rows.nbytes
+        if self._waiting_rows >= layout.TABLE_PAGE_ROWS or self._waiting_bytes >= PAGE_BYTES_MAX:
+            self._write_pages(final=False)
+
+    def continues(self, device: int) -> bool:
+        """Whether the last row so far is from this device."""
+        return bool(self._devices[-1][-1] == device)
+
+    def _write_pages(self, *, final: bool) -> None:
+        rows, begin = together(self._waiting), 0
+        ends = _row_ends(rows)
+        while begin < len(rows):
+            before = int(ends[begin - 1]) if begin else 0
+            end = min(begin + layout.TABLE_PAGE_ROWS, int(ends.searchsorted(before + PAGE_BYTES_MAX)) + 1)
+            if end > len(rows) and not final:
+                break
+            self._write_page(rows[begin:end])
+            begin = end
+        self._waiting = [rows[begin:]] if begin < len(rows) else []
+        self._waiting_rows, self._waiting_bytes = sum(map(len, self._waiting)), sum(t.nbytes for t in self._waiting)
+
+    def _write_page(self, rows: Table) -> None:
+        self._times.append(self._page(len(rows), *self._time_encoder.encode(np.ascontiguousarray(rows.times))))
+        for number, column in enumerate(rows.columns):
+            values, bitmap, size = self._cells(number, column)
+            self._values[number].append(values)
+            self._bitmaps[number].append(bitmap)
+            self._text_bytes[number].append(size)
+
+    def _cells(self, number: int, column: Column | None) -> tuple[PageRecord, PageRecord, int]:
+        """Write a page of one column; return the records of its values and its bitmap, and its size in memory."""
+        if column is None or (column.valid is not None and not column.valid.any()):
+            return NO_PAGE, NO_PAGE, 0
+        values, bitmap = column.values, NO_PAGE
+        if column.valid is not None and not column.valid.all():
+            values = values[column.valid]
+            bitmap = self._page(len(values), *encode_bits(column.valid, self._level))
+        return self._page(len(values), *self._encoders[number].encode(native(values))), bitmap, values.nbytes
+
+    def _page(self, count: int, codec: Codec, data: bytes) -> PageRecord:
+        return self._write(data), len(data), crc32c(data), count, int(codec), CODEC_VERSION, 0
+
+    def finish(self) -> tuple[layout.TableRecord, Int64Array, Int64Array]:
+        """Write the remaining pages and the head; return the group's record, its devices and their row counts."""
+        if self._waiting:
+            self._write_pages(final=True)
+        used = [number for number, pages in enumerate(self._values) if any(page is not NO_PAGE for page in pages)]
+        names = [self._keys[number][0].encode() for number in used]
+        pages = [self._times, *(self._values[number] for number in used), *(self._bitmaps[number] for number in used)]
+        sizes = [self._text_bytes[number] for number in used if self._keys[number][1] is DataType.TEXT]
+        plain = b"".join(
+            (
+                layout.TABLE_HEAD.pack(len(used), len(self._times)),
+                np.array([len(name) for name in names], "<u4").tobytes(),
+                *names,
+                bytes([self._keys[number][1] for number in used]),
+                np.array(pages, layout.PAGE).tobytes(),
+                np.array(sizes, "<i8").tobytes(),
+            )
+        )
+        packed: bytes = lz4.block.compress(plain, store_size=False)
+        devices, counts = np.concatenate(self._devices), np.concatenate(self._counts)
+        head = self._write(packed), len(packed), len(plain), crc32c(packed)
+        return layout.TableRecord(*head, len(devices), self.rows, min(self._bounds), max(self._bounds)), devices, counts
+
+
+def _row_ends(rows: Table) -> Int64Array:
+    """Return the bytes in memory up to the end of each row."""
+    columns = [column for column in rows.columns if column is not None]
+    ends = np.arange(1, len(rows) + 1) * (8 + sum(column.type.width or 8 for column in columns))
+    for column in columns:
+        if isinstance(column.values, TextColumn):
+            ends += column.values.offsets[1:] - column.values.offsets[0]
+    return ends

@@ -1,0 +1,294 @@
+"""The multi-device tables of unit snapshots, with the rules for which of their rows and cells a reader sees."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+import numpy as np
+
+from iotdb_cluster.columns import BoolArray, Column, DataType, Int64Array
+from iotdb_cluster.errors import CorruptData
+from iotdb_cluster.interruption import interruptible
+from iotdb_cluster.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.storage.chunk_reader import ChunkFile
+from iotdb_cluster.storage.device_names import DeviceNames
+from iotdb_cluster.storage.device_table import DeviceTable, RowIndex, row_ranges
+from iotdb_cluster.storage.grouping import SeriesKey
+from iotdb_cluster.storage.parts import UnitFile, whole_file
+from iotdb_cluster.storage.snapshot import Snapshot, SnapshotReader
+from iotdb_cluster.storage.tombstones import Ranges, Tombstone
+from iotdb_cluster.storage.unit import settled_at
+
+FIRST_FILE_RANK = -(1 << 32)  # rows of files rank below all sequence numbers of memtables
+
+
+class Deletion(NamedTuple):
+    """Hides the cells of the series that `stone` covers, at these times, that were written before `sequence`."""
+
+    stone: Tombstone
+    times: Ranges
+    sequence: int = INT64_MAX
+
+
+@dataclass(slots=True)
+class Piece:
+    """Rows of one table: `counts[i]` of them, at least one, for the device at `positions[i]` of a selection."""
+
+    positions: Int64Array  # ascending
+    counts: Int64Array
+    times: Int64Array
+    columns: list[Column | None]
+    ranks: int | Int64Array  # of two cells with the same device and time, the one of higher rank wins
+
+    def where(self, keep: BoolArray) -> Piece | None:
+        """Return the marked rows; None if there are none."""
+        rows = np.flatnonzero(keep)
+        if len(rows) in (0, len(keep)):
+            return self if len(rows) else None
+        counts = np.diff(rows.searchsorted(np.cumsum(self.counts)), prepend=0)
+        columns = [None if column is None else column[rows] for column in self.columns]
+        ranks = self.ranks if isinstance(self.ranks, int) else self.ranks[rows]
+        return Piece(self.positions[counts > 0], counts[counts > 0], self.times[rows], columns, ranks)
+
+
+@dataclass(slots=True, eq=False)
+class TableSource:
+    """A table as some readers see it: those of several units if they share its file."""
+
+    table: DeviceTable
+    readers: Sequence[SnapshotReader]
+    deletions: Sequence[Deletion]
+    limit: int | None = None  # a run has rows above this sequence number, which came after the snapshot
+    spans: Ranges | None = None  # the times that the readers' parts of a file have; None: all
+    ranks: Sequence[int] = ()  # of the file, for each span
+    share: float = 1.0  # of the file that those parts are
+    distinct: bool = True  # no device has a time twice
+
+    def read(
+        self,
+        positions: Int64Array,
+        indexes: Int64Array,
+        wanted: Sequence[SeriesKey],
+        low: int,
+        high: int,
+        presence_only: Collection[SeriesKey] = (),
+    ) -> Piece | None:
+        """Return the visible rows of the devices `table.devices[indexes]`; deleted cells are null."""
+        table, begins = self.table, self.table.starts[indexes]
+        counts = table.starts[indexes + 1] - begins
+        rows = row_ranges(begins, counts)
+        with reporting(self.readers):
+            times, sequences = table.times(rows), table.sequences(rows)
+            keep = self.visible(times, sequences, low, high)
+            if keep is not None and not keep.any():
+                return None
+            columns = [
+                _presence(table, key, rows, len(times)) if key in presence_only else table.column(key, rows)
+                for key in wanted
+            ]
+        piece = Piece(positions, counts, times, columns, self.ranks_of(times) if sequences is None else sequences)
+        self.delete(piece, indexes, wanted)
+        return piece if keep is None else piece.where(keep)
+
+    def visible(self, times: Int64Array, sequences: Int64Array | None, low: int, high: int) -> BoolArray | None:
+        """Return which rows are in the time range and in the readers' snapshots; None if that is true of all."""
+        masks = []
+        if low > self.table.first_time:
+            masks.append(times >= low)
+        if high < self.table.last_time:
+            masks.append(times <= high)
+        if self.spans is not None:
+            masks.append(self.spans.mask(times))
+        if self.limit is not None and sequences is not None:
+            masks.append(sequences <= self.limit)
+        for mask in masks[1:]:
+            masks[0] &= mask
+        return masks[0] if masks else None
+
+    def ranks_of(self, times: Int64Array) -> int | Int64Array:
+        """Return the rank of rows of a file."""
+        if self.spans is None or len(set(self.ranks)) == 1:
+            return self.ranks[0]
+        return np.array(self.ranks)[np.maximum(self.spans.lows.searchsorted(times, "right") - 1, 0)]
+
+    def delete(self, piece: Piece, indexes: Int64Array, wanted: Sequence[SeriesKey]) -> None:
+        """Make the deleted cells of a piece null; `indexes` are those of its devices in the table."""
+        if not self.deletions:
+            return
+        names = self.table.names
+        numbers = self.table.devices[indexes]
+        segment_of = np.full(int(numbers.max()) + 2, -1)  # the last entry stands for all higher numbers
+        segment_of[numbers] = np.arange(len(numbers))
+        begins = np.cumsum(piece.counts) - piece.counts
+        masks: dict[int, BoolArray] = {}
+        for stone, times, sequence in interruptible(self.deletions):
+            if int(segment_of.take(names.candidates(stone), mode="clip").max(initial=-1)) < 0:
+                continue
+            for number, ((name, _), column) in enumerate(zip(wanted, piece.columns, strict=True)):
+                segments = segment_of.take(names.covered(stone, name), mode="clip")
+                segments = segments[segments >= 0]
+                if column is None or not len(segments):
+                    continue
+                rows = row_ranges(begins[segments], piece.counts[segments])
+                dead = times.mask(piece.times[rows])
+                if not isinstance(piece.ranks, int):
+                    dead &= piece.ranks[rows] < sequence
+                if dead.any():
+                    if number not in masks:
+                        masks[number] = column.mask().copy()
+                        piece.columns[number] = Column(column.type, column.values, masks[number])
+                    masks[number][rows] &= ~dead
+
+
+def _presence(table: DeviceTable, key: SeriesKey, rows: RowIndex, count: int) -> Column | None:
+    """Return a cheap stand-in for a column, with its nulls but without its values."""
+    return Column(DataType.BOOLEAN, np.zeros(count, np.bool_), table.presence(key, rows)) if key in table.keys else None
+
+
+@contextmanager
+def reporting(readers: Sequence[SnapshotReader]) -> Iterator[None]:
+    """Report corrupt data to the readers whose file is being read."""
+    try:
+        yield
+    except CorruptData as error:
+        for reader in readers:
+            reader.report_corruption(error)
+        raise
+
+
+@dataclass(slots=True)
+class FileUse:
+    """What some readers have of one chunk file: all of it, or a part each."""
+
+    file: ChunkFile
+    readers: list[SnapshotReader] = field(default_factory=list)
+    parts: list[tuple[UnitFile, int]] = field(default_factory=list)  # of each reader, with its rank in the unit
+
+    @property
+    def share(self) -> float:
+        return min(1.0, sum(part.info.bytes for part, _ in self.parts) / self.file.info.bytes)
+
+    def sources(self, devices: Sequence[str] | None, low: int, high: int) -> list[TableSource]:
+        with reporting(self.readers):
+            tables = self.file.tables(devices, low, high)
+        if not tables:
+            return []
+        deletions, ranks = self._deletions(low, high), [rank for _, rank in self.parts]
+        spans = Ranges((part.info.first_time, part.info.last_time) for part, _ in self.parts)
+        own = self.parts[0][0] is self.file
+        return [
+            TableSource(table, self.readers, deletions, None, None if own else spans, ranks, self.share)
+            for table in tables
+        ]
+
+    def _deletions(self, low: int, high: int) -> list[Deletion]:
+        by_pattern: dict[str | None, tuple[Tombstone, list[tuple[int, int]]]] = {}
+        for reader, (part, _) in zip(self.readers, self.parts, strict=True):
+            for stone in reader.snapshot.tombstones:
+                first, last = max(stone.low, part.info.first_time, low), min(stone.high, part.info.last_time, high)
+                if stone.position > settled_at(part.info) and first <= last:
+                    by_pattern.setdefault(stone.pattern, (stone, []))[1].append((first, last))
+        return [Deletion(stone, Ranges(ranges)) for stone, ranges in by_pattern.values()]
+
+
+def file_uses(readers: Sequence[SnapshotReader], low: int = INT64_MIN, high: int = INT64_MAX) -> list[FileUse]:
+    """Return the files of units, which are in the order of time, that have rows in a time range."""
+    uses: dict[str, FileUse] = {}
+    for reader in readers:
+        for rank, part in enumerate(reader.snapshot.files, FIRST_FILE_RANK):
+            if part.info.first_time <= high and part.info.last_time >= low:
+                use = uses.get(part.info.path) or uses.setdefault(part.info.path, FileUse(whole_file(part)))
+                use.readers.append(reader)
+                use.parts.append((part, rank))
+    return list(uses.values())
+
+
+def table_sources(
+    readers: Sequence[SnapshotReader],
+    uses: Sequence[FileUse],
+    devices: Sequence[str] | None,
+    wanted: Collection[SeriesKey] | None,
+    low: int = INT64_MIN,
+    high: int = INT64_MAX,
+) -> list[TableSource]:
+    """Return the table groups of `uses`, and the readers' runs, that may hold these devices and columns (None: any)."""
+    sources = [source for use in uses for source in use.sources(devices, low, high)]
+    for reader in readers:
+        if reader.snapshot.memtables:
+            sources += _run_sources(reader.snapshot, devices, wanted, low, high)
+    return [source for source in sources if wanted is None or any(key in source.table.keys for key in wanted)]
+
+
+def _run_sources(
+    snapshot: Snapshot, devices: Sequence[str] | None, wanted: Collection[SeriesKey] | None, low: int, high: int
+) -> Iterator[TableSource]:
+    stones = [stone for stone in snapshot.tombstones if stone.sequence and stone.low <= high and stone.high >= low]
+    deletions = [Deletion(stone, Ranges([(stone.low, stone.high)]), stone.sequence) for stone in stones]
+    for memtable in snapshot.memtables:
+        for run in memtable.runs(wanted, devices, snapshot.sequence):
+            if run.first_time <= high and run.last_time >= low:
+                later = [
+                    one for one in deletions if one.stone.low <= run.last_time and one.stone.high >= run.first_time
+                ]
+                limit = snapshot.sequence if run.newest > snapshot.sequence else None
+                yield TableSource(run, (), later, limit, distinct=run.distinct)
+
+
+class Located(NamedTuple):
+    """The device at `positions[i]` of a selection (ascending) is `source.table.devices[indexes[i]]`."""
+
+    source: TableSource
+    positions: Int64Array
+    indexes: Int64Array
+
+
+class Selection:
+    """A list of distinct devices, which it finds in tables. Make it after the tables: a memtable's names grow."""
+
+    def __init__(self, devices: Sequence[str]) -> None:
+        self.devices = devices if isinstance(devices, list) else list(devices)
+        self._numbers: dict[DeviceNames, Int64Array] = {}
+        self._positions: dict[DeviceNames, Int64Array] = {}
+
+    def __len__(self) -> int:
+        return len(self.devices)
+
+    def locate(self, sources: Sequence[TableSource]) -> list[Located]:
+        """Return the sources that have any of the devices."""
+        located = [Located(source, *self._find(source.table)) for source in interruptible(sources)]
+        return [item for item in located if len(item.positions)]
+
+    def _find(self, table: DeviceTable) -> tuple[Int64Array, Int64Array]:
+        numbers = self._numbers.get(table.names)
+        if numbers is None:
+            numbers = self._numbers[table.names] = table.names.find_all(self.devices)
+        if 8 * len(numbers) < len(table.names) and len(numbers) <= len(table.devices):
+            indexes = table.devices.searchsorted(numbers)
+            positions = np.flatnonzero(table.devices.take(indexes, mode="clip") == numbers)
+            return positions, indexes[positions]
+        position_of = self._positions.get(table.names)
+        if position_of is None:
+            size = max(len(table.names), int(numbers.max(initial=0)) + 1)
+            position_of = self._positions[table.names] = np.full(size + 1, -1)  # the last entry takes the missing ones
+            position_of[numbers] = np.arange(len(numbers))
+        positions = position_of[table.devices]
+        indexes = np.flatnonzero(positions >= 0)
+        positions = positions[indexes]
+        if (positions[1:] < positions[:-1]).any():
+            order = np.argsort(positions)
+            return positions[order], indexes[order]
+        return positions, indexes
+
+    def with_row_groups(self, uses: Sequence[FileUse]) -> BoolArray:
+        """Return for each device whether it has row groups in any of the files."""
+        names: set[str] = set()
+        for use in uses:
+            with reporting(use.readers):
+                groups = use.file.row_groups()
+            names.update(groups if len(groups) < len(self) else filter(groups.__contains__, self.devices))
+        if not names:
+            return np.zeros(len(self), np.bool_)
+        return np.fromiter(map(names.__contains__, self.devices), np.bool_, len(self))
