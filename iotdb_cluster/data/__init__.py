@@ -26,6 +26,7 @@ from iotdb_cluster.data.entries import (
     DeleteUnit,
     DropStorageGroup,
     EnsureSeries,
+    EnsureSets,
     Entry,
     Expire,
     ExpirePaths,
@@ -48,6 +49,7 @@ from iotdb_cluster.data.handoff import Export
 from iotdb_cluster.data.intents import Intent
 from iotdb_cluster.data.moves import Discard, Dissolve, DropSlots, Fence, Import, Own, Ready, Runs, runs_of, slots_in
 from iotdb_cluster.data.outcomes import DONE, NotReady, Result, Retiring, StaleRequest
+from iotdb_cluster.data.set_lookups import SetLookup, SetRequest, SetSchema
 from iotdb_cluster.data.state import ImportState, Listed, StorageGroupState, UnitState
 from iotdb_cluster.data.view import Held
 
@@ -72,6 +74,7 @@ __all__ = [
     "DropSlots",
     "DropStorageGroup",
     "EnsureSeries",
+    "EnsureSets",
     "Entry",
     "Expire",
     "ExpirePaths",
@@ -98,6 +101,9 @@ __all__ = [
     "Result",
     "Retiring",
     "Runs",
+    "SetLookup",
+    "SetRequest",
+    "SetSchema",
     "StaleRequest",
     "StorageGroupState",
     "UnitState",

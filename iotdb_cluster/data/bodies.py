@@ -37,6 +37,7 @@ class Kind(IntEnum):
     DISSOLVE = 18
     INSERT_UNITS = 19
     EXPIRE_PATHS = 20
+    ENSURE_SETS = 21
 
 
 class Body(msgspec.Struct, frozen=True):

@@ -5,10 +5,10 @@ Every entry starts with the same header of 56 bytes, big-endian:
     u8 version, u8 kind, u16 slot, u32 node, u32 start, u64 sequence, u64 low,
     u64 storage-group id, u32 slot epoch, u64 schema epoch, i64 time partition
 
-(node, start, sequence, low) is the request id. INSERT, ENSURE_SERIES, CREATE_SERIES, ALTER_SERIES, DELETE_INTENT,
-EXPIRE and EXPIRE_PATHS need one; the others are idempotent and also take `NO_REQUEST`. `slot epoch` names the decision
-of meta by which the sender assumes that this group owns `slot`. `schema epoch` is the lowest one under which any series
-of the entry was resolved.
+(node, start, sequence, low) is the request id. Inserts, entries that create or alter series, DELETE_INTENT, EXPIRE and
+EXPIRE_PATHS need one; the others are idempotent and also take `NO_REQUEST`. `slot epoch` names the decision of meta by
+which the sender assumes that this group owns `slot`. `schema epoch` is the lowest one under which any series of the
+entry was resolved.
 
 The body of an INSERT is binary (`blocks.py`). INSERT_UNITS, since cluster level 3, has the points of several units,
 which are taken all or none. Its header has the request id alone; then come
@@ -24,12 +24,12 @@ from __future__ import annotations
 
 import re
 import struct
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from enum import IntEnum
 from itertools import accumulate, pairwise
 from typing import Any, ClassVar, Final, NamedTuple, Self
 
-from iotdb_cluster.columns import Block
+from iotdb_cluster.columns import Block, Compressor, DataType, Encoding
 from iotdb_cluster.data.blocks import decode_blocks, encode_blocks
 from iotdb_cluster.data.bodies import Body, Count, Kind, ListBody, Time
 from iotdb_cluster.data.moves import Discard, Dissolve, DropSlots, Fence, Import, Own, Ready, Slot
@@ -37,7 +37,20 @@ from iotdb_cluster.errors import CallerError, CorruptData
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.packing import pack, typed, unpack
 from iotdb_cluster.requests import RequestId
-from iotdb_cluster.schema import Alter, PathPattern, SeriesSpec, split_path
+from iotdb_cluster.schema import (
+    Alter,
+    Facts,
+    Memo,
+    PathPattern,
+    SeriesSpec,
+    check_measurement,
+    check_series_path,
+    check_spec,
+    interned_facts,
+    is_plain_device,
+    is_plain_measurement,
+    split_path,
+)
 
 VERSION = 1
 _HEADER = struct.Struct(">BBHIIQQQIQq")
@@ -90,6 +103,66 @@ class CreateSeries(_OfSeries, frozen=True):
     """Create these series. Each has its own outcome; those that exist already fail."""
 
     kind: ClassVar = Kind.CREATE_SERIES
+
+
+class EnsureSets(Body, frozen=True):
+    """Give devices the measurements that they lack. Since the fleet level; the result is a `SetLookup`.
+
+    `measurements`: (name, type, encoding, compressor, properties). `sets`: (indexes into `measurements`, devices).
+    """
+
+    kind: ClassVar = Kind.ENSURE_SETS
+    storage_group: str
+    measurements: tuple[tuple[str, DataType, Encoding, Compressor, tuple[tuple[str, str], ...]], ...]
+    sets: tuple[tuple[tuple[Count, ...], tuple[str, ...]], ...]
+
+    @classmethod
+    def of(cls, storage_group: str, creations: Sequence[tuple[Mapping[str, Facts], Sequence[str]]]) -> Self:
+        """The facts must have no alias, tags or attributes."""
+        numbers: Memo[tuple[str, Facts], int] = Memo(lambda _: len(numbers))
+        sets = tuple([(tuple(map(numbers.__getitem__, facts.items())), tuple(devices)) for facts, devices in creations])
+        return cls(storage_group, tuple([(name, *facts[:3], facts.properties) for name, facts in numbers]), sets)
+
+    @classmethod
+    def from_json(cls, value: Any) -> Self:
+        """Also check every path and declaration, so that applying the entry cannot fail halfway."""
+        body = typed(value, cls)
+        try:
+            body._check()
+        except (CallerError, IndexError) as error:
+            raise CorruptData(f"the series in an entry are invalid: {error!r}") from None
+        return body
+
+    def _check(self) -> None:
+        split_path(self.storage_group)
+        for name, facts in self._declarations():
+            check_measurement(name)
+            check_spec(facts.series(name))
+        inside = f"{self.storage_group}."
+        for names, devices in self.requests():
+            unusual = [name for name in names if not is_plain_measurement(name)]
+            for device in devices:
+                if not device.startswith(inside) and device != self.storage_group:
+                    raise CorruptData(f"device {device} is not in the database {self.storage_group}")
+                for name in unusual if is_plain_device(device) else names:
+                    check_series_path(f"{device}.{name}")
+            if not names:
+                raise CorruptData("an entry has a set without measurements")
+
+    def _declarations(self) -> list[tuple[str, Facts]]:
+        return [
+            (name, interned_facts(kind, encoding, compressor, None, tuple(sorted(dict(properties).items()))))
+            for name, kind, encoding, compressor, properties in self.measurements
+        ]
+
+    def requests(self) -> list[tuple[list[str], tuple[str, ...]]]:
+        """Return (measurement names, devices) of each set."""
+        return [([self.measurements[index][0] for index in indexes], devices) for indexes, devices in self.sets]
+
+    def creations(self) -> list[tuple[dict[str, Facts], tuple[str, ...]]]:
+        """Return (facts by measurement, devices) of each set."""
+        declarations = self._declarations()
+        return [(dict(map(declarations.__getitem__, indexes)), devices) for indexes, devices in self.sets]
 
 
 class AlterSeries(Body, frozen=True):
@@ -219,7 +292,8 @@ class ExpirePaths(Body, frozen=True):
 _BODIES: Final[dict[Kind, type[Body]]] = {
     body.kind: body
     for body in (
-        *(EnsureSeries, CreateSeries, AlterSeries, ListPartition, OpenUnit, DeleteIntent, DeleteUnit, DeleteRetire),
+        *(EnsureSeries, EnsureSets, CreateSeries, AlterSeries, ListPartition, OpenUnit),
+        *(DeleteIntent, DeleteUnit, DeleteRetire),
         *(DropStorageGroup, Expire, ExpirePaths, Own, Fence, Import, Ready, DropSlots, Discard, Dissolve),
     )
 }

@@ -32,6 +32,7 @@ from iotdb_cluster.data.entries import (
     DeleteUnit,
     DropStorageGroup,
     EnsureSeries,
+    EnsureSets,
     Expire,
     ExpirePaths,
     Header,
@@ -57,6 +58,7 @@ from iotdb_cluster.data.schema_slot import (
     repeated_intent,
     retire,
 )
+from iotdb_cluster.data.set_lookups import check_sets_not_retiring, ensure_sets
 from iotdb_cluster.data.state import GroupState, StorageGroupState, UnitState
 from iotdb_cluster.data.view import GroupView, check_floor
 from iotdb_cluster.errors import CallerError, CorruptData, Status, SystemFault, check
@@ -67,12 +69,14 @@ from iotdb_cluster.schema import SchemaTree, split_path
 from iotdb_cluster.storage import Store, StoreOptions, UnitId
 from iotdb_cluster.world import FileSystem
 
+_Creating = EnsureSeries | EnsureSets | CreateSeries
 _LIVES = count(1)
 _MOVING = (Kind.OWN, Kind.FENCE, Kind.IMPORT, Kind.READY, Kind.DROP_SLOTS, Kind.DISCARD, Kind.DISSOLVE)
 _NEEDS_REQUEST = frozenset(
     {
         *INSERTS,
         Kind.ENSURE_SERIES,
+        Kind.ENSURE_SETS,
         Kind.CREATE_SERIES,
         Kind.ALTER_SERIES,
         Kind.DELETE_INTENT,
@@ -116,6 +120,7 @@ class DataGroup(GroupView):
         self._import_files: dict[int, int] = {}  # move -> the same
         self._handlers: dict[Kind, Callable[[int, Header, Any, bool], Any]] = {
             Kind.ENSURE_SERIES: self._ensure,
+            Kind.ENSURE_SETS: self._ensure_sets,
             Kind.CREATE_SERIES: self._create,
             Kind.ALTER_SERIES: self._alter,
             Kind.LIST_PARTITION: self._list_partition,
@@ -231,7 +236,7 @@ class DataGroup(GroupView):
             )
         return known
 
-    def _schema_or_new(self, header: Header, body: EnsureSeries | CreateSeries, index: int) -> StorageGroupState:
+    def _schema_or_new(self, header: Header, body: _Creating, index: int) -> StorageGroupState:
         known = self._schema_here(header.storage_group, header.slot, header.slot_epoch)
         if known is None:
             known = StorageGroupState(header.slot, SchemaTree(body.storage_group), changed=index)
@@ -241,6 +246,9 @@ class DataGroup(GroupView):
 
     def _ensure(self, index: int, header: Header, body: EnsureSeries, repeat: bool) -> Any:
         return ensure(self._schema_or_new(header, body, index), body, index, repeat)
+
+    def _ensure_sets(self, index: int, header: Header, body: EnsureSets, repeat: bool) -> Any:
+        return ensure_sets(self._schema_or_new(header, body, index), body, index, repeat)
 
     def _create(self, index: int, header: Header, body: CreateSeries, repeat: bool) -> Any:
         return create(self._schema_or_new(header, body, index), body, index, repeat)
@@ -401,11 +409,14 @@ class DataGroup(GroupView):
             if unit is not None:
                 state.check_same_slot(header.slot, unit.slot)
             return
-        if isinstance(body, EnsureSeries | CreateSeries):
+        if isinstance(body, _Creating):
             known = self._schema_here(header.storage_group, header.slot, header.slot_epoch)
             if known is not None:
                 _check_same_path(known, body)
-                check_retiring(known, body.series)
+                if isinstance(body, EnsureSets):
+                    check_sets_not_retiring(known, body.requests())
+                else:
+                    check_retiring(known, body.series)
             return
         known = self._schema(header)
         if isinstance(body, AlterSeries):
@@ -551,7 +562,7 @@ class DataGroup(GroupView):
         return {number: one.tree for number, one in self._state.storage_groups.items()}
 
 
-def _check_same_path(known: StorageGroupState, body: EnsureSeries | CreateSeries) -> None:
+def _check_same_path(known: StorageGroupState, body: _Creating) -> None:
     if known.tree.storage_group != body.storage_group:
         raise _bad(f"the storage group is {known.tree.storage_group}, not {body.storage_group}")
 

@@ -10,6 +10,7 @@ from iotdb_cluster.data.handoff import Export, Handoff
 from iotdb_cluster.data.intents import Intent
 from iotdb_cluster.data.moves import Runs, runs_of
 from iotdb_cluster.data.outcomes import NotReady
+from iotdb_cluster.data.set_lookups import SetLookup, SetRequest, SetSchema, look_up_sets
 from iotdb_cluster.data.state import GroupState, ImportState, StorageGroupState, UnitState
 from iotdb_cluster.errors import Moved, StaleSchema
 from iotdb_cluster.requests import NO_REQUEST
@@ -175,6 +176,13 @@ class GroupView:
             for series in (one for several in found.values() for one in several if one is not None):
                 known.check_not_retiring(split_path(series.path))
         return known.epoch, found
+
+    def look_up_sets(self, storage_group: int, slot: int, slot_epoch: int, requests: Sequence[SetRequest]) -> SetLookup:
+        """As `resolve`, by measurement set."""
+        known = self.schema(storage_group, slot, slot_epoch)
+        if known is None:
+            return SetLookup(0, [SetSchema()], [[0] * len(devices) for _, devices in requests])
+        return look_up_sets(known, requests)
 
     def alignments(self, storage_group: int, slot: int, slot_epoch: int, devices: Iterable[str]) -> dict[str, bool]:
         """Whether the series of these devices are aligned, by device that has some. Raises as `schema`."""

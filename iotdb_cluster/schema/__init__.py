@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from iotdb_cluster.schema.cells import Cell, Faults, Moment, infer_cell, read_binary, read_cells, read_date, rules_for
 from iotdb_cluster.schema.choice import EVERYTHING, Aliases, Choice
-from iotdb_cluster.schema.declaration import declared, takes, template_series
-from iotdb_cluster.schema.facts import Facts
+from iotdb_cluster.schema.declaration import declared, takes, template_facts, template_series
+from iotdb_cluster.schema.device_patterns import devices_reached
+from iotdb_cluster.schema.facts import Facts, facts_of, interned_facts
 from iotdb_cluster.schema.globs import Glob
 from iotdb_cluster.schema.inference import (
     WHOLE_COLUMN_RULES,
@@ -20,6 +21,7 @@ from iotdb_cluster.schema.inference import (
 )
 from iotdb_cluster.schema.javatext import java_map_json, java_text, java_texts
 from iotdb_cluster.schema.literals import CURRENT_LITERALS, LEGACY_LITERALS, LENIENT_LITERALS, Literals
+from iotdb_cluster.schema.measurement_sets import MeasurementSet
 from iotdb_cluster.schema.paths import (
     ROOT,
     PathPattern,
@@ -27,6 +29,8 @@ from iotdb_cluster.schema.paths import (
     check_series_path,
     check_storage_group_path,
     illegal_path,
+    is_plain_device,
+    is_plain_measurement,
     join_path,
     parent_path,
     path_does_not_exist,
@@ -48,7 +52,7 @@ from iotdb_cluster.schema.series import (
     default_compressor,
     default_encoding,
 )
-from iotdb_cluster.schema.series_scan import SelectedSet
+from iotdb_cluster.schema.series_scan import Memo, SelectedSet
 from iotdb_cluster.schema.tree import SchemaTree
 from iotdb_cluster.schema.view import SchemaView, TreeSnapshot
 
@@ -70,6 +74,8 @@ __all__ = [
     "Glob",
     "InferenceRules",
     "Literals",
+    "MeasurementSet",
+    "Memo",
     "Moment",
     "PathPattern",
     "SchemaTree",
@@ -92,10 +98,15 @@ __all__ = [
     "declared",
     "default_compressor",
     "default_encoding",
+    "devices_reached",
+    "facts_of",
     "illegal_path",
     "infer_cell",
     "infer_type",
     "insert_failure",
+    "interned_facts",
+    "is_plain_device",
+    "is_plain_measurement",
     "java_map_json",
     "java_text",
     "java_texts",
@@ -111,6 +122,7 @@ __all__ = [
     "split_path",
     "storage_group_for",
     "takes",
+    "template_facts",
     "template_series",
     "unquote",
 ]

@@ -13,6 +13,7 @@ from dataclasses import replace
 from iotdb_cluster.columns import ClientType, Compressor, Encoding
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.releases import Release
+from iotdb_cluster.schema.facts import Facts, facts_of
 from iotdb_cluster.schema.series import (
     HIDDEN,
     HIDDEN_ALIGNED,
@@ -97,3 +98,9 @@ def template_series(template: str, aligned: bool, columns: Iterable[Sequence[str
         spec = declared(f"{device}.{name}", *codes, aligned=aligned)
         found.append(replace(spec, properties={**spec.properties, HIDDEN_TEMPLATE: template}))
     return found
+
+
+def template_facts(template: str, aligned: bool, columns: Sequence[Sequence[str]]) -> dict[str, Facts]:
+    """Return the declarations of `template_series` by measurement, which are the same for every device."""
+    specs = template_series(template, aligned, columns, "root.template")
+    return {column[0]: facts_of(spec) for column, spec in zip(columns, specs, strict=True)}

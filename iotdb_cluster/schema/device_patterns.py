@@ -163,6 +163,11 @@ def split_prefix_pattern(pattern: PathPattern) -> list[tuple[DevicePattern, Name
     return alternatives
 
 
+def devices_reached(pattern: PathPattern, paths: list[str]) -> list[str]:
+    """Return those of the sorted devices that can have a series that matches the pattern."""
+    return [paths[position] for devices, _ in split_prefix_pattern(pattern) for position in devices.positions(paths)]
+
+
 def group_by_ancestor(paths: list[str], length: int) -> Iterator[tuple[str, int, slice]]:
     """Yield (the first `length` nodes, how many those are, the sorted paths that start with them).
 

@@ -16,6 +16,9 @@ Pairs: TypeAlias = tuple[tuple[str, str], ...]
 Labels: TypeAlias = tuple[Pairs, Pairs]  # the tags and the attributes of a series
 
 
+_CLIENT_TYPES: dict[object, ClientType] = {key: kind for kind in ClientType for key in (kind.name, kind.value)}
+
+
 class Facts(NamedTuple):
     """What is declared of a series; tags, attributes and properties as sorted pairs."""
 
@@ -43,7 +46,8 @@ class Facts(NamedTuple):
     @property
     def client_type(self) -> ClientType:
         """The type as the client declared it."""
-        return ClientType.__members__.get(dict(self.properties).get(HIDDEN_TYPE, "")) or ClientType(self.type)
+        declared = dict(self.properties).get(HIDDEN_TYPE) if self.properties else None
+        return _CLIENT_TYPES.get(declared) or _CLIENT_TYPES[self.type]
 
     def labelled(self, labels: Labels | None) -> Facts:
         """Return these facts with the given tags and attributes."""

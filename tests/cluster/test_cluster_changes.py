@@ -77,9 +77,7 @@ def test_a_column_named_by_its_alias_is_that_of_its_series_and_the_last_name_cou
 
 def test_what_a_backup_holds_goes_back_unchanged() -> None:
     """It is written as by a client of 0.12, also into series of later types."""
-    declared = {"root.sg.d": {"b": "BLOB", "t": "TIMESTAMP"}}
-    types = {"root.sg.d": {"b": int(DataType.TEXT), "t": int(DataType.INT64)}}
-    known = Known(4, types, {}, declared=declared)
+    known = Known(4, {"root.sg.d": {"b": int(ClientType.BLOB), "t": int(ClientType.TIMESTAMP)}}, {})
     shape = shape_of(("b", "t"), (DataType.TEXT, DataType.INT64))
     before = known.resolve(StorageGroupRef(1, "root.sg", None), "root.sg.d", shape, WriteOptions())
     assert (before.kept, before.casts, before.error, before.of_old_clients) == (None, None, None, True)

@@ -15,7 +15,7 @@ from iotdb_cluster.cluster.config import NodeAddress
 from iotdb_cluster.cluster.transport import Method, failure_of, packed
 from iotdb_cluster.cluster.transport import messages as m
 from iotdb_cluster.cluster.transport.failures import read_answer, refusal
-from iotdb_cluster.data import NotReady, Retiring, StaleRequest
+from iotdb_cluster.data import NotReady, Retiring, SetLookup, SetSchema, StaleRequest
 from iotdb_cluster.errors import CallerError, CorruptData, Moved, NotLeader, OutcomeUnknown, StaleSchema, Status
 from iotdb_cluster.packing import join, pack, unpack
 
@@ -58,6 +58,11 @@ QUESTIONS: list[tuple[str, str | bytes, Any]] = [
         '{"create":true,"devices":{"root.a.d":{"s1":4,"é":5}},"epoch":1,"group":3,"path":"root.a",'
         '"slot":7396,"storage_group":7}',
         m.Resolve(3, 7, "root.a", 7396, 1, True, {"root.a.d": {"s1": 4, "é": 5}}),
+    ),
+    (
+        "look up sets",
+        '{"epoch":1,"group":3,"requests":[[["s1","é"],["root.a.d"]]],"slot":7396,"storage_group":7}',
+        m.LookUpSets(3, 7, 7396, 1, [(["s1", "é"], ["root.a.d"])]),
     ),
     (
         "retired",
@@ -210,6 +215,11 @@ ANSWERS: list[tuple[str, str | bytes, Any]] = [
         "propose together",
         '[[{"epoch":2},null],[null,{"class":"caller","code":413,"message":"full"}]]',
         [({"epoch": 2}, None), (None, m.Failure("caller", 413, "full"))],
+    ),
+    (
+        "look up sets",
+        '{"created":false,"epoch":3,"indexes":[[0]],"series_paths":["root.a.d"],"sets":[[[["a",9]],[["a","s1"]],true]]}',
+        SetLookup(3, [SetSchema((("a", 9),), (("a", "s1"),), True)], [[0]], ["root.a.d"]),
     ),
     (
         "resolve",

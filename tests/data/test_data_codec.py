@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from iotdb_cluster.columns import Block, Column, DataType, Encoding, Rows, Tablet, TextColumn, shape_of
+from iotdb_cluster.columns import Block, Column, Compressor, DataType, Encoding, Rows, Tablet, TextColumn, shape_of
 from iotdb_cluster.data import (
     INSERTS,
     UNIT_BYTES,
@@ -25,6 +25,7 @@ from iotdb_cluster.data import (
     DropSlots,
     DropStorageGroup,
     EnsureSeries,
+    EnsureSets,
     Expire,
     ExpirePaths,
     Fence,
@@ -149,6 +150,7 @@ def test_arrays_are_views_in_the_order_they_came_with() -> None:
 
 BODIES: list[Body] = [
     EnsureSeries("root.sg", (SeriesSpec.default("root.sg.d.s", DataType.TEXT),)),
+    EnsureSets("root.sg", (("s", DataType.TEXT, Encoding.PLAIN, Compressor.LZ4, ()),), (((0,), ("root.sg.d",)),)),
     CreateSeries(
         "root.sg",
         (

@@ -1,14 +1,18 @@
-"""Looks up the series that a write names, and creates the missing ones if the user and the configuration allow it."""
+"""Looks up the series that a write names, and creates the missing ones if the user and the configuration allow it.
+
+Devices are handled in classes: those with the same columns, the same existing series and the same template are checked
+through their first member. Only errors, whose texts name the device, are built for each device.
+"""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from functools import partial
+from functools import cache, partial
 from typing import TypeAlias
 
-from iotdb_cluster.cluster.coordinator.catalog import SERIES_PER_ENTRY, Catalog
+from iotdb_cluster.cluster.coordinator.catalog import Catalog
 from iotdb_cluster.cluster.coordinator.known import (
     WRITE_FAILED,
     Known,
@@ -18,29 +22,35 @@ from iotdb_cluster.cluster.coordinator.known import (
     misaligned,
 )
 from iotdb_cluster.cluster.coordinator.privileges import Privileges
+from iotdb_cluster.cluster.coordinator.set_requests import Creation
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.columns import ClientType, Shape
-from iotdb_cluster.data import EnsureSeries
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.meta import commands
+from iotdb_cluster.meta.templates import Template
 from iotdb_cluster.releases import Release
 from iotdb_cluster.requests import RequestId
 from iotdb_cluster.schema import (
-    SeriesSpec,
+    Facts,
     check_measurement,
     check_series_path,
     declared,
     default_compressor,
     default_encoding,
-    split_device,
+    facts_of,
+    is_plain_device,
+    is_plain_measurement,
     split_path,
     storage_group_for,
-    template_series,
+    template_facts,
 )
+
+BATCH_WEIGHT_MAX = 2_000  # devices plus columns of distinct column lists that are handled without yielding the loop
 
 # By measurement, the type that a new series gets. None: the write has no value for it, so it is not created.
 Columns: TypeAlias = Mapping[str, ClientType | None]
+Refusals: TypeAlias = dict[str, CallerError]  # by device
 
 
 class AutoCreation:
@@ -62,10 +72,11 @@ class AutoCreation:
         await meta.barrier(deadline)
         if meta.state.storage_group_of(device) is None and self._node.settings.auto_create_schema:
             storage_group_for(nodes, self._node.settings.storage_group_level)
-            legal, illegal = _missing(device, dict.fromkeys(names, ClientType.TEXT), Known(0, {}, {}))
-            if illegal and not legal:
+            names = list(names)
+            illegal = _illegal(device, names)
+            paths = [f"{device}.{name}" for name in names if name not in illegal]
+            if illegal and not paths:
                 raise next(iter(illegal.values()))
-            paths = [f"{device}.{name}" for name in legal]
             self._privileges.require_creation(user, "SET_STORAGE_GROUP", paths)
             self._privileges.require_creation(user, "CREATE_TIMESERIES", paths)
 
@@ -76,6 +87,8 @@ class AutoCreation:
         await self.authorize_database(device, names, user, deadline)
         return await self._catalog.storage_group(device, deadline)
 
+    # --- typed writes -------------------------------------------------------------------------------------------------
+
     async def resolve(
         self, requests: Sequence[tuple[Shape, Sequence[str]]], options: WriteOptions, deadline: Deadline
     ) -> list[list[Resolved | CallerError]]:
@@ -83,161 +96,177 @@ class AutoCreation:
 
         Returns one result per device. Devices of a request with the same outcome share one `Resolved`.
         """
-        refusals: dict[str, CallerError] = {}
-        wanted: dict[int, dict[str, dict[str, ClientType | None]]] = {}
-        groups: dict[str, StorageGroupRef] = {}
-        for shape, devices in requests:
-            for device in devices:
-                if device in refusals:
-                    continue
-                try:
-                    group = groups[device] = await self.database(device, shape.measurements, options.user, deadline)
-                except CallerError as error:
-                    refusals[device] = error
-                    continue
-                columns = wanted.setdefault(group.id, {}).setdefault(device, {})
-                for name, kind in zip(shape.measurements, shape.client_types, strict=True):
-                    columns.setdefault(name, kind)
+        wanted, refusals = await self._by_database(requests, options, deadline)
 
-        async def look_up(devices: dict[str, dict[str, ClientType | None]]) -> Known | CallerError:
-            try:
-                return await self.series(groups[next(iter(devices))], devices, options, deadline)
+        async def look_up(group: StorageGroupRef) -> Known | CallerError:
+            try:  # the error of one database must not keep rows from the others
+                return await self.series(group, wanted[group], options, deadline)
             except CallerError as error:
                 return error
 
-        known = dict(zip(wanted, await asyncio.gather(*map(look_up, wanted.values())), strict=True))
-        shared: dict[Resolved, Resolved] = {}
+        schemas: dict[str, tuple[StorageGroupRef, Known]] = {}
+        for group, known in zip(wanted, await asyncio.gather(*map(look_up, wanted)), strict=True):
+            if isinstance(known, CallerError):
+                refusals |= dict.fromkeys(wanted[group], known)
+            else:
+                schemas |= dict.fromkeys(wanted[group], (group, known))
+        results: list[list[Resolved | CallerError]] = []
+        pace = _Pace()
+        for shape, devices in requests:
+            outcome = _Outcomes(shape, options)
+            results.append([])
+            for start in range(0, len(devices), BATCH_WEIGHT_MAX):
+                batch = devices[start : start + BATCH_WEIGHT_MAX]
+                results[-1] += [refusals.get(device) or outcome.of(device, *schemas[device]) for device in batch]
+                await pace.spend(len(batch) + len(shape))
+        return results
 
-        def outcome(device: str, shape: Shape) -> Resolved | CallerError:
-            schema = refusals.get(device) or known[groups[device].id]
-            if isinstance(schema, CallerError):
-                return schema
-            resolved = schema.resolve(groups[device], device, shape, options)
-            return shared.setdefault(resolved, resolved)
+    async def _by_database(
+        self, requests: Sequence[tuple[Shape, Sequence[str]]], options: WriteOptions, deadline: Deadline
+    ) -> tuple[dict[StorageGroupRef, dict[str, Columns]], Refusals]:
+        """Return the columns of each device over all its requests, by database, and the devices without a database."""
+        wanted: dict[StorageGroupRef, dict[str, Columns]] = {}
+        refusals: Refusals = {}
+        groups: dict[int, StorageGroupRef] = {}  # one reference per database, even if its TTL changes meanwhile
+        members: dict[str, Columns] = {}  # of the previous device's database, whose devices start with `prefix`
+        prefix: str | tuple[()] = ()
+        pace = _Pace()
+        for shape, devices in requests:
+            columns: dict[str, ClientType | None] = {}
+            for name, kind in zip(shape.measurements, shape.client_types, strict=True):
+                columns.setdefault(name, kind)
+            unions: dict[int, tuple[Columns, Columns]] = {}  # by the id of earlier columns, which it keeps alive
+            for count, device in enumerate(devices, 1):
+                if device in refusals:
+                    continue
+                if not (device.startswith(prefix) and is_plain_device(device)):
+                    try:
+                        group = await self.database(device, shape.measurements, options.user, deadline)
+                    except CallerError as error:
+                        refusals[device] = error
+                        continue
+                    members, prefix = wanted.setdefault(groups.setdefault(group.id, group), {}), f"{group.path}."
+                earlier = members.setdefault(device, columns)
+                if earlier is not columns:
+                    if id(earlier) not in unions:
+                        unions[id(earlier)] = earlier, {**earlier, **columns, **earlier}  # the first type decides
+                    members[device] = unions[id(earlier)][1]
+                if count % BATCH_WEIGHT_MAX == 0:
+                    await asyncio.sleep(0)
+            await pace.spend(len(devices) + len(shape))
+        return wanted, refusals
 
-        return [[outcome(device, shape) for device in devices] for shape, devices in requests]
+    # --- series -------------------------------------------------------------------------------------------------------
 
     async def series(
         self, group: StorageGroupRef, devices: Mapping[str, Columns], options: WriteOptions, deadline: Deadline
     ) -> Known:
         """Return the types of these series of one database, and why some devices or series cannot be written."""
-        parents = _parent_series(group, devices, options)
-        known = await self._look_up(group, devices, parents, deadline)
-        refused: dict[str, CallerError] = {}
-        if self._node.meta.state.templates.paths:
-            refused = self._denied_templates(devices, known, options)
-            allowed = {device: columns for device, columns in devices.items() if device not in refused}
-            if await self._apply_templates(group, allowed, known, options, deadline):
-                known = await self._look_up(group, devices, parents, deadline)
-        errors: dict[str, dict[str, CallerError]] = {}
-        specs: list[SeriesSpec] = []
-        for device, columns in devices.items():
-            if device in refused:
-                continue
-            missing, illegal = _missing(device, columns, known)
-            try:
-                self._check_device(device, columns, missing, known, parents.get(device), options)
-            except CallerError as error:
-                refused[device] = error
-                continue
-            if illegal:
-                errors[device] = illegal
-            aligned = known.aligned.get(device, False) if options.is_lenient else options.aligned
-            specs += [_spec(f"{device}.{name}", kind, options.release, aligned) for name, kind in missing.items()]
-        known = replace(known, errors=errors, refused=refused)
-        if not specs or not self._node.settings.auto_create_schema:
-            return known
-        return known.joined(await self._create(group, specs, deadline))
+        parts: list[Known] = []
+        for batch in _batches(devices):
+            if parts:
+                await asyncio.sleep(0)
+            parts.append(await self._series(group, batch, options, deadline))
+        return Known.combined(parts)
 
-    async def _look_up(
+    async def _series(
+        self, group: StorageGroupRef, devices: Mapping[str, Columns], options: WriteOptions, deadline: Deadline
+    ) -> Known:
+        known = await self._catalog.look_up(group, self._with_template_names(devices), deadline)
+        refused: Refusals = {}
+        if self._node.meta.state.templates.paths:
+            known, refused = await self._apply_templates(group, devices, known, options, deadline)
+        errors: dict[str, Mapping[str, CallerError]] = {}
+        creations: list[Creation] = []
+        for members in _classes(devices, known, {}, refused):
+            first = members[0]
+            columns = devices[first]
+            missing = _missing(first, columns, known)
+            legal = is_plain_device(first) and all(map(is_plain_measurement, missing))
+            for alike in [members] if legal else [[device] for device in members]:
+                illegal = {} if legal else _illegal(alike[0], missing)
+                new = {name: kind for name, kind in missing.items() if name not in illegal}
+                denied = self._refusals(group, alike, columns, new, known, options)
+                refused |= denied
+                if illegal and not denied:
+                    errors[alike[0]] = illegal
+                aligned = known.aligned.get(first, False) if options.is_lenient else options.aligned
+                facts = {name: _default_facts(kind, options.release, aligned) for name, kind in new.items()}
+                if facts and len(denied) < len(alike):
+                    creations.append((facts, [device for device in alike if device not in denied]))
+        known = replace(known, errors=errors, refused=refused)
+        if not creations or not self._node.settings.auto_create_schema:
+            return known
+        return known.joined(await self._catalog.ensure(group, creations, deadline))
+
+    def _refusals(
         self,
         group: StorageGroupRef,
-        devices: Mapping[str, Columns],
-        parents: Mapping[str, tuple[str, str]],
-        deadline: Deadline,
-    ) -> Known:
-        """Look up the named series, those of the devices' templates, and `parents`."""
-        names = {
-            device: dict.fromkeys([*columns, *self._template_names(device)]) for device, columns in devices.items()
-        }
-        for device, name in parents.values():
-            names.setdefault(device, {})[name] = None
-        return await self._catalog.look_up(group, names, deadline)
-
-    def _check_device(
-        self,
-        device: str,
+        members: Sequence[str],
         columns: Columns,
-        missing: Columns,
+        new: Columns,
         known: Known,
-        parent: tuple[str, str] | None,
         options: WriteOptions,
-    ) -> None:
-        """Raise the error that prevents the whole write to this device."""
-        complete = all(known.client_type(device, name) is not None for name in columns)
-        error = misaligned(device, known.aligned.get(device), options, complete)
-        if error is not None:
-            raise error
-        if missing and parent is not None and known.client_type(*parent) is not None:
-            raise CallerError(Status.PATH_ALREADY_EXIST, f"Path [{device}] already exist", later=WRITE_FAILED)
+    ) -> Refusals:
+        """Return the errors that prevent the whole write to devices of one class."""
+        existing, aligned = known.types.get(members[0], {}), known.aligned.get(members[0])
+        complete = all(name in existing for name in columns)
+        if misaligned(members[0], aligned, options, complete) is not None:
+            return {device: error for device in members if (error := misaligned(device, aligned, options, complete))}
+        refusals: Refusals = {}
         if self._node.settings.auto_create_schema:
-            paths = [f"{device}.{name}" for name in missing]
-            self._privileges.require_creation(options.user, "CREATE_TIMESERIES", paths)
+            refusals = self._denied(options.user, "CREATE_TIMESERIES", group, members, list(new))
+        if new and options.release >= Release.V1_0 and not options.is_lenient:
+            for device in filter(known.series_paths.__contains__, members):
+                text = f"Path [{device}] already exist"
+                refusals[device] = CallerError(Status.PATH_ALREADY_EXIST, text, later=WRITE_FAILED)
+        return refusals
 
-    async def _create(self, group: StorageGroupRef, specs: Sequence[SeriesSpec], deadline: Deadline) -> Known:
-        """Create those of these series that do not exist."""
-        types: dict[str, dict[str, int]] = {}
-        type_names: dict[str, dict[str, str]] = {}
-        errors: dict[str, dict[str, CallerError]] = {}
-        epochs = []
-        for start in range(0, len(specs), SERIES_PER_ENTRY):
-            chunk = specs[start : start + SERIES_PER_ENTRY]
-            response = await self._catalog.at_schema_slot(group, EnsureSeries(group.path, tuple(chunk)), deadline)
-            epochs.append(int(response["epoch"]))
-            for spec, result in zip(chunk, response["series"], strict=True):
-                device, name = split_device(spec.path)
-                if not isinstance(result, int):
-                    errors.setdefault(device, {})[name] = CallerError(Status(result[0]), result[1], later=WRITE_FAILED)
-                    continue
-                types.setdefault(device, {})[name] = result
-                if result == spec.type:
-                    type_names.setdefault(device, {})[name] = spec.declared_type
-        return Known(min(epochs), types, errors, {}, type_names)
+    def _denied(
+        self, user: str | None, operation: str, group: StorageGroupRef, devices: Sequence[str], names: Sequence[str]
+    ) -> Refusals:
+        """Return an error for each device on whose series `names` the user's write may not perform the operation."""
+        if not names or user is None or not self._privileges.is_restricted(user):
+            return {}
+        allowed = partial(self._node.meta.state.auth.may_auto_create, user, operation)
+        if allowed(f"{group.path}.**"):
+            return {}
+
+        def require(device: str) -> None:
+            if not allowed(f"{device}.*"):
+                self._privileges.require_creation(user, operation, (f"{device}.{name}" for name in names))
+
+        return _errors(require, devices)
 
     # --- device templates ---------------------------------------------------------------------------------------------
 
-    def _template_names(self, device: str) -> list[str]:
+    def _templates(self, devices: Iterable[str]) -> dict[str, Template]:
+        """Return the template of each device that has one."""
         templates = self._node.meta.state.templates
-        template = templates.of(device) if templates.paths else None
-        return [] if template is None else [column.name for column in template.columns]
+        paths = templates.paths
+        inherited: dict[str, Template | None] = {}  # by parent
+        found: dict[str, Template] = {}
+        for device in devices if paths else ():
+            parent = device.rpartition(".")[0]
+            if device in paths:
+                template = templates.of(device)
+            elif parent in inherited:
+                template = inherited[parent]
+            else:
+                template = inherited[parent] = templates.of(device)
+            if template is not None:
+                found[device] = template
+        return found
 
-    def _new_template_columns(
-        self, device: str, columns: Columns, known: Known, options: WriteOptions
-    ) -> dict[str, ClientType]:
-        """Return the measurements that the write adds to the device's template. Clients before 1.0 add none."""
-        extends = options.release >= Release.V1_0 and self._node.settings.auto_create_schema
-        if not extends or self._node.meta.state.templates.of(device) is None:
-            return {}
-        existing = set(self._template_names(device))
-        return {name: kind for name, kind in _missing(device, columns, known)[0].items() if name not in existing}
-
-    def _denied_templates(
-        self, devices: Mapping[str, Columns], known: Known, options: WriteOptions
-    ) -> dict[str, CallerError]:
-        """Return an error for each device whose template the user would activate or extend without the privilege."""
-        denied: dict[str, CallerError] = {}
-        for device, columns in devices.items():
-            names = self._template_names(device)
-            try:
-                if names and not any(known.client_type(device, name) is not None for name in names):
-                    paths = [f"{device}.{name}" for name in names]
-                    check_series_path(paths[0])
-                    self._privileges.require_creation(options.user, "CREATE_TIMESERIES", paths)
-                paths = [f"{device}.{name}" for name in self._new_template_columns(device, columns, known, options)]
-                self._privileges.require_creation(options.user, "EXTEND_TEMPLATE", paths)
-            except CallerError as error:
-                denied[device] = error
-        return denied
+    def _with_template_names(self, devices: Mapping[str, Columns]) -> Mapping[str, Iterable[str]]:
+        names: dict[str, Iterable[str]] = dict(devices)
+        shared: dict[tuple[int, str], Iterable[str]] = {}
+        for device, template in self._templates(devices).items():
+            key = id(devices[device]), template.name
+            if key not in shared:
+                shared[key] = dict.fromkeys([*devices[device], *(column.name for column in template.columns)])
+            names[device] = shared[key]
+        return names
 
     async def _apply_templates(
         self,
@@ -246,30 +275,52 @@ class AutoCreation:
         known: Known,
         options: WriteOptions,
         deadline: Deadline,
-    ) -> bool:
-        """Extend templates and create the template series that the devices lack. Return whether there were any."""
+    ) -> tuple[Known, Refusals]:
+        """Extend templates and create the template series that the devices lack, where the user may."""
+        templates = self._templates(devices)
+        refused: Refusals = {}
         added: dict[str, dict[str, ClientType]] = {}
-        for device, columns in devices.items():
-            template = self._node.meta.state.templates.of(device)
-            if template is not None:
-                for name, kind in self._new_template_columns(device, columns, known, options).items():
-                    added.setdefault(template.name, {}).setdefault(name, kind)  # the first value decides
-        for name, new_columns in added.items():
-            await self._extend_template(name, new_columns, options.release, deadline)
-        specs = [
-            spec
-            for device in devices
-            if (template := self._node.meta.state.templates.of(device)) is not None
-            for spec in template_series(
-                template.name,
-                template.aligned,
-                [column for column in template.columns if known.client_type(device, column.name) is None],
-                device,
-            )
-        ]
-        if specs:
-            await self._create(group, specs, deadline)
-        return bool(specs)
+        for members in _classes({device: devices[device] for device in templates}, known, templates, {}):
+            first, template = members[0], templates[members[0]]
+            names = [column.name for column in template.columns]
+            new = self._new_template_columns(first, devices[first], names, known, options)
+            denied = self._denied(options.user, "EXTEND_TEMPLATE", group, members, list(new))
+            if names and known.types.get(first, {}).keys().isdisjoint(names):
+                denied |= self._denied(options.user, "CREATE_TIMESERIES", group, members, names)
+                if not (is_plain_device(first) and is_plain_measurement(names[0])):
+                    denied |= _errors(partial(_check_series, name=names[0]), members)
+            refused |= denied
+            if new and len(denied) < len(members):
+                earlier = added.get(template.name, {})
+                added[template.name] = {**earlier, **new, **earlier}  # the first value decides
+        for name, columns in added.items():
+            await self._extend_template(name, columns, options.release, deadline)
+        if added:
+            templates = self._templates(devices)
+        creations: list[Creation] = []
+        for members in _classes(dict.fromkeys(templates, _NO_COLUMNS), known, templates, refused):
+            template, existing = templates[members[0]], known.types.get(members[0], {})
+            lacking = [column for column in template.columns if column.name not in existing]
+            illegal = _illegal(members[0], [column.name for column in lacking])
+            lacking = [column for column in lacking if column.name not in illegal]
+            if lacking:
+                creations.append((template_facts(template.name, template.aligned, lacking), members))
+        if not creations:
+            return known, refused
+        # Look up again, because the write may depend on more than was created, such as the devices' alignment.
+        await self._catalog.ensure(group, creations, deadline)
+        return await self._catalog.look_up(group, self._with_template_names(devices), deadline), refused
+
+    def _new_template_columns(
+        self, device: str, columns: Columns, names: Iterable[str], known: Known, options: WriteOptions
+    ) -> dict[str, ClientType]:
+        """Return the measurements that the write adds to the device's template. Clients before 1.0 add none."""
+        if options.release < Release.V1_0 or not self._node.settings.auto_create_schema:
+            return {}
+        existing = set(names)
+        missing = {name: kind for name, kind in _missing(device, columns, known).items() if name not in existing}
+        illegal = _illegal(device, missing)
+        return {name: kind for name, kind in missing.items() if name not in illegal}
 
     async def _extend_template(
         self, template: str, added: Mapping[str, ClientType], release: Release, deadline: Deadline
@@ -283,36 +334,110 @@ class AutoCreation:
                 await meta.barrier(deadline)
                 if all(existing.name != name for existing in meta.state.templates.get(template).columns):
                     raise  # unless another client has added the same column
-        if added:
-            await meta.settle(deadline)
+        await meta.settle(deadline)
 
 
-def _parent_series(group: StorageGroupRef, devices: Iterable[str], options: WriteOptions) -> dict[str, tuple[str, str]]:
-    """Return (device, measurement) of the series that each device's path would name: from 1.0 on none may exist."""
-    if options.release < Release.V1_0 or options.is_lenient:
-        return {}
-    depth = len(split_path(group.path))
-    return {device: split_device(device) for device in devices if len(split_path(device)) > depth}
+_NO_COLUMNS: Columns = {}
 
 
-def _missing(device: str, columns: Columns, known: Known) -> tuple[dict[str, ClientType], dict[str, CallerError]]:
-    """Return the series to create, and an error for each missing one whose name is not allowed."""
-    missing: dict[str, ClientType] = {}
-    illegal: dict[str, CallerError] = {}
-    for name, kind in columns.items():
-        if kind is None or known.client_type(device, name) is not None:
-            continue
+class _Pace:
+    """Yields the event loop after every `BATCH_WEIGHT_MAX` units of work."""
+
+    def __init__(self) -> None:
+        self._spent = 0
+
+    async def spend(self, weight: int) -> None:
+        self._spent += weight
+        if self._spent >= BATCH_WEIGHT_MAX:
+            self._spent = 0
+            await asyncio.sleep(0)
+
+
+class _Outcomes:
+    """Checks one shape against the schemas of devices, once per distinct schema unless the check fails."""
+
+    def __init__(self, shape: Shape, options: WriteOptions) -> None:
+        self._shape = shape
+        self._options = options
+        self._by_schema: dict[tuple[int, int], Resolved] = {}
+        self._distinct: dict[object, Resolved] = {}
+
+    def of(self, device: str, group: StorageGroupRef, known: Known) -> Resolved:
+        key = group.id, id(known.types.get(device))
+        resolved = self._by_schema.get(key)
+        if resolved is not None and device not in known.refused:
+            return resolved
+        resolved = known.resolve(group, device, self._shape, self._options)
+        error = resolved.error
+        if error is not None:
+            same = replace(resolved, error=None), type(error), error.code, error.message, error.later
+            return self._distinct.setdefault(same, resolved)
+        resolved = self._by_schema[key] = self._distinct.setdefault(resolved, resolved)
+        return resolved
+
+
+def _batches(devices: Mapping[str, Columns]) -> Iterator[dict[str, Columns]]:
+    """Split the devices into batches of bounded work, in which equal columns are one object."""
+    batch: dict[str, Columns] = {}
+    by_id: dict[int, Columns] = {}
+    by_content: dict[tuple[tuple[str, ClientType | None], ...], Columns] = {}
+    weight = 0
+    for device, columns in devices.items():
+        if weight >= BATCH_WEIGHT_MAX:
+            yield batch
+            batch, by_id, by_content, weight = {}, {}, {}, 0
+        shared = by_id.get(id(columns))
+        if shared is None:
+            shared = by_id[id(columns)] = by_content.setdefault(tuple(columns.items()), columns)
+            weight += len(columns) if shared is columns else 0
+        batch[device] = shared
+        weight += 1
+    yield batch
+
+
+def _classes(
+    devices: Mapping[str, Columns], known: Known, templates: Mapping[str, Template], without: Refusals
+) -> Iterable[list[str]]:
+    """Group the devices that every check treats alike. A device with an unusual path is a class of its own."""
+    classes: dict[object, list[str]] = {}
+    for device, columns in devices.items():
+        if device not in without:
+            key = id(columns), id(known.types.get(device)), id(templates.get(device))
+            classes.setdefault(key if is_plain_device(device) else device, []).append(device)
+    return classes.values()
+
+
+def _errors(check: Callable[[str], None], keys: Iterable[str]) -> dict[str, CallerError]:
+    errors = {}
+    for key in keys:
         try:
-            check_measurement(name)
-            check_series_path(f"{device}.{name}")
-            missing[name] = kind
+            check(key)
         except CallerError as error:
-            illegal[name] = CallerError(error.code, error.message, later=WRITE_FAILED)
-    return missing, illegal
+            errors[key] = error
+    return errors
 
 
-def _spec(path: str, kind: ClientType, release: Release, aligned: bool) -> SeriesSpec:
-    return declared(path, kind, default_encoding(kind, release), default_compressor(release), aligned=aligned)
+def _missing(device: str, columns: Columns, known: Known) -> dict[str, ClientType]:
+    existing = known.types.get(device, {})
+    return {name: kind for name, kind in columns.items() if kind is not None and name not in existing}
+
+
+def _check_series(device: str, name: str) -> None:
+    check_measurement(name)
+    check_series_path(f"{device}.{name}")
+
+
+def _illegal(device: str, names: Iterable[str]) -> dict[str, CallerError]:
+    """Return an error for each of these measurements that the device cannot have."""
+    if is_plain_device(device):
+        names = [name for name in names if not is_plain_measurement(name)]
+    errors = _errors(partial(_check_series, device), names)
+    return {name: CallerError(error.code, error.message, later=WRITE_FAILED) for name, error in errors.items()}
+
+
+@cache
+def _default_facts(kind: ClientType, release: Release, aligned: bool) -> Facts:
+    return facts_of(declared("", kind, default_encoding(kind, release), default_compressor(release), aligned=aligned))
 
 
 def _extension(template: str, column: tuple[str, str, str, str], request: RequestId) -> bytes:

@@ -2,16 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, TypeVar
 
 from iotdb_cluster.cluster.coordinator.known import Known, StorageGroupRef
+from iotdb_cluster.cluster.coordinator.set_requests import (
+    SERIES_PER_ENTRY,
+    SET_SERIES_PER_ENTRY,
+    Creation,
+    entries_of,
+    known_after,
+    known_of,
+    legacy_entry,
+    legacy_lookup,
+    legacy_outcome,
+    legacy_request,
+)
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry, messages
-from iotdb_cluster.columns import DataType
-from iotdb_cluster.data import Body, Header, encode
+from iotdb_cluster.data import Body, EnsureSets, Header, SetLookup, encode
 from iotdb_cluster.errors import CallerError, Moved, Status
-from iotdb_cluster.meta import StorageGroup, commands
+from iotdb_cluster.meta import FLEET_LEVEL, StorageGroup, commands
+from iotdb_cluster.packing import typed
 from iotdb_cluster.query.requests import SeriesInfo
 from iotdb_cluster.schema import (
     Glob,
@@ -22,7 +34,6 @@ from iotdb_cluster.schema import (
 )
 
 T = TypeVar("T")
-SERIES_PER_ENTRY = 5_000  # keeps entries below their size limit even with long names, tags and attributes
 
 
 class Place(NamedTuple):
@@ -135,17 +146,49 @@ class Catalog:
 
     # --- series -------------------------------------------------------------------------------------------------------
 
+    @property
+    def has_sets(self) -> bool:
+        """Whether all nodes understand requests by measurement set."""
+        return self._node.meta.state.level >= FLEET_LEVEL
+
     async def look_up(self, group: StorageGroupRef, devices: Mapping[str, Iterable[str]], deadline: Deadline) -> Known:
-        """Return the types of those of these measurements that exist, and the alignment of the devices."""
-        wanted = {device: dict.fromkeys(names, int(DataType.TEXT)) for device, names in devices.items()}
+        """Return the types of those of these measurements that exist, and the alignment of the devices.
 
-        async def resolve() -> messages.Resolved:
+        Devices with the same measurements should share one object for them.
+        """
+        by_names: dict[int, tuple[list[str], list[str]]] = {}
+        for device, names in devices.items():
+            if id(names) not in by_names:
+                by_names[id(names)] = list(names), []
+            by_names[id(names)][1].append(device)
+        requests = list(by_names.values())
+
+        async def look_up() -> SetLookup:
             place = self.schema_place(group)
-            request = messages.Resolve(place.group, group.id, group.path, place.slot, place.epoch, False, wanted)
-            return await self._node.ask_leader(place.group, messages.RESOLVE, request, deadline)
+            if self.has_sets:
+                request = messages.LookUpSets(place.group, group.id, place.slot, place.epoch, requests)
+                return await self._node.ask_leader(place.group, messages.LOOK_UP_SETS, request, deadline)
+            wanted = legacy_request(group.path, requests)
+            legacy = messages.Resolve(place.group, group.id, group.path, place.slot, place.epoch, False, wanted)
+            return legacy_lookup(await self._node.ask_leader(place.group, messages.RESOLVE, legacy, deadline), requests)
 
-        response = await self.following(resolve, deadline)
-        return Known(response.epoch, response.devices, {}, response.names, response.declared, response.aligned)
+        return known_of(await self.following(look_up, deadline), requests)
+
+    async def ensure(self, group: StorageGroupRef, creations: Iterable[Creation], deadline: Deadline) -> Known:
+        """Create those series that do not exist; return what exists then.
+
+        All paths must be legal, and a device must occur only once.
+        """
+        known = Known(0, {}, {})
+        for entry in entries_of(creations, SET_SERIES_PER_ENTRY if self.has_sets else SERIES_PER_ENTRY):
+            known = known.joined(known_after(await self.ensure_entry(group, entry, deadline), entry))
+        return known
+
+    async def ensure_entry(self, group: StorageGroupRef, entry: Sequence[Creation], deadline: Deadline) -> SetLookup:
+        """Propose one of `entries_of`."""
+        if self.has_sets:
+            return typed(await self.at_schema_slot(group, EnsureSets.of(group.path, entry), deadline), SetLookup)
+        return legacy_outcome(await self.at_schema_slot(group, legacy_entry(group.path, entry), deadline), entry)
 
     async def at_schema_slot(self, group: StorageGroupRef, body: Body, deadline: Deadline) -> Any:
         """The answer to an entry that goes to the owner of the storage group's schema."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, TypeVar
 
@@ -13,6 +13,7 @@ from iotdb_cluster.releases import Release
 from iotdb_cluster.schema import takes
 
 T = TypeVar("T")
+_CLIENT_TYPES: dict[int | None, ClientType] = {int(kind): kind for kind in ClientType}
 OTHER_ALIGNMENT, WRITE_FAILED = 609, 507  # of release 1.0 on; the second whatever the reason
 
 
@@ -63,22 +64,37 @@ class Resolved:
 
 @dataclass(frozen=True, slots=True)
 class Known:
-    """Types of series by device and measurement at a schema epoch, and why missing ones could not be created."""
+    """Types of series by device and measurement at a schema epoch, and why missing ones could not be created.
+
+    Devices share the inner maps. Those with the same object in `types` also have equal `names` and `aligned`.
+    """
 
     epoch: int
-    types: Mapping[str, Mapping[str, int]]
+    types: Mapping[str, Mapping[str, int]]  # codes of `ClientType`
     errors: Mapping[str, Mapping[str, CallerError]]
     names: Mapping[str, Mapping[str, str]] = field(default_factory=dict)  # alias -> measurement, by device
-    declared: Mapping[str, Mapping[str, str]] = field(default_factory=dict)  # names of types, where `types` lacks them
     aligned: Mapping[str, bool] = field(default_factory=dict)  # by device that has series
     refused: dict[str, CallerError] = field(default_factory=dict)  # devices that cannot be written so
+    series_paths: frozenset[str] = frozenset()  # devices whose own path names a series
+
+    @classmethod
+    def combined(cls, parts: Sequence[Known]) -> Known:
+        """Combine results for different devices, under the lowest epoch."""
+        if len(parts) == 1:
+            return parts[0]
+        return cls(
+            min(part.epoch for part in parts),
+            _union(part.types for part in parts),
+            _union(part.errors for part in parts),
+            _union(part.names for part in parts),
+            _union(part.aligned for part in parts),
+            _union(part.refused for part in parts),
+            frozenset().union(*(part.series_paths for part in parts)),
+        )
 
     def client_type(self, device: str, name: str) -> ClientType | None:
         """The type with which the series was declared, None where there is none."""
-        kind = self.types.get(device, {}).get(name)
-        if kind is None:
-            return None
-        return ClientType.__members__.get(self.declared.get(device, {}).get(name, ""), ClientType(kind))
+        return _CLIENT_TYPES.get(self.types.get(device, {}).get(name))
 
     def joined(self, created: Known) -> Known:
         """With series that have been created since."""
@@ -86,10 +102,10 @@ class Known:
             min(self.epoch, created.epoch) if any(self.types.values()) else created.epoch,
             merged(self.types, created.types),
             merged(self.errors, created.errors),
-            self.names,
-            merged(self.declared, created.declared),
-            self.aligned,
+            merged(self.names, created.names),
+            {**self.aligned, **created.aligned},
             self.refused,
+            self.series_paths,
         )
 
     def resolve(self, group: StorageGroupRef, device: str, shape: Shape, options: WriteOptions) -> Resolved:
@@ -167,9 +183,24 @@ def misaligned(device: str, aligned: bool | None, options: WriteOptions, complet
     return CallerError(Status.METADATA_ERROR, f"{text}(Path: {device})", later=OTHER_ALIGNMENT)
 
 
-def merged(left: Mapping[str, Mapping[str, T]], right: Mapping[str, Mapping[str, T]]) -> dict[str, dict[str, T]]:
-    """By device and measurement."""
-    return {key: {**left.get(key, {}), **right.get(key, {})} for key in (*left, *right)}
+def merged(left: Mapping[str, Mapping[str, T]], right: Mapping[str, Mapping[str, T]]) -> dict[str, Mapping[str, T]]:
+    """Merge maps by device and measurement. Devices that share both inner maps share the result."""
+    result = dict(left)
+    unions: dict[tuple[int, int], Mapping[str, T]] = {}
+    for device, added in right.items():
+        existing = left.get(device)
+        key = id(existing), id(added)
+        if key not in unions:
+            unions[key] = {**(existing or {}), **added}
+        result[device] = unions[key]
+    return result
+
+
+def _union(parts: Iterable[Mapping[str, T]]) -> dict[str, T]:
+    union: dict[str, T] = {}
+    for part in parts:
+        union.update(part)
+    return union
 
 
 def places_by_storage_group(series: Sequence[SeriesInfo]) -> dict[int, list[int]]:

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import islice
+from typing import Any, TypeVar
 
 from msgspec import structs
 
-from iotdb_cluster.cluster.coordinator.catalog import SERIES_PER_ENTRY, Catalog, reference
+from iotdb_cluster.cluster.coordinator.catalog import Catalog, reference
 from iotdb_cluster.cluster.coordinator.known import StorageGroupRef
+from iotdb_cluster.cluster.coordinator.series_creation import create_declared
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import RETIRED, SCHEMA, Retired, SchemaQuestion
-from iotdb_cluster.data import AlterSeries, CreateSeries, DeleteIntent, IntentKind
+from iotdb_cluster.data import AlterSeries, DeleteIntent, IntentKind
 from iotdb_cluster.errors import CallerError, OutcomeUnknown, Status
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.meta import commands, marked
@@ -22,6 +25,7 @@ from iotdb_cluster.schema import (
     Aliases,
     Alter,
     Choice,
+    Facts,
     Glob,
     PathPattern,
     SeriesSpec,
@@ -29,10 +33,13 @@ from iotdb_cluster.schema import (
     join_path,
     parent_path,
     path_does_not_exist,
+    split_device,
     split_path,
 )
-from iotdb_cluster.schema.globs import is_glob_node
+from iotdb_cluster.schema.globs import ANY, ANY_DEPTH, is_glob_node
 
+T = TypeVar("T")
+ITEMS_PER_STEP = 1_000  # series or devices that are handled without yielding the event loop
 ERRORS_SHOWN_MAX = 20  # of a delete in many storage groups
 PATHS_PER_DELETE = 1_000  # of series that a pattern without a form in the log has been resolved to
 # How clients of 1.0 and later know PATH_ALREADY_EXIST, where it is not a series of that path.
@@ -197,43 +204,56 @@ class SchemaChanges:
         self, specs: Sequence[SeriesSpec | CallerError], deadline: Deadline
     ) -> list[SeriesSpec | CallerError]:
         """319 instead of each that is aligned where its device's series are not, or the other way round."""
-        asked: dict[int, tuple[StorageGroupRef, dict[str, tuple[str, ...]]]] = {}
-        for device in dict.fromkeys(parent_path(spec.path) for spec in specs if isinstance(spec, SeriesSpec)):
-            group = await self._catalog.storage_group(device, deadline)
-            asked.setdefault(group.id, (group, {}))[1][device] = ()
         aligned: dict[str, bool] = {}
-        for group, devices in asked.values():
-            aligned |= (await self._catalog.look_up(group, devices, deadline)).aligned
-        return [spec if isinstance(spec, CallerError) else _as_aligned(spec, aligned) for spec in specs]
+        checked: list[SeriesSpec | CallerError] = []
+        async for step in _steps(specs):
+            devices = dict.fromkeys(parent_path(spec.path) for spec in step if isinstance(spec, SeriesSpec))
+            for group, members in (await self._by_database(devices, deadline)).items():
+                aligned |= (await self._catalog.look_up(group, dict.fromkeys(members, ()), deadline)).aligned
+            checked += [spec if isinstance(spec, CallerError) else _as_aligned(spec, aligned) for spec in step]
+        return checked
+
+    async def _by_database(self, devices: Iterable[str], deadline: Deadline) -> dict[StorageGroupRef, list[str]]:
+        by_database: dict[StorageGroupRef, list[str]] = {}
+        for device in devices:
+            by_database.setdefault(await self._catalog.storage_group(device, deadline), []).append(device)
+        return by_database
+
+    async def ensure_measurements(
+        self, devices: Iterable[str], measurements: Mapping[str, Facts], deadline: Deadline
+    ) -> None:
+        """Give existing devices those of these measurements that they lack."""
+        async for step in _steps(devices):
+            for name in measurements:
+                check_series_path(f"{step[0]}.{name}")
+            for group, members in (await self._by_database(step, deadline)).items():
+                await self._catalog.ensure(group, [(measurements, members)], deadline)
 
     async def _create_all(
         self, wanted: Mapping[int, SeriesSpec], outcomes: list[CallerError | None], deadline: Deadline
     ) -> None:
         batches: dict[int, _Batch] = {}
-        for place, spec in wanted.items():
-            outcomes[place] = None
-            try:
-                check_series_path(spec.path)
-                group = await self._catalog.storage_group(parent_path(spec.path), deadline)
-                batch = batches.setdefault(group.id, _Batch(group, [], []))
+        async for step in _steps(wanted.items()):
+            groups: dict[str, StorageGroupRef] = {}
+            for place, spec in step:
+                outcomes[place] = None
+                try:
+                    check_series_path(spec.path)
+                    device = split_device(spec.path)[0]
+                    if device not in groups:
+                        groups[device] = await self._catalog.storage_group(device, deadline)
+                except CallerError as error:
+                    outcomes[place] = error
+                    continue
+                batch = batches.setdefault(groups[device].id, _Batch(groups[device], [], []))
                 batch.places.append(place)
                 batch.specs.append(spec)
-            except CallerError as error:
-                outcomes[place] = error
         await asyncio.gather(*(self._create(batch, outcomes, deadline) for batch in batches.values()))
 
     async def _create(self, batch: _Batch, outcomes: list[CallerError | None], deadline: Deadline) -> None:
-        for start in range(0, len(batch.specs), SERIES_PER_ENTRY):
-            places = batch.places[start : start + SERIES_PER_ENTRY]
-            body = CreateSeries(batch.group.path, tuple(batch.specs[start : start + SERIES_PER_ENTRY]))
-            try:
-                value = await self._catalog.at_schema_slot(batch.group, body, deadline)
-                for place, failure in zip(places, value["series"], strict=True):
-                    if failure is not None:
-                        outcomes[place] = CallerError(Status(failure[0]), failure[1])
-            except CallerError as error:
-                for place in places:
-                    outcomes[place] = error
+        created = await create_declared(self._catalog, batch.group, batch.specs, deadline)
+        for place, outcome in zip(batch.places, created, strict=True):
+            outcomes[place] = outcome
 
     async def alter(self, path: str, change: Alter, deadline: Deadline) -> None:
         await self._node.meta.barrier(deadline)
@@ -302,11 +322,55 @@ class SchemaChanges:
         for group in self._node.meta.state.storage_groups():
             if not glob.touches(split_path(group.path)):
                 continue
-            (paths,) = await self._selected(reference(group), [str(glob)], deadline, choice=choice)
-            for start in range(0, len(paths), PATHS_PER_DELETE):
-                patterns = tuple(map(PathPattern.exact, paths[start : start + PATHS_PER_DELETE]))
+            for patterns in await self._as_patterns(reference(group), glob, choice, deadline):
                 found |= await self._delete_in(reference(group), DeleteIntent(kind, patterns, *times), deadline)
         return found
+
+    async def _as_patterns(
+        self, group: StorageGroupRef, glob: Glob, choice: Choice, deadline: Deadline
+    ) -> Iterable[tuple[PathPattern, ...]]:
+        """Return patterns that logs can hold for the chosen series, in groups of one delete each."""
+        (paths,) = await self._selected(group, [str(glob)], deadline, PATHS_PER_DELETE + 1, choice)
+        if len(paths) > PATHS_PER_DELETE:
+            if await self._chooses_all(group, glob, choice, deadline) and (
+                patterns := await self._by_depth(group, glob, deadline)
+            ):
+                return [patterns]
+            (paths,) = await self._selected(group, [str(glob)], deadline, choice=choice)
+        starts = range(0, len(paths), PATHS_PER_DELETE)
+        return (tuple(map(PathPattern.exact, paths[start : start + PATHS_PER_DELETE])) for start in starts)
+
+    async def _chooses_all(self, group: StorageGroupRef, glob: Glob, choice: Choice, deadline: Deadline) -> bool:
+        """Whether the choice finds exactly the series whose own paths match."""
+        choices = {Choice(aliases=Aliases.NONE): None, Choice(aliases=choice.aliases): None, choice: None}
+        if len(choices) == 1:
+            return True
+        counts = {await self._ask(group, "selected count", deadline, pattern=str(glob), choice=one) for one in choices}
+        return len(counts) == 1
+
+    async def _by_depth(self, group: StorageGroupRef, glob: Glob, deadline: Deadline) -> tuple[PathPattern, ...]:
+        """Replace an inner `**` by one pattern for each depth that has series; () if the pattern has no such form."""
+        if glob.older is not None:
+            return (glob.older,)
+        if glob.nodes.count(ANY_DEPTH) != 1:
+            return ()
+        index = glob.nodes.index(ANY_DEPTH)
+        head, tail = glob.nodes[:index], glob.nodes[index + 1 :]
+        patterns: list[PathPattern] = []
+        while (await self._selected(group, [join_path((*head, ANY_DEPTH, *tail))], deadline, limit=1))[0]:
+            head = (*head, ANY)
+            pattern = Glob((*head, *tail)).older
+            if pattern is None:
+                return ()
+            patterns.append(pattern)
+        return tuple(patterns)
+
+    async def devices(self, pattern: str, deadline: Deadline) -> list[tuple[str, bool, str | None]]:
+        """Return (path, whether it is aligned, its template) of the devices that match a glob."""
+        glob = Glob.parse(pattern)
+        groups = [group for group in self._node.meta.state.storage_groups() if glob.touches(split_path(group.path))]
+        found = [await self._ask(reference(group), "selected devices", deadline, pattern=pattern) for group in groups]
+        return [device for devices in found for device in devices]
 
     async def select(self, pattern: str, choice: Choice, deadline: Deadline, limit: int | None = None) -> list[str]:
         """The paths of series that match a pattern of the tree dialect, and the choice; `limit`: of a storage group."""
@@ -328,15 +392,16 @@ class SchemaChanges:
         choice: Choice = EVERYTHING,
     ) -> list[list[str]]:
         """For each pattern of the tree dialect the paths of the storage group's series that match."""
+        matches = await self._ask(group, "selected series", deadline, patterns=patterns, limit=limit, choice=choice)
+        return [[series[0] for series in matching] for matching in matches]
 
-        async def ask() -> list[list[str]]:
+    async def _ask(self, group: StorageGroupRef, question: str, deadline: Deadline, **details: Any) -> Any:
+        async def ask() -> Any:
             place = self._catalog.schema_place(group)
             item = (group.id, group.path, place.slot, place.epoch)
-            asked = SchemaQuestion(
-                place.group, "strong", "selected series", [item], patterns, limit=limit, choice=choice
-            )
-            (answer,) = await self._node.ask_leader(place.group, SCHEMA, asked, deadline)
-            return [[series[0] for series in found] for found in answer.value]
+            request = SchemaQuestion(place.group, "strong", question, [item], **details)
+            (response,) = await self._node.ask_leader(place.group, SCHEMA, request, deadline)
+            return response.value
 
         return await self._catalog.following(ask, deadline)
 
@@ -384,6 +449,15 @@ class SchemaChanges:
             raise CallerError(
                 Status.TIME_OUT, f"the delete in {group.path} has begun and is being carried out"
             ) from None
+
+
+async def _steps(items: Iterable[T]) -> AsyncIterator[list[T]]:
+    """Yield the items in lists of `ITEMS_PER_STEP`, and let other tasks run in between."""
+    remaining = iter(items)
+    while step := list(islice(remaining, ITEMS_PER_STEP)):
+        yield step
+        if len(step) == ITEMS_PER_STEP:
+            await asyncio.sleep(0)
 
 
 def _as_aligned(spec: SeriesSpec, aligned: Mapping[str, bool]) -> SeriesSpec | CallerError:

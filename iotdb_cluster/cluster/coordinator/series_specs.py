@@ -5,7 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 from dataclasses import replace
 from enum import IntEnum
-from typing import TypeVar
+from functools import cache
+from typing import Any, TypeVar
 
 from iotdb_cluster.columns import ClientType, Compressor, Encoding
 from iotdb_cluster.errors import CallerError, Status
@@ -60,9 +61,14 @@ def series_spec(request: SeriesRequest, release: Release) -> SeriesSpec:
     return spec
 
 
-def _known(codes: type[Code], what: str, number: int, path: str, release: Release) -> Code:
+@cache
+def _codes(codes: type[IntEnum], release: Release) -> dict[int, Any]:
     newest = _NEWEST_OF_0_12[codes] if release is Release.V0_12 else max(codes)
-    found = {code.value: code for code in codes if code <= newest}
+    return {code.value: code for code in codes if code <= newest}
+
+
+def _known(codes: type[Code], what: str, number: int, path: str, release: Release) -> Code:
+    found: dict[int, Code] = _codes(codes, release)
     if number in found:
         return found[number]
     known = ", ".join(f"{code.value} {code.name}" for code in found.values())

@@ -16,7 +16,7 @@ from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.meta import commands
 from iotdb_cluster.releases import Release
-from iotdb_cluster.schema import EVERYTHING, Choice, Glob, split_path, template_series
+from iotdb_cluster.schema import EVERYTHING, Choice, Glob, split_path, template_facts, template_series
 from iotdb_cluster.sql import tree
 from iotdb_cluster.sql.statements import CreateTimeseries, Statement
 
@@ -73,8 +73,10 @@ class Templates:
             2, lambda request: commands.extend_template(request, statement.name, columns), deadline
         )
         await self._node.meta.settle(deadline)
-        for device in await self._using(statement.name, "root.**", deadline):
-            await self._give(device, deadline)
+        devices = await self._using(statement.name, "root.**", deadline)
+        template = self._node.meta.state.templates.get(statement.name)
+        measurements = template_facts(template.name, template.aligned, template.columns)
+        await self._changes.ensure_measurements(devices, measurements, deadline)
 
     async def _drop(self, statement: tree.DropTemplate, deadline: Deadline) -> None:
         await self._node.meta.propose_at(2, lambda request: commands.drop_template(request, statement.name), deadline)
@@ -118,8 +120,8 @@ class Templates:
         await self._node.meta.barrier(deadline)
         if name is not None:
             self._node.meta.state.templates.get(name)
-        paths = await self._changes.select(f"{pattern}.*", Choice(template="*" if name is None else name), deadline)
-        return sorted({path.rpartition(".")[0] for path in paths})
+        devices = await self._changes.devices(pattern, deadline)
+        return sorted(path for path, _, template in devices if template is not None and name in (None, template))
 
     async def _give(self, device: str, deadline: Deadline) -> None:
         """Create the series of its template that it does not have."""

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import Any, TypeVar
 
 from iotdb_cluster.cluster.multiraft import Group, Outcome
 from iotdb_cluster.cluster.replicas import (
@@ -26,15 +26,26 @@ from iotdb_cluster.cluster.transport import (
 )
 from iotdb_cluster.cluster.transport.messages import Failure
 from iotdb_cluster.columns import DataType
-from iotdb_cluster.data import INSERTS, EnsureSeries, Header, Retiring, decode_header, encode, units_of
+from iotdb_cluster.data import (
+    INSERTS,
+    DataGroup,
+    EnsureSeries,
+    Header,
+    Retiring,
+    SetLookup,
+    decode_header,
+    encode,
+    units_of,
+)
 from iotdb_cluster.errors import CallerError, NotLeader, OutcomeUnknown, Status
 from iotdb_cluster.packing import unpack
 from iotdb_cluster.requests import RequestId
 from iotdb_cluster.schema import HIDDEN_ALIGNED, Series, SeriesSpec, check_measurement, check_series_path
 
+T = TypeVar("T")
 RETIRED_POLL_MS = 200  # between checks that the schema slot is still here, while waiting for a delete
 RETIRING_POLL_MS = 10  # between checks whether a delete of series has ended
-SERIES_PER_ENTRY = 10_000  # created by one entry: plain series, a path each
+SERIES_PER_ENTRY = 250  # created by one entry, which then takes a few milliseconds to apply
 
 
 @dataclass(slots=True)
@@ -80,7 +91,7 @@ def _expire(group: Group, futures: Sequence[asyncio.Future[Outcome]]) -> None:
 
 
 class WriteServing:
-    """Answers `PROPOSE`, `PROPOSE_TOGETHER`, `RESOLVE` and `RETIRED`."""
+    """Answers `PROPOSE`, `PROPOSE_TOGETHER`, `LOOK_UP_SETS`, `RESOLVE` and `RETIRED`."""
 
     def __init__(self, node: NodeContext, admission: AdmissionControl) -> None:
         self._node = node
@@ -88,6 +99,7 @@ class WriteServing:
         node.proposals.here = self.propose_here
         node.calls.serve(messages.PROPOSE, self.propose)
         node.calls.serve(messages.PROPOSE_TOGETHER, self.propose_together)
+        node.calls.serve(messages.LOOK_UP_SETS, self.look_up_sets)
         node.calls.serve(messages.RESOLVE, self.resolve)
         node.calls.serve(messages.RETIRED, self.retired)
 
@@ -199,8 +211,40 @@ class WriteServing:
         await barrier_at_leader(self._node.driver, group.id, "strong", deadline)
         machine.data.validate(payload)
 
+    async def look_up_sets(self, request: messages.LookUpSets, deadline: Deadline) -> SetLookup:
+        """Return the types of series, by measurement set."""
+        group = replica_that_leads(self._node.driver, request.group)
+
+        def look_up(data: DataGroup) -> SetLookup:
+            return data.look_up_sets(request.storage_group, request.slot, request.epoch, request.requests)
+
+        def version() -> tuple[int, int]:
+            data = self._node.machines[group.id].data
+            return data.life, data.applied
+
+        lookup = await self._after_deletes(group.id, look_up, deadline)
+        if all(
+            lookup.sets[index].aligned is not None and len(lookup.sets[index].types) == len(names)
+            for (names, _), indexes in zip(request.requests, lookup.indexes, strict=True)
+            for index in set(indexes)
+        ):
+            return lookup
+        seen = version()  # before reporting a series as missing, rule out that this node lags
+        await barrier_at_leader(self._node.driver, group.id, "strong", deadline)
+        return lookup if version() == seen else await self._after_deletes(group.id, look_up, deadline)
+
+    async def _after_deletes(self, group: int, look_up: Callable[[DataGroup], T], deadline: Deadline) -> T:
+        """Look series up, after waiting until none of them is being deleted."""
+        while True:
+            try:
+                return look_up(self._node.machines[group].data)  # fetched each time, as a snapshot may replace it
+            except Retiring:
+                if deadline.left_ms <= RETIRING_POLL_MS:
+                    raise
+            await asyncio.sleep(RETIRING_POLL_MS / 1000)
+
     async def resolve(self, asked: messages.Resolve, deadline: Deadline) -> messages.Resolved:
-        """The types of series; with `create`, creates missing ones first."""
+        """Return the types of series for nodes below the fleet level; with `create`, create missing ones first."""
         group = replica_that_leads(self._node.driver, asked.group)
         found = await self._find(asked, deadline)
         if found.missing and not asked.create:  # before reporting a series as missing, rule out that this node lags
@@ -218,19 +262,15 @@ class WriteServing:
         return messages.Resolved(min(epochs), found.types, found.names, errors, found.declared, found.aligned)
 
     async def _find(self, asked: messages.Resolve, deadline: Deadline) -> _Found:
-        """Look series up, after waiting until none of them is being deleted."""
         devices = {device: list(columns) for device, columns in asked.devices.items()}
-        while True:
-            data = self._node.machines[asked.group].data  # looked up each time, as a snapshot may replace it
-            try:
-                epoch, series = data.resolve(asked.storage_group, asked.slot, asked.epoch, devices)
-                found = _Found.of(epoch, asked.devices, series)
-                found.aligned = data.alignments(asked.storage_group, asked.slot, asked.epoch, devices)
-                return found
-            except Retiring:
-                if deadline.left_ms <= RETIRING_POLL_MS:
-                    raise
-            await asyncio.sleep(RETIRING_POLL_MS / 1000)
+
+        def look_up(data: DataGroup) -> _Found:
+            epoch, series = data.resolve(asked.storage_group, asked.slot, asked.epoch, devices)
+            found = _Found.of(epoch, asked.devices, series)
+            found.aligned = data.alignments(asked.storage_group, asked.slot, asked.epoch, devices)
+            return found
+
+        return await self._after_deletes(asked.group, look_up, deadline)
 
     async def _ensure(
         self,

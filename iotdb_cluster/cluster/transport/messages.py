@@ -14,7 +14,8 @@ from typing import Any, TypeAlias
 import msgspec
 
 from iotdb_cluster.cluster.transport.methods import Message, Method, WithBuffers
-from iotdb_cluster.meta import NodeAddress
+from iotdb_cluster.data import SetLookup
+from iotdb_cluster.meta import FLEET_LEVEL, NodeAddress
 from iotdb_cluster.schema import EVERYTHING, Choice
 
 Run: TypeAlias = tuple[int, int, int]  # a range of slots that have one epoch: first, last, epoch
@@ -76,6 +77,16 @@ class Resolved(Message, frozen=True, omit_defaults=True):
     aligned: dict[str, bool] = msgspec.field(default_factory=dict)
 
 
+class LookUpSets(Message, frozen=True):
+    """Requests the types of series. `requests`: (measurements, the devices for which to look them up)."""
+
+    group: int
+    storage_group: int
+    slot: int
+    epoch: int
+    requests: Sequence[tuple[Sequence[str], Sequence[str]]]
+
+
 class Retired(Message, frozen=True):
     """Waits for a delete: answered once it has been carried out in all groups."""
 
@@ -118,6 +129,7 @@ PROPOSE: Method[memoryview, Any] = Method("propose", memoryview, object)
 # Question: `u32 group`, then a packed message with the entries. Answer: a value or a failure per entry.
 PROPOSE_TOGETHER = Method("propose together", memoryview, list[tuple[Any, Failure | None]])
 RESOLVE = Method("resolve", Resolve, Resolved)
+LOOK_UP_SETS = Method("look up sets", LookUpSets, SetLookup, level=lambda _: FLEET_LEVEL)
 RETIRED = Method("retired", Retired, NoneType)
 SCHEMA = Method("schema", SchemaQuestion, list[SchemaAnswer], read=True, level=SchemaQuestion.needed_level)
 

@@ -1,0 +1,98 @@
+"""Looks up and creates the series of many devices at once, at the schema slot. Work is done per measurement set."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Any, TypeAlias
+
+import msgspec
+
+from iotdb_cluster.data.entries import EnsureSets
+from iotdb_cluster.data.state import StorageGroupState
+from iotdb_cluster.schema import MeasurementSet, Memo, SchemaTree, devices_reached, split_device, split_path
+
+SetRequest: TypeAlias = tuple[Sequence[str], Sequence[str]]  # measurements or aliases, and the devices to look them up
+
+
+class SetSchema(msgspec.Struct, frozen=True, array_like=True):
+    """Those requested series that a device has."""
+
+    types: tuple[tuple[str, int], ...] = ()  # (requested name, `ClientType`)
+    aliases: tuple[tuple[str, str], ...] = ()  # (requested alias, measurement)
+    aligned: bool | None = None  # None: the device has no series at all, or it is not known
+
+
+class SetLookup(msgspec.Struct, frozen=True):
+    """Under schema `epoch`, device j of request i has `sets[indexes[i][j]]`."""
+
+    epoch: int
+    sets: list[SetSchema]
+    indexes: list[list[int]]
+    series_paths: Sequence[str] = ()  # requested devices whose own path names a series
+    created: bool = False  # the missing series were created right after this look-up
+
+
+def look_up_sets(state: StorageGroupState, requests: Sequence[SetRequest]) -> SetLookup:
+    """Return what exists of the requested series. Raises Retiring if one of them is being deleted."""
+    check_sets_not_retiring(state, requests, existing_only=True)
+    devices = dict.fromkeys(device for _, devices in requests for device in devices)
+    parents = Memo(state.tree.measurements)
+    series_paths = [
+        device
+        for device, (parent, name) in zip(devices, map(split_device, devices), strict=True)
+        if parents[parent].real_name(name) is not None
+    ]
+    return SetLookup(state.epoch, *_described(state.tree, requests), series_paths)
+
+
+def ensure_sets(state: StorageGroupState, body: EnsureSets, index: int, repeat: bool) -> Any:
+    """Create the missing series; return the `SetLookup` from before, as JSON. A repeated entry creates nothing.
+
+    It waits for deletes like the first one: otherwise it would report the old series under the new schema epoch.
+    """
+    requests = body.requests()
+    check_sets_not_retiring(state, requests)
+    lookup = SetLookup(state.epoch, *_described(state.tree, requests), created=not repeat)
+    if not repeat:
+        before = len(state.tree)
+        for measurements, devices in body.creations():
+            state.tree.ensure_set(measurements, devices)
+        if len(state.tree) != before:
+            state.changed = index
+    return msgspec.to_builtins(lookup)
+
+
+def _described(tree: SchemaTree, requests: Sequence[SetRequest]) -> tuple[list[SetSchema], list[list[int]]]:
+    numbers: Memo[SetSchema, int] = Memo(lambda _: len(numbers))
+    indexes = []
+    for names, devices in requests:
+        sets = list(map(tree.measurements, devices))
+        number_of = {shared: numbers[_schema_of(shared, names)] for shared in dict.fromkeys(sets)}
+        indexes.append(list(map(number_of.__getitem__, sets)))
+    return list(numbers), indexes
+
+
+def _schema_of(measurements: MeasurementSet, names: Iterable[str]) -> SetSchema:
+    existing = [(name, real) for name in names if (real := measurements.real_name(name)) is not None]
+    return SetSchema(
+        tuple([(name, int(measurements.items[real].client_type)) for name, real in existing]),
+        tuple([(name, real) for name, real in existing if name != real]),
+        measurements.aligned,
+    )
+
+
+def check_sets_not_retiring(
+    state: StorageGroupState, requests: Sequence[SetRequest], *, existing_only: bool = False
+) -> None:
+    """Raise Retiring if an open DELETE TIMESERIES matches one of the requested series."""
+    if not state.retiring:
+        return
+    paths = sorted({device for _, devices in requests for device in devices})
+    reached = {device for pattern, _ in state.retiring for device in devices_reached(pattern, paths)}
+    for names, devices in requests:
+        for device in filter(reached.__contains__, devices):
+            measurements, nodes = state.tree.measurements(device), split_path(device)
+            for name in names:
+                real = measurements.real_name(name)
+                if real is not None or not existing_only:
+                    state.check_not_retiring((*nodes, real or name))
