@@ -166,6 +166,7 @@ PATH_NODES_MAX = 256  # levels of a path
 PATH_CHARS_MAX = 65_535
 TAG_BYTES_MAX = 700  # tags and attributes of one series (tag_attribute_total_size)
 QUERY_SERIES_MAX = 1_000  # max_deduplicated_path_num
+RESULT_COLUMNS_MAX = 100_000  # for 0.13+ clients, while that key has its default value
 SERIES_CACHE_MAX = 1_000_000  # resolved series that a coordinator remembers
 
 # --- storage ----------------------------------------------------------------------------------------------------------

@@ -16,23 +16,42 @@ import numpy as np
 
 from iotdb_cluster.columns import Column, DataType, RowBatch
 from iotdb_cluster.errors import CorruptData
-from iotdb_cluster.packing import pack, pack_columns, pack_rows, typed, unpack, unpack_columns, unpack_rows
+from iotdb_cluster.packing import join, pack, pack_columns, pack_rows, typed, unpack, unpack_columns, unpack_rows
+from iotdb_cluster.query.device_pages import Page
+from iotdb_cluster.query.device_states import States, StatesByKind
 from iotdb_cluster.query.partials import Partials, concat, take
-from iotdb_cluster.query.requests import Aggregate, Last, Nearest, OfPoints, OpenScan, Point, Pull, Request
+from iotdb_cluster.query.requests import (
+    Aggregate,
+    AggregateDevices,
+    Last,
+    Nearest,
+    Needs,
+    OfPoints,
+    OpenScan,
+    Point,
+    Pull,
+    Request,
+    ScanDevices,
+)
+from iotdb_cluster.storage import DeviceRows
 
 Buffers: TypeAlias = list[memoryview]
 _PARTS = ("count", "first_time", "last_time", "sum_hi", "sum_lo", "low", "high", "first", "last")
-_REQUEST: Final[Any] = OpenScan | Aggregate | Last | Nearest  # what travels; the coordinator answers the others
+_REQUEST: Final[Any] = OpenScan | Aggregate | Last | Nearest | ScanDevices | AggregateDevices  # sent to data groups
 
 
 # --- requests ---------------------------------------------------------------------------------------------------------
 def encode_request(request: Request) -> bytes:
-    windows = (request.starts, request.ends) if isinstance(request, Aggregate) else ()
+    windows = (request.starts, request.ends) if isinstance(request, Aggregate | AggregateDevices) else ()
+    buffers = [np.ascontiguousarray(one, "<i8").tobytes() for one in windows]
+    if isinstance(request, ScanDevices | AggregateDevices):
+        fields = msgspec.structs.astuple(request)
+        return join(msgspec.json.encode([type(request).__name__, *fields[: len(fields) - len(windows)]]), buffers)
     head = msgspec.to_builtins(request, enc_hook=lambda _: None)
     for series in head[1] if isinstance(request, OfPoints) else ():
         if not series[-1]:  # `hidden`, which few have; nodes of release 0.2 pass over it
             series.pop()
-    return pack(head[: len(head) - len(windows)], [np.ascontiguousarray(one, "<i8").tobytes() for one in windows])
+    return pack(head[: len(head) - len(windows)], buffers)
 
 
 def decode_request(data: bytes | memoryview) -> Request:
@@ -154,11 +173,59 @@ def _decode_pairs(head: Any, buffers: Buffers) -> list[tuple[Point | None, Point
     return [(_point(before, buffers), _point(after, buffers)) for before, after in head]
 
 
+def _encode_pages(answer: Sequence[Page]) -> bytes:
+    heads: list[Any] = []
+    buffers: list[bytes] = []
+    for page in answer:
+        columns = []
+        if (rows := page.rows) is not None:
+            columns = [Column(DataType.INT32, rows.devices.astype(np.int32, copy=False))]
+            columns += [Column(DataType.INT64, rows.starts), Column(DataType.INT64, rows.times), *rows.columns]
+        kinds, more = pack_columns(columns)
+        heads.append([page.done, kinds])
+        buffers += more
+    return pack(heads, buffers)
+
+
+def _decode_pages(head: Any, buffers: Buffers) -> list[Page]:
+    pages, used = [], 0
+    for done, kinds in head:
+        columns, taken = unpack_columns(kinds, buffers[used : used + 3 * len(kinds)])
+        used += taken
+        pages.append(Page(done))
+        if columns:
+            devices, starts, times = (np.asarray(column.values) for column in columns[:3])
+            pages[-1].rows = DeviceRows(devices, starts, times, columns[3:])
+    return pages
+
+
+def _encode_states(answer: StatesByKind) -> bytes:
+    heads: list[Any] = []
+    buffers: list[bytes] = []
+    for (kind, needs), states in answer.items():
+        present, columns = _partials_columns(states.partials)
+        kinds, more = pack_columns([Column(DataType.INT64, states.keys), *columns])
+        heads.append([int(kind), int(needs), present, kinds])
+        buffers += more
+    return pack(heads, buffers)
+
+
+def _decode_states(head: Any, buffers: Buffers) -> StatesByKind:
+    answer, used = {}, 0
+    for kind, needs, present, kinds in head:
+        (keys, *columns), taken = unpack_columns(kinds, buffers[used:])
+        used += taken
+        answer[DataType(kind), Needs(needs)] = States(np.asarray(keys.values), _partials(kind, present, columns))
+    return answer
+
+
 _ANSWERS: Final[dict[type[Any], tuple[Callable[[Any], bytes], Callable[[Any, Buffers], Any]]]] = {
     Pull: (_encode_batches, _decode_batches),
     Aggregate: (_encode_partials, _decode_partials),
     Last: (_encode_points, _decode_points),
     Nearest: (_encode_pairs, _decode_pairs),
+    ScanDevices: (_encode_pages, _decode_pages),
+    AggregateDevices: (_encode_states, _decode_states),
 }
 
 

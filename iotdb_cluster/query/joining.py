@@ -77,7 +77,7 @@ def _until(times: Int64Array, horizon: int | None, ascending: bool) -> int:
     return len(times) - int(np.searchsorted(times[::-1], horizon, "left"))
 
 
-def _scatter(kind: DataType, count: int, cells: list[tuple[Int64Array, Column]]) -> Column:
+def scatter(kind: DataType, count: int, cells: list[tuple[Int64Array, Column]]) -> Column:
     """A column of `count` cells with these cells at these places, null elsewhere."""
     valid = np.zeros(count, np.bool_)
     if kind is DataType.TEXT:
@@ -119,7 +119,7 @@ def _join_rows(
         if len(given) == 1 and len(given[0][0]) == len(times):
             out.append(given[0][1])
         elif given:
-            out.append(_scatter(kind, len(times), given))
+            out.append(scatter(kind, len(times), given))
         else:
             out.append(Column.nulls(kind, len(times)))
     return RowBatch(times, out)

@@ -33,13 +33,19 @@ class Panes:
         last = ends.max()
         self.starts = np.unique(np.concatenate([starts, ends[ends < last] + 1]))
         self.ends = np.append(self.starts[1:] - 1, last)
-        self._levels, self._index, self._owner = _tree_nodes(
-            np.searchsorted(self.starts, starts, "left"), np.searchsorted(self.starts, ends, "right"), len(self)
-        )
+        self._first, self._stop = np.searchsorted(self.starts, starts), np.searchsorted(self.starts, ends, "right")
+        self._levels, self._index, self._owner = _tree_nodes(self._first, self._stop, len(self))
         self._windows = len(starts)
 
     def __len__(self) -> int:
         return len(self.starts)
+
+    def repeated(self, count: int) -> Panes:
+        """Return the panes for the states of `count` series, whose panes and windows follow one another."""
+        if not self.overlap or count == 1:
+            return self
+        shifts = np.arange(count)[:, None] * len(self)
+        return Panes((shifts + self._first).ravel(), (shifts + self._stop - 1).ravel())
 
     def combine(self, state: State, reduce: Reduce[State]) -> State:
         """Return the states of the windows, given those of the panes."""

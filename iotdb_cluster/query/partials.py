@@ -26,6 +26,7 @@ Array: TypeAlias = npt.NDArray[Any]
 Float64Array: TypeAlias = npt.NDArray[np.float64]
 
 PIECES_MAX = 256  # states of single batches gathered before they are reduced
+STATE_BYTES_MAX = 72  # of one window, without the bytes of strings
 NUMERIC = ("sum", "avg", "min_value", "max_value", "extreme")
 RESULT_TYPES: dict[str, DataType | None] = {
     "count": DataType.INT64,
@@ -116,7 +117,7 @@ def _add(a_hi: Array, a_lo: Array, b_hi: Array, b_lo: Array) -> tuple[Array, Arr
     return hi, lo
 
 
-def _pairs(values: Array) -> tuple[Float64Array, Float64Array]:
+def as_pairs(values: Array) -> tuple[Float64Array, Float64Array]:
     """The values as (hi, lo), exactly: an int64 may need both."""
     hi = values.astype(np.float64)
     if values.dtype != np.int64:
@@ -162,7 +163,7 @@ def of_points(times: Int64Array, column: Column, starts: Int64Array, ends: Int64
         segments = np.cumsum(lengths) - lengths
         inside = np.asarray(values)[np.repeat(begin - segments, lengths) + np.arange(lengths.sum())]
         if needs & Needs.SUM:
-            hi, lo = merged_sums(*_pairs(inside), segments)
+            hi, lo = merged_sums(*as_pairs(inside), segments)
             out.sum_hi, out.sum_lo = spread(hi, full, len(out)), spread(lo, full, len(out))
         if needs & Needs.EXTREMES:
             low, high = segment_bounds(inside, segments)

@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 import numpy as np
 
 from iotdb_cluster.columns import Column, DataType, RowBatch
-from iotdb_cluster.limits import QUERY_SERIES_MAX, RESPONSE_BYTES_MAX, SCAN_BATCH_ROWS
+from iotdb_cluster.limits import QUERY_SERIES_MAX, RESPONSE_BYTES_MAX, RESULT_COLUMNS_MAX, SCAN_BATCH_ROWS
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
 from iotdb_cluster.query.joining import concat_rows
 from iotdb_cluster.query.operators import Memory, Operator
@@ -27,7 +27,8 @@ class QueryContext:
     """What a statement's answer depends on beside the data: nothing else is asked.
 
     `zone`: of the session, for calendar months. `precision`: the unit of the timestamps. `batch_rows`: rows of a batch.
-    `release`: of the client. `now_ms`: when the statement of `user` came.
+    `release`: of the client. `now_ms`: when the statement of `user` came. `device_requests`: all nodes know the
+    requests for many devices.
     """
 
     zone: tzinfo = UTC
@@ -37,6 +38,12 @@ class QueryContext:
     release: Release = Release.V0_12
     now_ms: int = 0
     user: str = ""
+    device_requests: bool = False
+
+    @property
+    def columns_max(self) -> int:
+        """The columns of a result in the tree dialect. Released configuration files set the default explicitly."""
+        return RESULT_COLUMNS_MAX if self.series_max == QUERY_SERIES_MAX else self.series_max
 
 
 @dataclass(frozen=True)

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Generator
 from dataclasses import dataclass
 from enum import IntFlag
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 import msgspec
 
@@ -75,6 +75,30 @@ class MatchSeries:
     patterns: tuple[str, ...]
     limit: int | None = None
     exact: bool = False
+
+
+class Measurement(msgspec.Struct, frozen=True, array_like=True):
+    """What a query needs to know of a measurement that many devices share; see `SeriesInfo`."""
+
+    name: str
+    type: DataType
+    declared_type: str
+    alias: str | None = None
+    decimals: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class MatchSets:
+    """-> `device_sets.Fleet`: the devices, sorted by path, in which these `schema.Glob`s match readable series.
+
+    Devices share a set if each group of patterns matches the same measurements in them.
+    """
+
+    groups: tuple[tuple[str, ...], ...]
+
+    @property
+    def patterns(self) -> tuple[str, ...]:
+        return tuple(pattern for group in self.groups for pattern in group)
 
 
 @dataclass(frozen=True, slots=True)
@@ -307,6 +331,69 @@ class Nearest(OfPoints, frozen=True):
     high: int
 
 
+class Output(NamedTuple):
+    """The states of the measurement at `position`; those of group g are returned in slot `slot` + g."""
+
+    position: int
+    needs: Needs
+    slot: int
+
+
+class DevicePart(msgspec.Struct, frozen=True, array_like=True):
+    """Distinct devices of one database that have these measurements.
+
+    `where` is a condition on their rows (`conditions.expression_to_json`), and `paths` has the positions of the
+    measurements that each path in it matches. A scan returns the first `returned` measurements. An aggregation returns
+    `outputs`; device i is in group `groups[i]`, or without that list in group i * `stride`.
+    """
+
+    database_id: int
+    visible_from: int
+    devices: list[str]
+    measurements: tuple[Measurement, ...]
+    where: Any = None
+    paths: dict[str, tuple[int, ...]] = {}
+    returned: int = 0
+    outputs: tuple[Output, ...] = ()
+    groups: list[int] | None = None
+    stride: int = 1
+
+
+class ScanDevices(OfPoints, frozen=True, eq=False):
+    """-> list[`device_pages.Page`]: for each part, the rows of as many of its first devices as fit in `bytes_max`.
+
+    `intervals` is not empty. `rows_each`, unless it is 0: only so many first rows of each device are needed, or last
+    rows if it is negative. No cursor stays open: the next request names the remaining devices.
+    """
+
+    parts: tuple[DevicePart, ...]
+    intervals: tuple[tuple[int, int], ...]
+    bytes_max: int
+    rows_each: int = 0
+
+    @property
+    def span(self) -> tuple[int, int]:
+        return self.intervals[0][0], self.intervals[-1][1]
+
+
+class AggregateDevices(OfPoints, frozen=True, eq=False):
+    """-> `device_states.StatesByKind`, with the key slot * w + window, over w > 0 windows as in `Aggregate`.
+
+    Without `with_times` the times of the first and last points are meaningless. `latest`: the only window has no end,
+    and only the last point is returned, not rounded.
+    """
+
+    parts: tuple[DevicePart, ...]
+    with_times: bool
+    latest: bool
+    starts: Int64Array
+    ends: Int64Array
+
+    @property
+    def span(self) -> tuple[int, int]:
+        return int(self.starts[0]), int(self.ends[-1])
+
+
 @dataclass(frozen=True, slots=True, eq=False)
 class Write:
     """-> None, once the rows are stored: what SELECT INTO writes. `aligned`: of the device, where it is new."""
@@ -398,6 +485,7 @@ class ListQueries:
 
 Request: TypeAlias = (
     MatchSeries
+    | MatchSets
     | MatchDevices
     | ListStorageGroups
     | MatchChildren
@@ -420,6 +508,8 @@ Request: TypeAlias = (
     | Aggregate
     | Last
     | Nearest
+    | ScanDevices
+    | AggregateDevices
     | Write
     | FlushTasks
     | MergeTasks

@@ -22,6 +22,7 @@ from iotdb_cluster.columns import (
     text_of_bytes,
 )
 from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.schema.java_columns import printed_floats
 
 _WHOLE = (DataType.INT32, DataType.INT64)
 _FLOATING = (DataType.FLOAT, DataType.DOUBLE)
@@ -131,31 +132,6 @@ def _write(values: Array, valid: BoolArray | None, strange: BoolArray | None = N
         if valid is not None:
             values[~valid] = None
     return msgspec.json.encode(values.tolist())[1:-1]
-
-
-def printed_floats(values: Array) -> Array:
-    """float64[n]: the numbers that are written with the digits of these floats: 0.1 for 0.1, not 0.10000000149.
-
-    A float has at least 6 and at most 9 decimal digits. A whole number below 2^53 divided by a power of ten up to 22
-    is the number nearest to its digits; what lies beyond takes the way of texts.
-    """
-    wide = values.astype(np.float64)
-    found, size = wide.copy(), np.abs(wide)
-    near = np.isfinite(wide) & (size > 1e-13) & (size < 1e15)
-    exponent = np.floor(np.log10(size, where=near, out=np.zeros(len(wide)))).astype(np.int64)
-    left = np.flatnonzero(near)
-    for digits in (6, 7, 8, 9):
-        power = digits - 1 - exponent[left]
-        scale = np.power(10.0, np.abs(power))
-        whole = np.rint(np.where(power >= 0, wide[left] * scale, wide[left] / scale))
-        tried = np.where(power >= 0, whole / scale, whole * scale)
-        same = tried.astype(np.float32) == values[left]
-        found[left[same]] = tried[same]
-        left = left[~same]
-    far = np.isfinite(wide) & ~near & (size > 0)
-    if far.any():
-        found[far] = values[far].astype(np.str_).astype(np.float64)
-    return found
 
 
 # Two control characters stand for what is between texts and for null, while all texts are escaped as one.

@@ -22,14 +22,18 @@ from iotdb_cluster.columns import Column, Int64Array, RowBatch
 from iotdb_cluster.durations import Durations
 from iotdb_cluster.errors import CallerError, Moved, StaleSchema, Status, check
 from iotdb_cluster.limits import CURSOR_IDLE_MS_MAX, KIB, SMALL_QUERY_BYTES, STATEMENT_SHOWN_CHARS_MAX
+from iotdb_cluster.meta import FLEET_LEVEL
 from iotdb_cluster.query import Plan, QueryContext, Steps, prepare
 from iotdb_cluster.query.budget import Account
 from iotdb_cluster.query.requests import (
     Aggregate,
+    AggregateDevices,
     ListQueries,
+    MatchSets,
     Pull,
     Request,
     RunningQuery,
+    ScanDevices,
 )
 from iotdb_cluster.rpc.handler import ResultHeader, ResultSet, Session
 from iotdb_cluster.sql.statements import GroupByTime, Statement
@@ -39,7 +43,8 @@ from iotdb_cluster.world import Pool, World
 T = TypeVar("T")
 
 REPLANS_MAX = 5  # attempts to plan a statement while slots are moving or series are being deleted
-HEAVY = (Pull, Aggregate)  # processing the answers to these requests may take long: it runs on a worker thread, ...
+# Processing the answers to these requests may take long: it runs on a worker thread, ...
+HEAVY = (Pull, Aggregate, MatchSets, ScanDevices, AggregateDevices)
 ITEMS_INLINE_MAX = 500  # ... like processing an answer with more series, devices or points than this
 CHECKED_INLINE_MAX = 500  # series whose privileges are checked before yielding to the event loop
 STATEMENT_INLINE_CHARS = 4_096  # longer statements are planned on a worker thread
@@ -166,6 +171,7 @@ class Queries:
             release=call.session.release,
             now_ms=now_ms,
             user=call.session.user,
+            device_requests=self._services.node.meta.state.level >= FLEET_LEVEL and call.session.release.exact_patterns,
         )
 
     async def _execute(

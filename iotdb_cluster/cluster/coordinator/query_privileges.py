@@ -8,7 +8,17 @@ from typing import Any
 from iotdb_cluster.auth import AuthState, no_permission
 from iotdb_cluster.cluster.coordinator.reads import StatementReads
 from iotdb_cluster.cluster.coordinator.visible_schema import VisibleSchema
-from iotdb_cluster.query.requests import Aggregate, Last, ListQueries, MatchSeries, Nearest, OpenScan, Request
+from iotdb_cluster.query.requests import (
+    Aggregate,
+    AggregateDevices,
+    Last,
+    ListQueries,
+    MatchSeries,
+    Nearest,
+    OpenScan,
+    Request,
+    ScanDevices,
+)
 from iotdb_cluster.sql.statements import Select, Statement
 from iotdb_cluster.sql.tree.statements import Query
 
@@ -37,6 +47,9 @@ class QueryPrivileges:
         """The paths to `require` before the request is answered."""
         if self._restricted and isinstance(request, OpenScan | Aggregate | Last | Nearest):
             return [one.path for one in request.series]
+        if self._restricted and isinstance(request, ScanDevices | AggregateDevices):
+            # `MatchSets` has left out what the user may not read; this checks the operation on one device of each set.
+            return [f"{part.devices[0]}.{one.name}" for part in request.parts for one in part.measurements]
         return ()
 
     def answered(self, request: Request, answer: Any) -> Sequence[str]:

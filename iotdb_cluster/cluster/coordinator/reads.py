@@ -12,6 +12,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, TypeVar
 
+from msgspec import structs
+
 from iotdb_cluster.auth import AuthState
 from iotdb_cluster.cluster.coordinator.catalog import Catalog, Place, reference
 from iotdb_cluster.cluster.coordinator.known import StorageGroupRef, places_by_storage_group
@@ -23,10 +25,15 @@ from iotdb_cluster.cluster.transport import Deadline, messages
 from iotdb_cluster.errors import CallerError
 from iotdb_cluster.interruption import interruptible
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.packing import typed
 from iotdb_cluster.query import codec
+from iotdb_cluster.query.device_pages import Page, merge_scans, parts_by_database
+from iotdb_cluster.query.device_sets import DatabaseSets, Fleet, SelectedSets, flat_patterns, fleet_of
+from iotdb_cluster.query.device_states import StatesByKind, merge_answers
 from iotdb_cluster.query.partials import Partials, empty, merge
 from iotdb_cluster.query.requests import (
     Aggregate,
+    AggregateDevices,
     CloseScan,
     CountNodes,
     CountSeries,
@@ -41,6 +48,7 @@ from iotdb_cluster.query.requests import (
     MatchChildren,
     MatchDevices,
     MatchSeries,
+    MatchSets,
     MergeInfo,
     MergeTasks,
     Nearest,
@@ -49,6 +57,7 @@ from iotdb_cluster.query.requests import (
     Pull,
     Request,
     RunningQuery,
+    ScanDevices,
     SeriesInfo,
     StorageGroupInfo,
     Stream,
@@ -60,6 +69,9 @@ from iotdb_cluster.world import Pool
 T = TypeVar("T")
 
 DECODE_INLINE_BYTES = 64 * 1024  # longer answers of other nodes are decoded on a worker thread
+DEVICES_INLINE_MAX = 30_000  # of a match that is processed on the event loop, ...
+SET_WEIGHT = 300  # ... where a set or TTL rule counts as so many devices
+PARTS_INLINE_MAX = 50  # pages that are decoded on the event loop
 PATTERNS_INLINE_MAX = 200  # patterns that are looked up before yielding to the event loop
 
 
@@ -222,6 +234,30 @@ class StatementReads:
     def info(self, group: StorageGroupRef, item: Any, oldest: Callable[[str], int]) -> SeriesInfo:
         series = Series.from_json(item)
         return self._s.catalog.info(group, series, oldest(series.device))
+
+    async def _match_sets(self, request: MatchSets) -> Fleet:
+        texts = request.patterns
+        touched: dict[int, StorageGroupRef] = {}
+        for first in range(0, len(texts), PATTERNS_INLINE_MAX):
+            if first:
+                await asyncio.sleep(0)
+            globs = map(Glob.parse, texts[first : first + PATTERNS_INLINE_MAX])
+            touched |= {group.id: group for group in self._touched(*globs)}
+        groups = sorted(touched.values(), key=lambda group: group.path)
+        choice = Choice(readable=self.readable(schema=False))
+        answers = await self.ask(groups, "selected sets", patterns=flat_patterns(request.groups), choice=choice)
+        rules = [path for path, _ in self._node.meta.state.ttl_rules]
+        oldest = list(map(self.oldest, groups))
+
+        def join() -> Fleet:
+            selected = [typed(answer, SelectedSets) for answer in answers]
+            described = zip(groups, selected, oldest, strict=True)
+            return fleet_of([DatabaseSets(group.path, group.id, sets, ttl, rules) for group, sets, ttl in described])
+
+        size = sum(len(devices) + SET_WEIGHT * len(sets) for devices, _, _, sets, _ in answers) + SET_WEIGHT * len(
+            rules
+        )
+        return join() if size <= DEVICES_INLINE_MAX else await self._node.world.workers.run(join, pool=Pool.LONG)
 
     async def _match_devices(self, request: MatchDevices) -> list[DeviceInfo]:
         groups = self._touched(PathPattern.parse(request.pattern))
@@ -387,6 +423,33 @@ class StatementReads:
                     following[at] = after
         return list(zip(previous, following, strict=True))
 
+    async def _read_devices(self, request: ScanDevices | AggregateDevices) -> list[Page] | StatesByKind:
+        """Send the parts of each database to all owners of its points, and merge their responses."""
+        jobs = [
+            (share, indexes)
+            for database, indexes in parts_by_database(request.parts).items()
+            for share in self._shares(database, *request.span)
+        ]
+
+        def send(share: Share, indexes: list[int]) -> Awaitable[tuple[int, memoryview]]:
+            own = structs.replace(request, parts=tuple(request.parts[index] for index in indexes))
+            if isinstance(own, ScanDevices):
+                own = structs.replace(own, bytes_max=own.bytes_max // len(jobs))
+            return self._owners.points(share, messages.POINTS, len(indexes), lambda: own)
+
+        responses = [response for _, response in await asyncio.gather(*(send(*job) for job in jobs))]
+
+        def merged() -> list[Page] | StatesByKind:
+            answers = [codec.decode_answer(request, response) for response in interruptible(responses)]
+            if isinstance(request, AggregateDevices):
+                return merge_answers(answers)
+            return merge_scans(request, [(indexes, pages) for (_, indexes), pages in zip(jobs, answers, strict=True)])
+
+        small = len(jobs) == 1 or sum(map(len, responses)) <= DECODE_INLINE_BYTES  # one response is only viewed
+        if small and len(request.parts) * len(jobs) <= PARTS_INLINE_MAX:
+            return merged()
+        return await self._node.world.workers.run(merged, pool=Pool.LONG)
+
     async def _write(self, request: Write) -> None:
         await self._s.write(request, self._owners.deadline)
 
@@ -420,6 +483,9 @@ def _merged(request: Aggregate, answers: Sequence[tuple[list[int], memoryview]])
 _HANDLERS: dict[type, Any] = {
     **SELECTIONS,
     MatchSeries: StatementReads._match_series,
+    MatchSets: StatementReads._match_sets,
+    ScanDevices: StatementReads._read_devices,
+    AggregateDevices: StatementReads._read_devices,
     MatchDevices: StatementReads._match_devices,
     MatchChildren: StatementReads._match_children,
     CountSeries: StatementReads._count_series,

@@ -11,6 +11,8 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from msgspec import structs
+
 from iotdb_cluster.cluster.coordinator.catalog import Catalog, Place
 from iotdb_cluster.cluster.coordinator.grounds import Grounds, SchemaRead, UnitRead
 from iotdb_cluster.cluster.coordinator.known import StorageGroupRef, places_by_storage_group
@@ -27,21 +29,28 @@ from iotdb_cluster.limits import (
     MATCHES_REMEMBERED,
 )
 from iotdb_cluster.meta import META_GROUP
-from iotdb_cluster.query.fragments import Unit, aggregate, last, nearest, scan
+from iotdb_cluster.query.device_pages import Page, merge_scans, parts_by_database
+from iotdb_cluster.query.device_sets import DatabaseSets, Fleet, fleet_of, select_sets
+from iotdb_cluster.query.device_states import StatesByKind, merge_answers
+from iotdb_cluster.query.fragments import Unit, last, nearest, scan
 from iotdb_cluster.query.partials import Partials
 from iotdb_cluster.query.requests import (
     Aggregate,
+    AggregateDevices,
     CloseScan,
     Last,
     MatchSeries,
+    MatchSets,
     Nearest,
     OpenScan,
     Point,
     Pull,
     Request,
+    ScanDevices,
     SeriesInfo,
     Stream,
 )
+from iotdb_cluster.query.tree.pushdown import aggregate_devices, aggregate_series, scan_pages
 from iotdb_cluster.schema import Choice, Glob, PathPattern, Series
 from iotdb_cluster.storage import UnitReader
 
@@ -177,6 +186,30 @@ class ReadsHere:
         self._matches.keep(request, self._reader, _Match(self._index, schemas, found))
         return found
 
+    def _match_sets(self, request: MatchSets) -> Fleet:
+        if len(request.patterns) > BRIEF_SERIES_MAX:
+            raise NotHere
+        globs = list(map(Glob.parse, request.patterns))
+        schemas = list(map(self._schema, self._catalog.touched(*globs)))
+        if any(not schema.tree.is_quick(glob.reach, NODES_MAX) for schema in schemas for glob in globs):
+            raise NotHere
+        state, decimals = self._node.meta.state, self._node.settings.float_precision
+        choice = Choice(readable=state.auth.readable(self._reader, schema=False) if self._reader else None)
+        rules = [path for path, _ in state.ttl_rules]
+        databases = [
+            DatabaseSets(
+                schema.group.path,
+                schema.group.id,
+                select_sets(schema.tree, request.groups, choice, decimals),
+                self._node.oldest_of(self._now_ms, schema.group),
+                rules,
+            )
+            for schema in schemas
+        ]
+        fleet = fleet_of(databases)
+        self._lasting &= all(members.visible_from == INT64_MIN for members in fleet.sets)
+        return fleet
+
     def _schema(self, group: StorageGroupRef) -> SchemaRead:
         place = self._catalog.schema_place(group)
         self._need(place.group)
@@ -201,17 +234,22 @@ class ReadsHere:
     # --- points -------------------------------------------------------------------------------------------------------
 
     def _shares(self, series: Sequence[SeriesInfo], low: int, high: int) -> Iterator[tuple[list[int], list[Unit]]]:
+        return self._units_of(places_by_storage_group(series), low, high)
+
+    def _units_of(
+        self, by_database: dict[int, list[int]], low: int, high: int, weight: int = 1
+    ) -> Iterator[tuple[list[int], list[Unit]]]:
         """For each storage group: the places of its series, and its units with times in [low, high], ascending."""
         interval = self._node.partition_interval
         first = INT64_MIN if low == INT64_MIN else low // interval
         until = INT64_MAX if high == INT64_MAX else high // interval
         wanted = []
         pieces = 0
-        for identifier, places in places_by_storage_group(series).items():
+        for identifier, places in by_database.items():
             schema = self._schemas[identifier]
             self._partitions.setdefault(identifier, (schema, frozenset(schema.state.directory)))
             partitions = sorted(one for one in schema.state.directory if first <= one <= until)
-            pieces += len(partitions) * len(places)
+            pieces += len(partitions) * len(places) * weight
             if pieces > BRIEF_PIECES_MAX:
                 raise NotHere
             units = [(partition, self._catalog.place(schema.group, partition)) for partition in partitions]
@@ -263,7 +301,7 @@ class ReadsHere:
         found: dict[int, Partials] = {}
         for places, units in self._shares(request.series, int(request.starts[0]), int(request.ends[-1])):
             series, needs = [request.series[at] for at in places], [request.needs[at] for at in places]
-            found |= zip(places, aggregate(units, series, needs, request.starts, request.ends), strict=True)
+            found |= zip(places, aggregate_series(units, series, needs, request.starts, request.ends), strict=True)
         return [found[at] for at in range(len(request.series))]
 
     def _last(self, request: Last) -> list[Point | None]:
@@ -279,6 +317,20 @@ class ReadsHere:
             found |= zip(places, nearest(units, series, request.time, request.low, request.high), strict=True)
         return [found[at] for at in range(len(request.series))]
 
+    def _device_shares(self, request: ScanDevices | AggregateDevices) -> Iterator[tuple[list[int], Any, list[Unit]]]:
+        """Yield for each database the indexes of its parts, a request for only these, and its units."""
+        weight = max(len(part.devices) for part in request.parts)
+        for indexes, units in self._units_of(parts_by_database(request.parts), *request.span, weight):
+            yield indexes, structs.replace(request, parts=tuple(request.parts[index] for index in indexes)), units
+
+    def _scan_devices(self, request: ScanDevices) -> list[Page]:
+        request = structs.replace(request, bytes_max=min(request.bytes_max, 8 * BRIEF_CELLS_MAX))
+        shares = self._device_shares(request)
+        return merge_scans(request, [(indexes, scan_pages(units, own)) for indexes, own, units in shares])
+
+    def _aggregate_devices(self, request: AggregateDevices) -> StatesByKind:
+        return merge_answers([aggregate_devices(units, own) for _, own, units in self._device_shares(request)])
+
 
 def _path(series: SeriesInfo) -> str:
     return series.path
@@ -286,6 +338,9 @@ def _path(series: SeriesInfo) -> str:
 
 _HANDLERS: dict[type, Callable[[ReadsHere, Any], Any]] = {
     MatchSeries: ReadsHere._match,
+    MatchSets: ReadsHere._match_sets,
+    ScanDevices: ReadsHere._scan_devices,
+    AggregateDevices: ReadsHere._aggregate_devices,
     OpenScan: ReadsHere._open_scan,
     Pull: ReadsHere._pull,
     CloseScan: ReadsHere._close_scan,

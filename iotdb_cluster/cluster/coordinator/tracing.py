@@ -12,7 +12,18 @@ from typing import Any
 from iotdb_cluster.cluster.transport import Waits
 from iotdb_cluster.columns import RowBatch
 from iotdb_cluster.limits import STATEMENT_SHOWN_CHARS_MAX
-from iotdb_cluster.query.requests import Aggregate, Last, MatchSeries, Nearest, OpenScan, Pull, Request
+from iotdb_cluster.query.requests import (
+    Aggregate,
+    AggregateDevices,
+    Last,
+    MatchSeries,
+    MatchSets,
+    Nearest,
+    OpenScan,
+    Pull,
+    Request,
+    ScanDevices,
+)
 from iotdb_cluster.world import Clock
 
 logger = logging.getLogger("iotdb_cluster.tracing")
@@ -74,11 +85,15 @@ class Trace:
 
 
 def _items(request: Request, answer: Any) -> int:
-    """The number of series that a request reads or matches, or of rows that it has pulled."""
+    """Return the number of series that a request reads, of series or devices that it matches, or of pulled rows."""
     if isinstance(request, MatchSeries):
         return sum(map(len, answer))
     if isinstance(request, OpenScan | Aggregate | Last | Nearest):
         return len(request.series)
+    if isinstance(request, MatchSets):
+        return len(answer)
+    if isinstance(request, ScanDevices | AggregateDevices):
+        return sum(len(part.devices) * len(part.measurements) for part in request.parts)
     if isinstance(request, Pull):
         return sum(len(batch) for batch in answer if isinstance(batch, RowBatch))
     return 0

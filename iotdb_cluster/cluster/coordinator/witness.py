@@ -15,13 +15,16 @@ from iotdb_cluster.errors import CallerError, CorruptData
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN, WITNESSED_MAX
 from iotdb_cluster.query.requests import (
     Aggregate,
+    AggregateDevices,
     CloseScan,
     Last,
     MatchSeries,
+    MatchSets,
     Nearest,
     OpenScan,
     Pull,
     Request,
+    ScanDevices,
     SeriesInfo,
 )
 from iotdb_cluster.schema import Glob, PathPattern
@@ -57,7 +60,7 @@ class Witness:
     def _note(self, request: Request) -> bool:
         """Whether all is noted that the answer rests on."""
         match request:
-            case MatchSeries():
+            case MatchSeries() | MatchSets():
                 return self._note_schemas(request)
             case Aggregate():
                 return not len(request.starts) or self._note_points(
@@ -67,12 +70,16 @@ class Witness:
                 return self._note_points(request.series, request.low, INT64_MAX)
             case OpenScan() | Nearest():
                 return self._note_points(request.series, request.low, request.high)
+            case ScanDevices() | AggregateDevices():
+                lasting = all(part.visible_from == INT64_MIN for part in request.parts)
+                return lasting and self._note_units({part.database_id for part in request.parts}, *request.span)
         return isinstance(request, Pull | CloseScan)
 
-    def _note_schemas(self, request: MatchSeries) -> bool:
+    def _note_schemas(self, request: MatchSeries | MatchSets) -> bool:
         if len(request.patterns) > WITNESSED_MAX:
             return False
-        patterns = [Glob.parse(text) if request.exact else PathPattern.parse(text) for text in request.patterns]
+        exact = isinstance(request, MatchSets) or request.exact
+        patterns = [Glob.parse(text) if exact else PathPattern.parse(text) for text in request.patterns]
         for group in self._catalog.touched(*patterns):
             place = self._catalog.schema_place(group)
             state = self._node.machines[place.group].data.schema(group.id, place.slot, place.epoch)
@@ -84,8 +91,11 @@ class Witness:
     def _note_points(self, series: Sequence[SeriesInfo], low: int, high: int) -> bool:
         if len(series) > WITNESSED_MAX or any(one.visible_from != INT64_MIN for one in series):
             return False
+        return self._note_units({one.storage_group_id for one in series}, low, high)
+
+    def _note_units(self, databases: set[int], low: int, high: int) -> bool:
         interval = self._node.partition_interval
-        for identifier in {one.storage_group_id for one in series}:
+        for identifier in databases:
             schema = self._schemas[identifier]
             directory = schema.state.directory
             self._partitions.setdefault(identifier, (schema, frozenset(directory)))

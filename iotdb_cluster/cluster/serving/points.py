@@ -23,8 +23,18 @@ from iotdb_cluster.errors import CallerError, CorruptData, Status
 from iotdb_cluster.limits import CURSOR_IDLE_MS_MAX, CURSORS_MAX
 from iotdb_cluster.query import codec
 from iotdb_cluster.query.budget import Account
-from iotdb_cluster.query.fragments import Unit, aggregate, last, nearest, scan
-from iotdb_cluster.query.requests import Aggregate, Last, Nearest, OpenScan, Pull, Request
+from iotdb_cluster.query.fragments import Unit, last, nearest, scan
+from iotdb_cluster.query.requests import (
+    Aggregate,
+    AggregateDevices,
+    Last,
+    Nearest,
+    OpenScan,
+    Pull,
+    Request,
+    ScanDevices,
+)
+from iotdb_cluster.query.tree.pushdown import aggregate_devices, aggregate_series, scan_pages
 from iotdb_cluster.world import Pool
 
 logger = logging.getLogger(__name__)
@@ -103,7 +113,7 @@ class PointServing:
         return await self._node.world.workers.run(codec.decode_request, body, pool=Pool.SHORT)
 
     async def points(self, asked: ReadPoints, deadline: Deadline) -> memoryview | bytes:
-        """Aggregate, Last or Nearest over the units named."""
+        """Answer a request that needs no cursor, over the units named."""
         request = await self._request(asked)
         with ExitStack() as pins:
             units = await self._units(asked, pins, deadline)
@@ -233,7 +243,11 @@ def _pull_one(rows: Iterator[RowBatch]) -> tuple[bytes, bool]:
 def _compute(units: list[Unit], request: Request) -> bytes:
     answer: Any
     if isinstance(request, Aggregate):
-        answer = aggregate(units, request.series, request.needs, request.starts, request.ends)
+        answer = aggregate_series(units, request.series, request.needs, request.starts, request.ends)
+    elif isinstance(request, AggregateDevices):
+        answer = aggregate_devices(units, request)
+    elif isinstance(request, ScanDevices):
+        answer = scan_pages(units, request)
     elif isinstance(request, Last):
         answer = last(units, request.series, request.low)
     elif isinstance(request, Nearest):

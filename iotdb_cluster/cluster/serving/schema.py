@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections import OrderedDict
+from collections.abc import Callable, Hashable, Sequence
+from dataclasses import dataclass, replace
 from typing import Any
+from weakref import ref
+
+import msgspec
 
 from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader
 from iotdb_cluster.cluster.transport import Deadline, packed
@@ -12,28 +16,28 @@ from iotdb_cluster.cluster.transport.messages import SCHEMA, SchemaAnswer, Schem
 from iotdb_cluster.data import DataGroup
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.packing import Buffer
-from iotdb_cluster.schema import Glob, PathPattern, SchemaTree, Selection
+from iotdb_cluster.query.device_sets import pattern_groups, select_sets
+from iotdb_cluster.schema import Glob, PathPattern, SchemaTree, SchemaView, Selection
 from iotdb_cluster.world import Pool
 
 NODES_INLINE_MAX = 500  # visited on the loop, which takes about 3 ms; longer walks go to a worker
 PATTERNS_INLINE_MAX = 100
-WALKS_MAX = 5  # attempts on a worker, before a tree that keeps changing is walked on the loop
+SETS = "selected sets"
+SETS_CACHE_BYTES = 16 << 20  # of encoded responses to "selected sets", ...
+SETS_CACHE_ENTRIES = 256  # ... and their number
 
 
 class SchemaServing:
-    """Answers `SCHEMA`.
-
-    Long walks run on a worker, without a lock. If a tree has changed meanwhile the walk is repeated, finally on the
-    loop, where nothing can change it.
-    """
+    """Answers `SCHEMA`. Long searches run on a worker, over a snapshot of the schema."""
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
+        self._sets: OrderedDict[Hashable, tuple[ref[SchemaView], msgspec.Raw]] = OrderedDict()
         node.calls.serve(SCHEMA, self.answer)
 
     async def answer(self, asked: SchemaQuestion, deadline: Deadline) -> list[SchemaAnswer] | Buffer:
         node = self._node
-        if asked.question not in _QUESTIONS:
+        if asked.question not in _QUESTIONS and asked.question != SETS:
             raise CallerError(
                 Status.UNSUPPORTED_OPERATION,
                 f"node {node.id} does not know the request {asked.question!r}: finish the upgrade of all nodes",
@@ -41,26 +45,50 @@ class SchemaServing:
         await barrier_at_leader(node.driver, asked.group, asked.consistency, deadline, node.settings.read_lag_max)
         data = node.machines[asked.group].data
         items = [_Item.of(data, *item) for item in asked.storage_groups]
-        if all(item.is_quick(asked) for item in items):
+        quick = all(item.is_quick(asked) for item in items)
+        if asked.question == SETS:
+            return await self._select_sets(items, asked, quick)
+        if quick:
             return _answered(items, asked)
-        for _ in range(WALKS_MAX):
-            versions = [item.tree.version for item in items]
-            try:
-                found = await node.world.workers.run(lambda: packed(_answered(items, asked)), pool=Pool.LONG)
-            except Exception:  # a concurrent change may cause any error; without one it is a real failure
-                if versions == [item.tree.version for item in items]:
-                    raise
-                continue
-            if versions == [item.tree.version for item in items]:
-                return found
-        return _answered(items, asked)
+        items = [replace(item, tree=item.snapshot()) for item in items]
+        return await node.world.workers.run(lambda: packed(_answered(items, asked)), pool=Pool.LONG)
+
+    async def _select_sets(self, items: Sequence[_Item], asked: SchemaQuestion, quick: bool) -> list[SchemaAnswer]:
+        """Match groups of patterns. Large responses are cached, encoded, until their schema changes."""
+        groups, decimals = pattern_groups(asked.patterns), self._node.settings.float_precision
+
+        def encoded(tree: SchemaView) -> msgspec.Raw:
+            return msgspec.Raw(msgspec.json.encode(select_sets(tree, groups, asked.choice, decimals)))
+
+        if quick:
+            return [SchemaAnswer(item.epoch, item.partitions, encoded(item.tree)) for item in items]
+        views, request = [item.snapshot() for item in items], (tuple(asked.patterns), asked.choice, decimals)
+        values = [self._cached((view.storage_group, request), view) for view in views]
+        if missing := [index for index, value in enumerate(values) if value is None]:
+            computed = await self._node.world.workers.run(lambda: [encoded(views[i]) for i in missing], pool=Pool.LONG)
+            for index, value in zip(missing, computed, strict=True):
+                values[index] = value
+                self._sets[views[index].storage_group, request] = ref(views[index]), value
+            while len(self._sets) > SETS_CACHE_ENTRIES:
+                self._sets.popitem(last=False)
+            size = sum(len(value) for _, value in self._sets.values())
+            while size > SETS_CACHE_BYTES:
+                size -= len(self._sets.popitem(last=False)[1][1])
+        return [SchemaAnswer(item.epoch, item.partitions, value) for item, value in zip(items, values, strict=True)]
+
+    def _cached(self, key: Hashable, view: SchemaView) -> msgspec.Raw | None:
+        cached = self._sets.pop(key, None)
+        if cached is None or cached[0]() is not view:
+            return None
+        self._sets[key] = cached
+        return cached[1]
 
 
 @dataclass(frozen=True, slots=True)
 class _Item:
     """One storage group of a question."""
 
-    tree: SchemaTree
+    tree: SchemaView
     epoch: int
     partitions: list[int]
 
@@ -71,13 +99,16 @@ class _Item:
             return cls(SchemaTree(path), 0, [])
         return cls(known.tree, known.epoch, sorted(known.directory))
 
+    def snapshot(self) -> SchemaView:
+        return self.tree.snapshot() if isinstance(self.tree, SchemaTree) else self.tree
+
     def is_quick(self, asked: SchemaQuestion) -> bool:
         if asked.question == "is tag":
             return True
-        patterns = asked.patterns or [asked.pattern]
+        patterns = list(filter(None, asked.patterns)) or [asked.pattern]
         if len(patterns) > PATTERNS_INLINE_MAX:
             return False
-        if asked.question in SELECTED:
+        if asked.question in SELECTED or asked.question == SETS:
             return all(self.tree.is_quick(Glob.parse(text).reach, NODES_INLINE_MAX) for text in patterns)
         return all(self.tree.is_quick(PathPattern.parse(text), NODES_INLINE_MAX) for text in patterns)
 
@@ -90,7 +121,7 @@ def _answered(items: Sequence[_Item], asked: SchemaQuestion) -> list[SchemaAnswe
 # --- the questions ----------------------------------------------------------------------------------------------------
 
 
-def _series(tree: SchemaTree, asked: SchemaQuestion) -> list[Any]:
+def _series(tree: SchemaView, asked: SchemaQuestion) -> list[Any]:
     """The series that match each pattern."""
     limit = asked.limit
     return [
@@ -98,61 +129,61 @@ def _series(tree: SchemaTree, asked: SchemaQuestion) -> list[Any]:
     ]
 
 
-def _selected(tree: SchemaTree, asked: SchemaQuestion) -> list[Any]:
+def _selected(tree: SchemaView, asked: SchemaQuestion) -> list[Any]:
     """As `_series`, by patterns of the tree dialect."""
     globs = [Glob.parse(text) for text in asked.patterns]
     return [[series.to_json() for series in tree.select(glob, asked.choice, asked.limit)] for glob in globs]
 
 
-def _selection(tree: SchemaTree, asked: SchemaQuestion) -> Selection:
+def _selection(tree: SchemaView, asked: SchemaQuestion) -> Selection:
     return tree.selection(Glob.parse(asked.pattern), asked.choice)
 
 
-def _selected_devices(tree: SchemaTree, asked: SchemaQuestion) -> list[tuple[str, bool, str | None]]:
+def _selected_devices(tree: SchemaView, asked: SchemaQuestion) -> list[tuple[str, bool, str | None]]:
     return _selection(tree, asked).devices(asked.limit)
 
 
-def _devices(tree: SchemaTree, asked: SchemaQuestion) -> list[str]:
+def _devices(tree: SchemaView, asked: SchemaQuestion) -> list[str]:
     return tree.devices(PathPattern.parse(asked.pattern), limit=asked.limit)
 
 
-def _children(tree: SchemaTree, asked: SchemaQuestion) -> list[str]:
+def _children(tree: SchemaView, asked: SchemaQuestion) -> list[str]:
     return tree.child_paths(PathPattern.parse(asked.pattern))
 
 
-def _count(tree: SchemaTree, asked: SchemaQuestion) -> list[int]:
+def _count(tree: SchemaView, asked: SchemaQuestion) -> list[int]:
     """[number of matching series, number of existing nodes before the first wildcard]."""
     pattern = PathPattern.parse(asked.pattern, prefix_stars=False)
     return [tree.count(pattern), tree.reach(pattern.literal_prefix)]
 
 
-def _count_by_level(tree: SchemaTree, asked: SchemaQuestion) -> dict[str, int]:
+def _count_by_level(tree: SchemaView, asked: SchemaQuestion) -> dict[str, int]:
     return tree.count_by_level(PathPattern.parse(asked.pattern, prefix_stars=False), asked.level)
 
 
-def _nodes(tree: SchemaTree, asked: SchemaQuestion) -> list[Any]:
+def _nodes(tree: SchemaView, asked: SchemaQuestion) -> list[Any]:
     """[paths of the nodes at the level, number of existing nodes before the first wildcard]."""
     pattern = PathPattern.parse(asked.pattern)
     return [tree.nodes_at_level(pattern, asked.level), tree.reach(pattern.literal_prefix)]
 
 
-def _is_tag(tree: SchemaTree, asked: SchemaQuestion) -> bool:
+def _is_tag(tree: SchemaView, asked: SchemaQuestion) -> bool:
     return tree.has_tag(asked.key)
 
 
-def _everything(tree: SchemaTree, asked: SchemaQuestion) -> list[Any]:
+def _everything(tree: SchemaView, asked: SchemaQuestion) -> list[Any]:
     del asked
     return [series.to_json() for series in tree.iterate(PathPattern.parse("root"))]
 
 
-_QUESTIONS: dict[str, Callable[[SchemaTree, SchemaQuestion], Any]] = {
+_QUESTIONS: dict[str, Callable[[SchemaView, SchemaQuestion], Any]] = {
     "series": _series,
     "selected series": _selected,
     "selected count": lambda tree, asked: _selection(tree, asked).count(),
     "selected count by level": lambda tree, asked: _selection(tree, asked).count_by_level(asked.level),
     "selected devices": _selected_devices,
-    "selected devices' count": lambda tree, asked: len(_selected_devices(tree, asked)),
-    "selected nodes": lambda tree, asked: _selection(tree, asked).nodes(),
+    "selected devices' count": lambda tree, asked: _selection(tree, asked).count_devices(),
+    "selected nodes": lambda tree, asked: _selection(tree, asked).nodes(asked.limit),
     "selected nodes' count": lambda tree, asked: _selection(tree, asked).count_nodes(asked.level),
     "devices": _devices,
     "children": _children,

@@ -2,10 +2,11 @@
 
 from iotdb_cluster.query.plan import Plan, QueryContext
 from iotdb_cluster.query.requests import Steps
+from iotdb_cluster.query.tree.by_time import prepare_by_time
 from iotdb_cluster.query.tree.devices import prepare_by_device
 from iotdb_cluster.query.tree.into import prepare_into
 from iotdb_cluster.query.tree.last import prepare_last
-from iotdb_cluster.query.tree.planner import check_query, prepare_by_time
+from iotdb_cluster.query.tree.planner import check_query
 from iotdb_cluster.query.tree.tags import prepare_by_tags
 from iotdb_cluster.sql.tree.statements import Query
 

@@ -57,8 +57,10 @@ def compare(op: str, left: Column, right: Column) -> Column:
         return Column(DataType.BOOLEAN, cells, valid)
     a, b = np.asarray(left.values), np.asarray(right.values)
     if a.dtype.kind == "f" or b.dtype.kind == "f":
-        a, b = a.astype(np.float64), b.astype(np.float64)
-        held = relation(_ordered(a), _ordered(b)) & ~(np.isnan(a) | np.isnan(b))
+        a, b = a.astype(np.float64, copy=False), b.astype(np.float64, copy=False)
+        held = (a < b) | (a > b) if op == "!=" else relation(a, b)
+        if (equal := a == b).any():  # the two zeros differ
+            held[equal] = relation(_ordered(a[equal]), _ordered(b[equal]))
     else:
         held = relation(a, b)
     return Column(DataType.BOOLEAN, held, valid)
@@ -66,6 +68,8 @@ def compare(op: str, left: Column, right: Column) -> Column:
 
 def conjunction(left: Column, right: Column) -> Column:
     """False where either is false, whatever the other is."""
+    if left.valid is None and right.valid is None:
+        return Column(DataType.BOOLEAN, np.asarray(left.values) & np.asarray(right.values))
     a, b = left.mask() & np.asarray(left.values), right.mask() & np.asarray(right.values)
     false = (left.mask() & ~np.asarray(left.values)) | (right.mask() & ~np.asarray(right.values))
     return Column(DataType.BOOLEAN, a & b, (a & b) | false)

@@ -11,6 +11,7 @@ from typing import Any, TypeAlias
 import numpy as np
 
 from iotdb_cluster.columns import Column, DataType
+from iotdb_cluster.errors import CallerError
 from iotdb_cluster.interruption import interruption_point
 from iotdb_cluster.limits import INT64_MAX
 from iotdb_cluster.query.budget import Reservation
@@ -85,6 +86,13 @@ class SequenceCall:
     function: SeriesFunction = field(compare=False)
 
 
+def too_many_substitutes() -> CallerError:
+    return refuse(
+        f"the wildcards of one expression stand for more than {SUBSTITUTES_MAX} columns: use ALIGN BY DEVICE, "
+        "GROUP BY LEVEL with fewer groups, SLIMIT, or a narrower pattern"
+    )
+
+
 def is_aggregate(node: Expression) -> bool:
     return isinstance(node, Call) and node.name.lower() in AGGREGATIONS
 
@@ -136,7 +144,7 @@ class Compiler:
             for value in self._values(node):
                 found.append(value)
                 if len(found) > SUBSTITUTES_MAX:
-                    raise refuse(f"the wildcards of one expression stand for more than {SUBSTITUTES_MAX} columns")
+                    raise too_many_substitutes()
                 if len(value.name) > LONG_NAME_CHARS:
                     interruption_point()
                     reservation.add(len(value.name))

@@ -22,7 +22,7 @@ from iotdb_cluster.query.tree.aggregates import VARIANCES, AggregateCall
 from iotdb_cluster.query.tree.row_folds import BestFold, CountIfFold, CountTimeFold, ModeFold, rows_in_windows
 from iotdb_cluster.query.tree.values import doubles
 
-_OF_ROWS = VARIANCES | {"mode", "max_by", "min_by", "count_if", "count_time"}
+OF_ROWS = VARIANCES | {"mode", "max_by", "min_by", "count_if", "count_time"}
 PIECE_BYTES = 1_000  # the Python objects of one piece
 PIECES_UNCOMPACTED = 32  # small pieces that are collected before they are reduced
 Array: TypeAlias = npt.NDArray[Any]
@@ -134,7 +134,7 @@ def is_partial(call: AggregateCall) -> bool:
     """Whether a store can compute it."""
     if call.function in ("max_value", "min_value"):
         return call.kind.type is not DataType.TEXT
-    return call.function not in _OF_ROWS
+    return call.function not in OF_ROWS
 
 
 def fold_of(call: AggregateCall) -> Fold:

@@ -16,7 +16,8 @@ from iotdb_cluster.outcomes import Outcome, outcome_of
 from iotdb_cluster.query.plan import Plan, QueryContext, header_of, in_memory
 from iotdb_cluster.query.requests import MatchSeries, Steps, Write
 from iotdb_cluster.query.tree.compiler import Compiler
-from iotdb_cluster.query.tree.devices import devices_of
+from iotdb_cluster.query.tree.devices import parts_of
+from iotdb_cluster.query.tree.matching import match_sets
 from iotdb_cluster.query.tree.planner import ResultColumn, columns_of, finder, match_all
 from iotdb_cluster.query.tree.values import refuse
 from iotdb_cluster.releases import Release
@@ -201,8 +202,9 @@ def _copied_by_device(
     header = plan.header
     names, places = header.columns[1:], header.physical[1:]
     types = [ClientType[name] for name in header.type_names or [kind.name for kind in header.types]][1:]
-    known = yield from match_all(query)
-    sources = [part.labels[0] for part in devices_of(query, known, context.precision)]
+    matched = yield from match_sets(query, context)
+    selected = np.isin(matched.fleet.set_of, list(parts_of(query, context, matched)))
+    sources = list(map(shown_path, matched.fleet.take(np.flatnonzero(selected)).devices))
     if len(targets) not in (1, len(sources)) or (len(sources) > 1 and len(targets) == 1 and not _is_open(targets[0])):
         raise refuse("select into: the number of source devices and the number of target devices should be the same.")
     routes: dict[str, list[_Route]] = {}
@@ -215,11 +217,12 @@ def _copied_by_device(
     seen: dict[str, None] = {}  # devices without rows are not reported
     while len(rows := (yield from plan.fetch(SCAN_BATCH_ROWS))):
         labels = rows.columns[0].values
-        cells = labels.tolist() if isinstance(labels, TextColumn) else []
-        for label in dict.fromkeys(cells):
-            own_rows = np.fromiter((cell == label for cell in cells), np.bool_, len(cells))
+        by_label: dict[bytes, list[int]] = {}
+        for row, label in enumerate(labels.tolist() if isinstance(labels, TextColumn) else []):
+            by_label.setdefault(label, []).append(row)
+        for label, own_rows in by_label.items():
             seen[label.decode()] = None
-            yield from sink.write(rows[own_rows], routes[label.decode()])
+            yield from sink.write(rows[np.array(own_rows)], routes[label.decode()])
     return [route for label in seen for route in routes[label]]
 
 

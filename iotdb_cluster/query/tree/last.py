@@ -13,6 +13,8 @@ from iotdb_cluster.query.last import SERIES_MAX
 from iotdb_cluster.query.operators import Limit, Operator
 from iotdb_cluster.query.plan import Plan, QueryContext, header_of
 from iotdb_cluster.query.requests import Aggregate, Last, Needs, Point, SeriesInfo, Steps
+from iotdb_cluster.query.tree.device_last import LastOfDevices
+from iotdb_cluster.query.tree.matching import match_sets, spans_devices
 from iotdb_cluster.query.tree.planner import finder, match_all, rows_wanted
 from iotdb_cluster.query.tree.sorting import Sort, SortKey
 from iotdb_cluster.query.tree.sources import times_of
@@ -36,11 +38,15 @@ def prepare_last(query: Query, context: QueryContext) -> Steps[Plan]:
         intervals, exact = times_of(query.where)
         if not exact:
             raise refuse("Only time filters are supported in LAST query")
-    known = yield from match_all(query)
-    find = finder(known, query.from_, quoted=True)
-    series = {one: name for path in paths if isinstance(path, Path) for one, name in find(path.text)}
-    by_device = sorted(series.items(), key=lambda pair: pair[0].device)
-    source: Operator = LastRows(by_device, intervals)
+    source: Operator
+    if spans_devices(query, context):
+        matched = yield from match_sets(query, context)
+        source = LastOfDevices(matched, intervals, None if query.order else rows_wanted(query))
+    else:
+        known = yield from match_all(query)
+        find = finder(known, query.from_, quoted=True)
+        series = {one: name for path in paths if isinstance(path, Path) for one, name in find(path.text)}
+        source = LastRows(sorted(series.items(), key=lambda pair: pair[0].device), intervals)
     if query.order:
         source = Sort(source, [_key(one) for one in query.order], rows_wanted(query))
     if query.limit is not None or query.offset:

@@ -12,11 +12,12 @@ from typing import TypeAlias
 from iotdb_cluster.columns import Column, DataType, RowBatch, TextColumn
 from iotdb_cluster.query.aggregation import STATES_MAX, windows_per_run
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
-from iotdb_cluster.query.operators import Limit, Memory, Operator, SlicedStage, rows_for_width
+from iotdb_cluster.query.operators import Memory, Operator, SlicedStage, rows_for_width
 from iotdb_cluster.query.plan import QueryContext
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.query.tree.aggregates import AggregateCall
 from iotdb_cluster.query.tree.compiler import Compiler, Find
+from iotdb_cluster.query.tree.conditions import condition_of
 from iotdb_cluster.query.tree.output import Calculate
 from iotdb_cluster.query.tree.plain import END_TIME, is_aggregation
 from iotdb_cluster.query.tree.planner import (
@@ -25,7 +26,6 @@ from iotdb_cluster.query.tree.planner import (
     ResultColumn,
     WithEnds,
     aggregated_rows,
-    condition_of,
     end_column,
     raw_rows,
 )
@@ -95,6 +95,10 @@ class Layout:
     keys: tuple[Key, ...]
     types: tuple[DataType, ...]
 
+    @property
+    def row_types(self) -> tuple[DataType, ...]:
+        return (DataType.TEXT,) * self.labels + self.types
+
     def of(self, part: Part) -> tuple[list[Value], list[int]]:
         """(the part's values, their places)."""
         place = {key: at for at, key in enumerate(self.keys)}
@@ -106,45 +110,29 @@ class Layout:
         return [*columns.values(), *keys.values()], [*(place[key] for key in columns), *keys]
 
 
-def rows_of_parts(
-    query: Query,
-    context: QueryContext,
-    parts: Sequence[Part],
-    layout: Layout,
-    *,
-    descending: bool = False,
-    limit: int | None = None,
+def rows_of_parts(query: Query, context: QueryContext, parts: Sequence[Part], layout: Layout) -> Operator:
+    """Return the rows of all parts in their order, those of each in order of time."""
+    together = _Together.of(query, context, parts)
+    if together is None:
+        return Chained(layout.row_types, (rows_of_part(query, context, part, layout) for part in parts))
+    return Chained(layout.row_types, together.operators(parts, layout))
+
+
+def rows_of_part(
+    query: Query, context: QueryContext, part: Part, layout: Layout, *, descending: bool = False
 ) -> Operator:
-    """All parts in their order, the rows of each in order of time; at most `limit` rows of each."""
-    operators = _operators(query, context, parts, layout, descending)
-    if limit is not None:
-        operators = (Limit(operator, limit, 0) for operator in operators)
-    return _Chained([DataType.TEXT] * layout.labels + [*layout.types], operators)
+    """Return the rows of one part, which reads its own series."""
+    values, places = layout.of(part)
+    if is_aggregation(query):
+        source = aggregated_rows(query, context, part.compiler, part.find, values, descending=descending)
+        if descending and not isinstance(query.grouping, GroupByTime):
+            source = Sort(source, [SortKey(None, descending=True)])
+    else:
+        source = raw_rows(query, values, condition_of(query.where, part.find), Ordering(descending))
+    return _Placed(source, part.labels, layout.types, places)
 
 
-def _operators(
-    query: Query, context: QueryContext, parts: Sequence[Part], layout: Layout, descending: bool
-) -> Iterable[Operator]:
-    together = _Together.of(query, context, parts, descending)
-    if together is not None:
-        yield from together.operators(parts, layout)
-        return
-    for part in parts:
-        values, places = layout.of(part)
-        if is_aggregation(query):
-            by_windows = isinstance(query.grouping, GroupByTime)
-            source = aggregated_rows(query, context, part.compiler, part.find, values, descending=descending)
-            if descending and not by_windows:
-                source = Sort(source, [SortKey(None, descending=True)])
-        else:
-            condition = condition_of(query, part.find)
-            if query.where is not None and not condition.intervals:
-                continue
-            source = raw_rows(query, values, condition, Ordering(descending))
-        yield _Placed(source, part.labels, layout.types, places)
-
-
-class _Chained(Operator):
+class Chained(Operator):
     """Operators made one after another, when their turn comes."""
 
     def __init__(self, types: Sequence[DataType], operators: Iterable[Operator]) -> None:
@@ -204,11 +192,10 @@ class _Together:
 
     query: Query
     windows: Windows
-    descending: bool
     width: int  # series that the widest part aggregates
 
     @classmethod
-    def of(cls, query: Query, context: QueryContext, parts: Sequence[Part], descending: bool) -> _Together | None:
+    def of(cls, query: Query, context: QueryContext, parts: Sequence[Part]) -> _Together | None:
         """None where the parts have to be computed one by one."""
         grouping = query.grouping
         if not parts or not is_aggregation(query) or query.having is not None:
@@ -218,13 +205,13 @@ class _Together:
         if grouping is not None and not isinstance(grouping, GroupByTime):
             return None
         windows = WholeWindow() if grouping is None else windows_of(grouping, context.zone, context.precision)
-        condition = condition_of(query, parts[0].find)
+        condition = condition_of(query.where, parts[0].find)
         leaves = (leaf for part in parts for value in part.values for leaf in value.leaves)
         calls = (leaf for leaf in leaves if isinstance(leaf, AggregateCall))
         if not all(is_direct(call, condition) for call in calls):
             return None
         width = max(map(_width, parts))
-        return cls(query, windows, descending, width) if len(windows) <= windows_per_run(width) else None
+        return cls(query, windows, width) if len(windows) <= windows_per_run(width) else None
 
     def operators(self, parts: Sequence[Part], layout: Layout) -> Iterable[Operator]:
         some = max(1, scaled(STATES_MAX) // (self.width * max(1, len(self.windows))))
@@ -236,15 +223,15 @@ class _Batch(Operator):
     """The rows of some parts, after one request for all."""
 
     def __init__(self, together: _Together, parts: Sequence[Part], layout: Layout) -> None:
-        self.types = (*(DataType.TEXT for _ in range(layout.labels)), *layout.types)
+        self.types = layout.row_types
         self._layout = layout
         self._waiting = list(reversed(parts))
         leaves = (leaf for part in parts for value in part.values for leaf in value.leaves)
         self._calls = list(dict.fromkeys(leaf for leaf in leaves if isinstance(leaf, AggregateCall)))
         self._positions: dict[object, int] = {leaf: index for index, leaf in enumerate((END, *self._calls))}
-        condition = condition_of(together.query, parts[0].find)
+        condition = condition_of(together.query.where, parts[0].find)
         windows = together.windows
-        rows = WindowRows(self._calls, windows, condition, descending=together.descending, run_size=len(windows))
+        rows = WindowRows(self._calls, windows, condition, run_size=len(windows))
         self._source = WithEnds(rows)
         self._rows: RowBatch | None = None
         self._reservation = Reservation("aggregation results")

@@ -8,7 +8,7 @@ from operator import is_
 from typing import Any
 
 from iotdb_cluster.limits import MATCHED_REMEMBERED_MAX, SELECTIONS_REMEMBERED
-from iotdb_cluster.query.requests import MatchSeries, SeriesInfo
+from iotdb_cluster.query.requests import SeriesInfo
 from iotdb_cluster.query.tree.compiler import aggregates_in, is_aggregate
 from iotdb_cluster.sql.statements import GroupByTime, is_full_path
 from iotdb_cluster.sql.tree.expressions import Call, Expression, Path
@@ -19,10 +19,10 @@ END_TIME = "__endTime"
 
 @dataclass(slots=True)
 class Plain:
-    """`request`: the question for its series."""
+    """`patterns` match its series."""
 
     aggregation: bool
-    request: MatchSeries
+    patterns: tuple[str, ...]
     _made: dict[Hashable, tuple[list[Sequence[SeriesInfo]], Any]] = field(default_factory=dict)
 
     def made(self, key: Hashable, series: list[Sequence[SeriesInfo]]) -> Any:
@@ -60,7 +60,7 @@ def _read(query: Query) -> Plain | None:
     if any(path is None or path == END_TIME or is_full_path(path) for path in paths):
         return None
     patterns = dict.fromkeys(f"{prefix}.{path}" for path in paths for prefix in query.from_)
-    return Plain(True in kinds, MatchSeries(tuple(patterns), exact=True))
+    return Plain(True in kinds, tuple(patterns))
 
 
 def _path_of(node: Expression) -> str | None:

@@ -14,10 +14,17 @@ from iotdb_cluster.query.filters import intersect
 from iotdb_cluster.query.operators import Limit, Operator, Pick, Stage, WithoutNull
 from iotdb_cluster.query.plan import Header, Plan, QueryContext, header_of, in_memory
 from iotdb_cluster.query.requests import MatchSeries, SeriesInfo, Steps
-from iotdb_cluster.query.tree import arithmetic
-from iotdb_cluster.query.tree.absent import settled
 from iotdb_cluster.query.tree.aggregates import AggregateCall
-from iotdb_cluster.query.tree.compiler import LONG_NAME_CHARS, Compiler, Find, Merge, aggregates_in, is_aggregate
+from iotdb_cluster.query.tree.compiler import (
+    LONG_NAME_CHARS,
+    SUBSTITUTES_MAX,
+    Compiler,
+    Find,
+    Merge,
+    aggregates_in,
+    is_aggregate,
+)
+from iotdb_cluster.query.tree.conditions import all_of, condition_of
 from iotdb_cluster.query.tree.filling import Reread, filled, reread_all
 from iotdb_cluster.query.tree.groups import GroupRows, rule_of
 from iotdb_cluster.query.tree.output import Calculate
@@ -29,8 +36,6 @@ from iotdb_cluster.query.tree.values import (
     BOOLEAN,
     EXECUTE_ERROR,
     INT64,
-    SEMANTIC_ERROR,
-    Frame,
     Kind,
     Leaf,
     Value,
@@ -42,7 +47,6 @@ from iotdb_cluster.releases import Release
 from iotdb_cluster.schema import join_path, split_path
 from iotdb_cluster.sql.statements import GroupByTime, is_full_path
 from iotdb_cluster.sql.tree.expressions import (
-    Binary,
     Call,
     Constant,
     Expression,
@@ -197,20 +201,25 @@ def patterns_of(path: str, prefixes: Sequence[str]) -> list[str]:
     return [path] if is_full_path(path) else [f"{prefix}.{path}" for prefix in prefixes]
 
 
-def match_all(query: Query) -> Steps[dict[str, Sequence[SeriesInfo]]]:
-    """The series of every pattern of a statement, asked for at once."""
-    plain = plain_of(query)
-    if plain is not None and not any(map(paths_of, expressions_of(query)[len(query.items) :])):
-        found = yield plain.request
-        return dict(zip(plain.request.patterns, found, strict=True))
+def written_paths(query: Query) -> list[str]:
+    """Return the distinct paths of a statement's expressions. Raises CallerError for a full one in the select list."""
     for item in query.items:
         if any(is_full_path(path) for path in paths_of(item.expression)):
             raise refuse("Path can not start with root in select clause.")
-    paths = [path for node in expressions_of(query) for path in paths_of(node) if path != END_TIME]
-    patterns = tuple(dict.fromkeys(pattern for path in paths for pattern in patterns_of(path, query.from_)))
+    return list(dict.fromkeys(path for node in expressions_of(query) for path in paths_of(node) if path != END_TIME))
+
+
+def match_all(query: Query, limit: int | None = None) -> Steps[dict[str, Sequence[SeriesInfo]]]:
+    """Return the series of every pattern of a statement, at most `limit` of each."""
+    plain = plain_of(query)
+    if plain is not None and not any(map(paths_of, expressions_of(query)[len(query.items) :])):
+        patterns = plain.patterns
+    else:
+        paths = written_paths(query)
+        patterns = tuple(dict.fromkeys(pattern for path in paths for pattern in patterns_of(path, query.from_)))
     if not patterns:
         return {}
-    answers = yield MatchSeries(patterns, exact=True)
+    answers = yield MatchSeries(patterns, limit, exact=True)
     return dict(zip(patterns, answers, strict=True))
 
 
@@ -241,13 +250,25 @@ def finder(
     return find
 
 
-def check_width(columns: Sequence[ResultColumn], series_max: int) -> None:
+def check_columns(count: int, context: QueryContext) -> None:
+    """Raises CallerError if a result has too many columns."""
+    if count > context.columns_max:
+        raise refuse(
+            f"Too many paths in one query! Currently allowed max deduplicated path number is {context.columns_max}. "
+            "Use ALIGN BY DEVICE, GROUP BY LEVEL or SLIMIT, or raise max_deduplicated_path_num in "
+            "iotdb-engine.properties."
+        )
+
+
+def _check_width(columns: Sequence[ResultColumn], context: QueryContext) -> None:
+    """Raises CallerError for too many columns, or too many series that are compiled and read one by one."""
+    check_columns(len(columns), context)
     leaves = {leaf for column in columns for leaf in column.value.leaves}
     series = {one for leaf in leaves for one in (leaf.leaves if isinstance(leaf, AggregateCall) else (leaf,))}
-    if len(series) > series_max:
+    if len(series) > (limit := max(SUBSTITUTES_MAX, context.series_max)):
         raise refuse(
-            f"Too many paths in one query! Currently allowed max deduplicated path number is {series_max}. "
-            "Please use slimit or adjust max_deduplicated_path_num in iotdb-engine.properties."
+            f"Too many paths in one query! At most {limit} series can be joined by time. Use ALIGN BY DEVICE or "
+            "SLIMIT, or raise max_deduplicated_path_num in iotdb-engine.properties."
         )
 
 
@@ -274,58 +295,6 @@ def columns_of(query: Query, compiler: Compiler) -> list[ResultColumn]:
     substitutes.release()
     stop = None if query.slimit is None else query.soffset + query.slimit
     return found[query.soffset : stop]
-
-
-def condition_of(query: Query, find: Find) -> Condition:
-    """WHERE, compiled; a path in it that stands for nothing is null. Raises CallerError."""
-    if query.where is None:
-        return Condition()
-    intervals, exact = times_of(query.where)
-    if exact:
-        return Condition(intervals)
-    where = settled(query.where, lambda path: bool(find(path)))
-    if where is None:
-        return Condition(())
-    if where is not query.where:
-        intervals, exact = times_of(where)
-        if exact:
-            return Condition(intervals)
-    values = Compiler(find, filtering=True, casts=SEMANTIC_ERROR if _computes(where) else EXECUTE_ERROR).values(where)
-    if not values:
-        return Condition(())
-    for value in values:
-        if value.kind != BOOLEAN:
-            raise refuse(
-                "The output type of the expression in WHERE clause should be BOOLEAN, actual data type: "
-                f"{value.kind.name}."
-            )
-        if not value.leaves and not value.reads_time:
-            raise refuse("Constant column is not supported.")
-    return Condition(intervals, all_of(values))
-
-
-def _computes(node: Expression) -> bool:
-    """Whether there is more in it than tests of series."""
-    return (
-        isinstance(node, Call)
-        or (isinstance(node, Binary) and node.op in "+-*/%")
-        or any(map(_computes, children_of(node)))
-    )
-
-
-def all_of(values: Sequence[Value]) -> Value:
-    """True where all are."""
-    if len(values) == 1:
-        return values[0]
-
-    def compute(frame: Frame) -> Column:
-        found = values[0].compute(frame)
-        for value in values[1:]:
-            found = arithmetic.conjunction(found, value.compute(frame))
-        return found
-
-    leaves = tuple(dict.fromkeys(leaf for value in values for leaf in value.leaves))
-    return Value(" & ".join(value.name for value in values), BOOLEAN, compute, leaves)
 
 
 NOWHERE = Value("", BOOLEAN, lambda frame: Column.nulls(DataType.BOOLEAN, len(frame)))
@@ -435,12 +404,17 @@ def merge_by_level(levels: Sequence[int]) -> Merge:
 
 
 # --- plans ------------------------------------------------------------------------------------------------------------
-def prepare_by_time(query: Query, context: QueryContext) -> Steps[Plan]:
-    """Raw rows or aggregations, all series side by side."""
-    known = yield from match_all(query)
+def plan_by_time(query: Query, context: QueryContext, known: dict[str, Sequence[SeriesInfo]]) -> Plan:
+    """Plan raw rows or aggregations, all series side by side. `known` has the series of each pattern."""
     later = context.release >= Release.V1_0
     find = finder(known, query.from_, quoted=later)
-    find_condition = finder(known, query.from_, quoted=later, under_each=later)
+    return plan_series(query, context, known, find, finder(known, query.from_, quoted=later, under_each=later))
+
+
+def plan_series(
+    query: Query, context: QueryContext, known: dict[str, Sequence[SeriesInfo]], find: Find, find_condition: Find
+) -> Plan:
+    later = context.release >= Release.V1_0
     merge = merge_by_level(query.levels) if query.levels else None
     compiler = Compiler(find, nested=not later, merge=merge, precision=context.precision)
     header, held = _selected(query, context, compiler, known)
@@ -452,13 +426,13 @@ def prepare_by_time(query: Query, context: QueryContext) -> Steps[Plan]:
         values = [*(column.value for column in columns), *ordering.values]
         if is_aggregation(query):
             return aggregated_rows(query, context, compiler, find_condition, values)
-        source = raw_rows(query, values, condition_of(query, find_condition), ordering)
+        source = raw_rows(query, values, condition_of(query.where, find_condition), ordering)
         return source if later else WithoutNull(source, "all")
 
     def reread(count: int, time: int, columns: Sequence[int]) -> Operator:
         values = [held[index].value for index in columns]
         if all(value.series is not None for value in values) and not has_call(query.where):
-            condition = condition_of(query, find_condition)
+            condition = condition_of(query.where, find_condition)
             after = ((INT64_MIN, time - 1) if ordering.descending else (time + 1, INT64_MAX),)
             return raw_rows(
                 query, values, replace(condition, intervals=intersect([condition.intervals, after])), ordering
@@ -494,8 +468,8 @@ def _selected(
     if aggregation and columns and query.grouping is not None and any(item.expression == _ENDS for item in query.items):
         columns.insert(0, end_column())
     header = result_header(query, columns, ignore_time=aggregation and query.grouping is None)
-    check_width(columns, context.series_max)
     found = header, physical(columns)
+    _check_width(found[1], context)
     if plain is not None and len(columns) <= MATCHED_REMEMBERED_MAX:
         plain.keep(key, series, found)
     return found
@@ -530,6 +504,14 @@ def end_column() -> ResultColumn:
     return ResultColumn(END_TIME, Value(END_TIME, INT64, lambda frame: frame.columns[END], (END,)))
 
 
+def having_of(query: Query, compiler: Compiler, find: Find) -> Value | None:
+    """Compile HAVING; it holds nowhere if one of its series is missing."""
+    if query.having is None:
+        return None
+    tests = compiler.values(query.having) if all(map(find, paths_of(query.having))) else []
+    return all_of(tests) if tests else NOWHERE
+
+
 def aggregated_rows(
     query: Query,
     context: QueryContext,
@@ -540,17 +522,14 @@ def aggregated_rows(
     descending: bool = False,
 ) -> Operator:
     """The values over the groups that the statement asks for, after HAVING. `descending`: windows newest first."""
-    having = None
-    if query.having is not None:
-        tests = compiler.values(query.having) if all(map(find, paths_of(query.having))) else []
-        having = all_of(tests) if tests else NOWHERE
+    having = having_of(query, compiler, find)
     calls = [value.whole for value in values if isinstance(value.whole, AggregateCall)]
     as_they_stand = having is None and len(calls) == len(values)
     if not as_they_stand:
         wanted = [*values, *(() if having is None else (having,))]
         leaves: tuple[Leaf, ...] = tuple(dict.fromkeys(leaf for value in wanted for leaf in value.leaves))
         calls = [leaf for leaf in leaves if isinstance(leaf, AggregateCall)]
-    condition = condition_of(query, find)
+    condition = condition_of(query.where, find)
     grouping = query.grouping
     if grouping is None or isinstance(grouping, GroupByTime):
         windows = WholeWindow() if grouping is None else windows_of(grouping, context.zone, context.precision)

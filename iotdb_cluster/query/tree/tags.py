@@ -2,40 +2,64 @@
 
 from __future__ import annotations
 
+from typing import TypeAlias
+
+import numpy as np
 from msgspec import structs
 
+from iotdb_cluster.interruption import interruptible
+from iotdb_cluster.query.device_sets import fleet_of_series
 from iotdb_cluster.query.operators import Limit
 from iotdb_cluster.query.plan import Plan, QueryContext, header_of, in_memory
 from iotdb_cluster.query.requests import SeriesInfo, Steps
-from iotdb_cluster.query.tree.compiler import Compiler, Find, Named
+from iotdb_cluster.query.tree.compiler import Compiler, Find
 from iotdb_cluster.query.tree.filling import filled
+from iotdb_cluster.query.tree.levels import MergedSeries, OverMergedSeries, compares_strings, is_reducible
+from iotdb_cluster.query.tree.matching import Matched
 from iotdb_cluster.query.tree.parts import ENDS, Layout, Part, common_columns, held_columns, rows_of_parts
 from iotdb_cluster.query.tree.planner import (
     columns_of,
     descending_by_time,
-    finder,
     header_of_kinds,
     match_all,
+    patterns_of,
     rows_wanted,
+    written_paths,
 )
 from iotdb_cluster.query.tree.sorting import Sort, SortKey
-from iotdb_cluster.query.tree.values import TEXT
+from iotdb_cluster.query.tree.values import TEXT, refuse
 from iotdb_cluster.schema import split_path
 from iotdb_cluster.sql.tree.names import shown_node
 from iotdb_cluster.sql.tree.statements import Query
 
+TAGGED_SERIES_MAX = 200_000  # tags belong to single series, so the planner holds an object for each
+MERGED_SERIES_MIN = 8  # fewer series are aggregated faster one by one
 MISSING = "NULL"  # how a tag is shown that a series does not have
+
+Groups: TypeAlias = dict[tuple[str, ...], dict[str, list[SeriesInfo]]]
+"""The series by the values of their tags, then by the path of the statement that matches them."""
 
 
 def prepare_by_tags(query: Query, context: QueryContext) -> Steps[Plan]:
     """Raises CallerError."""
-    known = yield from match_all(query)
-    find_all = finder(known, query.from_, quoted=True)
-    groups = dict.fromkeys(_labels(one, query.tags) for series in known.values() for one in series)
+    known = yield from match_all(query, TAGGED_SERIES_MAX + 1)
+    if (count := sum(map(len, known.values()))) > TAGGED_SERIES_MAX:
+        raise refuse(
+            f"GROUP BY TAGS matches more than {TAGGED_SERIES_MAX} series: select fewer measurements, narrow the "
+            "pattern, or use GROUP BY LEVEL"
+        )
+    groups: Groups = {_labels(one, query.tags): {} for series in known.values() for one in interruptible(series)}
+    paths = written_paths(query)
+    for path in paths:
+        for one in interruptible(one for pattern in patterns_of(path, query.from_) for one in known[pattern]):
+            groups[_labels(one, query.tags)].setdefault(path, []).append(one)
+    merged = None
+    if context.device_requests and count >= MERGED_SERIES_MIN and is_reducible(query):
+        merged = _merge_series(query, paths, groups)
     unlimited = structs.replace(query, slimit=None, soffset=0)
     parts = []
-    for labels in groups:
-        find = _within(find_all, query.tags, labels)
+    for labels, by_path in interruptible(groups.items()):
+        find = _finder(by_path)
         compiler = Compiler(find, merge=_merge, precision=context.precision)
         own = columns_of(unlimited, compiler)
         if own:
@@ -52,6 +76,8 @@ def prepare_by_tags(query: Query, context: QueryContext) -> Steps[Plan]:
     )
     layout = Layout(len(query.tags), tuple(columns), tuple(kind.type for kind in columns.values()))
     source = rows_of_parts(query, context, parts, layout)
+    if merged is not None:
+        source = OverMergedSeries(source, merged)
     if query.grouping is not None:
         source = Sort(source, [SortKey(None, descending_by_time(query))], rows_wanted(query))
     kinds = [*(TEXT for _ in query.tags), *columns.values()]
@@ -69,8 +95,41 @@ def _labels(series: SeriesInfo, tags: tuple[str, ...]) -> tuple[str, ...]:
     return tuple(own.get(tag, MISSING) for tag in tags)
 
 
-def _within(find_all: Find, tags: tuple[str, ...], labels: tuple[str, ...]) -> Find:
-    def find(path: str) -> list[Named]:
-        return [(one, name) for one, name in find_all(path) if _labels(one, tags) == labels]
+def _finder(by_path: dict[str, list[SeriesInfo]]) -> Find:
+    return lambda path: [(series, series.path) for series in by_path.get(path, ())]
 
-    return find
+
+def _merge_series(query: Query, paths: list[str], groups: Groups) -> MergedSeries | None:
+    """Replace the series in `groups` with merged series, unless data groups cannot reduce them."""
+    matches = [
+        (labels, number, series)
+        for number, path in enumerate(paths)
+        for labels, by_path in groups.items()
+        for series in by_path.get(path, ())
+    ]
+    fleet = fleet_of_series((number, series) for _, number, series in matches)
+    if compares_strings(query, Matched(paths, fleet)):
+        return None
+    if len(query.from_) > 1:  # of points with the same time, first and last values follow the order of FROM
+        positions = {device: position for position, device in enumerate(fleet.devices)}
+        fleet = fleet.take(np.array(list(dict.fromkeys(positions[series.device] for _, _, series in matches))))
+    group_of = np.zeros(len(fleet), np.int64)
+    merged, numbers = MergedSeries(query, fleet, group_of), {}
+    replaced: dict[tuple[tuple[str, ...], int], dict[int, None]] = {}
+    for labels, number, series in interruptible(matches):
+        key = labels, number, series.measurement, series.declared_type
+        numbers[number, series.path] = merged.number(key, series)
+        replaced.setdefault((labels, number), {})[numbers[number, series.path]] = None
+    for (labels, number), own in replaced.items():
+        groups[labels][paths[number]] = [merged.series[index] for index in own]
+    for set_number, positions_of_set in fleet.by_set():
+        members = fleet.sets[set_number]
+        columns = [(number, position) for number, matched in members.matches for position in matched]
+        names = [(number, members.measurements[position].name) for number, position in columns]
+        distinct: dict[tuple[int, ...], int] = {}  # devices whose series go to the same merged ones are a group
+        for position in interruptible(positions_of_set.tolist()):
+            targets = tuple(numbers[number, f"{fleet.devices[position]}.{name}"] for number, name in names)
+            group_of[position] = distinct.setdefault(targets, len(distinct))
+        for (number, position), targets in zip(columns, zip(*distinct, strict=True), strict=True):
+            merged.add(set_number, number, position, targets)
+    return merged

@@ -1,0 +1,270 @@
+"""Devices grouped by the measurements that a statement matches in them.
+
+A statement is compiled once for each `MeasurementSet`. Its devices are only names in a list and numbers in arrays.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from itertools import chain, pairwise, repeat
+
+import msgspec
+import numpy as np
+from msgspec import structs
+
+from iotdb_cluster.columns import Array, Int64Array
+from iotdb_cluster.interruption import interruptible
+from iotdb_cluster.limits import INT64_MIN
+from iotdb_cluster.query.requests import Measurement, SeriesInfo
+from iotdb_cluster.schema import Choice, Facts, Glob, SchemaView, Series
+from iotdb_cluster.schema.series import HIDDEN_TYPE
+
+DEVICE_BYTES = 120  # the name of one device and its numbers
+
+
+class MeasurementSet(msgspec.Struct, frozen=True, array_like=True):
+    """The matched measurements of some devices of one database, sorted by name.
+
+    `matches` has (group of patterns, positions in `measurements`) for each group that matches any.
+    """
+
+    measurements: tuple[Measurement, ...]
+    matches: tuple[tuple[int, tuple[int, ...]], ...]
+    database: str = ""
+    database_id: int = 0
+    visible_from: int = INT64_MIN
+
+    def series(self, device: str, position: int) -> SeriesInfo:
+        return series_of(device, self.measurements[position], self.database, self.database_id, self.visible_from)
+
+
+def series_of(device: str, measurement: Measurement, database: str, database_id: int, visible_from: int) -> SeriesInfo:
+    name, kind, declared = measurement.name, measurement.type, measurement.declared_type
+    return SeriesInfo(
+        f"{device}.{name}",
+        name,
+        kind,
+        database,
+        database_id,
+        alias=measurement.alias,
+        decimals=measurement.decimals,
+        visible_from=visible_from,
+        hidden=() if declared == kind.name else ((HIDDEN_TYPE, declared),),
+    )
+
+
+def measurement_of(series: SeriesInfo) -> Measurement:
+    return Measurement(series.measurement, series.type, series.declared_type, series.alias, series.decimals)
+
+
+@dataclass(frozen=True, slots=True)
+class Fleet:
+    """Devices with the number of each one's set.
+
+    `origins` is the position, within its group, of the first pattern that matches each device. `matched` are the
+    patterns that match any series.
+    """
+
+    devices: list[str]
+    set_of: Int64Array
+    origins: Int64Array
+    sets: list[MeasurementSet]
+    matched: frozenset[str]
+
+    def __len__(self) -> int:
+        return len(self.devices)
+
+    def take(self, positions: Array) -> Fleet:
+        """Return these devices, in this order."""
+        devices = names_at(self.devices, positions)
+        return Fleet(devices, self.set_of[positions], self.origins[positions], self.sets, self.matched)
+
+    def by_set(self, low: int = 0, high: int | None = None) -> Iterator[tuple[int, Int64Array]]:
+        """Yield (set, ascending positions of its devices) within a range, in the order of their first devices."""
+        numbers = self.set_of[low:high]
+        if not len(numbers):
+            return
+        if len(self.sets) == 1:
+            yield 0, np.arange(low, low + len(numbers))
+            return
+        order = np.argsort(numbers.astype(np.min_scalar_type(len(self.sets))), kind="stable")
+        begin = np.flatnonzero(np.diff(numbers[order], prepend=-1))
+        bounds, positions = [*begin.tolist(), len(order)], order + low
+        for run in np.argsort(order[begin]).tolist():
+            yield int(numbers[order[bounds[run]]]), positions[bounds[run] : bounds[run + 1]]
+
+    def names(self, positions: Int64Array) -> list[str]:
+        """Return the devices at these ascending positions, of which there is at least one."""
+        first, last = int(positions[0]), int(positions[-1])
+        if last - first + 1 == len(positions):
+            return self.devices[first : last + 1]
+        return names_at(self.devices, positions)
+
+
+def names_at(names: Sequence[str], positions: Array) -> list[str]:
+    return list(map(names.__getitem__, positions.tolist()))
+
+
+# --- at the schema ----------------------------------------------------------------------------------------------------
+
+
+class SelectedSets(msgspec.Struct, frozen=True, array_like=True):
+    """The part of a `Fleet` that one database has, with sorted devices. An empty list of numbers means all zeros."""
+
+    devices: list[str]
+    set_of: list[int]
+    origins: list[int]
+    sets: list[MeasurementSet]
+    matched: list[str]
+
+
+def flat_patterns(groups: Sequence[Sequence[str]]) -> list[str]:
+    """Return groups of patterns as the one list that a schema request has: each group ends with an empty string."""
+    return [pattern for group in groups for pattern in (*group, "")]
+
+
+def pattern_groups(patterns: Sequence[str]) -> list[Sequence[str]]:
+    """Invert `flat_patterns`."""
+    ends = [index for index, pattern in enumerate(patterns) if not pattern]
+    return [patterns[before + 1 : end] for before, end in pairwise([-1, *ends])]
+
+
+def select_sets(tree: SchemaView, groups: Sequence[Sequence[str]], choice: Choice, decimals: int) -> SelectedSets:
+    """Match groups of patterns. `decimals` is the precision of rounded series that declare none."""
+    signatures = _Signatures()
+    origins: list[tuple[int, list[str]]] = []
+    matched = []
+    for group, patterns in enumerate(groups):
+        for origin, pattern in enumerate(interruptible(patterns)):
+            selected = tree.select_sets(Glob.parse(pattern), choice)
+            matched += [pattern] if selected else []
+            for devices, series in interruptible(selected):
+                signatures.add(devices, group, tuple(_measurement(name, facts, decimals) for name, facts in series))
+                origins.append((origin, devices))
+    devices, set_of, sets = signatures.result()
+    first: dict[str, int] = {}
+    if any(origin for origin, _ in origins):
+        for origin, names in interruptible(sorted(origins, key=lambda pair: -pair[0])):
+            first.update(zip(names, repeat(origin)))
+    return SelectedSets(devices, set_of, list(map(first.__getitem__, devices)) if first else [], sets, matched)
+
+
+def _measurement(name: str, facts: Facts, decimals: int) -> Measurement:
+    series = Series(name, facts.type, facts.encoding, properties=dict(facts.properties))
+    return Measurement(name, facts.type, series.declared_type, facts.alias, series.decimals(decimals))
+
+
+class _Signatures:
+    """Splits devices by everything that was matched in them, without a Python loop over devices."""
+
+    def __init__(self) -> None:
+        self._of_device: dict[str, int] = {}
+        self._numbers: dict[tuple[int, int, tuple[Measurement, ...]], int] = {}  # (earlier signature, group, match)
+
+    def add(self, devices: list[str], group: int, measurements: tuple[Measurement, ...]) -> None:
+        earlier = list(map(self._of_device.get, devices, repeat(0)))
+        numbers = self._numbers
+        later = {old: numbers.setdefault((old, group, measurements), len(numbers) + 1) for old in set(earlier)}
+        self._of_device.update(zip(devices, map(later.__getitem__, earlier), strict=True))
+
+    def result(self) -> tuple[list[str], list[int], list[MeasurementSet]]:
+        """Return (sorted devices, the set of each or [] if there is only one, the sets)."""
+        steps = list(self._numbers)
+        sets: dict[MeasurementSet, int] = {}
+        set_of: dict[int, int] = {}
+        for signature in interruptible(sorted(set(self._of_device.values()))):
+            matches, step = [], signature
+            while step:
+                step, group, measurements = steps[step - 1]
+                matches += [(group, measurement) for measurement in measurements]
+            set_of[signature] = sets.setdefault(_set_of(matches), len(sets))
+        devices = sorted(self._of_device)
+        numbers = map(set_of.__getitem__, map(self._of_device.__getitem__, devices))
+        return devices, list(numbers) if len(sets) > 1 else [], list(sets)
+
+
+def _set_of(matches: Sequence[tuple[int, Measurement]]) -> MeasurementSet:
+    measurements = sorted({measurement for _, measurement in matches}, key=lambda measurement: measurement.name)
+    position = {measurement: index for index, measurement in enumerate(measurements)}
+    by_group: dict[int, set[int]] = {}
+    for group, measurement in matches:
+        by_group.setdefault(group, set()).add(position[measurement])
+    return MeasurementSet(
+        tuple(measurements), tuple((group, tuple(sorted(by_group[group]))) for group in sorted(by_group))
+    )
+
+
+# --- at the coordinator -----------------------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class DatabaseSets:
+    """`oldest` gives the lowest visible time of a device, which changes only at the paths of `ttl_rules`."""
+
+    path: str
+    id: int
+    selected: SelectedSets
+    oldest: Callable[[str], int]
+    ttl_rules: Sequence[str]
+
+    def ttl_ranges(self) -> Iterator[tuple[int, int, int]]:
+        """Yield (first device, end, lowest visible time) for ranges that cover the sorted devices."""
+        devices = self.selected.devices
+        paths = [rule.removesuffix(".**") for rule in self.ttl_rules if rule.startswith(self.path)]
+        paths += [self.path] if self.ttl_rules else []
+        # A path is followed by its children at "." and by other names at "/".
+        cuts = {bisect_left(devices, path + suffix) for path in paths for suffix in ("", "\0", ".", "/")}
+        for low, high in pairwise(sorted({0, len(devices), *cuts})):
+            yield low, high, self.oldest(devices[low])
+
+
+def fleet_of(databases: Sequence[DatabaseSets]) -> Fleet:
+    """Join the matches of several databases, sorted by path, and split sets whose devices have different TTLs."""
+    databases = [database for database in databases if database.selected.devices]
+    sets: dict[MeasurementSet, int] = {}
+    set_of, origins = [np.zeros(0, np.int64)], [np.zeros(0, np.int64)]
+    for database in interruptible(databases):
+        selected = database.selected
+        numbers = _numbers(selected.set_of, len(selected.devices))
+        origins.append(_numbers(selected.origins, len(selected.devices)))
+        for low, high, visible_from in database.ttl_ranges():
+            renumbered = np.zeros(len(selected.sets), np.int64)
+            for number in np.flatnonzero(np.bincount(numbers[low:high])).tolist():
+                placed = structs.replace(
+                    selected.sets[number], database=database.path, database_id=database.id, visible_from=visible_from
+                )
+                renumbered[number] = sets.setdefault(placed, len(sets))
+            set_of.append(renumbered[numbers[low:high]])
+    lists = [database.selected.devices for database in databases]
+    devices = lists[0] if len(lists) == 1 else list(chain.from_iterable(lists))
+    matched = frozenset(pattern for database in databases for pattern in database.selected.matched)
+    fleet = Fleet(devices, np.concatenate(set_of), np.concatenate(origins), list(sets), matched)
+    if all(before[-1] < after[0] for before, after in pairwise(lists)):
+        return fleet
+    return fleet.take(np.array(sorted(range(len(devices)), key=devices.__getitem__)))
+
+
+def _numbers(numbers: list[int], count: int) -> Int64Array:
+    return np.fromiter(numbers, np.int64, count) if numbers else np.zeros(count, np.int64)
+
+
+def fleet_of_series(matches: Iterable[tuple[int, SeriesInfo]]) -> Fleet:
+    """Group series that were matched one by one; each comes with the number of its group of patterns."""
+    by_device: dict[str, list[tuple[int, SeriesInfo]]] = {}
+    for group, series in matches:
+        by_device.setdefault(series.device, []).append((group, series))
+    devices = sorted(by_device)
+    sets: dict[MeasurementSet, int] = {}
+    set_of = []
+    for device in interruptible(devices):
+        first = by_device[device][0][1]
+        placed = structs.replace(
+            _set_of([(group, measurement_of(series)) for group, series in by_device[device]]),
+            database=first.storage_group,
+            database_id=first.storage_group_id,
+            visible_from=first.visible_from,
+        )
+        set_of.append(sets.setdefault(placed, len(sets)))
+    return Fleet(devices, np.array(set_of, np.int64), np.zeros(len(devices), np.int64), list(sets), frozenset())

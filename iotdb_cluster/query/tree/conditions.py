@@ -1,0 +1,92 @@
+"""WHERE: compiled, and as JSON for the data groups that evaluate it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, get_args
+
+from msgspec import structs
+
+from iotdb_cluster.columns import Column
+from iotdb_cluster.query.tree import arithmetic
+from iotdb_cluster.query.tree.absent import settled
+from iotdb_cluster.query.tree.compiler import Compiler, Find
+from iotdb_cluster.query.tree.sources import Condition, times_of
+from iotdb_cluster.query.tree.values import BOOLEAN, EXECUTE_ERROR, SEMANTIC_ERROR, Frame, Value, refuse
+from iotdb_cluster.sql.tree.expressions import Binary, Call, Constant, ConstantKind, Expression, children_of
+
+_NODES = {kind.__name__: kind for kind in get_args(Expression)}
+
+
+def condition_of(written: Expression | None, find: Find) -> Condition:
+    """WHERE, compiled; a path in it that stands for nothing is null. Raises CallerError."""
+    if written is None:
+        return Condition()
+    intervals, exact = times_of(written)
+    if exact:
+        return Condition(intervals)
+    where = settled(written, lambda path: bool(find(path)))
+    if where is None:
+        return Condition(())
+    if where is not written:
+        intervals, exact = times_of(where)
+        if exact:
+            return Condition(intervals)
+    values = Compiler(find, filtering=True, casts=SEMANTIC_ERROR if _computes(where) else EXECUTE_ERROR).values(where)
+    if not values:
+        return Condition(())
+    for value in values:
+        if value.kind != BOOLEAN:
+            raise refuse(
+                "The output type of the expression in WHERE clause should be BOOLEAN, actual data type: "
+                f"{value.kind.name}."
+            )
+        if not value.leaves and not value.reads_time:
+            raise refuse("Constant column is not supported.")
+    return Condition(intervals, all_of(values))
+
+
+def _computes(node: Expression) -> bool:
+    """Whether there is more in it than tests of series."""
+    return (
+        isinstance(node, Call)
+        or (isinstance(node, Binary) and node.op in "+-*/%")
+        or any(map(_computes, children_of(node)))
+    )
+
+
+def all_of(values: Sequence[Value]) -> Value:
+    """True where all are."""
+    if len(values) == 1:
+        return values[0]
+
+    def compute(frame: Frame) -> Column:
+        found = values[0].compute(frame)
+        for value in values[1:]:
+            found = arithmetic.conjunction(found, value.compute(frame))
+        return found
+
+    leaves = tuple(dict.fromkeys(leaf for value in values for leaf in value.leaves))
+    return Value(" & ".join(value.name for value in values), BOOLEAN, compute, leaves)
+
+
+def expression_to_json(node: Any) -> Any:
+    """Return an expression as {class name: [field, ...]}."""
+    if isinstance(node, Constant):
+        return {"Constant": [node.kind.value, node.text]}
+    if isinstance(node, tuple):
+        return list(map(expression_to_json, node))
+    if type(node).__name__ in _NODES:
+        return {type(node).__name__: expression_to_json(structs.astuple(node))}
+    return node
+
+
+def expression_from_json(value: Any) -> Any:
+    if isinstance(value, list):
+        return tuple(map(expression_from_json, value))
+    if not isinstance(value, dict):
+        return value
+    ((name, fields),) = value.items()
+    if name == "Constant":
+        return Constant(ConstantKind(fields[0]), fields[1])
+    return _NODES[name](*expression_from_json(fields))

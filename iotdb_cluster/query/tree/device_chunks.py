@@ -1,0 +1,326 @@
+"""The rows of ALIGN BY DEVICE: one request for each chunk of devices, whose sets are merged in device order.
+
+A response holds whole devices. A device with more rows or windows than fit is streamed through its own operators.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Any
+
+import numpy as np
+
+from iotdb_cluster.columns import Column, DataType, Int64Array, RowBatch
+from iotdb_cluster.errors import InvariantViolation
+from iotdb_cluster.interruption import interruptible
+from iotdb_cluster.limits import INT64_MAX, KIB, SCAN_BATCH_BYTES
+from iotdb_cluster.query import partials
+from iotdb_cluster.query.aggregation import STATES_MAX
+from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
+from iotdb_cluster.query.device_pages import Page, batch_of, first_devices
+from iotdb_cluster.query.device_states import run_starts
+from iotdb_cluster.query.filters import EVER, intersect
+from iotdb_cluster.query.joining import drop_empty_rows, scatter
+from iotdb_cluster.query.operators import Limit, Operator, Stage, rows_for_width
+from iotdb_cluster.query.panes import Panes
+from iotdb_cluster.query.plan import QueryContext, drive
+from iotdb_cluster.query.requests import Aggregate, CloseScan, OpenScan, Pull, Request, ScanDevices, Steps, Stream
+from iotdb_cluster.query.tree.device_plans import OF_TIMES, Method, SetPlan, SetRows, is_stateful, part_of
+from iotdb_cluster.query.tree.matching import CHUNK_DEVICES_MAX, Matched, shown_devices
+from iotdb_cluster.query.tree.merged_states import states_of_windows
+from iotdb_cluster.query.tree.parts import Chained, Layout, rows_of_part
+from iotdb_cluster.query.tree.plain import is_aggregation
+from iotdb_cluster.query.tree.sources import frame_of, times_of
+from iotdb_cluster.query.tree.values import compute_all
+from iotdb_cluster.query.windows import Bounds, WholeWindow, Windows, windows_of
+from iotdb_cluster.sql.statements import GroupByTime
+from iotdb_cluster.sql.tree.names import shown_path
+from iotdb_cluster.sql.tree.statements import Query
+
+GROWTH = 4  # of a chunk, and of the response for a LIMIT, from one request to the next
+FIRST_BYTES = 32 * KIB  # of the first response for a small LIMIT
+OVERLAP_STATES = 16  # that one overlapping window counts as, for its panes and tree nodes
+
+
+@dataclass(frozen=True, slots=True)
+class Demand:
+    """Which rows are needed: the first `total` of all, or the first `each` of each device; None for all.
+
+    `descending`: the rows of a device come newest first.
+    """
+
+    descending: bool = False
+    total: int | None = None
+    each: int | None = None
+
+
+class DeviceChunks(Operator):
+    """The rows of all devices of `matched` in their order. `plans` has the plan of each set that has devices."""
+
+    def __init__(
+        self,
+        query: Query,
+        context: QueryContext,
+        matched: Matched,
+        plans: Mapping[int, SetPlan],
+        layout: Layout,
+        demand: Demand,
+    ) -> None:
+        self.types = layout.row_types
+        self._query, self._context, self._layout, self._demand = query, context, layout, demand
+        self._paths, self._fleet, self._plans = matched.paths, matched.fleet, plans
+        self._method = max((plan.method for plan in plans.values()), default=Method.ROWS)
+        self._intervals = EVER if query.where is None else times_of(query.where)[0]
+        self._run: Bounds | None = None  # all windows, if those of several devices fit in a request
+        self._size_max = CHUNK_DEVICES_MAX if context.device_requests else 1
+        self._position = 0  # of the first device that has not been read
+        self._current: Operator | None = None
+        if is_aggregation(query) and (query.grouping is None or isinstance(query.grouping, GroupByTime)):
+            self._plan_windows()
+        self._size, self._bytes_max = self._size_max, SCAN_BATCH_BYTES
+        if demand.total is not None:
+            self._size = max(2, min(demand.total // GROWTH, self._size_max))
+            self._bytes_max = max(FIRST_BYTES, 16 * len(self.types) * demand.total)
+
+    def _plan_windows(self) -> None:
+        grouping, context = self._query.grouping, self._context
+        windows: Windows = WholeWindow()
+        states = 1
+        if isinstance(grouping, GroupByTime):
+            windows = windows_of(grouping, context.zone, context.precision)
+            states = OVERLAP_STATES if grouping.step.total < grouping.interval.total else 1
+        if not len(windows):
+            self._position = len(self._fleet)
+            return
+        width = max((len(plan.calls) for plan in self._plans.values()), default=1)
+        self._size_max = max(1, min(self._size_max, scaled(STATES_MAX) // (len(windows) * states * max(width, 1))))
+        if self._size_max > 1 and len(self._fleet) > 1:
+            self._run = starts, ends, _ = windows.slice(0, len(windows))
+            self._intervals = intersect([self._intervals, ((int(starts[0]), int(ends.max())),)])
+
+    def pull(self) -> Steps[RowBatch | None]:
+        while True:
+            if self._current is not None:
+                if (rows := (yield from self._current.pull())) is not None:
+                    return rows
+                yield from self._current.close()
+                self._current = None
+            count = min(self._size, self._size_max, len(self._fleet) - self._position)
+            if not count:
+                return None
+            if count == 1:
+                self._current = self._streamed()
+            elif self._method is Method.STATES and self._run is not None:
+                self._current = yield from self._aggregated(count, self._run)
+            else:
+                self._current = yield from self._scanned(count)
+
+    def close(self) -> Steps[None]:
+        self._position, current, self._current = len(self._fleet), self._current, None
+        if current is not None:
+            yield from current.close()
+
+    def _streamed(self) -> Operator:
+        members, device = self._fleet.sets[self._fleet.set_of[self._position]], self._fleet.devices[self._position]
+        self._position, self._size = self._position + 1, GROWTH
+        part = part_of(self._query, self._context, self._paths, members, device)
+        rows = rows_of_part(self._query, self._context, part, self._layout, descending=self._demand.descending)
+        return rows if self._demand.each is None else Limit(rows, self._demand.each, 0)
+
+    def _sets(self, count: int) -> list[tuple[SetPlan, Int64Array]]:
+        chunk = self._fleet.by_set(self._position, self._position + count)
+        return [(self._plans[number], positions) for number, positions in chunk]
+
+    def _aggregated(self, count: int, run: Bounds) -> Steps[Operator]:
+        sets, parts, slots = self._sets(count), [], [0]
+        for plan, positions in sets:
+            parts.append(plan.request(self._fleet.names(positions), Method.STATES, slots[-1]))
+            slots.append(slots[-1] + len(plan.series) * len(positions))
+        panes = Panes(*run[:2])
+        with_times = any(call.function in OF_TIMES for plan, _ in sets for call in plan.calls)
+        answer = yield from states_of_windows(parts, panes.starts, panes.ends, self._intervals, with_times)
+        self._position, self._size = self._position + count, GROWTH * count
+        with Reservation("aggregation states", slots[-1] * len(panes) * 2 * partials.STATE_BYTES_MAX):
+            results = [
+                _located(plan.rows_of_states(answer, slot, len(positions), run, panes), positions)
+                for (plan, positions), slot in zip(interruptible(sets), slots, strict=False)
+            ]
+        return _Merged(self._fleet.devices, results, self._layout, self._demand.descending)
+
+    def _scanned(self, count: int) -> Steps[Operator]:
+        method, demand, sets = max(self._method, Method.ROWS), self._demand, self._sets(count)
+        pages = [Page(len(positions)) for _, positions in sets]
+        if self._intervals:
+            parts = tuple(plan.request(self._fleet.names(positions), method) for plan, positions in sets)
+            each = min(demand.each or 0, INT64_MAX) if method is Method.ROWS and self._run is None else 0
+            bytes_max = min(self._bytes_max, scaled(SCAN_BATCH_BYTES))
+            pages = yield ScanDevices(parts, self._intervals, bytes_max, -each if demand.descending else each)
+        stop = self._advance(count, [positions for _, positions in sets], pages)
+        read = []
+        for (plan, positions), page in zip(sets, pages, strict=True):
+            if done := int(np.searchsorted(positions, stop)):
+                read.append((plan, positions[:done], page.rows and first_devices(page.rows, done)))
+        if method is Method.EACH:
+            return _Held(Chained(self.types, self._each(read)), [batch_of(rows) for _, _, rows in read if rows])
+        if self._run is None:
+            results = [_located(plan.raw_rows(rows), positions) for plan, positions, rows in read if rows]
+        else:
+            panes = Panes(*self._run[:2])
+            results = [
+                _located(plan.rows_of_folds(rows, len(positions), self._run, panes), positions)
+                for plan, positions, rows in interruptible(read)
+            ]
+        return _Merged(self._fleet.devices, results, self._layout, demand.descending)
+
+    def _advance(self, count: int, positions: Sequence[Int64Array], pages: Sequence[Page]) -> int:
+        """Move to the first device that the pages lack, and size the next chunk so that it probably fits."""
+        end = self._position + count
+        unread = [int(own[page.done]) for own, page in zip(positions, pages, strict=True) if page.done < len(own)]
+        stop = min(unread, default=end)
+        self._bytes_max = min(GROWTH * self._bytes_max, SCAN_BATCH_BYTES)
+        size = sum(batch_of(page.rows).nbytes for page in pages if page.rows)
+        fitting = scaled(self._bytes_max) * 3 // 4 * sum(page.done for page in pages) // (size + 1)
+        self._size = max(1, min(fitting, count // 2 if unread else GROWTH * count)) if stop > self._position else 1
+        self._position = stop
+        return stop
+
+    def _each(self, read: Sequence[tuple[SetPlan, Int64Array, Any]]) -> Iterator[Operator]:
+        """Yield an operator for each device, which reads from the pages."""
+        query, stateful, devices = self._query, is_stateful(self._query), []
+        for plan, positions, rows in read:
+            bounds = [0] * (len(positions) + 1)
+            if rows is not None:
+                bounds = rows.starts[np.searchsorted(rows.devices, np.arange(len(positions) + 1))].tolist()
+            devices += [(position, plan, rows, *bounds[i : i + 2]) for i, position in enumerate(positions.tolist())]
+        for position, plan, rows, low, high in interruptible(sorted(devices, key=lambda entry: entry[0])):
+            if low == high and self._run is None:
+                continue
+            device, members = self._fleet.devices[position], plan.members
+            part = replace(plan.part, labels=(shown_path(device),))
+            if stateful:
+                part = part_of(query, self._context, self._paths, members, device)
+            source = rows_of_part(query, self._context, part, self._layout, descending=self._demand.descending)
+            empty = RowBatch(
+                np.zeros(0, np.int64), [Column.nulls(one.type, 0) for one in members.measurements if not rows]
+            )
+            names = [measurement.name for measurement in members.measurements]
+            yield _FromPage(source, names, batch_of(rows)[low:high] if rows else empty)
+
+
+def _located(result: SetRows, positions: Int64Array) -> SetRows:
+    """Number the devices by their positions in the fleet."""
+    return SetRows(result.plan, positions[result.devices], result.rows)
+
+
+class _Merged(Operator):
+    """The rows of a chunk in device order. Names, expressions and absent columns are made batch by batch."""
+
+    def __init__(self, devices: Sequence[str], results: list[SetRows], layout: Layout, descending: bool) -> None:
+        self.types = layout.row_types
+        self._names, self._results = devices, [result for result in results if len(result.rows)]
+        for result in self._results if descending else ():
+            order = len(result.rows) - 1 - np.argsort(result.devices[::-1], kind="stable")
+            result.rows = result.rows[order]
+        sizes = [len(result.rows) for result in self._results]
+        self._devices = np.concatenate([result.devices for result in self._results] or [np.zeros(0, np.int64)])
+        self._owners = np.repeat(np.arange(len(sizes)), sizes)  # the result that each row comes from
+        if len(sizes) > 1:
+            order = np.argsort(self._devices, kind="stable")
+            self._devices, self._owners = self._devices[order], self._owners[order]
+        self._taken = [0] * len(sizes)
+        size = sum(batch_bytes(result.rows) for result in self._results) + 24 * sum(sizes)
+        self._reservation = Reservation("the rows of a scan", size)
+
+    def pull(self) -> Steps[RowBatch | None]:
+        yield from ()
+        if not len(self._devices):
+            return None
+        count = rows_for_width(len(self.types) + len(self._names[self._devices[0]]) // 8)
+        devices, self._devices = self._devices[:count], self._devices[count:]
+        owners, self._owners = self._owners[:count], self._owners[count:]
+        count, types = len(devices), self.types[1:]
+        times = np.empty(count, np.int64)
+        cells: list[list[tuple[Int64Array, Column]]] = [[] for _ in types]
+        order = np.argsort(owners, kind="stable")
+        for places in interruptible(np.split(order, run_starts(owners[order])[1:])):
+            owner = int(owners[places[0]])
+            result, first = self._results[owner], self._taken[owner]
+            rows, plan = result.rows[first : first + len(places)], result.plan
+            self._taken[owner] += len(places)
+            times[places] = rows.times
+            columns = compute_all([value.compute for value in plan.values], frame_of(plan.leaves, rows))
+            for place, column in zip(plan.places, columns, strict=True):
+                cells[place].append((places, column))
+        columns = [
+            given[0][1] if given and len(given[0][0]) == count else scatter(kind, count, given)
+            for kind, given in zip(types, cells, strict=True)
+        ]
+        return RowBatch(times, [self._labels(devices), *columns])
+
+    def _labels(self, devices: Int64Array) -> Column:
+        begin = run_starts(devices)
+        first, last = int(devices[0]), int(devices[-1])
+        adjacent = last - first + 1 == len(begin)
+        names = self._names[first : last + 1] if adjacent else [*map(self._names.__getitem__, devices[begin].tolist())]
+        labels = shown_devices(names)
+        if len(begin) < len(devices):
+            labels = labels[np.repeat(np.arange(len(begin)), np.diff(begin, append=len(devices)))]
+        return Column(DataType.TEXT, labels)
+
+    def close(self) -> Steps[None]:
+        self._results, self._devices = [], self._devices[:0]
+        self._reservation.release()
+        yield from ()
+
+
+class _Held(Stage):
+    """Charges the pages that its source reads from."""
+
+    def __init__(self, source: Operator, pages: Sequence[RowBatch]) -> None:
+        super().__init__(source)
+        self._reservation = Reservation("the rows of a scan", sum(map(batch_bytes, pages)))
+
+    def pull(self) -> Steps[RowBatch | None]:
+        return self._source.pull()
+
+    def close(self) -> Steps[None]:
+        self._reservation.release()
+        return self._source.close()
+
+
+class _FromPage(Stage):
+    """Runs the operators of one device, answering their requests from its rows, which have the named columns."""
+
+    def __init__(self, source: Operator, names: Sequence[str], rows: RowBatch) -> None:
+        super().__init__(source)
+        self._times, self._columns = rows.times, dict(zip(names, rows.columns, strict=True))
+        self._streams: list[Iterator[RowBatch]] = []
+
+    def pull(self) -> Steps[RowBatch | None]:
+        yield from ()
+        return drive(self._source.pull(), self._answer)
+
+    def close(self) -> Steps[None]:
+        yield from ()
+        drive(self._source.close(), self._answer)
+
+    def _answer(self, request: Request) -> Any:
+        match request:
+            case OpenScan():
+                rows = RowBatch(self._times, [self._columns[series.measurement] for series in request.series])
+                low, high = np.searchsorted(rows.times, request.low), np.searchsorted(rows.times, request.high, "right")
+                rows = drop_empty_rows(rows[low:high])
+                rows, size = rows if request.ascending else rows[np.arange(len(rows))[::-1]], request.batch_rows
+                self._streams.append(rows[first : first + size] for first in range(0, len(rows), size))
+                return [Stream(len(self._streams) - 1, tuple(range(len(request.series))))]
+            case Pull():
+                return [next(self._streams[stream], None) for stream in request.streams]
+            case Aggregate():
+                return [
+                    partials.of_points(self._times, self._columns[one.measurement], request.starts, request.ends, needs)
+                    for one, needs in zip(request.series, request.needs, strict=True)
+                ]
+            case CloseScan():
+                return None
+        raise InvariantViolation(f"the operators of a device sent {type(request).__name__}")

@@ -1,0 +1,214 @@
+"""ALIGN BY DEVICE compiled for one measurement set: what to request for its devices, and how to compute their rows."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from enum import IntEnum
+from typing import Any
+
+import numpy as np
+from msgspec import structs
+
+from iotdb_cluster.columns import Array, Column, DataType, Int64Array, RowBatch
+from iotdb_cluster.interruption import interruptible
+from iotdb_cluster.query import partials
+from iotdb_cluster.query.device_pages import batch_of, device_of_rows
+from iotdb_cluster.query.device_sets import MeasurementSet
+from iotdb_cluster.query.device_states import (
+    StatesByKind,
+    dense,
+    reduced,
+    segments_of,
+    state_kind,
+    states_of,
+)
+from iotdb_cluster.query.panes import Panes
+from iotdb_cluster.query.plan import QueryContext
+from iotdb_cluster.query.requests import DevicePart, Needs, Output, SeriesInfo
+from iotdb_cluster.query.tree.absent import settled
+from iotdb_cluster.query.tree.aggregates import AggregateCall
+from iotdb_cluster.query.tree.compiler import Compiler, Find, Named, SequenceCall
+from iotdb_cluster.query.tree.conditions import condition_of, expression_to_json
+from iotdb_cluster.query.tree.folds import finished, fold_of, is_partial, needs_of
+from iotdb_cluster.query.tree.parts import Layout, Part
+from iotdb_cluster.query.tree.plain import is_aggregation
+from iotdb_cluster.query.tree.planner import END, columns_of, expressions_of, having_of, key_value
+from iotdb_cluster.query.tree.sources import frame_of, times_of
+from iotdb_cluster.query.tree.values import Leaf, compute_all
+from iotdb_cluster.query.windows import Bounds
+from iotdb_cluster.sql.statements import GroupByTime
+from iotdb_cluster.sql.tree.expressions import Call, Expression, Path, TimeOperand, children_of, paths_of
+from iotdb_cluster.sql.tree.names import shown_node, shown_path
+from iotdb_cluster.sql.tree.statements import OrderKey, Query
+from iotdb_cluster.storage import DeviceRows
+
+_STATEFUL = ("DIFF", "JEXL")  # row-wise functions that may remember the previous row
+OF_TIMES = frozenset(("min_time", "max_time", "time_duration", "first_value", "last_value"))
+
+
+class Method(IntEnum):
+    """How the rows of many devices are computed; a later method can compute whatever an earlier one can."""
+
+    STATES = 0  # data groups aggregate
+    ROWS = 1  # data groups filter, the coordinator computes on the rows of all devices at once
+    EACH = 2  # data groups send the rows of many devices, the coordinator runs operators for each
+
+
+def is_device(node: Expression) -> bool:
+    return isinstance(node, Path) and node.text.upper() == "DEVICE"
+
+
+def is_time_or_device(key: OrderKey) -> bool:
+    return isinstance(key.expression, TimeOperand) or is_device(key.expression)
+
+
+def part_of(query: Query, context: QueryContext, paths: Sequence[str], members: MeasurementSet, device: str) -> Part:
+    """Compile the statement for one device of a set. Raises CallerError."""
+    positions = {paths[group]: matched for group, matched in members.matches}
+    series = [members.series(device, position) for position in range(len(members.measurements))]
+
+    def find(path: str) -> list[Named]:
+        matched = [series[position] for position in positions.get(path, ())]
+        return [(one, shown_node(path if path == one.alias else one.measurement)) for one in matched]
+
+    compiler = Compiler(find, precision=context.precision)
+    columns = columns_of(structs.replace(query, slimit=None, soffset=0), compiler)  # these count over all devices
+    sorts = bool(columns) and (query.where is None or settled_where(query, find) is not None)
+    keys = tuple(key_value(key, compiler, "") for key in query.order if sorts and not is_time_or_device(key))
+    return Part((shown_path(device),), tuple(columns), compiler, find, keys)
+
+
+def settled_where(query: Query, find: Find) -> Expression | None:
+    """Return WHERE without the series that a device lacks; None if it then holds nowhere."""
+    return None if query.where is None else settled(query.where, lambda path: bool(find(path)))
+
+
+def is_stateful(query: Query) -> bool:
+    """Return whether compiled expressions keep state, so that each device needs its own."""
+
+    def keeps_state(node: Expression) -> bool:
+        return (isinstance(node, Call) and node.name.upper() in _STATEFUL) or any(map(keeps_state, children_of(node)))
+
+    return any(map(keeps_state, expressions_of(query)))
+
+
+@dataclass(slots=True)
+class SetRows:
+    """Rows of the devices of one set, with a column for each of `plan.leaves`. `devices` is the device of each row."""
+
+    plan: SetPlan
+    devices: Array
+    rows: RowBatch
+
+
+class SetPlan:
+    """The statement compiled for one set. Its leaves are the series of the set's first device, standing for all."""
+
+    def __init__(self, query: Query, members: MeasurementSet, part: Part, layout: Layout) -> None:
+        self.members, self.part = members, part
+        self.values, self.places = layout.of(part)
+        self.having = having_of(query, part.compiler, part.find)
+        computed = self.values if self.having is None else [*self.values, self.having]
+        leaves = dict.fromkeys(leaf for value in computed for leaf in value.leaves)
+        self.calls = [leaf for leaf in leaves if isinstance(leaf, AggregateCall)]
+        inputs = [leaf for call in self.calls for leaf in call.leaves] if self.calls else list(leaves)
+        self.series = list(dict.fromkeys(leaf for leaf in inputs if isinstance(leaf, SeriesInfo)))
+        self.leaves: Sequence[Leaf] = (END, *self.calls) if self.calls else self.series
+        self.needs: dict[SeriesInfo, Needs] = dict.fromkeys(self.series, Needs.COUNT)
+        condition = condition_of(query.where, part.find)
+        tested = () if condition.value is None else condition.value.leaves
+        by_windows = query.grouping is None or isinstance(query.grouping, GroupByTime)
+        if not by_windows or is_stateful(query) or any(isinstance(leaf, SequenceCall) for leaf in (*inputs, *tested)):
+            self.method = Method.EACH
+        elif is_aggregation(query) and all(map(_is_pushed_down, self.calls)):
+            self.method = Method.STATES
+            for call in self.calls:
+                self.needs[_series_of(call)] |= needs_of(call.function)
+        else:
+            self.method = Method.ROWS
+        self._scanned = list(dict.fromkeys([*self.series, *condition.series]))
+        exact = query.where is None or times_of(query.where)[1]
+        self._where = None if exact else settled_where(query, part.find)
+
+    def request(self, devices: list[str], method: Method, first_slot: int = 0) -> DevicePart:
+        """Return the part of a request for these devices. The slots of states go by series, then by device."""
+        members = self.members
+        if method is Method.EACH:
+            count = len(members.measurements)
+            return DevicePart(members.database_id, members.visible_from, devices, members.measurements, returned=count)
+        by_name = {measurement.name: measurement for measurement in members.measurements}
+        position = {series: index for index, series in enumerate(self._scanned)}
+        paths = {
+            path: tuple(position[series] for series, _ in self.part.find(path) if series in position)
+            for path in (() if self._where is None else paths_of(self._where))
+        }
+        outputs = [Output(index, needs, first_slot + index * len(devices)) for index, needs in self._outputs(method)]
+        return DevicePart(
+            members.database_id,
+            members.visible_from,
+            devices,
+            tuple(by_name[series.measurement] for series in self._scanned),
+            expression_to_json(self._where),
+            paths,
+            len(self.series),
+            tuple(outputs),
+        )
+
+    def _outputs(self, method: Method) -> Iterator[tuple[int, Needs]]:
+        return enumerate(self.needs.values() if method is Method.STATES else ())
+
+    def raw_rows(self, rows: DeviceRows) -> SetRows:
+        return SetRows(self, device_of_rows(rows), batch_of(rows))
+
+    def rows_of_states(self, answer: StatesByKind, first_slot: int, count: int, run: Bounds, panes: Panes) -> SetRows:
+        """Finish the states of `count` devices, keyed by slot and pane."""
+        tiled, size = panes.repeated(count), count * len(panes)
+        states = {}
+        for index, (series, needs) in enumerate(interruptible(self.needs.items())):
+            kind = state_kind(series.type, needs)
+            of_panes = dense(answer.get(kind), kind, first_slot * len(panes) + index * size, size)
+            states[series] = tiled.combine(of_panes, partials.reduce_pieces)
+        return self._windows([finished(call.function, states[_series_of(call)]) for call in self.calls], count, run)
+
+    def rows_of_folds(self, rows: DeviceRows | None, count: int, run: Bounds, panes: Panes) -> SetRows:
+        """Aggregate the rows of `count` devices."""
+        if rows is None:
+            empty = np.zeros(0, np.int64)
+            columns = [Column.nulls(series.type, 0) for series in self.series]
+            rows = DeviceRows(empty.astype(np.int32), np.zeros(1, np.int64), empty, columns)
+        rows, bounds, devices, windows = segments_of(rows, panes.starts, panes.ends)
+        keys, tiled = devices.astype(np.int64) * len(panes) + windows, panes.repeated(count)
+        frame, all_keys = frame_of(self.series, batch_of(rows)), np.arange(count * len(panes))
+        results = []
+        for call in interruptible(self.calls):
+            fold, columns = fold_of(call), compute_all([argument.compute for argument in call.arguments], frame)
+            state: Any
+            if is_partial(call):
+                needs = needs_of(call.function)
+                sparse = states_of(rows.times, columns[0], bounds, keys, needs, exact=True) if len(keys) else None
+                state = dense(sparse and reduced(sparse), state_kind(columns[0].type, needs), 0, len(all_keys))
+            else:  # the other folds use times only to find the window, so each key can be a window of its own
+                state = fold.piece(np.repeat(keys, np.diff(bounds)), columns, all_keys, all_keys)
+            results.append(fold.finish(tiled.combine(state, fold.reduce)))
+        return self._windows(results, count, run)
+
+    def _windows(self, results: list[Column], count: int, run: Bounds) -> SetRows:
+        """Return the rows of each device and window that pass HAVING."""
+        _, ends, times = run
+        rows = RowBatch(np.tile(times, count), [Column(DataType.INT64, np.tile(ends, count)), *results])
+        devices: Int64Array = np.repeat(np.arange(count), len(times))
+        if self.having is not None:
+            passed = self.having.compute(frame_of(self.leaves, rows))
+            kept = np.flatnonzero(passed.mask() & np.asarray(passed.values))
+            devices, rows = devices[kept], rows[kept]
+        return SetRows(self, devices, rows)
+
+
+def _is_pushed_down(call: AggregateCall) -> bool:
+    return is_partial(call) and call.arguments[0].series is not None
+
+
+def _series_of(call: AggregateCall) -> SeriesInfo:
+    (series,) = (argument.series for argument in call.arguments if argument.series is not None)
+    return series

@@ -1,0 +1,229 @@
+"""GROUP BY LEVEL and TAGS over any number of series.
+
+The planner sees one *merged series* in place of all series of one type that go into one column. Its requests for the
+states of merged series are translated into requests for devices, which the data groups reduce.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+
+import numpy as np
+from msgspec import structs
+
+from iotdb_cluster.columns import DataType, Int64Array, RowBatch
+from iotdb_cluster.interruption import interruptible
+from iotdb_cluster.query import partials
+from iotdb_cluster.query.device_sets import Fleet
+from iotdb_cluster.query.device_states import dense, state_kind
+from iotdb_cluster.query.filters import EVER
+from iotdb_cluster.query.operators import Operator, Stage
+from iotdb_cluster.query.partials import Partials
+from iotdb_cluster.query.plan import Plan, QueryContext
+from iotdb_cluster.query.requests import Aggregate, Needs, SeriesInfo, Steps
+from iotdb_cluster.query.tree.compiler import SUBSTITUTES_MAX, Named, is_aggregate, too_many_substitutes
+from iotdb_cluster.query.tree.device_plans import OF_TIMES
+from iotdb_cluster.query.tree.folds import OF_ROWS
+from iotdb_cluster.query.tree.matching import Matched
+from iotdb_cluster.query.tree.merged_states import Member, Merging
+from iotdb_cluster.query.tree.planner import expressions_of, patterns_of, plan_series
+from iotdb_cluster.query.tree.sources import times_of
+from iotdb_cluster.releases import Release
+from iotdb_cluster.schema import split_path
+from iotdb_cluster.sql.statements import GroupByTime
+from iotdb_cluster.sql.tree.expressions import Call, Expression, Path, children_of
+from iotdb_cluster.sql.tree.statements import Query
+
+NAMES_AT_ONCE = 16_384  # devices that one call of a C function processes
+
+
+def aggregate_calls(query: Query) -> list[Call]:
+    def calls_in(node: Expression) -> Iterator[Call]:
+        if isinstance(node, Call) and is_aggregate(node):
+            yield node
+        else:
+            for child in children_of(node):
+                yield from calls_in(child)
+
+    return [call for node in expressions_of(query) for call in calls_in(node)]
+
+
+def is_reducible(query: Query) -> bool:
+    """Return whether data groups can compute all aggregations, unless they compare strings."""
+    if not (query.grouping is None or isinstance(query.grouping, GroupByTime)):
+        return False
+    return (query.where is None or times_of(query.where)[1]) and all(
+        call.name.lower() not in OF_ROWS and len(call.arguments) == 1 and isinstance(call.arguments[0], Path)
+        for call in aggregate_calls(query)
+    )
+
+
+def compares_strings(query: Query, matched: Matched) -> bool:
+    """Return whether MIN_VALUE or MAX_VALUE meets a string series."""
+    compared = [call.arguments[0] for call in aggregate_calls(query) if call.name.lower() in ("min_value", "max_value")]
+    groups = {number for number, path in enumerate(matched.paths) if Path(path) in compared}
+    return any(
+        members.measurements[position].type is DataType.TEXT
+        for members in matched.fleet.sets
+        for group, positions in members.matches
+        if group in groups
+        for position in positions
+    )
+
+
+class MergedSeries:
+    """The merged series of a statement. The `storage_group_id` of each is its number."""
+
+    def __init__(self, query: Query, fleet: Fleet, groups: Int64Array) -> None:
+        """`groups` numbers each device's group within its set."""
+        with_times = any(call.name.lower() in OF_TIMES for call in aggregate_calls(query))
+        self._merging = Merging(fleet, groups, {}, with_times)
+        self._numbers: dict[object, int] = {}
+        self._members: list[tuple[int, int, int, Int64Array]] = []  # set, path, measurement, merged series by group
+        self._members_of: list[list[int]] = []  # by merged series
+        self.series: list[SeriesInfo] = []
+
+    def __contains__(self, key: object) -> bool:
+        return key in self._numbers
+
+    def number(self, key: object, example: SeriesInfo | None) -> int:
+        """Return the number of a merged series. A new one needs an example, whose name and type it takes."""
+        if example is not None and key not in self._numbers:
+            self._numbers[key] = len(self.series)
+            self.series.append(structs.replace(example, storage_group_id=len(self.series)))
+            self._members_of.append([])
+        return self._numbers[key]
+
+    def add(self, set_number: int, path: int, position: int, numbers: Sequence[int]) -> None:
+        """Merge one measurement of a set, which the statement's path matches, into a series for each group."""
+        for number in numbers:
+            self._members_of[number].append(len(self._members))
+        self._members.append((set_number, path, position, np.array(numbers, np.int64)))
+
+    def states(self, request: Aggregate) -> Steps[list[Partials]]:
+        numbers, windows = [series.storage_group_id for series in request.series], len(request.starts)
+        targets = np.full(len(self.series), -1)
+        targets[numbers] = np.arange(len(numbers))
+        needs: dict[int, Needs] = {}  # the series of one path have the same needs, so that their states can be merged
+        for number, need in zip(numbers, request.needs, strict=True):
+            path = self._members[self._members_of[number][0]][1]
+            needs[path] = needs.get(path, need) | need
+        members: dict[int, list[Member]] = {}
+        for index in sorted({index for number in numbers for index in self._members_of[number]}):
+            set_number, path, position, merged = self._members[index]
+            members.setdefault(set_number, []).append(Member(position, needs[path], targets[merged]))
+        answer = yield from replace(self._merging, members=members).states(request.starts, request.ends, EVER)
+        results, by_kind = [], {}
+        for target, series in enumerate(interruptible(request.series)):
+            kind = state_kind(series.type, needs[self._members[self._members_of[series.storage_group_id][0]][1]])
+            if kind not in by_kind:
+                by_kind[kind] = dense(answer.get(kind), kind, 0, len(numbers) * windows)
+            results.append(partials.take(by_kind[kind], slice(target * windows, (target + 1) * windows)))
+        return results
+
+
+class OverMergedSeries(Stage):
+    """Runs operators whose series are merged ones."""
+
+    def __init__(self, source: Operator, merged: MergedSeries) -> None:
+        super().__init__(source)
+        self._merged = merged
+
+    def pull(self) -> Steps[RowBatch | None]:
+        steps = self._source.pull()
+        try:
+            request = next(steps)
+            while True:
+                answer = (
+                    (yield from self._merged.states(request)) if isinstance(request, Aggregate) else (yield request)
+                )
+                request = steps.send(answer)
+        except StopIteration as stop:
+            rows: RowBatch | None = stop.value
+            return rows
+        finally:
+            steps.close()
+
+
+def plan_by_level(query: Query, context: QueryContext, matched: Matched) -> Plan:
+    """Plan a reducible statement. Raises CallerError."""
+    fleet = matched.fleet
+    if fleet.origins.any():  # columns, and series within one, are in the order of FROM
+        fleet = fleet.take(np.argsort(fleet.origins, kind="stable"))
+    labels = _labels(fleet, query.levels)
+    groups = np.zeros(len(fleet), np.int64)
+    merged = MergedSeries(query, fleet, groups)
+    ranked: list[dict[int, tuple[int, str]]] = [{} for _ in matched.paths]  # by path: merged series -> its first one
+    for set_number, positions in interruptible(fleet.by_set()):
+        members, firsts = fleet.sets[set_number], positions[:1]
+        if (labels[positions] != labels[firsts]).any():
+            _, index, groups[positions] = np.unique(labels[positions], return_index=True, return_inverse=True)
+            firsts = positions[index]
+        examples = [(int(labels[first]), int(fleet.origins[first]), fleet.devices[first]) for first in firsts]
+        for path, matches in members.matches:
+            any_name = split_path(matched.paths[path])[-1] in ("*", "**")
+            for position in interruptible(matches):
+                measurement, numbers = members.measurements[position], []
+                for label, origin, device in examples:
+                    key = path, label, "" if any_name else measurement.name, measurement.declared_type
+                    number = merged.number(key, None if key in merged else members.series(device, position))
+                    rank = origin, f"{device}.{measurement.name}"
+                    ranked[path][number] = min(rank, ranked[path].get(number, rank))
+                    numbers.append(number)
+                    if len(ranked[path]) > SUBSTITUTES_MAX:
+                        raise too_many_substitutes()
+                merged.add(set_number, path, position, numbers)
+    by_path = {
+        path: [(merged.series[number], "") for number in sorted(ranks, key=ranks.__getitem__)]
+        for path, ranks in zip(matched.paths, ranked, strict=True)
+    }
+
+    def find_under_each(path: str) -> Sequence[Named]:
+        complete = context.release < Release.V1_0 or fleet.matched.issuperset(patterns_of(path, query.from_))
+        return by_path[path] if complete else []
+
+    plan = plan_series(query, context, {}, by_path.__getitem__, find_under_each)
+    return Plan(plan.header, OverMergedSeries(plan.source, merged))
+
+
+def _labels(fleet: Fleet, levels: Sequence[int]) -> Int64Array:
+    """Return numbers that are equal for devices with the same depth and the same nodes at these levels."""
+    numbers: dict[object, int] = {}
+    labels = [np.zeros(0, np.int64)]
+    databases = {members.database for members in fleet.sets}
+    constant = len(split_path(databases.pop())) if len(databases) == 1 else 1  # levels that all devices share
+    varying = sorted({level for level in levels if level >= constant})
+    for first in interruptible(range(0, len(fleet), NAMES_AT_ONCE)):
+        devices = fleet.devices[first : first + NAMES_AT_ONCE]
+        text = "\n".join(devices) + "\n"
+        keys: Sequence[object]
+        if '"' in text:
+            keys = [(len(nodes), *_nodes_at(nodes, varying)) for nodes in map(split_path, devices)]
+        else:
+            codes = np.frombuffer(text.encode(), np.uint8)
+            signs = codes[np.flatnonzero((codes == ord(".")) | (codes == ord("\n")))]
+            depths = np.diff(np.flatnonzero(signs == ord("\n")), prepend=-1)
+            if not varying:
+                table = np.zeros(depths.max() + 1, np.int64)
+                for depth in np.flatnonzero(np.bincount(depths)).tolist():
+                    table[depth] = numbers.setdefault((depth,), len(numbers))
+                labels.append(table[depths])
+                continue
+            keys = list(zip(depths.tolist(), *(_column(text, level, depths) for level in varying), strict=True))
+        for key in dict.fromkeys(keys):
+            numbers.setdefault(key, len(numbers))
+        labels.append(np.fromiter(map(numbers.__getitem__, keys), np.int64, len(keys)))
+    return np.concatenate(labels)
+
+
+def _nodes_at(nodes: Sequence[str], levels: Sequence[int]) -> list[str]:
+    return [nodes[level] if level < len(nodes) else "" for level in levels]
+
+
+def _column(text: str, level: int, depths: Int64Array) -> list[str]:
+    """Return the node at this level of each line, which has no quotes; "" if the line is too short."""
+    if level >= depths.max():
+        return [""] * len(depths)
+    return re.findall(rf"(?:(?:[^.\n]*+\.){{{level}}}([^.\n]*+))?[^\n]*+\n", text)

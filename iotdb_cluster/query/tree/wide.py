@@ -1,0 +1,153 @@
+"""Plain aggregations with a column for each of very many series, computed by measurement set."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import numpy as np
+
+from iotdb_cluster.columns import Column, DataType, Int64Array, RowBatch
+from iotdb_cluster.interruption import interruptible
+from iotdb_cluster.query import partials
+from iotdb_cluster.query.aggregation import windows_per_run
+from iotdb_cluster.query.budget import Reservation
+from iotdb_cluster.query.device_sets import Fleet
+from iotdb_cluster.query.device_states import StateKind, dense, state_kind
+from iotdb_cluster.query.filters import EVER
+from iotdb_cluster.query.operators import Limit, Operator
+from iotdb_cluster.query.panes import Panes
+from iotdb_cluster.query.plan import Plan, QueryContext, in_memory
+from iotdb_cluster.query.requests import Steps
+from iotdb_cluster.query.tree.compiler import Compiler
+from iotdb_cluster.query.tree.device_plans import OF_TIMES
+from iotdb_cluster.query.tree.filling import filled
+from iotdb_cluster.query.tree.folds import finished, needs_of
+from iotdb_cluster.query.tree.levels import aggregate_calls, is_reducible
+from iotdb_cluster.query.tree.matching import Matched, shown_devices
+from iotdb_cluster.query.tree.merged_states import Member, Merging
+from iotdb_cluster.query.tree.plain import plain_of
+from iotdb_cluster.query.tree.planner import by_alias, check_columns, descending_by_time, header_of_kinds, rows_wanted
+from iotdb_cluster.query.tree.sources import times_of
+from iotdb_cluster.query.tree.values import Kind
+from iotdb_cluster.query.windows import WholeWindow, WindowRuns, Windows, windows_of
+from iotdb_cluster.releases import Release
+from iotdb_cluster.sql.statements import GroupByTime
+from iotdb_cluster.sql.tree.expressions import TimeOperand, paths_of
+from iotdb_cluster.sql.tree.names import shown_node
+from iotdb_cluster.sql.tree.statements import Query
+
+COLUMN_BYTES = 500  # the name, header entries and arrays of one column
+
+
+def is_plain_aggregation(query: Query) -> bool:
+    """Return whether each column is a reducible aggregation of one series, and rows are in order of time."""
+    plain = plain_of(query)
+    if plain is None or not plain.aggregation or query.levels or query.having is not None:
+        return False
+    ordered = all(isinstance(key.expression, TimeOperand) for key in query.order)
+    return ordered and is_reducible(query) and not any(call.attributes for call in aggregate_calls(query))
+
+
+class _Source:
+    """The columns of one aggregation of one measurement of a set: one for each of the devices at `positions`."""
+
+    def __init__(self, item: int, function: str, set_number: int, position: int, positions: Int64Array) -> None:
+        self.item, self.function, self.set_number, self.position = item, function, set_number, position
+        self.positions = positions
+
+
+def plan_wide(query: Query, context: QueryContext, matched: Matched) -> Plan:
+    """Plan a plain aggregation. Raises CallerError."""
+    fleet, later = matched.fleet, context.release >= Release.V1_0
+    sets, sources, endings, kinds = list(fleet.by_set()), [], [], []
+    calls = aggregate_calls(query)
+    for item, call in enumerate(calls):
+        (path,) = paths_of(call)
+        group = matched.paths.index(path)
+        for number, positions in interruptible(sets):
+            for position in dict(fleet.sets[number].matches).get(group, ()):
+                series = fleet.sets[number].series("root", position)
+                name = by_alias(series, path).removeprefix("root.")
+                (value,) = Compiler(lambda _: [(series, name)]).values(call)  # noqa: B023
+                sources.append(_Source(item, call.name.lower(), number, position, positions))
+                endings.append(f".{shown_node(name) if later else name})")
+                kinds.append(value.kind)
+    sizes = [len(source.positions) for source in sources]
+    stop = None if query.slimit is None else query.soffset + query.slimit
+    count = len(range(sum(sizes))[query.soffset : stop])
+    check_columns(count, context)
+    if not count:
+        return in_memory(header_of_kinds([], query.operation), None)
+    Reservation("the names of its columns", COLUMN_BYTES * count)  # until the query ends
+    owners = np.repeat(np.arange(len(sources)), sizes)
+    devices = np.concatenate([source.positions for source in sources])
+    items = np.array([source.item for source in sources])[owners]
+    chosen = np.lexsort((devices, fleet.origins[devices], items))[query.soffset : stop]
+    shown = [name.decode() for name in shown_devices(fleet.devices).tolist()] if later else fleet.devices
+    named: list[tuple[str, Kind]] = [
+        (f"{calls[sources[owner].item].name}({shown[device]}{endings[owner]}", kinds[owner])
+        for owner, device in zip(owners[chosen].tolist(), devices[chosen].tolist(), strict=True)
+    ]
+    header = header_of_kinds(named, query.operation, ignore_time=query.grouping is None)
+    chosen = chosen[np.unique(header.physical, return_index=True)[1]]  # a name that appears twice is sent once
+    held = [kinds[owner] for owner in owners[chosen].tolist()]
+    rows: Operator = WideRows(query, context, fleet, sources, chosen, [kind.type for kind in held])
+    rows = filled(rows, query.fill, held)
+    return Plan(header, Limit(rows, query.limit, query.offset))
+
+
+class WideRows(Operator):
+    """A row for each window. `chosen` numbers the result's columns among those of all sources, one after another."""
+
+    def __init__(
+        self,
+        query: Query,
+        context: QueryContext,
+        fleet: Fleet,
+        sources: Sequence[_Source],
+        chosen: Int64Array,
+        types: Sequence[DataType],
+    ) -> None:
+        self.types = tuple(types)
+        self._intervals = EVER if query.where is None else times_of(query.where)[0]
+        self._descending = descending_by_time(query)
+        windows: Windows = WholeWindow()
+        if isinstance(query.grouping, GroupByTime):
+            windows = windows_of(query.grouping, context.zone, context.precision)
+        size = windows_per_run(len(chosen))
+        self._runs = WindowRuns(windows, size, descending=self._descending, high=rows_wanted(query))
+        order = np.argsort(chosen)
+        self._target_of_column = np.argsort(order).tolist()
+        targets = np.full(sum(len(source.positions) for source in sources), -1)
+        targets[chosen[order]] = np.arange(len(chosen))  # those of one source are adjacent
+        groups, first = np.zeros(len(fleet), np.int64), 0
+        members: dict[int, list[Member]] = {}
+        self._ranges: list[tuple[str, StateKind, int]] = []  # function, kind and number of adjacent targets
+        for source in sources:
+            own, first = targets[first : first + len(source.positions)], first + len(source.positions)
+            if count := int(np.count_nonzero(own >= 0)):
+                groups[source.positions], needs = np.arange(len(own)), needs_of(source.function)
+                members.setdefault(source.set_number, []).append(Member(source.position, needs, own))
+                kind = state_kind(fleet.sets[source.set_number].measurements[source.position].type, needs)
+                self._ranges.append((source.function, kind, count))
+        self._merging = Merging(fleet, groups, members, any(source.function in OF_TIMES for source in sources))
+
+    def pull(self) -> Steps[RowBatch | None]:
+        if (run := self._runs.next()) is None:
+            return None
+        starts, ends, times = run
+        panes, windows = Panes(starts, ends), len(times)
+        answer = yield from self._merging.states(panes.starts, panes.ends, self._intervals)
+        columns: list[Column] = []
+        for function, kind, count in interruptible(self._ranges):
+            states = dense(answer.get(kind), kind, len(columns) * len(panes), count * len(panes))
+            cells = finished(function, panes.repeated(count).combine(states, partials.reduce_pieces))
+            if self._descending:
+                cells = cells[np.arange(len(cells)).reshape(count, windows)[:, ::-1].ravel()]
+            columns += [cells[first : first + windows] for first in range(0, len(cells), windows)]
+        times = np.ascontiguousarray(times[::-1]) if self._descending else times
+        return RowBatch(times, [columns[target] for target in self._target_of_column])
+
+    def close(self) -> Steps[None]:
+        self._runs.stop()
+        yield from ()

@@ -1,0 +1,98 @@
+"""Whole columns as the strings that Java's `toString` gives; `javatext` formats single values."""
+
+from __future__ import annotations
+
+import msgspec
+import numpy as np
+
+from iotdb_cluster.columns import Array, DataType, TextColumn, Values, concat_values, offsets_of
+from iotdb_cluster.schema.javatext import java_text
+
+_PLAIN_MIN, _PLAIN_MAX = 1e-3, 1e7  # Java writes numbers between them without an exponent
+
+
+def split_terminated(data: bytes, terminator: bytes) -> TextColumn:
+    """Split strings that each end with a one-byte terminator."""
+    ends = np.flatnonzero(np.frombuffer(data, np.uint8) == terminator[0])
+    offsets = np.zeros(len(ends) + 1, np.int64)
+    offsets[1:] = ends - np.arange(len(ends))
+    return TextColumn(offsets, data.translate(None, terminator))
+
+
+def java_column(values: Values, kind: DataType) -> TextColumn:
+    """Return `java_text` of each value."""
+    if isinstance(values, TextColumn):
+        return values
+    if not len(values):
+        return TextColumn.empty()
+    if values.dtype.kind != "f":
+        return _as_json(values)
+    numbers = printed_floats(values) if kind is DataType.FLOAT else values
+    sizes = np.abs(numbers)
+    plain = ((sizes >= _PLAIN_MIN) & (sizes < _PLAIN_MAX)) | (sizes == 0)
+    if plain.all():
+        return _as_json(numbers)
+    scientific = ~plain & np.isfinite(sizes) & (sizes >= np.finfo(values.dtype).smallest_normal)
+    rare = ~plain & ~scientific  # NaN, infinities and subnormal numbers
+    distinct, inverse = np.unique(values[rare], return_inverse=True)
+    texts = TextColumn.of([java_text(value, kind).encode() for value in distinct.tolist()])
+    parts = [_as_json(numbers[plain]), _scientific(numbers[scientific]), texts[inverse]]
+    order = np.concatenate([np.flatnonzero(chosen) for chosen in (plain, scientific, rare)])
+    joined = concat_values(parts)[np.argsort(order, kind="stable")]
+    return joined if isinstance(joined, TextColumn) else TextColumn.empty()
+
+
+def _as_json(values: Array) -> TextColumn:
+    """JSON has Java's integers and booleans, and the shortest digits of a double."""
+    if not len(values):
+        return TextColumn.empty()
+    return split_terminated(msgspec.json.encode(values.tolist())[1:-1] + b",", b",")
+
+
+def _scientific(numbers: Array) -> TextColumn:
+    """Write normal, finite numbers as d.dddEn."""
+    if not len(numbers):
+        return TextColumn.empty()
+    strings = np.strings
+    texts = np.array(msgspec.json.encode(np.abs(numbers).tolist())[1:-1].split(b","))
+    mantissas, _, exponents = strings.partition(texts, b"e")
+    whole, _, fractions = strings.partition(mantissas, b".")
+    padded = strings.add(whole, fractions)
+    digits = strings.lstrip(padded, b"0")
+    powers = strings.str_len(whole) - 1 - (strings.str_len(padded) - strings.str_len(digits))
+    written = strings.str_len(exponents) > 0
+    powers[written] += exponents[written].astype(np.int64)
+    tails = strings.ljust(strings.rstrip(strings.slice(digits, 1, None), b"0"), 1, b"0")
+    distinct, inverse = np.unique(powers, return_inverse=True)
+    suffixes = np.array([b"E%d" % power for power in distinct.tolist()])[inverse]
+    cells = np.where(numbers < 0, b"-", b"") + strings.slice(digits, 0, 1) + b"." + tails + suffixes
+    return TextColumn(offsets_of(strings.str_len(cells)), cells.tobytes().translate(None, b"\0"))
+
+
+def printed_floats(values: Array) -> Array:
+    """float64[n]: the numbers that are written with the digits of these floats: 0.1 for 0.1, not 0.10000000149.
+
+    A float has at least 6 and at most 9 decimal digits. A whole number below 2^53 divided by a power of ten up to 22
+    is the number nearest to its digits; what lies beyond takes the way of texts.
+    """
+    values = np.ascontiguousarray(values, np.float32)
+    with np.errstate(invalid="ignore"):  # signalling NaNs
+        wide = values.astype(np.float64)
+    found, size = wide.copy(), np.abs(wide)
+    # Below a power of two floats are closer together, so its shortest digits need not be the nearest ones.
+    near = np.isfinite(wide) & (size > 1e-13) & (size < 1e15)
+    near &= (values.view(np.uint32) & 0x7F_FFFF != 0) | ((size > 2.0**-8) & (size < 2.0**19))
+    exponent = np.floor(np.log10(size, where=near, out=np.zeros(len(wide)))).astype(np.int64)
+    left = np.flatnonzero(near)
+    for digits in (6, 7, 8, 9):
+        power = digits - 1 - exponent[left]
+        scale = np.power(10.0, np.abs(power))
+        whole = np.rint(np.where(power >= 0, wide[left] * scale, wide[left] / scale))
+        tried = np.where(power >= 0, whole / scale, whole * scale)
+        same = tried.astype(np.float32) == values[left]
+        found[left[same]] = tried[same]
+        left = left[~same]
+    far = np.isfinite(wide) & ~near & (size > 0)
+    if far.any():
+        found[far] = values[far].astype(np.str_).astype(np.float64)
+    return found

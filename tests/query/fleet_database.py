@@ -1,0 +1,153 @@
+"""An untidy fleet, held twice: in the dicts of the naive database, and in a real schema and store.
+
+Requests for single series are answered from the dicts, requests for many devices from the store and through the codec.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import numpy as np
+from msgspec import structs
+
+from iotdb_cluster.columns import Column, DataType, Encoding, Tablet, shape_of
+from iotdb_cluster.limits import INT64_MIN
+from iotdb_cluster.query import codec
+from iotdb_cluster.query import requests as ask
+from iotdb_cluster.query.device_pages import merge_scans, parts_by_database
+from iotdb_cluster.query.device_sets import DatabaseSets, fleet_of, select_sets
+from iotdb_cluster.query.device_states import merge_answers
+from iotdb_cluster.query.fragments import Unit
+from iotdb_cluster.query.tree.pushdown import aggregate_devices, scan_pages
+from iotdb_cluster.schema import EVERYTHING, Glob, SchemaTree, SeriesSpec, split_path
+from iotdb_cluster.storage import Store, UnitId
+from iotdb_cluster.world import RealFileSystem
+from tests.query.conftest import Naive
+
+INTERVAL, END = 100, 300  # three time partitions
+DATA_GROUPS = 2
+TTL_RULES = {"root.b.north.**": 120, "root.b.d11": 40}  # the lowest visible time
+TYPES = {
+    "a": DataType.DOUBLE,
+    "b": DataType.INT32,
+    "c": DataType.FLOAT,
+    "flag": DataType.BOOLEAN,
+    "note": DataType.TEXT,
+    "r": DataType.DOUBLE,  # rounded when read
+    "n": DataType.INT64,
+}
+MODELS = (("a", "b"), ("a", "c", "note"), ("a", "b", "flag", "r"), ("b", "n", "note", "flag"))
+
+
+def oldest(device: str) -> int:
+    if device.startswith("root.b.north."):
+        return TTL_RULES["root.b.north.**"]
+    return TTL_RULES.get(device, INT64_MIN)
+
+
+def _value(random: Random, kind: DataType) -> Any:
+    if kind is DataType.TEXT:
+        return random.choice([b"", b"on", b"off", "später".encode()])
+    if kind is DataType.BOOLEAN:
+        return random.random() < 0.6
+    return random.randint(-9, 9) if kind in (DataType.INT32, DataType.INT64) else round(random.uniform(-9, 9), 3)
+
+
+class FleetDatabase(Naive):
+    def __init__(self, directory: Path, seed: int, devices: int) -> None:
+        super().__init__(interval=INTERVAL, batch_rows=1_000)
+        random = Random(seed)
+        self.trees = {path: SchemaTree(path) for path in ("root.a", "root.b")}
+        self.groups = dict.fromkeys(self.trees)
+        self.store = Store.open(RealFileSystem(), str(directory))
+        for database in (1, 2):
+            for partition in range(END // INTERVAL):
+                self.store.open_unit(UnitId(database, partition), (1, 0))
+        for number in range(devices):
+            place = random.choice(["", "", "north.", "south.x."])
+            name = random.choice([f"d{number}"] * 6 + [f"d-{number}", f"{number}"]) if number != 11 else "d11"
+            device = "root.b.d11" if number == 11 else f"root.{random.choice('aab')}.{place}{name}"
+            self._add_device(random, device, random.choice([0, 1, 3, 8, 8, 8, 20, 20]) if number != 5 else 250)
+        self._write(flushed=True)
+        self._write(flushed=False)
+
+    def _add_device(self, random: Random, device: str, rows: int) -> None:
+        times = random.sample(range(0, END, 1 if rows > 20 else 5), rows)
+        for name in random.choice(MODELS):
+            path, encoding = f"{device}.{name}", Encoding.RLE if name == "r" else Encoding.PLAIN
+            tags = (("site", random.choice("xyz")),) if random.random() < 0.8 else ()
+            alias = "alpha" if name == "a" and random.random() < 0.3 else None
+            self.create(path, TYPES[name], encoding, visible_from=oldest(device), tags=tags, alias=alias)
+            self.trees[device[:6]].create_series(SeriesSpec(path, TYPES[name], encoding, alias=alias, tags=dict(tags)))
+            for time in times:
+                if random.random() < 0.8:
+                    self.put(path, time, _value(random, TYPES[name]))
+
+    def _write(self, *, flushed: bool) -> None:
+        """Write two thirds of the points into files, and the others, which lie between them, into memtables."""
+        blocks: dict[UnitId, list[Tablet]] = {}
+        for path, points in self.points.items():
+            series = self.series[path]
+            for partition in range(END // INTERVAL):
+                times = [time for time in points if time // INTERVAL == partition and bool(time % 3) == flushed]
+                if times:
+                    column = Column.of(series.type, [points[time] for time in times])
+                    shape = shape_of((series.measurement,), (series.type,))
+                    tablet = Tablet(series.device, shape, np.array(times), [column])
+                    blocks.setdefault(UnitId(series.storage_group_id, partition), []).append(tablet)
+        for unit, tablets in blocks.items():
+            self.store.write(unit, 1, 1 if flushed else 2, tablets)
+        for job in self.store.seal() if flushed else ():
+            job.run()
+            job.finish()
+
+    def visible(self, path: str) -> dict[int, Any]:
+        lowest = self.series[path].visible_from
+        return {time: value for time, value in sorted(self.points.get(path, {}).items()) if time >= lowest}
+
+    def match(self, pattern: str) -> list[ask.SeriesInfo]:
+        glob = Glob.parse(pattern)
+        return [
+            series
+            for path, series in sorted(self.series.items())
+            if glob.matches(split_path(path))
+            or (series.alias == glob.nodes[-1] and glob.matches((*split_path(series.device), series.alias)))
+        ]
+
+    def on_MatchSets(self, request: ask.MatchSets) -> Any:  # noqa: N802
+        return fleet_of(
+            [
+                DatabaseSets(path, number, select_sets(tree, request.groups, EVERYTHING, 2), oldest, list(TTL_RULES))
+                for number, (path, tree) in enumerate(self.trees.items(), 1)
+            ]
+        )
+
+    @contextmanager
+    def stored_units(self, database: int, partitions: range) -> Iterator[list[Unit]]:
+        with ExitStack() as pins:
+            units = []
+            for partition in partitions:
+                reader = self.store.reader(UnitId(database, partition))
+                pins.callback(reader.close)
+                units.append(Unit(reader, partition * INTERVAL, (partition + 1) * INTERVAL - 1))
+            yield units
+
+    def _at_data_groups(self, request: Any, execute: Any) -> list[tuple[list[int], Any]]:
+        answers = []
+        for database, indexes in parts_by_database(request.parts).items():
+            own = structs.replace(request, parts=tuple(request.parts[index] for index in indexes))
+            for group in range(DATA_GROUPS):
+                with self.stored_units(database, range(group, END // INTERVAL, DATA_GROUPS)) as units:
+                    answer = execute(units, codec.decode_request(codec.encode_request(own)))
+                    answers.append((indexes, codec.decode_answer(own, codec.encode_answer(own, answer))))
+        return answers
+
+    def on_ScanDevices(self, request: ask.ScanDevices) -> Any:  # noqa: N802
+        return merge_scans(request, self._at_data_groups(request, scan_pages))
+
+    def on_AggregateDevices(self, request: ask.AggregateDevices) -> Any:  # noqa: N802
+        return merge_answers([answer for _, answer in self._at_data_groups(request, aggregate_devices)])
