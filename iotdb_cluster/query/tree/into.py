@@ -15,7 +15,7 @@ from iotdb_cluster.limits import SCAN_BATCH_ROWS
 from iotdb_cluster.outcomes import Outcome, outcome_of
 from iotdb_cluster.query.plan import Plan, QueryContext, header_of, in_memory
 from iotdb_cluster.query.requests import MatchSeries, Steps, Write
-from iotdb_cluster.query.tree.compiler import Compiler
+from iotdb_cluster.query.tree.compiler import SUBSTITUTES_MAX, Compiler
 from iotdb_cluster.query.tree.devices import parts_of
 from iotdb_cluster.query.tree.matching import match_sets
 from iotdb_cluster.query.tree.planner import ResultColumn, columns_of, finder, match_all
@@ -72,7 +72,7 @@ def prepare_into(query: Query, context: QueryContext, prepare: Prepare) -> Steps
     elif query.by_device:
         routes = yield from _copied_by_device(plain, query.into, plan, context, sink)
     else:
-        known = yield from match_all(plain)
+        known = yield from match_all(plain, SUBSTITUTES_MAX + 1)
         columns = columns_of(plain, Compiler(finder(known, query.from_, quoted=True), precision=context.precision))
         routes = _routes(query.into, columns, plan.header.physical)
         yield from _check_types(routes)
