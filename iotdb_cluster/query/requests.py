@@ -211,6 +211,7 @@ class SelectNodes:
     """-> list[tuple[str, str]]: paths with what they are: TIMESERIES, DEVICE, INTERNAL, DATABASE or SG INTERNAL."""
 
     pattern: str
+    limit: int | None = None
 
 
 @dataclass(frozen=True, slots=True)

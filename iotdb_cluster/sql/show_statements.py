@@ -42,7 +42,9 @@ class ShowStorageGroups(_ShowBelow, frozen=True):
     details: bool = False
 
 
-class ShowChildPaths(_ShowBelow, frozen=True): ...
+class ShowChildPaths(_ShowBelow, frozen=True):
+    limit: int | None = None
+    offset: int = 0
 
 
 class ShowChildNodes(_ShowBelow, frozen=True): ...

@@ -98,8 +98,8 @@ class ShowRules:
     def show_devices(self, *parts: Any) -> show.ShowDevices:
         return show.ShowDevices(**_below(parts))
 
-    def show_child_paths(self, path: str = ANYWHERE) -> show.ShowChildPaths:
-        return show.ShowChildPaths(path)
+    def show_child_paths(self, *parts: Any) -> show.ShowChildPaths:
+        return show.ShowChildPaths(**_below(parts))
 
     def show_child_nodes(self, path: str = ANYWHERE) -> show.ShowChildNodes:
         return show.ShowChildNodes(path)
