@@ -11,12 +11,12 @@ the client's bytes. Arrays that leave storage are native and contiguous.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import IntEnum
 from functools import cached_property, lru_cache
 from itertools import accumulate, pairwise
 from operator import itemgetter
-from typing import Any, TypeAlias, overload
+from typing import Any, TypeAlias, TypeVar, overload
 
 import numpy as np
 import numpy.typing as npt
@@ -25,6 +25,7 @@ Array: TypeAlias = npt.NDArray[Any]
 Int64Array: TypeAlias = npt.NDArray[np.int64]
 Int32Array: TypeAlias = npt.NDArray[np.int32]
 BoolArray: TypeAlias = npt.NDArray[np.bool_]
+T = TypeVar("T")
 TypeBytes: TypeAlias = Callable[[bytes | bytearray | memoryview], Any]
 
 
@@ -462,6 +463,35 @@ class Devices:
 
     names: Sequence[str]
     index: Int32Array | None = None
+    _joined: bytes | None = field(default=None, init=False, compare=False, repr=False)
+
+    @property
+    def joined(self) -> bytes:
+        """The names in UTF-8, separated by zero bytes."""
+        if self._joined is None:
+            self._joined = "\0".join(self.names).encode()
+        return self._joined
+
+    def take(self, rows: slice | Array) -> Devices:
+        """Return the devices of these rows (a slice or row numbers)."""
+        if self.index is None:
+            return Devices(self.names[rows] if isinstance(rows, slice) else pick(self.names, rows))
+        used, index = np.unique(self.index[rows], return_inverse=True)
+        return Devices(pick(self.names, used), index.astype(np.int32))
+
+
+def pick(items: Sequence[T], indexes: Array) -> Sequence[T]:
+    """Return the items at these indexes."""
+    return itemgetter(*indexes.tolist())(items) if len(indexes) > 1 else [items[index] for index in indexes.tolist()]
+
+
+def factorize(keys: Sequence[T]) -> tuple[list[T], Int64Array]:
+    """Return the distinct keys in order of first occurrence, and for each key its index among them."""
+    distinct = list(dict.fromkeys(keys))
+    if len(distinct) == len(keys):
+        return distinct, np.arange(len(keys))
+    numbers = dict(zip(distinct, range(len(distinct)), strict=True))
+    return distinct, np.fromiter(map(numbers.__getitem__, keys), np.int64, len(keys))
 
 
 @dataclass(slots=True)
@@ -469,12 +499,17 @@ class Tablet:
     """Rows column by column, in any order; of two rows with the same device and time the later one wins.
 
     `times: int64[n]` and `columns[i].values[n]` may be big-endian views on received bytes.
+
+    `named: int16[columns, n]` is set if the rows were sent with different measurement lists: the position of each
+    column in the row's own list, or -1 if the row did not name it. Such a cell is null and creates no series. Only the
+    coordinator uses it; it is not logged.
     """
 
     device: str | Devices
     shape: Shape
     times: Int64Array
     columns: list[Column]
+    named: Array | None = None
 
     def __len__(self) -> int:
         return len(self.times)
@@ -499,6 +534,34 @@ class Rows:
 
 
 Block: TypeAlias = Tablet | Rows
+
+
+def take_rows(block: Block, rows: slice | Array) -> Block:
+    """Return a block with these rows: a view for a contiguous slice, a copy for row numbers."""
+    device = block.device if isinstance(block.device, str) else block.device.take(rows)
+    if isinstance(block, Tablet):
+        named = None if block.named is None else block.named[:, rows]
+        return Tablet(device, block.shape, block.times[rows], [column[rows] for column in block.columns], named)
+    width = block.shape.row_bytes
+    if isinstance(rows, slice):
+        start, stop, _ = rows.indices(len(block))
+        return Rows(device, block.shape, memoryview(block.packed)[start * width : stop * width])
+    return Rows(device, block.shape, np.frombuffer(block.packed, f"V{width}")[rows].tobytes())
+
+
+def only_device(block: Block) -> str:
+    """Return the device of a block that is known to have just one."""
+    if not isinstance(block.device, str):
+        raise TypeError("the block has several devices")
+    return block.device
+
+
+def device_numbers(block: Block) -> tuple[list[str], Int64Array]:
+    """Return the distinct devices of a block, and for each row the index of its device among them."""
+    if isinstance(block.device, str):
+        return [block.device], np.zeros(len(block), np.int64)
+    names, numbers = factorize(block.device.names)
+    return names, numbers if block.device.index is None else numbers[block.device.index]
 
 
 def points_in(blocks: Sequence[Block]) -> int:

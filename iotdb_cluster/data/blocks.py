@@ -9,6 +9,10 @@ Big-endian, behind the entry's header:
       tablet:                u8 flags of each column, i64 times, and for each column its values (TEXT: u32 length of
                              each cell, then the texts) and, where it has nulls, a bitmap of its valid cells
 
+Block flag 4, since cluster level 5, marks a block of several devices. The length of the device's name is then 0, and in
+place of the name come u32 names, u32 bytes, and the names (UTF-8) separated by zero bytes. There is one name per row
+unless block flag 8 is set: then an i32 (little-endian) per row follows, the index of the row's name.
+
 Block flag 2 and column flag 1 mean that the times or values are little-endian: arrays keep the byte order in which they
 arrived. Column flag 2 means that a bitmap follows (first row: highest bit of the first byte).
 
@@ -20,6 +24,7 @@ from __future__ import annotations
 import struct
 import sys
 from collections.abc import Sequence
+from itertools import accumulate
 from typing import Any
 
 import numpy as np
@@ -29,6 +34,7 @@ from iotdb_cluster.columns import (
     BoolArray,
     Column,
     DataType,
+    Devices,
     Rows,
     Shape,
     Tablet,
@@ -45,7 +51,9 @@ _SHAPE = struct.Struct(">I")
 _COLUMNS = struct.Struct(">H")
 _BLOCK = struct.Struct(">BHHI")
 _HEADS_BYTES = _BLOCK.size + _SHAPE.size
-_PACKED, _TIMES_LITTLE = 1, 2
+_NAMES = struct.Struct(">II")
+_PACKED, _TIMES_LITTLE, _DEVICES, _INDEXED = 1, 2, 4, 8
+_ROWS_CHECKED_SINGLY_MAX = 16  # for more, one numpy comparison is faster
 _LITTLE, _BITMAP = 1, 2
 _TIME_WIRE = np.dtype(">i8")
 _TIME_LITTLE = np.dtype("<i8")
@@ -57,7 +65,7 @@ _LITTLES: dict[DataType, np.dtype[Any]] = {kind: np.dtype(dtype.str.replace(">",
 class _Form:
     """A shape, with everything that decoding derives from it."""
 
-    __slots__ = ("codes", "columns", "has_boolean", "has_text", "pick", "row_bytes", "shape")
+    __slots__ = ("codes", "columns", "has_boolean", "has_text", "heads", "pick", "row_bytes", "shape")
 
     def __init__(self, shape: Shape) -> None:
         self.shape = shape
@@ -65,6 +73,7 @@ class _Form:
         self.has_boolean = DataType.BOOLEAN in shape.types
         self.columns = [(kind, _WIRE.get(kind), _LITTLES.get(kind), kind.width) for kind in shape.types]
         self.row_bytes = 0 if self.has_text else shape.row_bytes
+        self.heads = list(accumulate([1 + kind.width for kind in shape.types[:-1]], initial=8))  # of the type bytes
         self.pick, self.codes = type_bytes(shape.types, [kind.width for kind in shape.types], 8)
 
 
@@ -130,15 +139,20 @@ def encode_blocks(blocks: Sequence[Block], parts: list[Any]) -> None:
         if number is None:
             number = numbers[id(shape)] = len(shapes)
             shapes.append(_shape_text(shape))
-        device = block.device.encode()
+        if isinstance(block.device, str):
+            device = block.device.encode()
+            flags, length = 0, len(device)
+        else:
+            device = _encode_devices(block.device, len(block))
+            flags, length = _DEVICES if block.device.index is None else _DEVICES | _INDEXED, 0
         if isinstance(block, Rows):
             rows = len(block)
             check(rows, "an insert has a block without rows")
-            body.append(_BLOCK.pack(_PACKED, len(device), number, rows))
-            body.append(device)
-            body.append(block.packed)
+            body += _BLOCK.pack(flags | _PACKED, length, number, rows), device, block.packed
         else:
-            _encode_tablet(block, device, number, body)
+            flags |= _TIMES_LITTLE if _is_little(block.times.dtype) else 0
+            body += _BLOCK.pack(flags, length, number, len(block.times)), device
+            _encode_tablet(block, body)
     check(len(shapes) < 65_536, "an insert has %d shapes", len(shapes))
     parts.append(_COUNTS.pack(len(shapes), len(blocks)))
     for text in shapes:
@@ -147,7 +161,14 @@ def encode_blocks(blocks: Sequence[Block], parts: list[Any]) -> None:
     parts.extend(body)
 
 
-def _encode_tablet(block: Tablet, device: bytes, number: int, body: list[Any]) -> None:
+def _encode_devices(devices: Devices, rows: int) -> bytes:
+    count, joined, index = len(devices.names), devices.joined, devices.index
+    check(joined.count(0) == count - 1, "a device name in an insert has a zero byte")
+    check(rows == (count if index is None else len(index)), "a block of %d rows has %d device names", rows, count)
+    return _NAMES.pack(count, len(joined)) + joined + (b"" if index is None else index.astype("<i4").tobytes())
+
+
+def _encode_tablet(block: Tablet, body: list[Any]) -> None:
     rows = len(block.times)
     check(rows, "an insert has a block without rows")
     flags = bytearray(len(block.columns))
@@ -165,12 +186,8 @@ def _encode_tablet(block: Tablet, device: bytes, number: int, body: list[Any]) -
         if column.valid is not None:
             flags[at] |= _BITMAP
             values.append(np.packbits(column.valid))
-    times = np.ascontiguousarray(block.times)
-    form = _TIMES_LITTLE if _is_little(times.dtype) else 0
-    body.append(_BLOCK.pack(form, len(device), number, rows))
-    body.append(device)
     body.append(flags)
-    body.append(times)
+    body.append(np.ascontiguousarray(block.times))
     body.extend(values)
 
 
@@ -181,12 +198,15 @@ def _is_little(dtype: np.dtype[Any]) -> bool:
 
 def block_overhead(block: Block) -> int:
     """The encoded size of a block without its rows, including the text of its shape."""
-    return _HEADS_BYTES + 4 * len(block.device) + block.shape.entry_bytes
+    device = block.device
+    return _HEADS_BYTES + (4 * len(device) if isinstance(device, str) else _NAMES.size) + block.shape.entry_bytes
 
 
 def encoded_bytes(block: Block) -> int:
     """A close upper bound of the block's size in an entry."""
     size = block_overhead(block)
+    if isinstance(block.device, Devices):
+        size += len(block.device.joined) + (0 if block.device.index is None else 4 * len(block))
     if isinstance(block, Rows):
         return size + len(block.packed)
     rows = len(block.times)
@@ -223,11 +243,15 @@ def decode_blocks(payload: bytes, at: int, strict: bool) -> list[Block]:
         for _ in range(block_count):
             flags, device_length, number, rows = _BLOCK.unpack_from(payload, at)
             at += _BLOCK.size
-            device = payload[at : at + device_length].decode()
-            at += device_length
             form = forms[number]
-            if flags > 3 or not rows:
+            if not rows or (flags > 3 and (flags > 15 or not flags & _DEVICES or device_length)):
                 raise CorruptData(f"an insert has a block of {rows} rows with flags {flags}")
+            device: str | Devices
+            if flags & _DEVICES:
+                device, at = _decode_devices(payload, at, rows, flags, strict)
+            else:
+                device = payload[at : at + device_length].decode()
+                at += device_length
             if flags & _PACKED:
                 if form.has_text:
                     raise CorruptData("an insert has packed rows with a text")
@@ -251,8 +275,28 @@ def decode_blocks(payload: bytes, at: int, strict: bool) -> list[Block]:
     return blocks
 
 
+def _decode_devices(payload: bytes, at: int, rows: int, flags: int, strict: bool) -> tuple[Devices, int]:
+    count, size = _NAMES.unpack_from(payload, at)
+    start = at + _NAMES.size
+    at = start + size
+    end = at + (4 * rows if flags & _INDEXED else 0)
+    if end > len(payload):
+        raise CorruptData(f"an insert is cut within {count} device names")
+    names = payload[start:at].decode().split("\0")
+    if len(names) != count or (strict and not all(names)):
+        raise CorruptData(f"a block should have {count} device names, none of them empty, and has {len(names)}")
+    if not flags & _INDEXED:
+        if count != rows:
+            raise CorruptData(f"a block of {rows} rows has {count} device names")
+        return Devices(names), end
+    index = np.frombuffer(payload, "<i4", rows, at).astype(np.int32)
+    if index.min() < 0 or index.max() >= count or (strict and not np.bincount(index, minlength=count).all()):
+        raise CorruptData(f"the rows of a block do not refer to exactly its {count} device names")
+    return Devices(names, index), end
+
+
 def _decode_tablet(
-    payload: bytes, at: int, device: str, form: _Form, rows: int, block_flags: int
+    payload: bytes, at: int, device: str | Devices, form: _Form, rows: int, block_flags: int
 ) -> tuple[Tablet, int]:
     count = len(form.columns)
     flags = payload[at : at + count]
@@ -299,9 +343,13 @@ def _decode_text(payload: bytes, at: int, rows: int) -> tuple[TextColumn, int]:
 def _check_rows(form: _Form, block: Rows) -> None:
     """CorruptData if the type bytes of a packed row differ from its columns' types, or a boolean is neither 0 nor 1."""
     view, width, pick, codes = memoryview(block.packed), form.row_bytes, form.pick, form.codes
-    for at in range(0, len(view), width):
-        if pick(view[at : at + width]) != codes:
-            raise CorruptData(f"a packed row of {block.device} has other types than its columns")
+    if len(view) <= _ROWS_CHECKED_SINGLY_MAX * width:
+        valid = all(pick(view[at : at + width]) == codes for at in range(0, len(view), width))
+    else:
+        valid = bool((np.frombuffer(view, np.uint8).reshape(-1, width)[:, form.heads] == form.shape.types).all())
+    if not valid:
+        device = block.device if isinstance(block.device, str) else "a block of several devices"
+        raise CorruptData(f"a packed row of {device} has other types than its columns")
     if form.has_boolean:
         _check_cells(block.to_tablet())
 

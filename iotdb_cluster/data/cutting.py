@@ -7,12 +7,26 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from itertools import accumulate, chain, pairwise
 from typing import TypeAlias
 
 import numpy as np
 
-from iotdb_cluster.columns import Block, BoolArray, Int64Array, Rows, Tablet, TextColumn
+from iotdb_cluster.columns import (
+    Block,
+    BoolArray,
+    Int64Array,
+    Rows,
+    Shape,
+    Tablet,
+    TextColumn,
+    client_shape,
+    device_numbers,
+    factorize,
+    offsets_of,
+    take_rows,
+)
 from iotdb_cluster.data.blocks import block_overhead, encoded_bytes
 from iotdb_cluster.data.entries import HEADER_BYTES
 from iotdb_cluster.errors import CallerError, Status
@@ -62,23 +76,45 @@ def span_of(block: Block) -> tuple[int, int]:
 
 
 def _take(piece: Piece, where: Int64Array | slice) -> Piece:
-    block = piece.block
-    taken: Block
-    if isinstance(block, Rows):
-        if isinstance(where, slice):
-            width = block.shape.row_bytes
-            start, stop, _ = where.indices(len(block))
-            taken = Rows(block.device, block.shape, memoryview(block.packed)[start * width : stop * width])
-        else:
-            row = np.dtype((np.void, block.shape.row_bytes))  # raw bytes: type bytes are no fields of the dtype
-            taken = Rows(block.device, block.shape, np.frombuffer(block.packed, row)[where].tobytes())
-    else:
-        taken = Tablet(block.device, block.shape, block.times[where], [column[where] for column in block.columns])
-    if piece.rows is None:
-        if isinstance(where, slice):
-            where = np.arange(*where.indices(len(block)), dtype=np.int64)
-        return Piece(taken, piece.origin, where)
-    return Piece(taken, piece.origin, piece.rows[where])
+    block = take_rows(piece.block, where)
+    if piece.rows is not None:
+        return Piece(block, piece.origin, piece.rows[where])
+    if isinstance(where, slice):
+        where = np.arange(*where.indices(len(piece.block)), dtype=np.int64)
+    return Piece(block, piece.origin, where)
+
+
+# --- by device --------------------------------------------------------------------------------------------------------
+
+
+def split_by_device(piece: Piece) -> list[Piece]:
+    """Split a piece into blocks of one device, the only form that nodes below cluster level 5 can read."""
+    if isinstance(piece.block.device, str):
+        return [piece]
+    names, numbers = device_numbers(piece.block)
+    ordered = _take(Piece(replace(piece.block, device=""), piece.origin, piece.rows), numbers.argsort(kind="stable"))
+    pieces = []
+    for name, (start, stop) in zip(names, pairwise(offsets_of(np.bincount(numbers)).tolist()), strict=True):
+        own = _take(ordered, slice(start, stop))
+        own.block.device = name
+        if isinstance(own.block, Tablet) and own.block.named is not None:
+            own.block = take_columns(own.block, np.flatnonzero(own.block.named.max(axis=1) >= 0).tolist())
+        pieces.append(own)
+    return pieces
+
+
+def take_columns(block: Block, columns: Sequence[int]) -> Tablet:
+    """Return a tablet with these columns of a block."""
+    tablet = block.to_tablet() if isinstance(block, Rows) else block
+    named = None if tablet.named is None else tablet.named[list(columns)]
+    values = [tablet.columns[index] for index in columns]
+    return Tablet(tablet.device, shape_with(tablet.shape, columns), tablet.times, values, named)
+
+
+def shape_with(shape: Shape, columns: Sequence[int]) -> Shape:
+    """Return the shape of these columns of a shape."""
+    names, types = shape.measurements, shape.client_types
+    return client_shape(tuple([names[index] for index in columns]), tuple([types[index] for index in columns]))
 
 
 # --- by time partition ------------------------------------------------------------------------------------------------
@@ -118,41 +154,56 @@ def deduplicate(pieces: Sequence[Piece]) -> list[Piece]:
 
     `pieces`, and the rows in each, must be in the call's order.
     """
-    by_device: dict[str, list[int]] = {}
-    for at, piece in enumerate(pieces):
-        by_device.setdefault(piece.block.device, []).append(at)
+    if not pieces:
+        return []
+    times = np.concatenate([times_of(piece.block) for piece in pieces], dtype=np.int64)
+    if (times[1:] > times[:-1]).all():
+        return list(pieces)
+    devices = _device_ids([piece.block for piece in pieces])
+    order = np.lexsort((times, devices))
+    times, devices = times[order], devices[order]
+    repeats = (times[1:] == times[:-1]) & (devices[1:] == devices[:-1])
+    if not repeats.any():
+        return list(pieces)
+    keys, repeated = np.empty(len(order), np.int64), np.zeros(len(order), np.bool_)
+    keys[order] = offsets_of(~repeats)
+    repeated[order[1:][repeats]] = repeated[order[:-1][repeats]] = True
+    starts = np.cumsum([0, *(len(piece.block) for piece in pieces)])
+    affected = np.unique(starts.searchsorted(np.flatnonzero(repeated), side="right") - 1).tolist()
+    own_keys = [keys[starts[index] : starts[index + 1]] for index in affected]
     result: list[Piece | None] = list(pieces)
-    for places in by_device.values():
-        times = [times_of(pieces[at].block) for at in places]
-        if len(places) == 1 and bool((times[0][1:] > times[0][:-1]).all()):
-            continue
-        together = np.concatenate(times).astype(np.int64)
-        if len(np.unique(together)) == len(together):
-            continue
-        for at, thinner in zip(places, _last_cells([pieces[at] for at in places], together), strict=True):
-            result[at] = thinner
+    for index, piece in zip(affected, _last_cells([pieces[index] for index in affected], own_keys), strict=True):
+        result[index] = piece
     return [piece for piece in result if piece is not None]
 
 
-def _last_cells(pieces: list[Piece], times: Int64Array) -> list[Piece | None]:
-    """The pieces of one device without cells that a later one with the same series and time replaces."""
+def _device_ids(blocks: Sequence[Block]) -> Int64Array:
+    """Number the devices of all blocks together; return the number of each row."""
+    numbered = list(map(device_numbers, blocks))
+    _, ids = factorize(list(chain.from_iterable(names for names, _ in numbered)))
+    starts = accumulate([len(names) for names, _ in numbered], initial=0)
+    return np.concatenate([ids[start + numbers] for start, (_, numbers) in zip(starts, numbered, strict=False)])
+
+
+def _last_cells(pieces: list[Piece], keys: list[Int64Array]) -> list[Piece | None]:
+    """Drop the cells that a later one replaces. Rows with the same device and time have the same key."""
     tablets = [piece.block.to_tablet() if isinstance(piece.block, Rows) else piece.block for piece in pieces]
-    starts = np.cumsum([0, *(len(tablet) for tablet in tablets)])
     holders: dict[str, list[tuple[int, int]]] = {}
-    for at, tablet in enumerate(tablets):
+    for index, tablet in enumerate(tablets):
         for column, name in enumerate(tablet.shape.measurements):
-            holders.setdefault(name, []).append((at, column))
-    masks: list[list[BoolArray]] = [[column.mask().copy() for column in tablet.columns] for tablet in tablets]
-    for places in holders.values():
-        valid = np.zeros(len(times), np.bool_)
-        for at, column in places:
-            valid[starts[at] : starts[at + 1]] = masks[at][column]
-        where = np.flatnonzero(valid)
-        order = where[np.argsort(times[where], kind="stable")]
-        ordered = times[order]
+            holders.setdefault(name, []).append((index, column))
+    masks: list[list[BoolArray]] = [[column.mask() for column in tablet.columns] for tablet in tablets]
+    for columns in holders.values():
+        valid = np.concatenate([masks[index][column] for index, column in columns])
+        cell_keys = np.concatenate([keys[index] for index, _ in columns])
+        filled = np.flatnonzero(valid)
+        order = filled[np.argsort(cell_keys[filled], kind="stable")]
+        ordered = cell_keys[order]
         valid[order[:-1][ordered[1:] == ordered[:-1]]] = False
-        for at, column in places:
-            masks[at][column] = valid[starts[at] : starts[at + 1]]
+        start = 0
+        for index, column in columns:
+            masks[index][column] = valid[start : start + len(keys[index])]
+            start += len(keys[index])
     return [_masked(piece, tablet, mask) for piece, tablet, mask in zip(pieces, tablets, masks, strict=True)]
 
 
@@ -163,7 +214,7 @@ def _masked(piece: Piece, tablet: Tablet, masks: list[BoolArray]) -> Piece | Non
     columns = []
     for column, mask in zip(tablet.columns, masks, strict=True):
         columns.append(type(column)(column.type, column.values, None if bool(mask.all()) else mask))
-    thinner = Piece(Tablet(tablet.device, tablet.shape, tablet.times, columns), piece.origin, piece.rows)
+    thinner = Piece(replace(tablet, columns=columns), piece.origin, piece.rows)
     alive = table.any(axis=0)
     if bool(alive.all()):
         return thinner
@@ -205,18 +256,28 @@ def _small(pieces: Iterable[Piece], bytes_max: int) -> Iterable[Piece]:
             yield piece
             continue
         fixed = block_overhead(piece.block)
-        ends = np.cumsum(_row_bytes(piece.block))
+        ends = np.cumsum(_row_bytes(piece.block) + _name_bytes(piece.block))
         start = 0
         while start < len(ends):
             before = int(ends[start - 1]) if start else 0
             stop = int(np.searchsorted(ends, before + bytes_max - fixed, side="right"))
             if stop == start:
+                (device,), _ = device_numbers(take_rows(piece.block, slice(start, start + 1)))
                 raise CallerError(
                     Status.WRITE_PROCESS_REJECT,
-                    f"a row of {piece.block.device} takes {int(ends[start]) - before} bytes, the limit is {bytes_max}",
+                    f"a row of {device} takes {int(ends[start]) - before} bytes, the limit is {bytes_max}",
                 )
             yield _take(piece, slice(start, stop))
             start = stop
+
+
+def _name_bytes(block: Block) -> Int64Array | int:
+    """Return an upper bound of the bytes that each row needs to name its device."""
+    if isinstance(block.device, str):
+        return 0
+    separators = np.flatnonzero(np.frombuffer(block.device.joined + b"\0", np.uint8) == 0)
+    sizes = np.diff(separators, prepend=-1)
+    return sizes if block.device.index is None else sizes[block.device.index] + 4
 
 
 def _row_bytes(block: Block) -> Int64Array:

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple, TypeAlias
 import mmh3
 import numpy as np
 
-from iotdb_cluster.columns import Array, BoolArray, Column, Int64Array, TextColumn
+from iotdb_cluster.columns import Array, BoolArray, Column, Int64Array, TextColumn, only_device
 from iotdb_cluster.files.ahead import ahead
 from iotdb_cluster.files.convert import Batch, Replaced, converted
 from iotdb_cluster.files.options import Unclear
@@ -167,7 +167,7 @@ class Overwrites:
     def _row_records(self, part: int, batch: Batch) -> Iterator[Array]:
         """Here `target` holds the number of values in the row."""
         for tablet, origin in zip(batch.tablets, batch.origins, strict=True):
-            yield self._records(tablet.device, tablet.times, part, origin.rows, len(origin.targets))
+            yield self._records(only_device(tablet), tablet.times, part, origin.rows, len(origin.targets))
 
     def _value_records(self, part: int, batch: Batch, is_shared: BoolArray) -> Iterator[Array]:
         for tablet, origin in zip(batch.tablets, batch.origins, strict=True):

@@ -239,8 +239,8 @@ class ClientHandler(Protocol):
     ) -> Redirect | None:
         """Write non-empty blocks in the client's order: for equal times, the last value wins.
 
-        A CallerError may have `parts`: one per row for TABLET, one per block for TABLETS, and for records one per row
-        of all blocks in sequence. Without parts the whole call has failed.
+        A CallerError may have `parts`: one per row of all blocks in sequence, except for TABLETS, where there is one
+        per tablet: a block of one device, or a name in `Devices.names`. Without parts the whole call has failed.
         """
         ...
 

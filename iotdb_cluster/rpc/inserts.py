@@ -7,13 +7,17 @@ decoded again. An invalid message raises `Malformed`; errors within the values o
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeAlias
+from typing import Any
 
 from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.limits import MIB, RPC_MEMO_BYTES_MAX
+from iotdb_cluster.limits import KIB, MIB, RPC_MEMO_BYTES_MAX
+from iotdb_cluster.rpc.batches import Records, Tablets, read_records, read_tablets
+from iotdb_cluster.rpc.caches import PrefixCache, Reader
 from iotdb_cluster.rpc.handler import InsertKind
+from iotdb_cluster.rpc.layouts import Layouts
+from iotdb_cluster.rpc.lists import ListReader
 from iotdb_cluster.rpc.packed_tablets import is_long, unpacked
-from iotdb_cluster.rpc.values import Insert, RecordReader, read_tablet
+from iotdb_cluster.rpc.values import Insert, RecordReader, add_tablet
 from iotdb_cluster.rpc.wire import (
     BINARY,
     BOOL,
@@ -32,84 +36,32 @@ from iotdb_cluster.rpc.wire import (
     guarded,
 )
 
-Reader: TypeAlias = Callable[[Buffer, int], tuple[Any, int]]
 _SECTION_BYTES_MAX = MIB // 16
-_BUCKET_MAX = 64
-
-
-class _Memo:
-    """A cache of decoded sections of frames: first bytes -> [(all bytes, decoded value)]."""
-
-    def __init__(self) -> None:
-        self._buckets: dict[tuple[int, bytes], list[tuple[bytes, Any]]] = {}
-        self._bytes = 0
-
-    def wrap(self, tag: int, probe: int, read: Reader) -> Reader:
-        """`read` with this cache in front; callers must not modify the values."""
-        buckets = self._buckets
-
-        def cached(frame: Buffer, at: int) -> tuple[Any, int]:
-            key = (tag, bytes(frame[at : at + probe]))
-            for section, value in buckets.get(key, ()):
-                if frame.startswith(section, at):
-                    return value, at + len(section)
-            value, stop = read(frame, at)
-            if stop - at <= _SECTION_BYTES_MAX:
-                self._keep(key, bytes(frame[at:stop]), value)
-            return value, stop
-
-        return cached
-
-    def _keep(self, key: tuple[int, bytes], section: bytes, value: Any) -> None:
-        cost = 12 * len(section) + 200  # a short text takes 60 bytes as an object
-        self._bytes += cost
-        if self._bytes > RPC_MEMO_BYTES_MAX:
-            self._buckets.clear()
-            self._bytes = cost
-        bucket = self._buckets.setdefault(key, [])
-        if len(bucket) >= _BUCKET_MAX:
-            del bucket[: _BUCKET_MAX // 2]
-        bucket.append((section, value))
+_DEVICE_LIST_BYTES_MAX = 4 * KIB  # longer lists rarely repeat, and are decoded in bulk at little cost per name
 
 
 class _Readers:
     """The field readers of one protocol by field number << 8 | type."""
 
-    def __init__(self, wire: Wire, memo: _Memo, tag: int) -> None:
-        probe = wire.probe_bytes
-        texts = memo.wrap(tag, probe, wire.texts)
-        codes = memo.wrap(tag + 1, probe, wire.i32s)
-
-        def read_names(frame: Buffer, at: int) -> tuple[tuple[str, ...], int]:
-            found, at = wire.texts(frame, at)
-            return tuple(found), at
-
-        names = memo.wrap(tag + 4, probe, read_names)
-
-        def lists(read: Reader) -> Reader:
-            def read_all(frame: Buffer, at: int) -> tuple[tuple[Any, ...], int]:
-                count, at = wire.sequence(frame, at, LIST)
-                found = []
-                for _ in range(count):
-                    value, at = read(frame, at)
-                    found.append(value)
-                return tuple(found), at
-
-            return read_all
-
-        name_lists = memo.wrap(tag + 2, 4 * probe, lists(names))
-        code_lists = memo.wrap(tag + 3, 4 * probe, lists(codes))
+    def __init__(self, wire: Wire) -> None:
+        probe, lists = wire.probe_bytes, ListReader(wire)
+        memo = PrefixCache(RPC_MEMO_BYTES_MAX // 4)
+        names = memo.wrap(0, probe, _SECTION_BYTES_MAX, wire.texts)
+        codes = memo.wrap(1, probe, _SECTION_BYTES_MAX, wire.i32s)
+        devices = memo.wrap(2, probe, _DEVICE_LIST_BYTES_MAX, lists.strings)
+        name_lists = lists.nested(STRING, names, RPC_MEMO_BYTES_MAX)
+        code_lists = lists.nested(I32, codes, RPC_MEMO_BYTES_MAX // 4)
         session = {1 << 8 | I64: wire.i64}
         one = {2 << 8 | STRING: wire.text, 3 << 8 | LIST: names, 4 << 8 | STRING: wire.blob}
-        many = {2 << 8 | LIST: texts, 3 << 8 | LIST: name_lists, 4 << 8 | LIST: wire.blobs}
+        many = {2 << 8 | LIST: devices, 3 << 8 | LIST: name_lists, 4 << 8 | LIST: lists.extents}
         self.record: dict[int, Reader] = {**session, **one, 5 << 8 | I64: wire.i64, **_flag(6)}
-        self.records: dict[int, Reader] = {**session, **many, 5 << 8 | LIST: wire.i64s, **_flag(6)}
+        self.records: dict[int, Reader] = {**session, **many, 5 << 8 | LIST: lists.i64s, **_flag(6)}
         self.of_one_device: dict[int, Reader] = {**self.records, 2 << 8 | STRING: wire.text}
         self.tablet: dict[int, Reader] = {**session, **one, 5 << 8 | STRING: wire.blob}
         self.tablet.update({6 << 8 | LIST: codes, 7 << 8 | I32: wire.i32, **_flag(8), **_flag(11)})
         self.tablet.update({12 << 8 | LIST: _bytes_of(wire), 13 << 8 | BYTE: lambda frame, at: (frame[at], at + 1)})
-        self.tablets: dict[int, Reader] = {**session, **many, 5 << 8 | LIST: wire.blobs}
-        self.tablets.update({6 << 8 | LIST: code_lists, 7 << 8 | LIST: wire.i32s, **_flag(8)})
+        self.tablets: dict[int, Reader] = {**session, **many, 5 << 8 | LIST: lists.extents}
+        self.tablets.update({6 << 8 | LIST: code_lists, 7 << 8 | LIST: lists.i32s, **_flag(8)})
 
 
 def _flag(number: int) -> dict[int, Reader]:
@@ -171,8 +123,8 @@ class InsertDecoder:
     """One per server. `decode` may run on any thread."""
 
     def __init__(self) -> None:
-        memo = _Memo()
-        self._readers = {BINARY: _Readers(BINARY, memo, 0), COMPACT: _Readers(COMPACT, memo, 10)}
+        self._readers = {BINARY: _Readers(BINARY), COMPACT: _Readers(COMPACT)}
+        self.layouts = Layouts()
         self.records = RecordReader()
 
     def decode(self, wire: Wire, name: str, frame: Buffer, at: int) -> Insert:
@@ -183,7 +135,7 @@ class InsertDecoder:
     def _record(self, wire: Wire, frame: Buffer, at: int) -> Insert:
         _, session, device, names, values, time, aligned = _fields(wire, self._readers[wire].record, frame, at, 5)
         insert = Insert(session, InsertKind.RECORD, 1, bool(aligned))
-        self.records.read(insert, frame, (device,), (names,), [values], [time])
+        self.records.add(insert, 0, device, names, frame[values[0] : values[1]], time)
         return insert
 
     def _many_records(self, wire: Wire, frame: Buffer, at: int) -> Insert:
@@ -201,7 +153,7 @@ class InsertDecoder:
         if error is not None:
             insert.errors[-1] = error
         else:
-            self.records.read(insert, frame, *lists)
+            read_records(insert, frame, Records(*lists), self.records, self.layouts)
         return insert
 
     def _tablet(self, wire: Wire, frame: Buffer, at: int) -> Insert:
@@ -209,7 +161,7 @@ class InsertDecoder:
         _, session, device, names, values, times, codes, size, aligned, _, _, packed, encodings, compressor = fields
         insert = Insert(session, InsertKind.TABLET, 1, bool(aligned))
         if not packed:
-            self._add_tablet(insert, 0, frame, device, names, codes, values, times, size)
+            add_tablet(insert, 0, frame, device, names, codes, values, times, size)
             return insert
 
         def unpack() -> None:
@@ -218,7 +170,7 @@ class InsertDecoder:
             except CallerError as error:
                 insert.errors[0] = error
                 return
-            self._add_tablet(insert, 0, plain[0], device, names, codes, *plain[1:], size, True)
+            add_tablet(insert, 0, plain[0], device, names, codes, *plain[1:], size, True)
 
         if is_long(frame, codes, values, times, size):
             insert.rest = unpack
@@ -228,25 +180,13 @@ class InsertDecoder:
 
     def _tablets(self, wire: Wire, frame: Buffer, at: int) -> Insert:
         _, session, *lists, aligned = _fields(wire, self._readers[wire].tablets, frame, at, 7)
-        devices, names, values, times, codes, sizes = lists
-        insert = Insert(session, InsertKind.TABLETS, len(devices), bool(aligned))
+        insert = Insert(session, InsertKind.TABLETS, len(lists[0]), bool(aligned))
         error = _length_mismatch(lists)
         if error is not None:
             insert.errors[-1] = error
-            return insert
-        for i, device in enumerate(devices):
-            self._add_tablet(insert, i, frame, device, names[i], codes[i], values[i], times[i], sizes[i])
+        else:
+            read_tablets(insert, frame, Tablets(*lists), self.layouts)
         return insert
-
-    def _add_tablet(self, insert: Insert, item: int, frame: Buffer, *parts: Any) -> None:
-        try:
-            tablet = read_tablet(frame, *parts)
-        except CallerError as error:
-            insert.errors[item] = error
-            return
-        if tablet is not None:
-            insert.blocks.append(tablet)
-            insert.block_items.append(item)
 
 
 _CALLS: dict[str, Callable[[InsertDecoder, Wire, Buffer, int], Insert]] = {

@@ -1,4 +1,4 @@
-"""Decodes the value buffers of inserts into columns: tablets become views on the frame, typed records stay encoded.
+"""Decodes the values of one tablet or record: a tablet becomes views on the frame, a typed record stays encoded.
 
 Invalid buffers raise `CallerError`, whatever the bytes are, and never another exception.
 """
@@ -6,8 +6,9 @@ Invalid buffers raise `CallerError`, whatever the bytes are, and never another e
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import lru_cache
 from itertools import accumulate, pairwise
 from typing import Any
 
@@ -19,6 +20,7 @@ from iotdb_cluster.columns import (
     ClientType,
     Column,
     DataType,
+    Devices,
     Rows,
     Shape,
     Tablet,
@@ -43,6 +45,7 @@ _LITTLE = {code: dtype.newbyteorder("<") for code, dtype in _WIRE.items()}
 _U32 = struct.Struct(">I").unpack_from
 _TIME = struct.Struct(">q").pack
 _LONG_TEXT = 64  # bytes
+_PLANS_PER_LIST_MAX = 8
 _BOOLEAN, _BLOB = int(ClientType.BOOLEAN), int(ClientType.BLOB)
 
 
@@ -54,8 +57,8 @@ def _refused(message: str) -> CallerError:
 class Insert:
     """A decoded insert call of `count` items (records or tablets).
 
-    Part i of `blocks` (a row for records, a block for tablets) is item `block_items[i]` of the client's call, `rows[i]`
-    is item `row_items[i]`. `errors` has the invalid items. Items that are in none of these have nothing to write.
+    Part i of `blocks` (see `ClientHandler.insert`) is item `block_items[i]` of the client's call, and `rows[i]` is item
+    `row_items[i]`. `errors` has the invalid items. Items that are in none of these have nothing to write.
     """
 
     session_id: int
@@ -75,7 +78,8 @@ class Insert:
 _shapes: dict[tuple[tuple[str, ...], tuple[int, ...]], Shape] = {}
 
 
-def _shape(measurements: tuple[str, ...], codes: tuple[int, ...]) -> Shape:
+def tablet_shape(measurements: tuple[str, ...], codes: tuple[int, ...]) -> Shape:
+    """Return the shape of these names and type codes. Raises CallerError if they are invalid."""
     shape = _shapes.get((measurements, codes))
     if shape is not None:
         return shape
@@ -115,7 +119,7 @@ def read_tablet(
         raise _refused(f"invalid tablet size: {size} rows, expected 1 to {TABLET_ROWS_MAX}")
     if times[1] - times[0] != 8 * size:
         raise _refused(f"the times of a tablet of {size} rows have {times[1] - times[0]} bytes, expected {8 * size}")
-    shape = _shape(measurements, codes)
+    shape = tablet_shape(measurements, codes)
     at, stop = values
     columns: list[Column] = []
     for kind, code in zip(shape.types, codes, strict=True):
@@ -140,6 +144,18 @@ def read_tablet(
     if at != stop:
         _read_nulls(frame, at, stop, size, columns)
     return Tablet(device, shape, np.frombuffer(frame, "<i8" if unpacked else ">i8", size, times[0]), columns)
+
+
+def add_tablet(insert: Insert, item: int, frame: Buffer, *parts: Any) -> None:
+    """Add the result of `read_tablet(frame, *parts)` to `insert`, as a block or an error."""
+    try:
+        tablet = read_tablet(frame, *parts)
+    except CallerError as error:
+        insert.errors[item] = error
+        return
+    if tablet is not None:
+        insert.blocks.append(tablet)
+        insert.block_items.append(item)
 
 
 def _unpacked_texts(frame: Buffer, at: int, size: int) -> tuple[TextColumn, int]:
@@ -212,124 +228,107 @@ def _read_nulls(frame: Buffer, at: int, stop: int, size: int, columns: list[Colu
 
 
 @dataclass(slots=True, frozen=True)
-class _Plan:
-    """The layout of records with these measurements and types: `pick` reads their type bytes, which equal `types`."""
+class Plan:
+    """The encoding of records without texts: `pick` reads their type bytes at `heads`, which equal `types`."""
 
     length: int
     pick: Callable[[Buffer], Any]
     types: Any
+    heads: tuple[int, ...]
     booleans: tuple[int, ...]
     shape: Shape
 
 
-def _plan(shape: Shape) -> _Plan:
+@lru_cache(maxsize=RPC_PLANS_MAX)
+def plan_of(shape: Shape) -> Plan:
+    """Return the encoding of records of a shape without texts."""
     widths = [kind.width for kind in shape.types]
     *heads, length = accumulate([1 + width for width in widths], initial=0)
     booleans = tuple(head + 1 for head, kind in zip(heads, shape.types, strict=True) if kind is DataType.BOOLEAN)
-    return _Plan(length, *type_bytes(shape.client_types, widths, 0), booleans, shape)
-
-
-class _Group:
-    """Consecutive records of one device and shape."""
-
-    __slots__ = ("device", "items", "records", "shape")
-
-    def __init__(self, device: str, shape: Shape) -> None:
-        self.device = device
-        self.shape = shape
-        self.records: list[Any] = []  # encoded rows, or (time, cells) if the shape has texts
-        self.items: list[int] = []
+    return Plan(length, *type_bytes(shape.client_types, widths, 0), tuple(heads), booleans, shape)
 
 
 class RecordReader:
-    """Decodes the value buffers of records; caches the layouts of records by their measurements."""
+    """Decodes single records, and explains what is wrong with invalid ones. Caches plans by measurement list."""
 
     def __init__(self) -> None:
-        self.plans: dict[tuple[str, ...], list[_Plan]] = {}
+        self.plans: dict[tuple[str, ...], list[Plan]] = {}
 
-    def read(
-        self,
-        insert: Insert,
-        frame: Buffer,
-        devices: list[str] | tuple[str, ...],
-        measurements: list[tuple[str, ...]] | tuple[tuple[str, ...], ...],
-        values: list[Extent],
-        times: list[int],
-    ) -> None:
-        """Add all records to `insert`, whose `count` is the length of each list."""
-        last: tuple[str, ...] | None = None
-        plans: Sequence[_Plan] = ()  # of records with these measurements
-        groups: list[_Group] = []
-        open_groups: dict[str, _Group] = {}  # each device's last group: only that one may grow, to keep the row order
-        for item, (device, names, (start, stop), time) in enumerate(
-            zip(devices, measurements, values, times, strict=True)
-        ):
-            cells = frame[start:stop]
-            shape: Shape
-            record: Any
-            if names is not last:
-                last, plans = names, self.plans.get(names, ())
-            for plan in plans:
-                if plan.length == stop - start and plan.pick(cells) == plan.types:
-                    shape = plan.shape
-                    if plan.booleans:
-                        cells = _mend_booleans(cells, plan.booleans)
-                    record = _TIME(time) + cells
-                    break
-            else:
-                try:
-                    slow = self._read_slowly(insert, item, device, names, cells, time)
-                except CallerError as error:
-                    insert.errors[item] = error
-                    continue
-                if slow is None:
-                    continue
-                shape, record = slow
-                last = None  # they have a plan by now
-            group = open_groups.get(device)
-            if group is None or group.shape is not shape:
-                group = open_groups[device] = _Group(device, shape)
-                groups.append(group)
-            group.records.append(record)
-            group.items.append(item)
-        for group in groups:
-            insert.blocks.append(_block(group))
-            insert.block_items.extend(group.items)
+    def plan(self, names: tuple[str, ...], cells: Buffer) -> Plan | None:
+        """Return the plan of a valid record that has only values of fixed width, otherwise None."""
+        for plan in self.plans.get(names, ()):
+            if plan.length == len(cells) and plan.pick(cells) == plan.types:
+                return plan
+        if not 0 < len(names) <= TABLET_COLUMNS_MAX:
+            return None
+        codes: list[int] = []
+        at = 0
+        while len(codes) < len(names) and at < len(cells) and cells[at] in _WIDTH:
+            codes.append(cells[at])
+            at += 1 + _WIDTH[cells[at]]
+        if len(codes) < len(names) or at != len(cells):
+            return None
+        if len(self.plans) >= RPC_PLANS_MAX:
+            self.plans.clear()
+        plan = plan_of(tablet_shape(names, tuple(codes)))
+        self.plans[names] = [plan, *self.plans.get(names, ())[: _PLANS_PER_LIST_MAX - 1]]
+        return plan
 
-    def _read_slowly(
-        self, insert: Insert, item: int, device: str, names: tuple[str, ...], cells: Buffer, time: int
-    ) -> tuple[Shape, Any] | None:
-        """(shape, record) of a record with texts or an unknown layout; None if it adds nothing to a block."""
+    def add(self, insert: Insert, item: int, device: str, names: tuple[str, ...], cells: Buffer, time: int) -> None:
+        """Add a record to `insert`: as a block, a text row or an error, or not at all if it has only nulls."""
+        try:
+            row = self._read(device, names, cells, time)
+        except CallerError as error:
+            insert.errors[item] = error
+            return
+        if isinstance(row, TextRow):
+            insert.rows.append(row)
+            insert.row_items.append(item)
+        elif row is not None:
+            insert.blocks.append(row)
+            insert.block_items.append(item)
+
+    def _read(self, device: str, names: tuple[str, ...], cells: Buffer, time: int) -> Block | TextRow | None:
+        plan = self.plan(names, cells)
+        if plan is not None:
+            if plan.booleans:
+                cells = _normalize_booleans(cells, plan.booleans)
+            return packed_block(device, plan.shape, _TIME(time) + cells)
         if not names:
             raise CallerError(Status.QUERY_PROCESS_ERROR, NOTHING_NAMED)
         if len(names) > TABLET_COLUMNS_MAX:
             raise _refused(f"a record of {len(names)} measurements exceeds the limit of {TABLET_COLUMNS_MAX}")
         codes, extents = _walk(names, cells)
         if NULL in codes:
-            there = [i for i, code in enumerate(codes) if code != NULL]
-            names = tuple([names[i] for i in there])
-            cells = b"".join([cells[extents[i][0] : extents[i][2]] for i in there])
-            if not names:
-                return None
-            codes, extents = _walk(names, cells)
+            kept = [index for index, code in enumerate(codes) if code != NULL]
+            cells = b"".join([cells[extents[index][0] : extents[index][2]] for index in kept])
+            return self._read(device, tuple([names[index] for index in kept]), cells, time) if kept else None
         if UNTYPED in codes:
-            insert.rows.append(_text_row(device, names, codes, extents, cells, time))
-            insert.row_items.append(item)
-            return None
-        shape = client_shape(names, tuple([_CODES[code] for code in codes]))
-        if shape.has_text:
-            for code, (_, start, stop) in zip(codes, extents, strict=True):
-                if code in _TEXTS and code != _BLOB:
-                    _text(cells, start, stop)
-            return shape, (time, [cells[start:stop] for _, start, stop in extents])
-        plan = _plan(shape)
-        if len(self.plans) >= RPC_PLANS_MAX:
-            self.plans.clear()
-        known = self.plans.setdefault(names, [])
-        if plan not in known:
-            known.insert(0, plan)
-            del known[8:]
-        return shape, _TIME(time) + _mend_booleans(cells, plan.booleans)
+            return _text_row(device, names, codes, extents, cells, time)
+        shape = tablet_shape(names, tuple(codes))
+        columns = [
+            Column(kind, _single_value(code, cells, start, stop))
+            for kind, code, (_, start, stop) in zip(shape.types, codes, extents, strict=True)
+        ]
+        return Tablet(device, shape, np.array([time], np.int64), columns)
+
+
+def packed_block(device: str | Devices, shape: Shape, packed: bytes) -> Block:
+    """Return the block of packed rows. Logs have only the 0.12 types in that form, so others become a tablet."""
+    rows = Rows(device, shape, packed)
+    return rows.to_tablet() if shape.declared else rows
+
+
+def _single_value(code: int, cells: Buffer, start: int, stop: int) -> Values:
+    if code == _BOOLEAN:
+        return np.array([cells[start] == 1])
+    if code not in _TEXTS:
+        return np.frombuffer(bytes(cells[start:stop]), _WIRE[code])
+    texts = TextColumn(np.array([0, stop - start], np.int64), bytes(cells[start:stop]))
+    if code == _BLOB:
+        return text_of_bytes(texts)
+    _text(cells, start, stop)
+    return texts
 
 
 def _walk(names: tuple[str, ...], cells: Buffer) -> tuple[list[int], list[tuple[int, int, int]]]:
@@ -388,33 +387,11 @@ def _text_row(
     return TextRow(device, names, texts, time, types if any(kind is not None for kind in types) else None)
 
 
-def _mend_booleans(cells: Buffer, places: tuple[int, ...]) -> Buffer:
-    """The cells with every boolean byte normalised: 1 is true, all others become 0."""
-    if all(cells[place] <= 1 for place in places):
+def _normalize_booleans(cells: Buffer, offsets: tuple[int, ...]) -> Buffer:
+    """Return the cells with every boolean byte other than 1 set to 0."""
+    if all(cells[offset] <= 1 for offset in offsets):
         return cells
-    mended = bytearray(cells)
-    for place in places:
-        mended[place] = mended[place] == 1
-    return bytes(mended)
-
-
-def _block(group: _Group) -> Block:
-    shape = group.shape
-    if not shape.has_text:
-        rows = Rows(group.device, shape, group.records[0] if len(group.records) == 1 else b"".join(group.records))
-        return rows.to_tablet() if shape.declared else rows  # logs have the types of 0.12 in packed rows
-    times = np.array([time for time, _ in group.records], np.int64)
-    columns: list[Column] = []
-    for i, kind in enumerate(shape.types):
-        cells = [bytes(found[i]) for _, found in group.records]
-        values: Values
-        if kind is DataType.TEXT:
-            values = TextColumn.of(cells)
-            if shape.client_types[i] is ClientType.BLOB:
-                values = text_of_bytes(values)
-        elif kind is DataType.BOOLEAN:
-            values = np.frombuffer(b"".join(cells), np.uint8) == 1
-        else:
-            values = np.frombuffer(b"".join(cells), kind.wire_dtype)
-        columns.append(Column(kind, values))
-    return Tablet(group.device, shape, times, columns)
+    normalized = bytearray(cells)
+    for offset in offsets:
+        normalized[offset] = normalized[offset] == 1
+    return bytes(normalized)

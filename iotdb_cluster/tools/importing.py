@@ -9,7 +9,7 @@ from contextlib import AbstractContextManager, ExitStack, closing, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 
-from iotdb_cluster.columns import Tablet
+from iotdb_cluster.columns import Tablet, only_device
 from iotdb_cluster.files import (
     Batch,
     Counts,
@@ -192,7 +192,7 @@ class _Run:
             return batch, rejections
         for rejection, kind in mismatches:
             tablet = batch.tablets[rejection.tablet]
-            self._command.catalog.learn(tablet.device, tablet.shape.measurements[rejection.column], kind)
+            self._command.catalog.learn(only_device(tablet), tablet.shape.measurements[rejection.column], kind)
         batch = self._convert(batch.part)
         (result,) = self._command.resender.send([(batch, batch.tablets)])
         return result
@@ -232,4 +232,4 @@ class _Run:
 def _stored_series(tablet: Tablet, number: int, rejected: dict[tuple[int, int], int]) -> Iterator[tuple[str, str]]:
     for index, (name, column) in enumerate(zip(tablet.shape.measurements, tablet.columns, strict=True)):
         if (number, index) not in rejected or rejected[number, index] < column.mask().sum():
-            yield tablet.device, name
+            yield only_device(tablet), name

@@ -7,12 +7,14 @@ from bisect import bisect_left
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import Any, Generic, NamedTuple, TypeVar
 
 import numpy as np
 
-from iotdb_cluster.columns import ClientType, Column, Int64Array, Tablet, client_shape
+from iotdb_cluster.columns import ClientType, Column, Int64Array, RowBatch, Tablet, client_shape, only_device
 from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.limits import KIB, TABLET_COLUMNS_MAX
 from iotdb_cluster.releases import Release, code_of
 from iotdb_cluster.rpc.idl import client
 from iotdb_cluster.rpc.results import pack_cells
@@ -20,8 +22,9 @@ from iotdb_cluster.sql.tree.names import needs_backquotes, shown_node, shown_pat
 from iotdb_cluster.tools.cli_connection import Refused, first_bad
 from iotdb_cluster.tools.import_session import CONNECTION_ERRORS, ImportSession
 
-AHEAD = 4  # tablets that are sent before the first response is read
-_METHOD = "insertTablet"
+SHARED_REQUEST_BYTES_MAX, SHARED_REQUEST_TABLETS_MAX = 512 * KIB, 2_000  # of a request with several tablets
+AHEAD = 4  # requests that are sent before the first response is read
+_TABLET_FIELDS = ("deviceId", "measurements", "values", "timestamps", "types", "size")
 _OUT_OF_TTL = code_of(CallerError(Status.OUT_OF_TTL, ""), Release.V1_0)
 _OTHER_ALIGNMENT = code_of(CallerError(Status.ALIGNED_TIMESERIES_ERROR, ""), Release.V1_0)
 _TYPE_MISMATCH = re.compile(r"is not consistent, registered type (\w+), inserting type \w+")
@@ -52,6 +55,11 @@ def _nulls(columns: list[Column], rows: int) -> bytes:
     return b"".join(parts)
 
 
+def _method(tablets: Sequence[object]) -> str:
+    return "insertTablet" if len(tablets) == 1 else "insertTablets"
+
+
+@lru_cache(maxsize=TABLET_COLUMNS_MAX)
 def _measurement(node: str) -> str:
     name = shown_node(node)
     return f"`{name}`" if needs_backquotes(name) and not name.startswith("`") else name
@@ -62,7 +70,7 @@ def request_of(session: int, tablet: Tablet, *, aligned: bool = False) -> Any:
     values = [pack_cells(Column(column.type, column.values)) for column in tablet.columns]
     return client().TSInsertTabletReq(
         session,
-        shown_path(tablet.device),
+        shown_path(only_device(tablet)),
         [_measurement(node) for node in tablet.shape.measurements],
         b"".join([*values, _nulls(tablet.columns, len(tablet))]),
         np.ascontiguousarray(tablet.times, ">i8").tobytes(),
@@ -88,7 +96,7 @@ class TabletSender:
     def __init__(self, session: ImportSession) -> None:
         self._session = session
         self._aligned: set[str] = set()
-        self._in_flight: deque[tuple[_Group[Any], int]] = deque()
+        self._in_flight: deque[tuple[_Group[Any], list[int]]] = deque()
 
     def send(self, groups: Iterable[tuple[_Tag, Sequence[Tablet]]]) -> Iterator[tuple[_Tag, list[Rejection]]]:
         """Yield each group's tag with its rejected values, in order, once all its other values are confirmed.
@@ -104,8 +112,8 @@ class TabletSender:
 
         for tag, tablets in groups:
             waiting.append(group := _Group(tag, tablets, len(tablets)))
-            for index in range(len(tablets)):
-                self._put(group, index)
+            for indexes in self._requests(tablets):
+                self._put(group, indexes)
                 yield from complete()
             while len(waiting) > AHEAD and self._in_flight:  # groups without tablets must not pile up
                 self._take()
@@ -114,12 +122,33 @@ class TabletSender:
             self._take()
             yield from complete()
 
-    def _put(self, group: _Group[Any], index: int) -> None:
-        tablet = group.tablets[index]
-        self._in_flight.append((group, index))
+    def _requests(self, tablets: Sequence[Tablet]) -> Iterator[list[int]]:
+        """Yield the numbers of the tablets of each request. Small tablets with the same alignment share one."""
+        pending: dict[bool, tuple[list[int], int]] = {}
+        for index, tablet in enumerate(tablets):
+            aligned, size = tablet.device in self._aligned, RowBatch(tablet.times, tablet.columns).nbytes
+            indexes, total = pending.get(aligned, ([], 0))
+            if indexes and (total + size > SHARED_REQUEST_BYTES_MAX or len(indexes) == SHARED_REQUEST_TABLETS_MAX):
+                yield indexes
+                indexes, total = [], 0
+            indexes.append(index)
+            pending[aligned] = indexes, total + size
+        yield from (indexes for indexes, _ in pending.values())
+
+    def _request(self, session: int, tablets: Sequence[Tablet]) -> Any:
+        aligned = tablets[0].device in self._aligned
+        requests = [request_of(session, tablet, aligned=aligned) for tablet in tablets]
+        if len(requests) == 1:
+            return requests[0]
+        lists = ([getattr(request, name) for request in requests] for name in _TABLET_FIELDS)
+        return client().TSInsertTabletsReq(session, *lists, aligned)
+
+    def _put(self, group: _Group[Any], indexes: list[int]) -> None:
+        self._in_flight.append((group, indexes))
         try:
             connection = self._session.connection
-            connection.send(_METHOD, request_of(connection.session, tablet, aligned=tablet.device in self._aligned))
+            request = self._request(connection.session, [group.tablets[index] for index in indexes])
+            connection.send(_method(indexes), request)
         except (*CONNECTION_ERRORS, Refused):
             self._session.disconnect()
             self._settle([])
@@ -128,49 +157,61 @@ class TabletSender:
 
     def _take(self) -> None:
         """Read one response. After a failure, read all of them, so that the connection is free for retries."""
-        failed: list[tuple[_Group[Any], int]] = []
+        failed: list[tuple[_Group[Any], list[int]]] = []
         try:
             while self._in_flight:
-                status = first_bad(self._session.connection.receive(_METHOD), Release.V1_0)
-                group, index = self._in_flight.popleft()
+                group, indexes = self._in_flight[0]
+                status = first_bad(self._session.connection.receive(_method(indexes)), Release.V1_0)
+                self._in_flight.popleft()
                 if status is not None:
-                    failed.append((group, index))
+                    failed.append((group, indexes))
                     continue
-                group.open -= 1
+                group.open -= len(indexes)
                 if not failed:
                     return
         except CONNECTION_ERRORS:
             self._session.disconnect()
         self._settle(failed)
 
-    def _settle(self, failed: list[tuple[_Group[Any], int]]) -> None:
-        """Send the failed and the unanswered tablets again, one by one.
-
-        A response names only one error even if most values are stored. Writes are idempotent, so a rejected tablet is
-        split until every piece is either confirmed or rejected as a whole.
-        """
+    def _settle(self, failed: list[tuple[_Group[Any], list[int]]]) -> None:
+        """Send the failed and the unanswered requests again, one by one."""
         failed += self._in_flight
         self._in_flight.clear()
-        for group, index in failed:
-            tablet = group.tablets[index]
-            if self._insert(tablet) is not None:
-                for column in range(len(tablet.columns)):
-                    rows = np.flatnonzero(tablet.columns[column].mask())
-                    for rejected, status in self._rejected(tablet, column, rows[np.argsort(tablet.times[rows])]):
-                        mismatch = _TYPE_MISMATCH.search(status.message or "")
-                        kind = ClientType.__members__.get(mismatch[1]) if mismatch else None
-                        reason = f"{status.code}: {status.message}"
-                        group.rejections.append(Rejection(index, column, rejected, reason, kind))
-            group.open -= 1
+        for group, indexes in failed:
+            self._resend(group, indexes)
+            group.open -= len(indexes)
+
+    def _resend(self, group: _Group[Any], indexes: list[int]) -> None:
+        """Send tablets again, and note the values that are rejected.
+
+        A response names only one error even if most values are stored. Writes are idempotent, so a rejected request is
+        split until every piece is either confirmed or rejected as a whole.
+        """
+        tablets = [group.tablets[index] for index in indexes]
+        if len(tablets) > 1:
+            if self._session.write(_method(tablets), lambda session: self._request(session, tablets)) is not None:
+                self._resend(group, indexes[: len(indexes) // 2])
+                self._resend(group, indexes[len(indexes) // 2 :])
+            return
+        (tablet,) = tablets
+        if self._insert(tablet) is None:
+            return
+        for column in range(len(tablet.columns)):
+            rows = np.flatnonzero(tablet.columns[column].mask())
+            for rejected, status in self._rejected(tablet, column, rows[np.argsort(tablet.times[rows])]):
+                mismatch = _TYPE_MISMATCH.search(status.message or "")
+                kind = ClientType.__members__.get(mismatch[1]) if mismatch else None
+                reason = f"{status.code}: {status.message}"
+                group.rejections.append(Rejection(indexes[0], column, rejected, reason, kind))
 
     def _insert(self, tablet: Tablet) -> Any:
         def request(session: int) -> Any:
-            return request_of(session, tablet, aligned=tablet.device in self._aligned)
+            return self._request(session, [tablet])
 
-        status = self._session.write(_METHOD, request)
+        status = self._session.write(_method([tablet]), request)
         if status is not None and status.code == _OTHER_ALIGNMENT:
-            self._aligned ^= {tablet.device}
-            status = self._session.write(_METHOD, request)
+            self._aligned ^= {only_device(tablet)}
+            status = self._session.write(_method([tablet]), request)
         return status
 
     def _rejected(self, tablet: Tablet, column: int, rows: Int64Array) -> Iterator[tuple[Int64Array, Any]]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 import numpy as np
@@ -12,8 +12,11 @@ import numpy as np
 from iotdb_cluster.columns import Block, ClientType, Tablet, client_shape
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import TABLET_COLUMNS_MAX, TABLET_ROWS_MAX
+from iotdb_cluster.rpc.layouts import Grouping, Layout, Layouts, devices_of
 from iotdb_cluster.web.bodies import NO_VALUE, Body, Form, read_json
 from iotdb_cluster.web.cells import read_column
+
+_layouts = Layouts()
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,19 +89,35 @@ def read_records(form: Form, data: bytes) -> Rows:
     lengths = {len(times), len(names), len(kinds), len(rows), len(devices)}
     if len(lengths) > 1:
         raise _refused(f"the lists of insertRecords differ in length: {sorted(lengths)} entries")
-    blocks: list[tuple[tuple[str, tuple[str, ...], tuple[str, ...]], list[int]]] = []
-    open_blocks: dict[str, int] = {}  # each device's last one: only that one may grow, to keep the order of rows
-    for at, key in enumerate(zip(devices, names, kinds, strict=True)):
-        device, measurements, types = key
-        if not len(measurements) == len(types) == len(rows[at]):
-            sizes = f"{len(measurements)} measurements, {len(types)} data types and {len(rows[at])} values"
-            raise CallerError(Status.QUERY_PROCESS_ERROR, f"record {at + 1} of {device} has {sizes}")
-        if device not in open_blocks or blocks[open_blocks[device]][0] != key:
-            open_blocks[device] = len(blocks)
-            blocks.append((key, []))
-        blocks[open_blocks[device]][1].append(at)
-    made: list[Block] = [
-        _tablet(*key, [times[at] for at in records], list(zip(*[rows[at] for at in records], strict=True)))
-        for key, records in blocks
-    ]
-    return Rows(made, aligned)
+    if not list(map(len, names)) == list(map(len, kinds)) == list(map(len, rows)):
+        row = next(row for row, cells in enumerate(rows) if not len(names[row]) == len(kinds[row]) == len(cells))
+        sizes = f"{len(names[row])} measurements, {len(kinds[row])} data types and {len(rows[row])} values"
+        raise CallerError(Status.QUERY_PROCESS_ERROR, f"record {row + 1} of {devices[row]} has {sizes}")
+    try:
+        return Rows(_blocks(devices, names, kinds, times, rows) if times else [], aligned)
+    except (CallerError, OverflowError):
+        for device, measurements, types, time, cells in zip(devices, names, kinds, times, rows, strict=True):
+            _tablet(device, measurements, types, [time], [[cell] for cell in cells])  # raises with the series' path
+        raise
+
+
+def _blocks(
+    devices: Sequence[str],
+    names: Sequence[tuple[str, ...]],
+    kinds: Sequence[tuple[str, ...]],
+    times: Sequence[int],
+    rows: Sequence[Sequence[Any]],
+) -> list[Block]:
+    codes = {types: bytes([_type_of(name, "a record") for name in types]) for types in dict.fromkeys(kinds)}
+    layouts = _layouts.of(names, list(map(codes.__getitem__, kinds)))
+    if not all(layouts):
+        raise _refused("a record has no measurements, or too many")
+    timestamps = np.array(times, np.int64)
+    grouping = Grouping(cast(list[Layout], layouts), devices, timestamps)
+    blocks: list[Block] = []
+    for part, (shape, _, _, named), cells in grouping.transpose(rows):
+        columns = list(map(read_column, shape.client_types, cells, shape.measurements))
+        blocks.append(
+            Tablet(devices_of(grouping.devices[part]), shape, timestamps[grouping.order[part]], columns, named)
+        )
+    return blocks

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from iotdb_cluster.columns import DataType, Rows, Tablet, TextColumn
+from iotdb_cluster.columns import DataType, Rows, Tablet, TextColumn, device_numbers
 from iotdb_cluster.errors import CallerError
 from iotdb_cluster.rpc.checker import encode
 from iotdb_cluster.rpc.idl import client as idl
@@ -52,10 +52,15 @@ def rows_of(insert: Insert) -> dict[int, tuple[str, tuple[str, ...], tuple[int, 
     for block in insert.blocks:
         tablet = block.to_tablet() if isinstance(block, Rows) else block
         cells = [column.tolist() for column in tablet.columns]
+        devices, numbers = device_numbers(tablet)
         for row, time in enumerate(tablet.times.tolist()):
-            shape = tablet.shape
-            values = [column[row] for column in cells]
-            found[next(items)] = (tablet.device, shape.measurements, tuple(map(int, shape.types)), time, values)
+            positions = range(len(cells)) if tablet.named is None else tablet.named[:, row].tolist()
+            own = [
+                column for position, column in sorted(zip(positions, range(len(cells)), strict=True)) if position >= 0
+            ]
+            names = tuple(tablet.shape.measurements[column] for column in own)
+            codes = tuple(int(tablet.shape.types[column]) for column in own)
+            found[next(items)] = (devices[numbers[row]], names, codes, time, [cells[column][row] for column in own])
     assert next(items, None) is None
     return found
 
@@ -101,11 +106,11 @@ def test_records(records: list[Any], wire: Wire, method: str) -> None:
         i: (device, tuple(names), tuple(codes), time, cells)
         for i, (device, names, codes, cells, time) in enumerate(records)
     }
-    seen: dict[str, int] = {}
-    for item in insert.block_items:  # the rows of a device keep their order: a later one wins
-        device = records[item][0]
-        assert seen.get(device, -1) < item
-        seen[device] = item
+    seen: dict[tuple[str, int], int] = {}
+    for item in insert.block_items:  # rows of the same device and time keep their order: a later one wins
+        key = records[item][0], records[item][4]
+        assert seen.get(key, -1) < item
+        seen[key] = item
 
 
 @st.composite

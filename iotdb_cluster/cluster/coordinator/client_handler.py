@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from itertools import accumulate
 
 from iotdb_cluster.cluster.coordinator.logins import Logins
 from iotdb_cluster.cluster.coordinator.metadata import Metadata
@@ -13,6 +14,7 @@ from iotdb_cluster.cluster.coordinator.queries import Queries, StatementCall
 from iotdb_cluster.cluster.coordinator.schema_changes import SchemaChanges
 from iotdb_cluster.cluster.coordinator.series_specs import parse_request, series_spec
 from iotdb_cluster.cluster.coordinator.statements import Statements
+from iotdb_cluster.cluster.coordinator.write.names import parse_blocks
 from iotdb_cluster.cluster.coordinator.write_service import WriteService
 from iotdb_cluster.cluster.coordinator.writes import Writer
 from iotdb_cluster.cluster.replicas import NodeContext
@@ -146,11 +148,11 @@ class ClientCalls:
     async def insert(
         self, session: Session, blocks: Sequence[Block], kind: InsertKind, *, aligned: bool = False
     ) -> Redirect | None:
-        blocks = self._writes.parse_blocks(session, blocks)
-        failures = await self._writes.write_blocks(session, blocks, aligned, self._deadline())
+        batch = parse_blocks(blocks, current=session.release >= Release.V1_0)
+        failures = await self._writes.write_blocks(session, batch, aligned, self._deadline())
         if failures:
             raise request_error(failures, blocks, kind)
-        return self._redirect(blocks) if kind.one_device else None
+        return self._redirect(batch.blocks[0]) if kind.one_device else None
 
     async def insert_text(
         self, session: Session, rows: Sequence[TextRow], kind: InsertKind, *, aligned: bool = False
@@ -167,9 +169,9 @@ class ClientCalls:
         if any(errors):
             raise CallerError(Status.MULTIPLE_ERROR, "some rows were not completely written", errors)
 
-    def _redirect(self, blocks: Sequence[Block]) -> Redirect | None:
+    def _redirect(self, block: Block) -> Redirect | None:
         settings = self._node.settings
-        place = self._writer.leader_hint(blocks) if settings.redirect_clients else None
+        place = self._writer.leader_hint(block) if settings.redirect_clients else None
         address = self._queries.leader_address(place.group) if place is not None else None
         if address is None:
             return None
@@ -261,25 +263,35 @@ def _items(paths: Sequence[str]) -> tuple[SelectItem, ...]:
 
 
 def request_error(failures: Sequence[Failure], blocks: Sequence[Block], kind: InsertKind) -> CallerError:
-    """The error of the whole call: a single one for a record, else with one part per block or per row."""
+    """The error of the whole call: a single one for a record, else with one part per tablet or per row."""
     # A row can fail twice, for example with an invalid value and then a timeout: the more severe error must win.
     failures = sorted(failures, key=lambda failure: -outcome_of(failure.error))
     if kind is InsertKind.RECORD:
         return failures[0].error
-    if kind is InsertKind.TABLET and all(failure.rows is None for failure in failures):
+    if (
+        kind is InsertKind.TABLET
+        and isinstance(blocks[0].device, str)
+        and all(failure.rows is None for failure in failures)
+    ):
         return failures[0].error
-    if kind is InsertKind.TABLETS:
-        by_block: list[CallerError | None] = [None] * len(blocks)
-        for failure in failures:
-            by_block[failure.origin] = by_block[failure.origin] or failure.error
-        return CallerError(Status.MULTIPLE_ERROR, "some tablets were not completely written", by_block)
-    starts = [0]
-    for block in blocks:
-        starts.append(starts[-1] + len(block))
+    by_tablet = kind is InsertKind.TABLETS
+    starts = list(accumulate(map(_tablets_in if by_tablet else len, blocks), initial=0))
     parts: list[CallerError | None] = [None] * starts[-1]
     for failure in failures:
-        start = starts[failure.origin]
-        rows = range(len(blocks[failure.origin])) if failure.rows is None else failure.rows.tolist()
-        for row in rows:
-            parts[start + row] = parts[start + row] or failure.error
-    return CallerError(Status.MULTIPLE_ERROR, "some rows were not completely written", parts)
+        start, devices = starts[failure.origin], blocks[failure.origin].device
+        failed: Iterable[int]
+        if failure.rows is None or (by_tablet and isinstance(devices, str)):
+            failed = range(starts[failure.origin + 1] - start)
+        elif by_tablet and not isinstance(devices, str) and devices.index is not None:
+            failed = set(devices.index[failure.rows].tolist())
+        else:
+            failed = failure.rows.tolist()
+        for part in failed:
+            parts[start + part] = parts[start + part] or failure.error
+    return CallerError(
+        Status.MULTIPLE_ERROR, f"some {'tablets' if by_tablet else 'rows'} were not completely written", parts
+    )
+
+
+def _tablets_in(block: Block) -> int:
+    return 1 if isinstance(block.device, str) else len(block.device.names)

@@ -5,6 +5,9 @@ from __future__ import annotations
 import asyncio
 from heapq import nlargest
 
+import numpy as np
+
+from iotdb_cluster.columns import Block, Tablet, device_numbers, nulls_in, pick
 from iotdb_cluster.limits import HOTTEST_DEVICES, HOTTEST_WATCHED_MS
 from iotdb_cluster.world import Clock
 
@@ -26,6 +29,21 @@ class Heat:
         counts[device] = counts.get(device, 0) + points
         if len(counts) > _COUNTED_MAX:
             self._points = dict(nlargest(_COUNTED_MAX // 2, counts.items(), key=lambda item: item[1]))
+
+    def add_block(self, block: Block) -> None:
+        """Count the points of a block. Of many devices, only those with the most points can become the hottest."""
+        if isinstance(block.device, str):
+            self.add(block.device, len(block) * len(block.shape) - nulls_in(block))
+            return
+        names, numbers = device_numbers(block)
+        cells = np.full(len(block), len(block.shape))
+        for column in block.columns if isinstance(block, Tablet) else ():
+            if column.valid is not None:
+                cells -= ~column.valid
+        points = np.bincount(numbers, cells).astype(np.int64)
+        busiest = (-points).argsort(kind="stable")[: _COUNTED_MAX // 2]
+        for name, count in zip(pick(names, busiest), points[busiest].tolist(), strict=True):
+            self.add(name, count)
 
     def hottest(self) -> tuple[float, list[tuple[str, int]]]:
         """For how many seconds was counted since the last call, and the devices with their points, most first."""

@@ -2,21 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import TypeAlias
 
-import numpy as np
-
-from iotdb_cluster.cluster.coordinator.known import Resolved, StorageGroupRef
-from iotdb_cluster.columns import Block, Int64Array, Rows, Tablet, as_type, shape_of
-from iotdb_cluster.data import cut, span_of, split_by_partition, times_of
+from iotdb_cluster.cluster.coordinator.known import StorageGroupRef
+from iotdb_cluster.columns import Block
+from iotdb_cluster.data import cut, split_by_partition
 from iotdb_cluster.data.blocks import encoded_bytes
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.limits import ENTRY_BLOCKS_MAX, ENTRY_POINTS_BYTES_MAX, INT64_MIN, MIB
+from iotdb_cluster.data.cutting import Piece, RowsOf, split_by_device
+from iotdb_cluster.errors import CallerError
+from iotdb_cluster.limits import ENTRY_BLOCKS_MAX, ENTRY_POINTS_BYTES_MAX, INT64_MAX, INT64_MIN, MIB
 
 WAVE_BYTES = 8 * MIB  # a huge call is proposed in waves of this size, to leave room for others in the group's window
-RowsOf: TypeAlias = Int64Array | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +52,7 @@ class Batch:
         return [Failure(origin, rows, error) for origin, rows in zip(self.origins, self.rows, strict=True)]
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, eq=False)
 class Part:
     """Rows of one time partition of a storage group, resolved at a schema epoch; `bytes` at most, in an entry."""
 
@@ -66,51 +63,42 @@ class Part:
     bytes: int
 
 
-@dataclass(slots=True)
 class Members:
-    """Rows of one storage group; the series of block i were resolved under schema epoch `epochs[i]`.
+    """Rows of one database; the series of block i were resolved under schema epoch `epochs[i]`."""
 
-    `visible_from`: the oldest time that its TTL leaves to a device.
-    """
+    __slots__ = ("batch", "epochs", "group", "high", "low")
 
-    group: StorageGroupRef
-    visible_from: Callable[[str], int]
-    batch: Batch = field(default_factory=Batch)
-    epochs: list[int] = field(default_factory=list)
-    row_count: int = 0
+    def __init__(self, group: StorageGroupRef) -> None:
+        self.group = group
+        self.batch = Batch()
+        self.epochs: list[int] = []
+        self.low, self.high = INT64_MAX, INT64_MIN  # bounds of the times, not necessarily tight
 
-    def add(self, origin: int, block: Block, rows: RowsOf, resolved: Resolved) -> Failure | None:
-        """Take the rows that the TTL leaves, with the columns that exist; the failure of the others."""
-        failure = None
-        if resolved.kept is not None:
-            kept = _keep(block, resolved)
-            if kept is None:
-                return None
-            block = kept
-        oldest = self.visible_from(block.device)
-        if oldest != INT64_MIN:
-            left, rows, failure = _split_expired(origin, block, rows, oldest)
-            if left is None:
-                return failure
-            block = left
-        count = len(block)
-        if count:
-            self.batch.add(origin, block, rows)
-            self.epochs.append(resolved.epoch)
-            self.row_count += count
-        return failure
+    def add(self, origin: int, block: Block, rows: RowsOf, epoch: int, span: tuple[int, int]) -> None:
+        """Add a block whose times are within `span`."""
+        self.batch.add(origin, block, rows)
+        self.epochs.append(epoch)
+        self.low, self.high = min(self.low, span[0]), max(self.high, span[1])
 
-    def cut(self, interval: int) -> list[Part]:
-        """The parts, each small enough for an entry. It only uses its arguments, because it may run on a worker."""
-        blocks = self.batch.blocks
-        if blocks and len(blocks) <= ENTRY_BLOCKS_MAX:
-            spans = list(map(span_of, blocks))
-            partition = min(spans)[0] // interval
-            if max([high for _, high in spans]) // interval == partition:
-                size = sum(map(encoded_bytes, blocks))
-                if size <= ENTRY_POINTS_BYTES_MAX:
-                    return [Part(self.group, partition, min(self.epochs), self.batch, size)]
-        return self._cut_finely(interval)
+    def cut(self, interval: int, per_device: bool) -> list[Part]:
+        """Return the parts, each small enough for an entry. May run on a worker.
+
+        `per_device`: some node may not know blocks of several devices yet.
+        """
+        members = self._split_by_device() if per_device else self
+        blocks, partition = members.batch.blocks, self.low // interval
+        if self.high // interval == partition and len(blocks) <= ENTRY_BLOCKS_MAX:
+            size = sum(map(encoded_bytes, blocks))
+            if size <= ENTRY_POINTS_BYTES_MAX:
+                return [Part(self.group, partition, min(self.epochs), members.batch, size)]
+        return members._cut_finely(interval)
+
+    def _split_by_device(self) -> Members:
+        members, batch = Members(self.group), self.batch
+        for origin, block, rows, epoch in zip(batch.origins, batch.blocks, batch.rows, self.epochs, strict=True):
+            for piece in split_by_device(Piece(block, origin, rows)):
+                members.add(origin, piece.block, piece.rows, epoch, (self.low, self.high))
+        return members
 
     def _cut_finely(self, interval: int) -> list[Part]:
         """As `cut`, for rows of several partitions, or more than fit into one entry."""
@@ -121,7 +109,7 @@ class Members:
                 batch = Batch(
                     [origins[piece.origin] for piece in entry],
                     [piece.block for piece in entry],
-                    [_within(rows[piece.origin], piece.rows) for piece in entry],
+                    [within(rows[piece.origin], piece.rows) for piece in entry],
                 )
                 epoch = min([epochs[piece.origin] for piece in entry])
                 parts.append(Part(self.group, partition, epoch, batch, sum(map(encoded_bytes, batch.blocks))))
@@ -142,40 +130,6 @@ def waves(parts: Sequence[Part]) -> Iterator[list[Part]]:
         yield wave
 
 
-def _within(rows: RowsOf, some: RowsOf) -> RowsOf:
-    """Row numbers of a block that has these rows of the call's, as those of the call's block."""
+def within(rows: RowsOf, some: RowsOf) -> RowsOf:
+    """Return `some` rows of a block that has these `rows` of a call's block, as row numbers of the latter."""
     return rows if some is None else some if rows is None else rows[some]
-
-
-def _keep(block: Block, resolved: Resolved) -> Block | None:
-    """The block with its valid columns only; None if there are none."""
-    if not resolved.kept:
-        return None
-    tablet = block.to_tablet() if isinstance(block, Rows) else block
-    columns = [tablet.columns[i] for i in resolved.kept]
-    if resolved.casts is not None:
-        written = [block.shape.client_types[i] for i in resolved.kept]
-        columns = [as_type(*one) for one in zip(columns, written, resolved.casts, strict=True)]
-    names = resolved.names or tuple(block.shape.measurements[i] for i in resolved.kept)
-    shape = shape_of(names, tuple(column.type for column in columns))
-    return Tablet(block.device, shape, tablet.times, columns)
-
-
-def out_of_ttl(time: int, oldest: int) -> CallerError:
-    """Return the error for a row that is older than its TTL allows."""
-    return CallerError(Status.OUT_OF_TTL, f"time {time} in current line is out of TTL: {oldest}")
-
-
-def _split_expired(origin: int, block: Block, rows: RowsOf, oldest: int) -> tuple[Block | None, RowsOf, Failure | None]:
-    """(the rows from `oldest` on, which the TTL leaves, or None; their numbers; the failure of the others)."""
-    times = times_of(block)
-    expired = np.flatnonzero(times < oldest).astype(np.int64)
-    if not len(expired):
-        return block, rows, None
-    error = out_of_ttl(int(times[expired[0]]), oldest)
-    if len(expired) == len(times):
-        return None, rows, Failure(origin, rows, error)
-    keep = np.flatnonzero(times >= oldest).astype(np.int64)
-    tablet = block.to_tablet() if isinstance(block, Rows) else block
-    kept = Tablet(block.device, block.shape, tablet.times[keep], [column[keep] for column in tablet.columns])
-    return kept, _within(rows, keep), Failure(origin, _within(rows, expired), error)

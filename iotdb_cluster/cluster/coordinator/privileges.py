@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from itertools import compress, repeat
+from operator import not_
 from typing import Any
 
 from iotdb_cluster.auth import OPEN_OPERATIONS, named_privileges, no_later_permission, no_permission
@@ -11,6 +13,7 @@ from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.errors import READ_ONLY_MESSAGE, CallerError, CreationDenied, Status
 from iotdb_cluster.releases import Release
 from iotdb_cluster.rpc.handler import Session
+from iotdb_cluster.schema import join_path, split_path
 from iotdb_cluster.sql.statements import (
     AlterTimeseries,
     AlterUser,
@@ -41,6 +44,7 @@ from iotdb_cluster.sql.tree import (
     UnsetPathTtl,
 )
 
+SUBTREE_MISSES_MAX = 16  # devices of a call without a granted subtree, after which all others are checked singly
 # The paths that a statement changes; other statements change none.
 _PATHS: dict[type[Statement], Callable[[Any], Sequence[str]]] = {
     Delete: lambda statement: _deleted(statement.paths, statement.exact),
@@ -125,6 +129,33 @@ class Privileges:
             session.user, "INSERT", f"{device}.*"
         ):
             self.require_here(session, "INSERT", *(f"{device}.{name}" for name in measurements))
+
+    def outside_granted_subtrees(self, user: str, devices: Sequence[str]) -> list[str]:
+        """Return the devices that need a check of their own.
+
+        The others are in an existing database, below a path under which the user may write everything.
+        """
+        remaining = list(devices)
+        unchecked: list[str] = []
+        while remaining and len(unchecked) < SUBTREE_MISSES_MAX:
+            prefix = self._granted_prefix(user, remaining[-1])
+            if prefix is None:
+                unchecked.append(remaining.pop())
+            else:
+                remaining = list(compress(remaining, map(not_, map(str.startswith, remaining, repeat(prefix)))))
+        return remaining + unchecked[::-1]
+
+    def _granted_prefix(self, user: str, device: str) -> str | None:
+        state = self._meta.state
+        try:
+            nodes, database = split_path(device), state.storage_group_of(device)
+        except CallerError:
+            return None  # the invalid path fails its own rows later
+        for depth in range(len(split_path(database.path)), len(nodes)) if database is not None else ():
+            prefix = join_path(nodes[:depth]) + "."
+            if state.auth.permits(user, "INSERT", prefix + "**"):
+                return prefix
+        return None
 
     def require_creation(self, user: str | None, operation: str, paths: Iterable[str]) -> None:
         """Raise CreationDenied unless the user's write to these series may change the schema in that way."""

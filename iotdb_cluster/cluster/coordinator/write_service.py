@@ -9,17 +9,23 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from itertools import chain, repeat
+
+import numpy as np
 
 from iotdb_cluster.cluster.coordinator.auto_creation import AutoCreation
 from iotdb_cluster.cluster.coordinator.known import WriteOptions
-from iotdb_cluster.cluster.coordinator.parts import Failure
+from iotdb_cluster.cluster.coordinator.parts import Batch, Failure
 from iotdb_cluster.cluster.coordinator.privileges import Privileges
 from iotdb_cluster.cluster.coordinator.rows import RowsWriter, UntypedRows
+from iotdb_cluster.cluster.coordinator.write.names import parse_device
+from iotdb_cluster.cluster.coordinator.write.routing import named_columns
 from iotdb_cluster.cluster.coordinator.writes import Writer
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.columns import Block
+from iotdb_cluster.columns import Block, device_numbers, pick
 from iotdb_cluster.data import span_of
+from iotdb_cluster.data.cutting import shape_with
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import INSERTED_TIME_MS_MAX, INT64_MAX, INT64_MIN
 from iotdb_cluster.outcomes import Outcome, most_severe, outcome_of
@@ -34,8 +40,6 @@ from iotdb_cluster.sql.times import semantic_error
 from iotdb_cluster.sql.tree.request_names import (
     Quoting,
     parse_measurements,
-    parse_path,
-    parse_shape,
     quoting_before_1_0,
 )
 from iotdb_cluster.sql.tree.statements import InsertRows
@@ -56,38 +60,44 @@ class WriteService:
 
     # --- typed values -------------------------------------------------------------------------------------------------
 
-    def parse_blocks(self, session: Session, blocks: Sequence[Block]) -> Sequence[Block]:
-        """Return a request's blocks with their names in internal form."""
-        current = session.release >= Release.V1_0
-        return [
-            _parsed_block(block, Quoting.REQUIRED if current else quoting_before_1_0(block.device)) for block in blocks
-        ]
-
-    async def write_blocks(
-        self, session: Session, blocks: Sequence[Block], aligned: bool, deadline: Deadline
-    ) -> list[Failure]:
+    async def write_blocks(self, session: Session, batch: Batch, aligned: bool, deadline: Deadline) -> list[Failure]:
         """Write the result of `parse_blocks`. A missing WRITE_DATA privilege refuses the whole request."""
         options = _options(session, aligned)
         if options.release >= Release.V1_0:
-            self._check_plausible(max(span_of(block)[1] for block in blocks))
-        return await self._write_blocks(session, blocks, options, deadline)
+            self._check_plausible(max([span_of(block)[1] for block in batch.blocks]))
+        return await self._write_blocks(session, batch, options, deadline)
 
     async def write_query_result(self, request: Write, deadline: Deadline) -> None:
         """Write rows of SELECT INTO or a continuous query. Raises the most severe error; other rows are stored."""
         session = Session(0, request.user, "Z", "", Release.V1_0)
-        failures = await self._write_blocks(session, [request.tablet], _options(session, request.aligned), deadline)
+        failures = await self._write_blocks(
+            session, Batch.whole([request.tablet]), _options(session, request.aligned), deadline
+        )
         error = most_severe(failure.error for failure in failures)
         if error is not None:
             raise error
 
     async def _write_blocks(
-        self, session: Session, blocks: Sequence[Block], options: WriteOptions, deadline: Deadline
+        self, session: Session, batch: Batch, options: WriteOptions, deadline: Deadline
     ) -> list[Failure]:
         if self._privileges.is_restricted(session.user):
-            for device, names in dict.fromkeys((block.device, block.shape.measurements) for block in blocks):
+            for device, names in self._to_authorize(session.user, batch.blocks):
                 await self._authorize(session, device, names, deadline)
         self._privileges.require_writable()
-        return await self._writer.insert(blocks, self._node.world.clock.wall_ms(), deadline, options)
+        return await self._writer.insert(batch, self._node.world.clock.wall_ms(), deadline, options)
+
+    def _to_authorize(self, user: str, blocks: Sequence[Block]) -> dict[tuple[str, tuple[str, ...]], None]:
+        """Return each (device, measurements) that no grant on a whole subtree covers."""
+        devices = [(block.device,) if isinstance(block.device, str) else block.device.names for block in blocks]
+        unchecked = set(self._privileges.outside_granted_subtrees(user, list(chain.from_iterable(devices))))
+        writes: dict[tuple[str, tuple[str, ...]], None] = {}
+        for block in blocks if unchecked else ():
+            names, numbers = device_numbers(block)
+            rows = np.flatnonzero(np.fromiter(map(unchecked.__contains__, names), np.bool_, len(names))[numbers])
+            for columns, own in named_columns(block, rows) if len(rows) else ():
+                shape = block.shape if columns is None else shape_with(block.shape, columns)
+                writes |= dict.fromkeys(zip(pick(names, np.unique(numbers[own])), repeat(shape.measurements)))
+        return writes
 
     # --- untyped values -----------------------------------------------------------------------------------------------
 
@@ -194,22 +204,11 @@ def _text_quoting(session: Session, device: str) -> Quoting:
     return Quoting.OPTIONAL if session.release >= Release.V1_0 else quoting_before_1_0(device)
 
 
-def _device(text: str) -> str:
-    """Return a device path in internal form. A malformed one stays as it is, and fails only the rows that name it."""
-    try:
-        return parse_path(text)
-    except CallerError:
-        return text
-
-
-def _parsed_block(block: Block, quoting: Quoting) -> Block:
-    device, shape = _device(block.device), parse_shape(block.shape, quoting)
-    return block if device is block.device and shape is block.shape else replace(block, device=device, shape=shape)
-
-
 def _parsed_row(row: TextRow, options: WriteOptions, quoting: Quoting) -> UntypedRows:
     names = parse_measurements(row.measurements, quoting)
-    return UntypedRows(_device(row.device), names, (row.time,), [(value,) for value in row.values], options, row.types)
+    return UntypedRows(
+        parse_device(row.device), names, (row.time,), [(value,) for value in row.values], options, row.types
+    )
 
 
 def _with_nulls(insert: UntypedRows) -> UntypedRows:

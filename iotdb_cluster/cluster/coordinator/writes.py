@@ -3,43 +3,43 @@
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict
-from collections.abc import Sequence
-from dataclasses import replace
+from collections.abc import Iterable, Sequence
 
 import numpy as np
 
 from iotdb_cluster.cluster.coordinator.auto_creation import AutoCreation
 from iotdb_cluster.cluster.coordinator.catalog import Catalog, Place
 from iotdb_cluster.cluster.coordinator.heat import Heat
-from iotdb_cluster.cluster.coordinator.known import Known, Resolved, StorageGroupRef, WriteOptions
+from iotdb_cluster.cluster.coordinator.known import Resolved, WriteOptions
 from iotdb_cluster.cluster.coordinator.open_units import OpenUnits
-from iotdb_cluster.cluster.coordinator.parts import Batch, Failure, Members, Part, waves
+from iotdb_cluster.cluster.coordinator.parts import Batch, Failure, Members, Part, waves, within
 from iotdb_cluster.cluster.coordinator.shared_entries import SharedEntries
+from iotdb_cluster.cluster.coordinator.write.routing import Resolution, Route, Router, converted
+from iotdb_cluster.cluster.coordinator.write.ttl import expired_rows
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, Step, step_after
-from iotdb_cluster.columns import Block, ClientType, Shape, Tablet, nulls_in, points_in
-from iotdb_cluster.data import times_of
+from iotdb_cluster.columns import Block, nulls_in, take_rows
+from iotdb_cluster.data import span_of, times_of
+from iotdb_cluster.data.cutting import RowsOf
 from iotdb_cluster.durations import Durations
-from iotdb_cluster.errors import CallerError, Moved, Status
-from iotdb_cluster.limits import SERIES_CACHE_MAX
+from iotdb_cluster.errors import CallerError, Moved
+from iotdb_cluster.meta import FLEET_LEVEL
 from iotdb_cluster.partition import partition_of
 from iotdb_cluster.world import Pool
 
 CUT_INLINE_ROWS, CUT_INLINE_BLOCKS = 50_000, 5_000  # calls with more are split into entries on a worker thread
+ROWS_PER_TURN = 10_000  # rows of several devices that are planned before other tasks get a turn
 REPLAN_PAUSE_MS = 5.0
 _INTERNAL = WriteOptions()
-_NO_SCHEMA = CallerError(Status.INTERNAL_SERVER_ERROR, "no schema was returned for a device")
 
 
 class Writer:
     """Writes blocks to the groups that own their slots."""
 
     def __init__(self, node: NodeContext, catalog: Catalog, creation: AutoCreation) -> None:
-        self._creation = creation
         self._catalog = catalog
         self._node = node
-        self._cache: OrderedDict[tuple[str, Shape], Resolved] = OrderedDict()
+        self._router = Router(catalog, creation)
         self._units = OpenUnits(node, catalog)
         self._entries = SharedEntries(node, self._units.open)
         self.took = Durations()  # each call
@@ -47,19 +47,18 @@ class Writer:
         self.heat = Heat(node.world.clock)
 
     async def insert(
-        self, blocks: Sequence[Block], now_ms: int, deadline: Deadline, options: WriteOptions = _INTERNAL
+        self, blocks: Sequence[Block] | Batch, now_ms: int, deadline: Deadline, options: WriteOptions = _INTERNAL
     ) -> list[Failure]:
         """Write all blocks; the failures. Rows that are older than their TTL fail with 305."""
         try:
-            return await self._insert(blocks, now_ms, deadline, options)
+            return await self._insert(
+                blocks if isinstance(blocks, Batch) else Batch.whole(blocks), now_ms, deadline, options
+            )
         finally:
             self.took.add(deadline.log_if_slow("an insert"))
 
-    async def _insert(
-        self, blocks: Sequence[Block], now_ms: int, deadline: Deadline, options: WriteOptions
-    ) -> list[Failure]:
+    async def _insert(self, batch: Batch, now_ms: int, deadline: Deadline, options: WriteOptions) -> list[Failure]:
         failures: list[Failure] = []
-        batch = Batch.whole(blocks)
         pause_ms = 0.0
         while batch.blocks:
             seen = self._catalog.version
@@ -88,141 +87,93 @@ class Writer:
         return failures
 
     def _count(self, part: Part) -> None:
-        blocks = part.batch.blocks
-        self.rows += sum(map(len, blocks))
-        self.points += points_in(blocks) - sum([nulls_in(block) for block in blocks if isinstance(block, Tablet)])
-        if self.heat.watched:
-            for block in blocks:
-                self.heat.add(block.device, len(block) * len(block.shape) - nulls_in(block))
+        for block in part.batch.blocks:
+            rows = len(block)
+            self.rows += rows
+            self.points += rows * len(block.shape.types) - nulls_in(block)
+            if self.heat.watched:
+                self.heat.add_block(block)
 
     def clear_cache(self) -> None:
-        """Forget all resolved series, so that they are resolved again."""
-        self._cache.clear()
+        """Evict all resolved series, so that they are resolved again."""
+        self._router.cache.clear()
 
-    def leader_hint(self, blocks: Sequence[Block]) -> Place | None:
-        """Where the device of these blocks is written, for the redirect hint to clients; None if it is unknown."""
-        first = blocks[0]
-        resolved = self._cache.get((first.device, first.shape))
-        if resolved is None or not len(first):
+    def has_series(self, device: str, measurements: Iterable[str]) -> bool:
+        """Return whether these series existed when the device was last resolved."""
+        profile = self._router.cache.profiles.get(device)
+        return profile is not None and profile.measurements.issuperset(measurements)
+
+    def leader_hint(self, block: Block) -> Place | None:
+        """Return where the device of a block is written, for the redirect hint to clients; None if it is unknown."""
+        profile = self._router.cache.profiles.get(block.device) if isinstance(block.device, str) else None
+        if profile is None or not len(block):
             return None
-        partition = int(times_of(first)[0]) // self._node.partition_interval
-        return self._catalog.place(resolved.group, partition)
+        return self._catalog.place(profile.group, int(times_of(block)[0]) // self._node.partition_interval)
 
     # --- planning -----------------------------------------------------------------------------------------------------
 
     async def _plan(
         self, batch: Batch, now_ms: int, deadline: Deadline, options: WriteOptions
     ) -> tuple[list[Part], list[Failure]]:
+        results: list[Resolved | Resolution] = []
+        incomplete: list[tuple[Block, Resolution]] = []
+        total = since_turn = 0
+        for block in batch.blocks:
+            if since_turn > ROWS_PER_TURN:
+                since_turn = 0
+                await asyncio.sleep(0)
+            results.append(result := self._router.cached(block, options))
+            if isinstance(result, Resolution) and not result.by_device:
+                incomplete.append((block, result))
+            total += len(block)
+            since_turn += 1 if isinstance(block.device, str) else len(block.device.names)
+        if incomplete:
+            await self._router.complete(incomplete, options, deadline)
         failures: list[Failure] = []
-        found, unknown = self._known(batch.blocks, options)
-        if unknown:
-            learned = await self._resolve(unknown, deadline, options)
-            found = [
-                known if known is not None else learned[block.device, block.shape]
-                for block, known in zip(batch.blocks, found, strict=True)
-            ]
         by_group: dict[int, Members] = {}
-        for origin, block, some, resolved in zip(batch.origins, batch.blocks, batch.rows, found, strict=True):
-            if not isinstance(resolved, Resolved):
-                failures.append(Failure(origin, some, resolved or _NO_SCHEMA))
-                continue
-            if resolved.error is not None:
-                failures.append(Failure(origin, some, resolved.error))
-            group = resolved.group
+        for origin, block, rows, result in zip(batch.origins, batch.blocks, batch.rows, results, strict=True):
+            if isinstance(result, Resolved):
+                routes: list[Route] = [(converted(block, result), None, result)]
+            else:
+                if total > ROWS_PER_TURN:
+                    await asyncio.sleep(0)
+                routes = result.routes(block)
+                failures += [Failure(origin, within(rows, failed), error) for failed, error in result.errors()]
+            if len(block):
+                failures += self._collect(by_group, origin, rows, routes, span_of(block), now_ms)
+        interval, per_device = self._node.partition_interval, self._node.meta.state.level < FLEET_LEVEL
+        if total > CUT_INLINE_ROWS or (total if per_device else len(batch.blocks)) > CUT_INLINE_BLOCKS:
+            run = self._node.world.workers.run
+            cut = [await run(members.cut, interval, per_device, pool=Pool.SHORT) for members in by_group.values()]
+            return [part for parts in cut for part in parts], failures
+        return [part for members in by_group.values() for part in members.cut(interval, per_device)], failures
+
+    def _collect(
+        self,
+        by_group: dict[int, Members],
+        origin: int,
+        rows: RowsOf,
+        routes: Sequence[Route],
+        span: tuple[int, int],
+        now_ms: int,
+    ) -> list[Failure]:
+        """Add the routes of one block to their databases. Return the failures of the rows that have expired."""
+        failures: list[Failure] = []
+        for block, routed, resolved in routes:
+            group, own = self._catalog.current(resolved.group) or resolved.group, within(rows, routed)
+            expired = expired_rows(self._node, now_ms, group, block, span[0])
+            if expired:
+                is_all = len(expired[0][0]) == len(block)
+                failures += [Failure(origin, own if is_all else within(own, old), error) for old, error in expired]
+                kept = np.delete(np.arange(len(block)), np.concatenate([old for old, _ in expired]))
+                if not len(kept):
+                    continue
+                block, own = take_rows(block, kept), within(own, kept)
             members = by_group.get(group.id)
             if members is None:
-                members = by_group[group.id] = Members(group, self._node.oldest_of(now_ms, group))
-            expired = members.add(origin, block, some, resolved)
-            if expired is not None:
-                failures.append(expired)
-        interval = self._node.partition_interval
-        rows = sum([members.row_count for members in by_group.values()])
-        if rows > CUT_INLINE_ROWS or len(batch.blocks) > CUT_INLINE_BLOCKS:
-            run = self._node.world.workers.run
-            cut = [await run(members.cut, interval, pool=Pool.SHORT) for members in by_group.values()]
-        else:
-            cut = [members.cut(interval) for members in by_group.values()]
-        return [part for parts in cut for part in parts], failures
-
-    def _known(
-        self, blocks: Sequence[Block], options: WriteOptions
-    ) -> tuple[list[Resolved | CallerError | None], list[Block]]:
-        """(the cached resolution of each block's columns, where there is one, with the current TTL; blocks without)."""
-        found: list[Resolved | CallerError | None] = []
-        unknown: list[Block] = []
-        cache = self._cache
-        existing: dict[int, StorageGroupRef | None] = {}
-        for block in blocks:
-            resolved = cache.get((block.device, block.shape))
-            if resolved is not None and resolved.holds_for(options):
-                group = resolved.group
-                current = existing[group.id] if group.id in existing else self._catalog.current(group)
-                existing[group.id] = current
-                if current is not None:
-                    if current is not group and current != group:
-                        resolved = cache[block.device, block.shape] = replace(resolved, group=current)
-                    found.append(resolved)
-                    continue
-            found.append(None)
-            unknown.append(block)
-        return found, unknown
-
-    async def _resolve(
-        self, blocks: Sequence[Block], deadline: Deadline, options: WriteOptions
-    ) -> dict[tuple[str, Shape], Resolved | CallerError]:
-        """Look up the series of these blocks, and create missing ones if that is allowed."""
-        learned: dict[tuple[str, Shape], Resolved | CallerError] = {}
-        refusals: dict[str, CallerError] = {}
-        wanted: dict[int, dict[str, dict[str, ClientType | None]]] = {}
-        groups: dict[int, StorageGroupRef] = {}
-        for block in blocks:
-            if block.device in refusals:
-                continue
-            try:
-                group = await self._creation.database(block.device, block.shape.measurements, options.user, deadline)
-            except CallerError as error:
-                refusals[block.device] = error
-                continue
-            groups[group.id] = group
-            columns = wanted.setdefault(group.id, {}).setdefault(block.device, {})
-            for name, kind in zip(block.shape.measurements, block.shape.client_types, strict=True):
-                columns.setdefault(name, kind)
-        answers = await asyncio.gather(
-            *(self._ensure(groups[identifier], devices, deadline, options) for identifier, devices in wanted.items())
-        )
-        for (identifier, devices), known in zip(wanted.items(), answers, strict=True):
-            if isinstance(known, CallerError):
-                refusals.update(dict.fromkeys(devices, known))
-                continue
-            for block in blocks:
-                if block.device in devices:
-                    resolved = known.resolve(groups[identifier], block.device, block.shape, options)
-                    learned[block.device, block.shape] = resolved
-                    # Errors are not cached: the schema may change until the next call.
-                    if resolved.error is None and not resolved.of_old_clients:
-                        self._remember(block, resolved)
-        for block in blocks:
-            if block.device in refusals:
-                learned[block.device, block.shape] = refusals[block.device]
-        return learned
-
-    async def _ensure(
-        self,
-        group: StorageGroupRef,
-        devices: dict[str, dict[str, ClientType | None]],
-        deadline: Deadline,
-        options: WriteOptions,
-    ) -> Known | CallerError:
-        """Return the error of a storage group instead of raising it, so that rows of others are still written."""
-        try:
-            return await self._creation.series(group, devices, options, deadline)
-        except CallerError as error:
-            return error
-
-    def _remember(self, block: Block, resolved: Resolved) -> None:
-        self._cache[block.device, block.shape] = resolved
-        while len(self._cache) > SERIES_CACHE_MAX:
-            self._cache.popitem(last=False)
+                members = by_group[group.id] = Members(group)
+            members.add(origin, block, own, resolved.epoch, span)
+        return failures
 
     def _forget(self, part: Part) -> None:
         """Drop the cached series and open unit of a part that was refused because they are outdated.
@@ -231,7 +182,7 @@ class Writer:
         """
         self._units.forget(part.group, part.partition)
         for block in part.batch.blocks:
-            self._cache.pop((block.device, block.shape), None)
+            self._router.cache.evict([block.device] if isinstance(block.device, str) else block.device.names)
 
     # --- writing ------------------------------------------------------------------------------------------------------
 

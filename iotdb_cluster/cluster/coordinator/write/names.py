@@ -1,0 +1,96 @@
+"""Converts the device and measurement names of a request's blocks to their internal form."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+
+import numpy as np
+
+from iotdb_cluster.cluster.coordinator.parts import Batch
+from iotdb_cluster.cluster.coordinator.write.routing import named_columns
+from iotdb_cluster.columns import Block, Devices, Shape, Tablet, device_numbers, take_rows
+from iotdb_cluster.data.cutting import RowsOf, take_columns
+from iotdb_cluster.errors import CallerError
+from iotdb_cluster.limits import MIB
+from iotdb_cluster.rpc.caches import ComputedCache
+from iotdb_cluster.rpc.row_order import group_rows
+from iotdb_cluster.sql.tree.request_names import Quoting, parse_path, parse_shape, quoting_before_1_0
+
+QUOTED_PATHS_BYTES_MAX = 64 * MIB  # enough for 200,000 devices whose paths have backquotes
+
+
+def parse_device(text: str) -> str:
+    """Return a device path in internal form. A malformed one stays as it is, and fails only the rows that name it."""
+    return _quoted_paths[text] if "`" in text else text
+
+
+def _parse_quoted(text: str) -> str:
+    try:
+        return parse_path(text)
+    except CallerError:
+        return text
+
+
+_quoted_paths = ComputedCache(_parse_quoted, lambda text: 2 * len(text) + 200, QUOTED_PATHS_BYTES_MAX)
+
+
+def parse_blocks(blocks: Sequence[Block], *, current: bool) -> Batch:
+    """Return the blocks with internal names. `current`: the client is 1.0 or later. Raises CallerError."""
+    batch = Batch()
+    for origin, block in enumerate(blocks):
+        device = block.device
+        if isinstance(device, str):
+            quoting = Quoting.REQUIRED if current else quoting_before_1_0(device) if "`" in device else Quoting.LEGACY
+            device = parse_device(device)
+        elif b"`" in device.joined:
+            quoting = Quoting.REQUIRED if current else Quoting.LEGACY
+            device = Devices(list(map(_quoted_paths.__getitem__, device.names)), device.index)
+        else:
+            quoting = Quoting.REQUIRED if current else Quoting.LEGACY
+        shape = _common_shape(block, quoting)
+        if shape is None:
+            for rows, part in _split(block, device, current):
+                batch.add(origin, part, rows)
+        elif device is block.device and shape is block.shape:
+            batch.add(origin, block, None)
+        else:
+            batch.add(origin, replace(block, device=device, shape=shape), None)
+    return batch
+
+
+def _common_shape(block: Block, quoting: Quoting) -> Shape | None:
+    """Return the parsed shape, or None if the rows of the block have to be parsed separately."""
+    is_merged = isinstance(block, Tablet) and block.named is not None
+    try:
+        shape = parse_shape(block.shape, quoting)
+    except CallerError:
+        if is_merged:
+            return None
+        raise
+    if is_merged and shape is not block.shape and len(set(shape.measurements)) < len(shape):
+        return None  # different rows spell one name in different ways
+    devices = block.device
+    if quoting is Quoting.LEGACY and not isinstance(devices, str) and b"`" in devices.joined:
+        return shape if shape == parse_shape(block.shape, Quoting.OPTIONAL) else None
+    return shape
+
+
+def _split(block: Block, devices: str | Devices, current: bool) -> Iterator[tuple[RowsOf, Block]]:
+    """Yield a parsed block for each measurement list and way of quoting."""
+    names, numbers = device_numbers(block)
+    quotings = [Quoting.REQUIRED] * 2 if current else [Quoting.LEGACY, Quoting.OPTIONAL]
+    labels = np.array([not current and quoting_before_1_0(name) is Quoting.OPTIONAL for name in names], np.int64)[
+        numbers
+    ]
+    lists = list(named_columns(block, np.arange(len(block))))
+    for number, (_, rows) in enumerate(lists):
+        labels[rows] += 2 * number
+    block = replace(block, device=devices)
+    order, bounds = group_rows(labels, device_numbers(block)[1])
+    for start, stop in bounds:
+        number, quoting = divmod(int(labels[order[start]]), 2)
+        part, columns = take_rows(block, order[start:stop]), lists[number][0]
+        if columns is not None:
+            part = replace(take_columns(part, columns), named=None)
+        yield order[start:stop], replace(part, shape=parse_shape(part.shape, quotings[quoting]))

@@ -1,0 +1,199 @@
+"""Resolves the rows of a call against the schema, and splits its blocks by database and by column conversion."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from typing import TypeAlias
+
+import numpy as np
+
+from iotdb_cluster.cluster.coordinator.auto_creation import AutoCreation
+from iotdb_cluster.cluster.coordinator.catalog import Catalog
+from iotdb_cluster.cluster.coordinator.known import Resolved, WriteOptions
+from iotdb_cluster.cluster.coordinator.write.series_cache import Fit, Profile, SeriesCache
+from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.columns import (
+    Block,
+    Int64Array,
+    Shape,
+    Tablet,
+    as_type,
+    client_shape,
+    device_numbers,
+    factorize,
+    pick,
+    take_rows,
+)
+from iotdb_cluster.data import times_of
+from iotdb_cluster.data.cutting import RowsOf, shape_with, take_columns
+from iotdb_cluster.errors import CallerError
+from iotdb_cluster.rpc.row_order import group_rows
+
+# Rows of a block that go to one database, with columns as the schema has them; which rows they are; their resolution.
+Route: TypeAlias = tuple[Block, RowsOf, Resolved]
+_UNKNOWN = -1
+
+
+@dataclass(slots=True)
+class Resolution:
+    """The result for row i of a block is `results[labels[i]]`; its `kept` columns are numbered as in the block."""
+
+    results: list[Resolved | CallerError]
+    labels: Int64Array
+    by_device: bool = True  # whether all rows of a device have the same result
+
+    def errors(self) -> list[tuple[RowsOf, CallerError]]:
+        """Return the rows that fail, in some or all of their columns, and why."""
+        errors = [result.error if isinstance(result, Resolved) else result for result in self.results]
+        if not any(errors):
+            return []
+        order, bounds = group_rows(self.labels)
+        return [
+            (order[start:stop] if len(bounds) > 1 else None, error)
+            for start, stop in bounds
+            if (error := errors[self.labels[order[start]]]) is not None
+        ]
+
+    def routes(self, block: Block) -> list[Route]:
+        """Split the block into as few blocks as its results allow, without the rows that have nothing to write."""
+        numbers: dict[object, int] = {}
+        targets: list[Resolved | None] = []
+        table = []
+        for result in self.results:
+            target = result if isinstance(result, Resolved) and result.kept != () else None
+            key = target and (target.group.id, target.kept, target.names, target.casts)
+            table.append(number := numbers.setdefault(key, len(targets)))
+            if number == len(targets):
+                targets.append(target)
+            elif target is not None and (other := targets[number]) is not None and target.epoch < other.epoch:
+                targets[number] = target
+        if len(targets) == 1:
+            return [] if targets[0] is None else [(converted(block, targets[0]), None, targets[0])]
+        labels = self.labels if len(targets) == len(table) else np.array(table)[self.labels]
+        if self.by_device:
+            order, bounds = group_rows(labels)
+        else:
+            order, bounds = group_rows(labels, device_numbers(block)[1], times_of(block))
+        if len(bounds) > 1:
+            block = take_rows(block, order)
+        routes: list[Route] = []
+        for start, stop in bounds:
+            if (target := targets[labels[order[start]]]) is not None:
+                rows = converted(take_rows(block, slice(start, stop)), target)
+                routes.append((_without_unnamed(rows), order[start:stop] if len(bounds) > 1 else None, target))
+        return routes
+
+
+class Router:
+    """Resolves blocks from the cache, and at the schema slots if that is not enough."""
+
+    def __init__(self, catalog: Catalog, creation: AutoCreation) -> None:
+        self._catalog = catalog
+        self._creation = creation
+        self.cache = SeriesCache()
+
+    def cached(self, block: Block, options: WriteOptions) -> Resolved | Resolution:
+        """Return what the cache has: one result for the whole block, or a resolution that may need `complete`."""
+        devices, known = block.device, self.cache.profiles
+        profiles = [known.get(devices)] if isinstance(devices, str) else list(map(known.get, devices.names))
+        if profiles.count(profiles[0]) == len(profiles):
+            fit = self._fit(profiles[0], block.shape, options)
+            if fit is not None and fit.unknown is None:
+                return fit.resolved
+            fits, labels = [fit], np.zeros(len(block) or 1, np.int64)  # an empty tablet still creates its series
+        else:
+            distinct, labels = factorize(profiles)
+            fits = [self._fit(profile, block.shape, options) for profile in distinct]
+            if not isinstance(devices, str) and devices.index is not None:
+                labels = labels[devices.index]
+        if all(fit is not None and fit.unknown is None for fit in fits):
+            return Resolution([fit.resolved for fit in fits if fit is not None], labels)
+        unknown = np.zeros((len(block.shape), len(fits)), np.bool_)
+        for label, fit in enumerate(fits):
+            if fit is None or fit.unknown is not None:
+                unknown[:, label] = True if fit is None else fit.unknown
+        if isinstance(block, Tablet) and block.named is not None:
+            misses = (unknown.take(labels, axis=1) & (block.named >= 0)).any(axis=0)
+        else:
+            misses = unknown.any(axis=0).take(labels)
+        used = np.flatnonzero(np.bincount(labels[~misses]))
+        results: list[Resolved | CallerError] = [fit.resolved for fit in pick(fits, used) if fit is not None]
+        return Resolution(results, np.where(misses, _UNKNOWN, used.searchsorted(labels)), not misses.any())
+
+    def _fit(self, profile: Profile | None, shape: Shape, options: WriteOptions) -> Fit | None:
+        if profile is None:
+            return None
+        fit = self.cache.fit(profile, shape)
+        return fit if fit.resolved.holds_for(options) and self._catalog.current(profile.group) is not None else None
+
+    async def complete(
+        self, blocks: Sequence[tuple[Block, Resolution]], options: WriteOptions, deadline: Deadline
+    ) -> None:
+        """Resolve the rows that the cache lacked, with exactly the columns that each named. Creates missing series."""
+        requests: list[tuple[Shape, Sequence[str]]] = []
+        pending: list[tuple[Resolution, list[int] | None, Int64Array, Int64Array]] = []
+        for block, resolution in blocks:
+            names, numbers = device_numbers(block)
+            for columns, rows in named_columns(block, np.flatnonzero(resolution.labels == _UNKNOWN)):
+                devices, index = factorize(numbers[rows].tolist() if len(names) > 1 else [0])
+                shape = block.shape if columns is None else shape_with(block.shape, columns)
+                requests.append((shape, list(map(names.__getitem__, devices))))
+                pending.append((resolution, columns, rows, index))
+        responses = await self._creation.resolve(requests, options, deadline)
+        for request, results, (resolution, columns, rows, index) in zip(requests, responses, pending, strict=True):
+            self.cache.add(*request, results)
+            identities = list(map(id, results))
+            distinct = dict(zip(identities, results, strict=True)).values()
+            resolution.labels[rows] = len(resolution.results) + factorize(identities)[1][index]
+            resolution.results += [_in_block(result, request[0], columns) for result in distinct]
+
+
+def named_columns(block: Block, rows: Int64Array) -> Iterator[tuple[list[int] | None, Int64Array]]:
+    """Group these rows by the columns that they named. Yields (those columns in the rows' order or None: all, rows)."""
+    if not isinstance(block, Tablet) or block.named is None:
+        yield None, rows
+        return
+    positions = np.ascontiguousarray(block.named[:, rows].T)
+    order, bounds = group_rows(factorize(positions.view(f"V{positions[0].nbytes}").ravel().tolist())[1])
+    examples = positions[order[[start for start, _ in bounds]]]
+    lacking = (examples < 0).sum(axis=1).tolist()
+    for columns, skipped, (start, stop) in zip(examples.argsort(axis=1).tolist(), lacking, bounds, strict=True):
+        yield columns[skipped:], rows[order[start:stop]]
+
+
+def _in_block(result: Resolved | CallerError, shape: Shape, columns: Sequence[int] | None) -> Resolved | CallerError:
+    """Renumber the kept columns of a result for `shape`, which has these columns of a block."""
+    if not isinstance(result, Resolved):
+        return result
+    kept, casts = result.kept, result.casts
+    if result.names is None and len(set(shape.measurements)) < len(shape):
+        # Clients before 1.0 may name a series twice. The last column wins; a log entry cannot have both.
+        kept = tuple(range(len(shape))) if kept is None else kept
+        last = {shape.measurements[column]: index for index, column in enumerate(kept)}.values()
+        kept, casts = tuple([kept[index] for index in last]), casts and tuple([casts[index] for index in last])
+    if kept is not None and columns is not None:
+        kept = tuple([columns[column] for column in kept])
+    return result if kept is result.kept else replace(result, kept=kept, casts=casts)
+
+
+def converted(block: Block, resolved: Resolved) -> Block:
+    """Return the block with the columns that the schema accepts, under the names and types of their series."""
+    if resolved.kept is None:
+        return block
+    tablet = take_columns(block, resolved.kept)
+    if resolved.casts is not None:
+        conversions = zip(tablet.columns, tablet.shape.client_types, resolved.casts, strict=True)
+        tablet.columns = [as_type(*conversion) for conversion in conversions]
+    # The declared types stay, because a refused part is resolved again.
+    tablet.shape = client_shape(
+        resolved.names or tablet.shape.measurements, resolved.casts or tablet.shape.client_types
+    )
+    return tablet
+
+
+def _without_unnamed(block: Block) -> Block:
+    if not isinstance(block, Tablet) or block.named is None:
+        return block
+    used = np.flatnonzero(block.named.max(axis=1) >= 0).tolist()
+    return block if len(used) == len(block.columns) else take_columns(block, used)

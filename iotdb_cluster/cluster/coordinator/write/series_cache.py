@@ -1,0 +1,133 @@
+"""Caches which columns each device is known to accept, so that steady inserts need no schema lookup.
+
+Devices with the same columns share one `Profile`, so a device costs one dict entry whatever shapes it is written with.
+A stale entry is harmless: the data group refuses rows that were resolved before a series was deleted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+from functools import cached_property
+from itertools import compress, islice
+from typing import NamedTuple, TypeAlias
+from weakref import WeakValueDictionary
+
+import numpy as np
+
+from iotdb_cluster.cluster.coordinator.known import Resolved, StorageGroupRef
+from iotdb_cluster.columns import BoolArray, ClientType, Shape
+from iotdb_cluster.errors import CallerError
+from iotdb_cluster.limits import SERIES_CACHE_MAX
+
+DEVICES_MAX = 1_000_000  # about 130 bytes each; the oldest are evicted
+FITS_MAX = 50_000  # results of `Profile.fit` in all profiles together
+_EVICTED_AT_ONCE = 4_096
+_Column: TypeAlias = tuple[str, ClientType]
+_Conversions: TypeAlias = frozenset[tuple[_Column, _Column]]
+
+
+class Fit(NamedTuple):
+    """How a profile takes a shape. `resolved` is valid for rows that name none of the `unknown` columns."""
+
+    resolved: Resolved
+    unknown: BoolArray | None
+
+
+@dataclass(eq=False)
+class Profile:
+    """The (name, type) pairs that a device accepts, and for aliases and widened types the series that they go to."""
+
+    group: StorageGroupRef
+    epoch: int
+    aligned: bool | None
+    columns: frozenset[_Column]
+    conversions: _Conversions
+    fits: dict[Shape, Fit] = field(default_factory=dict)
+
+    @cached_property
+    def measurements(self) -> frozenset[str]:
+        return frozenset(name for name, _ in self.columns)
+
+    def fit(self, shape: Shape) -> Fit:
+        """Compare a shape with this profile."""
+        written = list(zip(shape.measurements, shape.client_types, strict=True))
+        unknown = None if self.columns.issuperset(written) else np.array([key not in self.columns for key in written])
+        names, types = shape.measurements, shape.client_types
+        if self.conversions:
+            names, types = zip(*map(dict(self.conversions).get, written, written), strict=True)
+        if len(set(names)) < len(names):  # which of the two columns wins depends on the row
+            unknown = np.ones(len(names), np.bool_)
+        aliased, cast = names != shape.measurements, types != shape.client_types
+        kept = tuple(range(len(names))) if aliased or cast else None
+        resolved = Resolved(
+            self.group, self.epoch, kept, None, names if aliased else None, types if cast else None, self.aligned
+        )
+        return Fit(resolved, unknown)
+
+
+class SeriesCache:
+    """`profiles` maps devices to their profiles; callers only read it."""
+
+    def __init__(self) -> None:
+        self.profiles: dict[str, Profile] = {}
+        self._shared: WeakValueDictionary[tuple[object, ...], Profile] = WeakValueDictionary()
+        self._columns = 0  # of the profiles, including some that are no longer in use
+        self._fits = 0
+
+    def fit(self, profile: Profile, shape: Shape) -> Fit:
+        """Return `profile.fit(shape)`, cached."""
+        fit = profile.fits.get(shape)
+        if fit is None:
+            self._fits += 1 + len(shape) // 16
+            if self._fits > FITS_MAX:
+                self._fits = 0
+                for other in self._shared.values():
+                    other.fits.clear()
+            fit = profile.fits[shape] = profile.fit(shape)
+        return fit
+
+    def add(self, shape: Shape, devices: Sequence[str], results: Sequence[Resolved | CallerError]) -> None:
+        """Cache the result of each device. Errors are not cached: the schema may change before the next call."""
+        keys = list(zip(map(self.profiles.get, devices), map(id, results), strict=True))
+        distinct = dict(zip(keys, results, strict=True))
+        merged = {key: self._merged(key[0], shape, result) for key, result in distinct.items()}
+        profiles = list(map(merged.__getitem__, keys))
+        self.profiles.update(compress(zip(devices, profiles, strict=True), profiles))  # type: ignore[arg-type]
+        if len(self.profiles) > DEVICES_MAX:
+            self.evict(list(islice(self.profiles, len(self.profiles) - DEVICES_MAX + _EVICTED_AT_ONCE)))
+        if self._columns > 2 * SERIES_CACHE_MAX:
+            self._columns = sum(len(profile.columns) for profile in self._shared.values())
+            if self._columns > SERIES_CACHE_MAX:
+                self.clear()
+
+    def _merged(self, old: Profile | None, shape: Shape, result: Resolved | CallerError) -> Profile | None:
+        if not isinstance(result, Resolved) or result.error is not None or result.of_old_clients:
+            return None
+        written = list(zip(shape.measurements, shape.client_types, strict=True))
+        conversions: dict[_Column, _Column] = {}
+        if result.kept is not None:
+            written = [written[column] for column in result.kept]
+            names, types = zip(*written, strict=True)
+            stored = zip(result.names or names, result.casts or types, strict=True)
+            conversions = {key: target for key, target in zip(written, stored, strict=True) if key != target}
+        columns = frozenset(written)
+        if old is not None and old.group.id == result.group.id and old.epoch == result.epoch:
+            conversions |= {key: target for key, target in old.conversions if key not in columns}
+            columns |= old.columns
+        fields = result.group, result.epoch, result.aligned, columns, frozenset(conversions.items())
+        profile = self._shared.get(fields)
+        if profile is None:
+            profile = self._shared[fields] = Profile(*fields)
+            self._columns += len(columns)
+        return profile
+
+    def evict(self, devices: Iterable[str]) -> None:
+        """Remove these devices."""
+        for device in devices:
+            self.profiles.pop(device, None)
+
+    def clear(self) -> None:
+        """Remove all devices."""
+        self.profiles.clear()
+        self._columns = self._fits = 0

@@ -1,0 +1,62 @@
+"""Finds the rows of a block that are older than their TTL allows."""
+
+from __future__ import annotations
+
+from itertools import repeat
+from operator import itemgetter
+
+import numpy as np
+
+from iotdb_cluster.cluster.coordinator.known import StorageGroupRef
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.columns import Block, Devices, Int64Array, device_numbers, factorize
+from iotdb_cluster.data import times_of
+from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.limits import INT64_MIN
+from iotdb_cluster.rpc.row_order import group_rows
+
+
+class OutOfTtl(CallerError):
+    """A row is older than its TTL allows."""
+
+    def __init__(self, time: int, oldest: int) -> None:
+        super().__init__(Status.OUT_OF_TTL, f"time {time} in current line is out of TTL: {oldest}")
+        self.oldest = oldest
+
+
+def expired_rows(
+    node: NodeContext, now_ms: int, group: StorageGroupRef, block: Block, earliest: int
+) -> list[tuple[Int64Array, CallerError]]:
+    """Return the expired rows of each device or tablet, with their error. No time is less than `earliest`."""
+    state = node.meta.state
+    if not state.ttl_rules and earliest >= node.valid_from(now_ms, state.ttl_in_force(group.ttl_ms)):
+        return []
+    if isinstance(block.device, str):
+        limits = np.array([max(INT64_MIN, node.oldest_of(now_ms, group)(block.device))], np.int64)
+        if earliest >= limits[0]:
+            return []
+        numbers = np.zeros(len(block), np.int64)
+    else:
+        ttls = [state.ttl_in_force(group.ttl_ms), *(ttl for _, ttl in state.ttl_rules)]
+        if earliest >= node.valid_from(now_ms, min((ttl for ttl in ttls if ttl is not None), default=None)):
+            return []
+        names, numbers = device_numbers(block)
+        limits = _oldest_times(node, now_ms, group, names)
+    times = times_of(block)
+    rows = np.flatnonzero(times < limits[numbers])
+    if not len(rows):
+        return []
+    tablets = block.device.index if isinstance(block.device, Devices) else None
+    order, bounds = group_rows((numbers if tablets is None else tablets)[rows].astype(np.int64))
+    groups = [rows[order[start:stop]] for start, stop in bounds]
+    return [(own, OutOfTtl(int(times[own[0]]), int(limits[numbers[own[0]]]))) for own in groups]
+
+
+def _oldest_times(node: NodeContext, now_ms: int, group: StorageGroupRef, devices: list[str]) -> Int64Array:
+    """Return the oldest valid time of each device. Siblings share a TTL unless a rule names one of them."""
+    oldest_of = node.oldest_of(now_ms, group)
+    named = {path: (path,) for path in (group.path, *(path for path, _ in node.meta.state.ttl_rules))}
+    parents = map(itemgetter(0), map(str.rpartition, devices, repeat(".")))
+    keys = list(map(named.get, devices, parents))
+    examples = dict(zip(keys, devices, strict=True)).values()
+    return np.array([max(INT64_MIN, oldest_of(device)) for device in examples], np.int64)[factorize(keys)[1]]

@@ -1,0 +1,76 @@
+"""Bounded caches for the insert decoders. They are safe to use from several threads, and are cleared when full."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, TypeAlias, TypeVar
+
+from iotdb_cluster.rpc.wire import Buffer
+
+K = TypeVar("K")
+V = TypeVar("V")
+Reader: TypeAlias = Callable[[Buffer, int], tuple[Any, int]]
+_BUCKET_MAX = 64
+
+
+class ComputedCache(dict[K, V]):
+    """A dict that computes missing values, so that `map(cache.__getitem__, keys)` runs no Python code for hits."""
+
+    def __init__(self, compute: Callable[[K], V], cost: Callable[[K], int], cost_max: int) -> None:
+        super().__init__()
+        self._compute = compute
+        self._cost_of = cost
+        self._cost_max = cost_max
+        self._cost = 0
+
+    def __missing__(self, key: K) -> V:
+        cost = self._cost_of(key)
+        if self._cost + cost > self._cost_max:
+            self.clear()
+            self._cost = 0
+        value = self._compute(key)
+        if cost <= self._cost_max:
+            self._cost += cost
+            self[key] = value
+        return value
+
+
+def decoded_bytes(section: bytes) -> int:
+    """Estimate the memory of a cached section and its decoded value. A short string takes 60 bytes as an object."""
+    return 12 * len(section) + 200
+
+
+class PrefixCache:
+    """Decoded sections of frames whose length is not known in advance: first bytes -> [(all bytes, value)]."""
+
+    def __init__(self, bytes_max: int) -> None:
+        self._buckets: dict[tuple[int, bytes], list[tuple[bytes, Any]]] = {}
+        self._bytes = 0
+        self._bytes_max = bytes_max
+
+    def wrap(self, tag: int, probe: int, section_bytes_max: int, read: Reader) -> Reader:
+        """Return `read` with this cache in front. Callers must not modify the values."""
+        buckets = self._buckets
+
+        def cached(frame: Buffer, at: int) -> tuple[Any, int]:
+            key = (tag, bytes(frame[at : at + probe]))
+            for section, value in buckets.get(key, ()):
+                if frame.startswith(section, at):
+                    return value, at + len(section)
+            value, stop = read(frame, at)
+            if stop - at <= section_bytes_max:
+                self._add(key, bytes(frame[at:stop]), value)
+            return value, stop
+
+        return cached
+
+    def _add(self, key: tuple[int, bytes], section: bytes, value: Any) -> None:
+        cost = decoded_bytes(section)
+        self._bytes += cost
+        if self._bytes > self._bytes_max:
+            self._buckets.clear()
+            self._bytes = cost
+        bucket = self._buckets.setdefault(key, [])
+        if len(bucket) >= _BUCKET_MAX:
+            del bucket[: _BUCKET_MAX // 2]
+        bucket.append((section, value))
