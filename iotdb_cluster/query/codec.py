@@ -16,13 +16,14 @@ import numpy as np
 
 from iotdb_cluster.columns import Column, DataType, RowBatch
 from iotdb_cluster.errors import CorruptData
-from iotdb_cluster.packing import join, pack, pack_columns, pack_rows, typed, unpack, unpack_columns, unpack_rows
+from iotdb_cluster.packing import join, pack, pack_columns, pack_rows, split, typed, unpack, unpack_columns, unpack_rows
 from iotdb_cluster.query.device_pages import Page
 from iotdb_cluster.query.device_states import States, StatesByKind
 from iotdb_cluster.query.partials import Partials, concat, take
 from iotdb_cluster.query.requests import (
     Aggregate,
     AggregateDevices,
+    DevicePart,
     Last,
     Nearest,
     Needs,
@@ -37,7 +38,9 @@ from iotdb_cluster.storage import DeviceRows
 
 Buffers: TypeAlias = list[memoryview]
 _PARTS = ("count", "first_time", "last_time", "sum_hi", "sum_lo", "low", "high", "first", "last")
-_REQUEST: Final[Any] = OpenScan | Aggregate | Last | Nearest | ScanDevices | AggregateDevices  # sent to data groups
+_REQUEST: Final[Any] = OpenScan | Aggregate | Last | Nearest  # the requests for single series that data groups answer
+_SCAN_DEVICES = msgspec.json.Decoder(ScanDevices)
+_AGGREGATE_DEVICES = msgspec.json.Decoder(tuple[str, tuple[DevicePart, ...], bool, bool])
 
 
 # --- requests ---------------------------------------------------------------------------------------------------------
@@ -57,10 +60,16 @@ def encode_request(request: Request) -> bytes:
 def decode_request(data: bytes | memoryview) -> Request:
     """Raises CorruptData for bytes that are no request of this version."""
     try:
-        head, buffers = unpack(data)
+        text, buffers = split(data)
         windows = [np.frombuffer(buffer, "<i8").astype(np.int64) for buffer in buffers]
-        request: Request = typed([*head, *windows], _REQUEST)
-    except (TypeError, ValueError) as error:
+        # The lists of devices are long: they are parsed and checked in one pass.
+        if text[:14] == b'["ScanDevices"':
+            return _SCAN_DEVICES.decode(text)
+        if text[:19] == b'["AggregateDevices"':
+            _, parts, with_times, latest = _AGGREGATE_DEVICES.decode(text)
+            return AggregateDevices(parts, with_times, latest, *windows)
+        request: Request = typed([*unpack(data)[0], *windows], _REQUEST)
+    except (TypeError, ValueError, msgspec.DecodeError) as error:
         raise CorruptData(f"a packed request is damaged: {error!r}") from None
     return request
 

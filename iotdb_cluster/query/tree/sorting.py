@@ -16,6 +16,7 @@ from iotdb_cluster.query.operators import Operator, Stage, rows_for_width
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.query.tree.values import text_ranks
 
+CANDIDATES_FACTOR = 4  # with so many times more rows than wanted, the best are selected before they are sorted
 ROW_BYTES, KEY_BYTES = 24, 10  # working memory to sort one row, and more for each key
 
 
@@ -90,6 +91,9 @@ class Sort(Stage):
                 column = Column(DataType.INT64, rows.times) if key.column is None else rows.columns[key.column]
                 rank, present = _ranks(column), column.mask()
                 ranks += [present if key.nulls_first else ~present, ~rank if key.descending else rank]
+            if self._wanted and len(rows) > CANDIDATES_FACTOR * self._wanted:
+                candidates = _candidates(ranks[0], ranks[1], self._wanted)
+                return candidates[np.lexsort([rank[candidates] for rank in ranks[::-1]])[: self._wanted]]
             order: Int64Array = np.lexsort(ranks[::-1])
             return order[: self._wanted]
 
@@ -100,6 +104,12 @@ class Sort(Stage):
     def close(self) -> Steps[None]:
         self._drop()
         return self._source.close()
+
+
+def _candidates(later: Array, ranks: Int64Array, wanted: int) -> Int64Array:
+    """Return the rows that the first key leaves a chance to be among the first `wanted`; `later` rows come last."""
+    coarse = np.where(later, INT64_MAX, ranks)
+    return np.flatnonzero(coarse <= np.partition(coarse, wanted - 1)[wanted - 1])
 
 
 def _ranks(column: Column) -> Int64Array:
