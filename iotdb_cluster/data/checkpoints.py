@@ -30,6 +30,7 @@ class SchemaBlob:
     storage_group: int
     index: int
     tree: TreeSnapshot | None
+    compact: bool = False  # whether every node can read the compact format
 
     @property
     def name(self) -> str:
@@ -81,7 +82,7 @@ def write_checkpoint(files: FileSystem, directory: str, checkpoint: Checkpoint) 
     """Make the checkpoint durable and the newest one, then remove the files of older ones. Raises OSError."""
     for blob in checkpoint.schemas:
         if blob.tree is not None:
-            data = _ENVELOPE.seal(blob.tree.encode())
+            data = _ENVELOPE.seal(blob.tree.dump(blob.compact))
             replace_file(files, f"{directory}/{blob.name}", data, sync_name=False)
     for one in checkpoint.imports:
         if one.parts is not None:

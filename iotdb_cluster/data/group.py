@@ -459,7 +459,8 @@ class DataGroup(GroupView):
         for number, one in sorted(self._state.storage_groups.items()):
             saved = self._schema_files.get(number, -1)
             fresh = saved >= 0 and one.changed <= saved
-            schemas.append(SchemaBlob(number, saved if fresh else self.applied, None if fresh else one.tree.snapshot()))
+            index, tree = (saved, None) if fresh else (self.applied, one.tree.snapshot())
+            schemas.append(SchemaBlob(number, index, tree, self.store.table_groups))
         imports = []
         for move, arriving in sorted(self._state.imports.items()):
             fresh = self._import_files.get(move) == arriving.changed

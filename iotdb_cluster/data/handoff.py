@@ -36,7 +36,9 @@ def moves_directory(directory: str) -> str:
 class Export:
     """The export of fenced slots. Call `step` on the event loop until it returns False, then `parts` on a worker."""
 
-    def __init__(self, move: int, slots: Runs, state: GroupState) -> None:
+    def __init__(self, move: int, slots: Runs, state: GroupState, compact: bool) -> None:
+        """`compact`: whether every node can read the compact format of schemas."""
+        self._compact = compact
         inside = slots_in(slots)
         groups = [(number, one) for number, one in sorted(state.storage_groups.items()) if one.slot in inside]
         self._move = move
@@ -60,7 +62,7 @@ class Export:
         """The entries for the target's log, in order."""
         while self.step():
             pass
-        content = pack(self._head, [tree.encode() for tree in self._trees])
+        content = pack(self._head, [tree.dump(self._compact) for tree in self._trees])
         export = int.from_bytes(hashlib.sha256(content).digest()[:8], "big") >> 1
         pieces = [content[at : at + PART_BYTES] for at in range(0, len(content), PART_BYTES)]
         return [Import(self._move, self._slots, export, part, len(pieces), piece) for part, piece in enumerate(pieces)]

@@ -28,7 +28,7 @@ class SetLookup(msgspec.Struct, frozen=True):
     epoch: int
     sets: list[SetSchema]
     indexes: list[list[int]]
-    series_paths: Sequence[str] = ()  # requested devices whose own path names a series
+    series_paths: list[str] = msgspec.field(default_factory=list)  # requested devices whose own path names a series
     created: bool = False  # the missing series were created right after this look-up
 
 

@@ -254,7 +254,7 @@ class GroupView:
         slots = self.fenced(move)
         if not slots:
             raise NotReady(f"move {move} has fenced nothing in group {self.number}")
-        return Export(move, slots, self._state)
+        return Export(move, slots, self._state, self.store.table_groups)
 
     def pin_fenced(self, move: int) -> list[tuple[PinnedUnit, int]]:
         """(final files of a unit, next epoch of its slot) for all units of a move, sorted. The caller releases each.
