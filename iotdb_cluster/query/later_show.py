@@ -245,8 +245,9 @@ def _count_devices(statement: st.CountDevices, context: QueryContext) -> Steps[P
 
 
 def _show_child_paths(statement: st.ShowChildPaths, context: QueryContext) -> Steps[Plan]:
-    found: list[tuple[str, str]] = yield SelectNodes(f"{statement.path}.*")
-    return _table(statement, context, "child paths", [(_shown(context, path), kind) for path, kind in found])
+    found: list[tuple[str, str]] = yield SelectNodes(f"{statement.path}.*", _end(statement.limit, statement.offset))
+    rows = [(_shown(context, path), kind) for path, kind in _page(found, statement.limit, statement.offset)]
+    return _table(statement, context, "child paths", rows)
 
 
 def _show_child_nodes(statement: st.ShowChildNodes, context: QueryContext) -> Steps[Plan]:

@@ -142,6 +142,23 @@ def test_a_series_is_found_drawn_and_zoomed(page: Any, tmp_path: Path) -> None:
     highest.get_by_text("99.5").wait_for()
 
 
+def test_a_large_level_is_loaded_in_pages(page: Any, port: int) -> None:
+    devices = [f"root.fleet.d{number:03d}" for number in range(620)]
+    columns = {"measurements_list": ["s"], "data_types_list": ["DOUBLE"], "values_list": [1.5], "timestamps": 1}
+    records = {"devices": devices, "is_aligned": False, **{key: [cell] * 620 for key, cell in columns.items()}}
+    caller = Caller(port)
+    assert caller.call("POST", "/rest/v2/insertRecords", json.dumps(records))[1]["code"] == 200
+    try:
+        page.reload()
+        page.locator('.row[data-path="root.fleet"]').click()
+        page.get_by_role("button", name="More").click()
+        page.locator('.row[data-path="root.fleet.d619"]').wait_for()
+        assert page.locator('.row[data-path^="root.fleet."]').count() == len(devices)
+    finally:
+        caller.call("POST", "/rest/v2/nonQuery", json.dumps({"sql": "DELETE DATABASE root.fleet"}))
+        caller.close()
+
+
 def test_a_query_is_corrected_run_and_cancelled(page: Any, port: int) -> None:
     page.get_by_role("link", name="Query").click()
     field = page.get_by_label("SQL")

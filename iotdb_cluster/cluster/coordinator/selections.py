@@ -133,10 +133,14 @@ async def _select_nodes(reads: Reads, request: SelectNodes) -> list[tuple[str, s
     glob = Glob.parse(request.pattern)
     found = _above_series(reads, glob)
     for answer in await reads.ask(
-        reads.touched(glob), "selected nodes", pattern=request.pattern, choice=_schema_choice(reads)
+        reads.touched(glob),
+        "selected nodes",
+        pattern=request.pattern,
+        limit=request.limit,
+        choice=_schema_choice(reads),
     ):
         found |= dict(answer)
-    return sorted(found.items())
+    return sorted(found.items())[: request.limit]
 
 
 async def _count_nodes(reads: Reads, request: CountSelectedNodes) -> int:

@@ -1,13 +1,15 @@
 // The tree of series: loaded level by level as it is opened, with type, newest value and its age beside each series.
 
 import { button, icon, make } from "../dom.js";
-import { age, many, number } from "../formats.js";
+import { age, number } from "../formats.js";
 import { table } from "../server.js";
 import { lastNode, plain } from "./paths.js";
 import { SERIES_MAX, list, newestBelow, newestOf } from "./series.js";
 
-export const LEVEL_MAX = 500; // nodes of a level that are shown; further ones are found by searching
+export const LEVEL_MAX = 500; // nodes of a level per page
 const byName = new Intl.Collator("en", { numeric: true }).compare;
+
+const showError = (into, error) => into.append(make("p", { class: "wrong more" }, error.message));
 
 const shownValue = ({ value }, type) =>
   value === null ? "" : type === "TEXT" ? value : number(type === "BOOLEAN" ? value : Number(value));
@@ -59,27 +61,32 @@ export class Tree {
     return count > 0;
   }
 
-  async openNode(path, into) {
-    const children = await table(`SHOW CHILD PATHS ${path}`, LEVEL_MAX);
+  async openNode(path, into, offset = 0) {
+    const children = await table(`SHOW CHILD PATHS ${path} LIMIT ${LEVEL_MAX + 1} OFFSET ${offset}`, LEVEL_MAX);
     children.sort((one, other) => byName(one.ChildPaths, other.ChildPaths));
     const inner = children.filter((one) => one.NodeTypes !== "TIMESERIES");
     into.append(...inner.map((one) => this.branch(one.ChildPaths)));
-    if (inner.length < children.length) await this.openSeries(path, into);
+    const count = children.length - inner.length;
+    if (count) await this.openSeries(path, into, count, into.querySelectorAll(":scope > .series").length);
     if (children.more) {
-      into.append(
-        make("p", { class: "soft more" }, `The first ${many(LEVEL_MAX, "node")} of this level: search for the others.`),
-      );
+      const next = () => {
+        more.remove();
+        this.openNode(path, into, offset + LEVEL_MAX).catch((error) => showError(into, error));
+      };
+      const more = button("More", next, { class: "more", title: "Or type part of a name in the search field" });
+      into.append(more);
     }
     return children.length;
   }
 
-  async openSeries(device, into) {
-    const series = await list(`${device}.*`, { limit: LEVEL_MAX });
+  async openSeries(device, into, limit, offset) {
+    const series = await list(`${device}.*`, { limit, offset });
     series.sort((one, other) => byName(one.path, other.path));
     const rows = series.map((one) => leaf(one, plain(lastNode(one.path)), this));
-    const all = rows.length > 1 && rows.length <= SERIES_MAX;
+    const all = !offset && !series.more && rows.length > 1 && rows.length <= SERIES_MAX;
     if (all) into.append(button(`Draw all ${rows.length}`, () => this.pick(`${device}.*`), { class: "link all" }));
     into.append(...rows);
+    if (offset) return this.refresh(rows);
     const points = await newestBelow(device, LEVEL_MAX);
     for (const row of rows) row.showNewest(points.get(row.dataset.path));
   }
@@ -111,7 +118,7 @@ export class Tree {
         if (!count) below.append(make("p", { class: "soft more" }, "no series"));
         else if (count === 1) below.querySelector('.row[aria-expanded="false"]')?.click();
       } catch (error) {
-        below.append(make("p", { class: "wrong more" }, error.message));
+        showError(below, error);
       }
       row.classList.remove("busy");
     });

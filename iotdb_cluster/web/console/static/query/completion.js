@@ -13,7 +13,7 @@ const levels = new Map(); // path -> [when, promise of the names below]
 function below(path) {
   const known = levels.get(path);
   if (known && Date.now() - known[0] < KEPT_MS) return known[1];
-  const asked = table(`SHOW CHILD PATHS ${path}`, NODES_MAX)
+  const asked = table(`SHOW CHILD PATHS ${path} LIMIT ${NODES_MAX}`, NODES_MAX)
     .then((found) => found.map((one) => lastNode(one.ChildPaths)))
     .catch(() => []); // the statement itself will say what is wrong
   levels.set(path, [Date.now(), asked]);

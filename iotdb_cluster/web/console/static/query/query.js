@@ -13,7 +13,7 @@ const ROWS = 1000;
 const NO_QUERY = 301; // the code of "Statement is not a query statement."
 const EXAMPLES = [
   ["Which series are there?", "SHOW TIMESERIES root.** LIMIT 100"],
-  ["What are the newest values?", "SELECT LAST ** FROM root"],
+  ["What are the newest values?", "SELECT LAST ** FROM root LIMIT 100"],
   ["How many series has each database?", "COUNT TIMESERIES root.** GROUP BY LEVEL = 1"],
   ["What runs at the moment?", "SHOW QUERY PROCESSLIST"],
 ];
