@@ -63,9 +63,9 @@ def decode_request(data: bytes | memoryview) -> Request:
         text, buffers = split(data)
         windows = [np.frombuffer(buffer, "<i8").astype(np.int64) for buffer in buffers]
         # The lists of devices are long: they are parsed and checked in one pass.
-        if text[:14] == b'["ScanDevices"':
+        if bytes(text[:14]) == b'["ScanDevices"':
             return _SCAN_DEVICES.decode(text)
-        if text[:19] == b'["AggregateDevices"':
+        if bytes(text[:19]) == b'["AggregateDevices"':
             _, parts, with_times, latest = _AGGREGATE_DEVICES.decode(text)
             return AggregateDevices(parts, with_times, latest, *windows)
         request: Request = typed([*unpack(data)[0], *windows], _REQUEST)
