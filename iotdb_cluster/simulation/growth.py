@@ -36,6 +36,7 @@ from iotdb_cluster.simulation.nodes import (
     ask_node,
     node_name,
     node_settings,
+    small_groups,
     until_serving,
 )
 from iotdb_cluster.simulation.swarm import SwarmFailure, SwarmResult, cheap_passwords, command
@@ -120,7 +121,11 @@ class Growth:
 
     def run(self, *, debug: bool = False) -> SwarmResult:
         """From empty disks to the verdict. Raises SwarmFailure."""
-        with cheap_passwords(), Simulation(self.seed, debug=debug, skew_ms=200.0, drift=0.01) as simulation:
+        with (
+            cheap_passwords(),
+            small_groups(),
+            Simulation(self.seed, debug=debug, skew_ms=200.0, drift=0.01) as simulation,
+        ):
             try:
                 self._run(simulation)
             except Exception as error:

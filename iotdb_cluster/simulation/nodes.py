@@ -6,7 +6,8 @@ Scenarios (`smoke.py`, `powercut.py`, `swarm.py`, `growth.py`) and tests build o
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -16,6 +17,8 @@ from iotdb_cluster.errors import CallerError
 from iotdb_cluster.limits import KIB, MIB
 from iotdb_cluster.simulation.client import UNKNOWN, Record, SimulatedClient, ask_admin
 from iotdb_cluster.simulation.world import Main
+from iotdb_cluster.storage import chunk_layout
+from iotdb_cluster.storage.chunk import rewrite
 from iotdb_cluster.world import World
 
 META_PORT, DATA_PORT, CLIENT_PORT, NODETOOL_PORT = 9003, 40010, 55560, 31999
@@ -59,6 +62,17 @@ def node_settings(name: str, founders: Iterable[str] = NAMES, **changes: Any) ->
         disk_free_min_bytes=0,
     )
     return replace(settings, **changes)
+
+
+@contextmanager
+def small_groups() -> Iterator[None]:
+    """Lower the storage thresholds, so that tiny fleets get row groups as well as table groups of several pages."""
+    shipped = rewrite.SHORT_ROWS, chunk_layout.TABLE_PAGE_ROWS
+    rewrite.SHORT_ROWS, chunk_layout.TABLE_PAGE_ROWS = 4, 8
+    try:
+        yield
+    finally:
+        rewrite.SHORT_ROWS, chunk_layout.TABLE_PAGE_ROWS = shipped
 
 
 def node_main(settings: Settings) -> Main:

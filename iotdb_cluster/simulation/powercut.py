@@ -36,6 +36,7 @@ from iotdb_cluster.simulation.nodes import (
     SERVES_AGAIN_MS,
     node_main,
     node_settings,
+    small_groups,
     until_serving,
     verify,
 )
@@ -137,7 +138,7 @@ class _Run:
 
 def run_cut(call: int, nodes: int, seed: int = 1) -> CutResult:
     """Cut the power of `nodes` nodes at the `call`-th changing call of a disk."""
-    with cheap_passwords(), Simulation(seed, debug=False) as simulation:
+    with cheap_passwords(), small_groups(), Simulation(seed, debug=False) as simulation:
         run = _Run(simulation)
         run.cut((call, nodes))
         return _judge(run, (call, nodes))
@@ -163,7 +164,7 @@ def run_cuts(
     ends = time.monotonic() + limit_s
     forks = Forks(jobs, CASE_LIMIT_S, lambda case, answer, status: told(_answered(case, answer, status)))
     wanted = set(cases)
-    with cheap_passwords(), Simulation(seed, debug=False) as simulation:
+    with cheap_passwords(), small_groups(), Simulation(seed, debug=False) as simulation:
         run = _Run(simulation)
         mine: list[Case] = []
 

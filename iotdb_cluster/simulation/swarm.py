@@ -37,6 +37,7 @@ from iotdb_cluster.simulation.nodes import (
     ask_node,
     node_name,
     node_settings,
+    small_groups,
     until_serving,
 )
 from iotdb_cluster.simulation.plan import LEFT_OUT, Plan, Shape
@@ -198,6 +199,7 @@ class Swarm:
         drift = CLOCK_DRIFT_MAX / 2 if self.shape.leader_lease else 0.01
         with (
             cheap_passwords(),
+            small_groups(),
             Simulation(self.seed, debug=debug, skew_ms=self.shape.skew_ms, drift=drift) as simulation,
         ):
             try:

@@ -1,18 +1,34 @@
 """Fleet data survives a slot move, a backup and a restore; the bounds on fleet counts are tight where they can be."""
 
 import random
+from collections.abc import Iterator
+from unittest.mock import patch
 
 import pytest
 
 from iotdb_cluster.simulation.checker import count_bounds
 from iotdb_cluster.simulation.client import Record
 from iotdb_cluster.simulation.history import Delete, History, Operation, Write
-from iotdb_cluster.simulation.nodes import FLEET_NODE
+from iotdb_cluster.simulation.nodes import FLEET_NODE, small_groups
+from iotdb_cluster.storage.chunk_writer import ChunkWriter
 from tests.cluster.test_cluster_restore import SETTINGS, files_below, run_job, target_with
 from tests.cluster.trial import Trial
 
 DEVICES, PARTITIONS = 30, 4
 WEEK_MS = SETTINGS["partition_interval_ms"]
+
+
+@pytest.fixture
+def both_kinds_of_group() -> Iterator[None]:
+    """Use the simulation's thresholds, and check that the test wrote row groups and table groups."""
+    with (
+        small_groups(),
+        patch.object(ChunkWriter, "write_pages", autospec=True, side_effect=ChunkWriter.write_pages) as row_groups,
+        patch.object(ChunkWriter, "write_table", autospec=True, side_effect=ChunkWriter.write_table) as table_groups,
+    ):
+        yield
+    assert row_groups.called
+    assert table_groups.called
 
 
 def write_ticks(trial: Trial, ticks: range) -> None:
@@ -41,6 +57,7 @@ def fill(trial: Trial) -> None:
     write_ticks(trial, range(7, 9))
 
 
+@pytest.mark.usefixtures("both_kinds_of_group")
 def test_fleet_data_moves_to_a_new_node() -> None:
     with Trial(1, nodes=1, replication=1, partition_interval_ms=WEEK_MS) as trial:
         fill(trial)
@@ -60,6 +77,7 @@ def test_fleet_data_moves_to_a_new_node() -> None:
         trial.verify()
 
 
+@pytest.mark.usefixtures("both_kinds_of_group")
 def test_fleet_data_is_restored_from_a_backup() -> None:
     with Trial(1, nodes=1, replication=1, partition_interval_ms=WEEK_MS) as source:
         fill(source)
