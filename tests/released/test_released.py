@@ -9,12 +9,16 @@ from typing import Any
 
 import pytest
 
+from bench.thrift_session import execute_as_0_12
+from tests.released.fleet_load import FleetLoad, chunk_versions, compact
+
 HERE = Path(__file__).parent
 # By release: the password of the user `reader`, and a query that this user may run.
 READERS = {
     "d08a80a": ("secret2", "SELECT * FROM root.rounded.d1"),
     "51cbfc0": ("secret1", "SELECT COUNT(d), MAX_VALUE(i) FROM root.alpha.d1 GROUP BY ([0, 2000000), 100s)"),
 }
+DATABASES = {"d08a80a": "root.plant", "51cbfc0": "root.alpha"}  # these have files in the first time partition
 
 
 def extract(archive: Path, directory: Path) -> None:
@@ -53,10 +57,25 @@ def check_content(release: Path, questions: Path, cluster: Any, processes: Modul
     assert not cluster.complaints()
 
 
+def compact_with_a_fleet(cluster: Any, database: str) -> None:
+    """Rewrite the old files together with multi-device data in the current format, then drop the new series."""
+    ports = [member.client_port for member in cluster.loopback.present]
+    old_version = max(chunk_versions(cluster.directory))
+    fleet = FleetLoad(f"{database}.added", devices=20, devices_max=30)
+    for port in ports:
+        fleet.write(port)
+    compact(ports)
+    assert max(chunk_versions(cluster.directory)) > old_version
+    fleet.check(ports[0])
+    execute_as_0_12(ports[0], f"DELETE TIMESERIES {fleet.prefix}")
+
+
 @pytest.mark.parametrize("archive", sorted(HERE.glob("*/data.tar.xz")), ids=lambda path: path.parent.name)
 def test_data_of_a_release_open_whole(archive: Path, tmp_path: Path, processes: ModuleType) -> None:
     extract(archive, tmp_path)
     with processes.Processes(tmp_path) as cluster:
+        check_content(archive.parent, tmp_path / "questions.sql", cluster, processes)
+        compact_with_a_fleet(cluster, DATABASES[archive.parent.name])
         check_content(archive.parent, tmp_path / "questions.sql", cluster, processes)
         run = cluster.nodetool("digest")
         assert run.returncode == 0, run.stdout

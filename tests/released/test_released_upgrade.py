@@ -1,0 +1,107 @@
+"""A rolling upgrade of three real nodes from the previous release, under multi-device writes and fleet queries."""
+
+import io
+import subprocess
+import tarfile
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.released.fleet_load import FleetLoad, chunk_versions, compact
+
+ROOT = Path(__file__).parents[2]
+PREVIOUS_RELEASE = "51cbfc0"
+OLD_CHUNK_VERSION = 2
+TIMEOUT_S = 90
+
+
+@pytest.fixture
+def previous_tree(tmp_path: Path) -> Path:
+    command = ["git", "archive", PREVIOUS_RELEASE, "iotdb_cluster"]
+    archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
+    if archive.returncode:
+        pytest.skip(f"this checkout does not have commit {PREVIOUS_RELEASE}")
+    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as opened:
+        opened.extractall(tmp_path / "previous", filter="data")
+    return tmp_path / "previous"
+
+
+class Traffic:
+    """A client that writes through one node and reads through the next. Every request has to succeed."""
+
+    def __init__(self, ports: list[int]) -> None:
+        self.fleet = FleetLoad("root.fleet", devices=8, devices_max=60)
+        self.stopped = threading.Event()
+        self.reads = Counter[int]()  # by port
+        self._ports = ports
+        self._lock = threading.Lock()
+
+    def use(self, ports: list[int]) -> None:
+        with self._lock:
+            self._ports = ports
+
+    def run(self) -> None:
+        while not self.stopped.wait(0.3):
+            with self._lock:
+                writer, reader = (self._ports[(self.fleet.ticks + step) % len(self._ports)] for step in (0, 1))
+                self.fleet.write(writer)
+                if self.fleet.ticks % 7 == 0:
+                    self.fleet.delete_before(writer, self.fleet.ticks - 3)
+                self.fleet.check(reader)
+                self.reads[reader] += 1
+
+
+def test_a_rolling_upgrade_serves_all_requests_and_changes_formats_only_at_the_end(
+    new_cluster: Callable[..., Any], previous_tree: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = new_cluster(nodes=3)
+    traffic = Traffic(cluster.ports)
+
+    def start(tree: Path) -> None:
+        monkeypatch.setattr("iotdb_cluster.tools.loopback.CHECKOUT", tree)
+        cluster.loopback.start()
+
+    def wait_for_reads() -> None:
+        """Wait until every node has served a write and a read."""
+        before, deadline = traffic.reads.copy(), time.monotonic() + TIMEOUT_S
+        while any(traffic.reads[port] == before[port] for port in cluster.ports):
+            assert not client.done(), client.result()
+            assert time.monotonic() < deadline, "the client makes no progress"
+            time.sleep(0.05)
+
+    def restart(number: int, tree: Path) -> None:
+        traffic.use([port for port in cluster.ports if port != cluster.member(number).client_port])
+        cluster.loopback.stop([cluster.member(number)], quietly=True)
+        start(tree)
+        assert f"PYTHONPATH={tree}\0".encode() in Path(f"/proc/{cluster.pid(number)}/environ").read_bytes()
+        traffic.use(cluster.ports)
+        wait_for_reads()
+
+    start(previous_tree)
+    with ThreadPoolExecutor(1) as pool:
+        client = pool.submit(traffic.run)
+        try:
+            wait_for_reads()
+            # Node 1 is rolled back once: the previous release must be able to read everything that it has stored.
+            for number, tree in ((1, ROOT), (1, previous_tree), (2, ROOT), (1, ROOT)):
+                restart(number, tree)
+                compact(cluster.ports)
+                assert chunk_versions(cluster.directory) == {OLD_CHUNK_VERSION}
+            restart(3, ROOT)
+            compact(cluster.ports)
+            wait_for_reads()
+        finally:
+            traffic.stopped.set()
+        client.result()
+    for member in cluster.members:
+        assert max(chunk_versions(member.directory)) > OLD_CHUNK_VERSION
+        traffic.fleet.check(member.client_port)
+    digests = cluster.nodetool("digest")
+    assert [line.split()[2:4] for line in digests.stdout.splitlines()[1:]] == [["3", "yes"]] * 3
+    assert not cluster.complaints()
