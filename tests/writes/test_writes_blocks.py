@@ -356,11 +356,10 @@ def test_the_series_cache_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
         rng = random.Random(1)
         pipeline = Pipeline(rng)
         for time in (20, 21):
-            _, errors = await pipeline.insert(BINARY, fleet_tick(rng, time, 0))
-            profiles = pipeline.writer._router.cache.profiles
+            items = fleet_tick(rng, time, 0)
+            _, errors = await pipeline.insert(BINARY, items)
             assert not errors
-            assert 200 < len(profiles) <= 300
-            assert len(set(profiles.values())) <= 4
+            assert 200 < sum(pipeline.writer.has_series(item.device, item.names) for item in items) <= 300
         assert len(pipeline.log.points) == 2 * 400 * 10
 
     run_virtual(run)

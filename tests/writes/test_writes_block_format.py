@@ -1,0 +1,61 @@
+"""The bytes of blocks with several devices in a log entry."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import numpy as np
+import pytest
+
+from iotdb_cluster.columns import Column, DataType, Devices, Rows, Tablet, shape_of
+from iotdb_cluster.data.blocks import decode_blocks, encode_blocks, encoded_bytes
+from iotdb_cluster.errors import CorruptData
+
+SHAPE = shape_of(("s",), (DataType.INT32,))
+PACKED = bytes.fromhex("0000000000000007 01 00000001  0000000000000008 01 00000002")
+ENCODED = bytes.fromhex(
+    "0001 00000002  00000006 0001 01 0001 73"  # one shape, two blocks; the shape
+    "05 0000 0000 00000002  00000002 00000004 61 00 c3a9"  # packed rows with one name each
+    "0000000000000007 01 00000001  0000000000000008 01 00000002"
+    "0c 0000 0000 00000003  00000002 00000003 61 00 62  01000000 00000000 01000000"  # a tablet with an index
+    "02  0000000000000001 0000000000000002 0000000000000003  00000004 00000000 00000006  a0"
+)
+
+
+def test_bytes_are_stable_and_decode_to_the_same_rows() -> None:
+    column = Column(DataType.INT32, np.array([4, 0, 6], ">i4"), np.array([True, False, True]))
+    devices = Devices(["a", "b"], np.array([1, 0, 1], np.int32))
+    blocks = [Rows(Devices(["a", "é"]), SHAPE, PACKED), Tablet(devices, SHAPE, np.array([1, 2, 3], ">i8"), [column])]
+    parts: list[Any] = []
+    encode_blocks(blocks, parts)
+    assert b"".join(parts) == ENCODED
+    assert sum(map(encoded_bytes, blocks)) >= len(ENCODED) - 6
+    rows, tablet = decode_blocks(ENCODED, 0, strict=True)
+    assert (rows.device.names, rows.device.index, bytes(rows.packed)) == (["a", "é"], None, PACKED)
+    assert (tablet.device.names, tablet.device.index.tolist()) == (["a", "b"], [1, 0, 1])
+    assert (tablet.times.tolist(), tablet.columns[0].tolist()) == ([1, 2, 3], [4, None, 6])
+
+
+@pytest.mark.parametrize(
+    ("valid", "invalid"),
+    [
+        ("61 00 c3a9", "61 62 c3a9"),  # too few names
+        ("61 00 c3a9", "00 61 c3a9"),  # an empty name
+        ("61 00 c3a9", "61 00 c3c3"),  # not UTF-8
+        ("01000000 00000000 01000000", "02000000 00000000 01000000"),  # beyond the names
+        ("01000000 00000000 01000000", "ffffffff 00000000 01000000"),
+        ("01000000 00000000 01000000", "01000000 01000000 01000000"),  # a name without rows
+        ("0c 0000 0000 00000003", "08 0000 0000 00000003"),  # an index without names
+        ("0c 0000 0000 00000003", "1c 0000 0000 00000003"),  # an unknown flag
+    ],
+)
+def test_invalid_devices_are_refused(valid: str, invalid: str) -> None:
+    assert ENCODED.count(bytes.fromhex(valid)) == 1
+    with pytest.raises(CorruptData):
+        decode_blocks(ENCODED.replace(bytes.fromhex(valid), bytes.fromhex(invalid)), 0, strict=True)
+
+
+def test_every_truncation_is_refused() -> None:
+    for length in range(len(ENCODED)):
+        with pytest.raises(CorruptData):
+            decode_blocks(ENCODED[:length], 0, strict=False)
