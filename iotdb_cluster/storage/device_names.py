@@ -9,18 +9,20 @@ from typing import NamedTuple
 
 import numpy as np
 
-from iotdb_cluster.columns import Int64Array
+from iotdb_cluster.columns import Array, Int64Array
 from iotdb_cluster.interruption import interruption_point
+from iotdb_cluster.limits import MIB
 from iotdb_cluster.storage.tombstones import Tombstone
 
 NAMES_PER_STEP = 8_192  # handled by one call that holds the interpreter lock
-MATCHES_CACHED_MAX = 1 << 20  # device numbers in the cache of tombstone matches, which is cleared when full
-MATCH_OVERHEAD = 40  # what an entry of that cache costs, in device numbers
+MATCHES_BYTES_MAX = 8 * MIB  # of the cache of tombstone matches, which is cleared when full
+MATCHES_OVERHEAD_BYTES = 300
 NO_DEVICES: Int64Array = np.empty(0, np.int64)
+_UNTESTED, _NOT_COVERED, _COVERED = 0, 1, 2
 
 
-class _Matches(NamedTuple):
-    """The devices that match, among the first `checked` candidates."""
+class _Candidates(NamedTuple):
+    """Those of the first `checked` devices that the literal start of a tombstone's pattern does not rule out."""
 
     checked: int
     numbers: Int64Array
@@ -31,8 +33,9 @@ class DeviceNames:
 
     def __init__(self, names: list[str]) -> None:
         self.names = names
-        self._matches: dict[tuple[str | None, str | None], _Matches] = {}
-        self._matches_size = 0
+        self._candidates: dict[str, _Candidates] = {}  # by pattern
+        self._tested: dict[tuple[str, str], Array] = {}  # by pattern and measurement: a state for each candidate
+        self._cached_bytes = 0
 
     def __len__(self) -> int:
         return len(self.names)
@@ -62,32 +65,45 @@ class DeviceNames:
             numbers[begin : begin + len(step)] = np.fromiter(matches, np.int64, len(step))
         return numbers
 
-    def candidates(self, stone: Tombstone) -> Int64Array:
-        """Return the devices of which a tombstone may cover series, judging by the literal start of its pattern."""
-        known = self._matches.get((stone.pattern, None), _Matches(0, NO_DEVICES))
-        total = len(self.names)
+    def covered(self, stone: Tombstone, numbers: Int64Array, measurements: Sequence[str]) -> list[Int64Array]:
+        """Return for each measurement the indexes in `numbers` of the devices whose series a tombstone covers."""
+        if stone.pattern is None:
+            return [np.arange(len(numbers))] * len(measurements)
+        candidates = self._candidates_of(stone.pattern, stone.prefixes)
+        slots = candidates.searchsorted(numbers)
+        indexes = np.flatnonzero(candidates.take(slots, mode="clip") == numbers) if len(candidates) else NO_DEVICES
+        if not len(indexes):
+            return [NO_DEVICES] * len(measurements)
+        slots, result = slots[indexes], []
+        for measurement in measurements:
+            states = self._tested.get((stone.pattern, measurement), NO_DEVICES)
+            if len(states) < len(candidates):
+                self._charge(len(candidates) - len(states))
+                grown = np.zeros(len(candidates), np.int8)
+                grown[: len(states)] = states
+                states = self._tested[stone.pattern, measurement] = grown
+            untested = slots[states[slots] == _UNTESTED]
+            for begin in range(0, len(untested), NAMES_PER_STEP):
+                interruption_point()
+                step = untested[begin : begin + NAMES_PER_STEP]
+                matching = stone.covers_each(map(self.names.__getitem__, candidates[step].tolist()), measurement)
+                states[step] = np.where(matching, _COVERED, _NOT_COVERED)
+            result.append(indexes[states[slots] == _COVERED])
+        return result
+
+    def _candidates_of(self, pattern: str, prefixes: tuple[str, ...]) -> Int64Array:
+        known, total = self._candidates.get(pattern, _Candidates(0, NO_DEVICES)), len(self.names)
         if known.checked < total:
-            prefixes = stone.prefixes
             # A prefix may reach into the measurement: then the device is one of its leading parts.
             leading = {prefix[:end] for prefix in prefixes for end, char in enumerate(prefix) if char == "."}
-            added = self._starting_with(prefixes, known.checked, total)
-            added.append(np.fromiter(map(self.find, leading), np.int64))
-            numbers = np.sort(np.concatenate(added))
-            numbers = numbers[(numbers >= known.checked) & (numbers < total) & (np.diff(numbers, prepend=-1) > 0)]
-            known = self._store((stone.pattern, None), known, total, numbers)
-        return known.numbers
-
-    def covered(self, stone: Tombstone, measurement: str) -> Int64Array:
-        """Return the devices of which a tombstone covers this measurement."""
-        candidates = self.candidates(stone)
-        if stone.pattern is None:
-            return candidates
-        known = self._matches.get((stone.pattern, measurement), _Matches(0, NO_DEVICES))
-        while known.checked < len(candidates):
-            interruption_point()
-            step = candidates[known.checked : known.checked + NAMES_PER_STEP]
-            matching = stone.covers_each(map(self.names.__getitem__, step.tolist()), measurement)
-            known = self._store((stone.pattern, measurement), known, known.checked + len(step), step[matching])
+            parts = [
+                *self._starting_with(prefixes, known.checked, total),
+                np.fromiter(map(self.find, leading), np.int64),
+            ]
+            added = np.sort(np.concatenate(parts))
+            added = added[(added >= known.checked) & (added < total) & (np.diff(added, prepend=-1) > 0)]
+            self._charge(added.nbytes)
+            known = self._candidates[pattern] = _Candidates(total, np.concatenate((known.numbers, added)))
         return known.numbers
 
     def _starting_with(self, prefixes: tuple[str, ...], begin: int, end: int) -> list[Int64Array]:
@@ -97,12 +113,10 @@ class DeviceNames:
 
         return list(map(matching, prefixes))
 
-    def _store(self, key: tuple[str | None, str | None], known: _Matches, checked: int, added: Int64Array) -> _Matches:
-        self._matches_size += len(added) + MATCH_OVERHEAD
-        if self._matches_size > MATCHES_CACHED_MAX:
-            self._matches, self._matches_size = {}, len(known.numbers) + len(added)
-        matches = self._matches[key] = _Matches(checked, np.concatenate((known.numbers, added)))
-        return matches
+    def _charge(self, size: int) -> None:
+        self._cached_bytes += size + MATCHES_OVERHEAD_BYTES
+        if self._cached_bytes > MATCHES_BYTES_MAX:
+            self._candidates, self._tested, self._cached_bytes = {}, {}, size
 
 
 class GrowingNames(DeviceNames):

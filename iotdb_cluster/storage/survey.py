@@ -51,10 +51,8 @@ class _Series:
         """Return the share of each column's rows that belong to series which the tombstone covers."""
         shares = list(map(float, map(stone.covers, self._paths)))
         for table, (name, _) in self._columns:
-            covered = table.names.covered(stone, name)
-            indexes = table.devices.searchsorted(covered)
-            indexes = indexes[table.devices.take(indexes, mode="clip") == covered]
-            shares.append(int((table.starts[indexes + 1] - table.starts[indexes]).sum()) / table.starts.item(-1))
+            (indexes,) = table.names.covered(stone, table.devices, [name])
+            shares.append(int(np.diff(table.starts)[indexes].sum()) / table.starts.item(-1))
         return np.array(shares)
 
     def hidden_share(self, info: FileInfo, stones: Sequence[Tombstone]) -> float:

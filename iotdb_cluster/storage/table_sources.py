@@ -118,18 +118,12 @@ class TableSource:
         """Make the deleted cells of a piece null; `indexes` are those of its devices in the table."""
         if not self.deletions:
             return
-        names = self.table.names
-        numbers = self.table.devices[indexes]
-        segment_of = np.full(int(numbers.max()) + 2, -1)  # the last entry stands for all higher numbers
-        segment_of[numbers] = np.arange(len(numbers))
+        numbers, measurements = self.table.devices[indexes], [name for name, _ in wanted]
         begins = np.cumsum(piece.counts) - piece.counts
         masks: dict[int, BoolArray] = {}
         for stone, times, sequence in interruptible(self.deletions):
-            if int(segment_of.take(names.candidates(stone), mode="clip").max(initial=-1)) < 0:
-                continue
-            for number, ((name, _), column) in enumerate(zip(wanted, piece.columns, strict=True)):
-                segments = segment_of.take(names.covered(stone, name), mode="clip")
-                segments = segments[segments >= 0]
+            covered = self.table.names.covered(stone, numbers, measurements)
+            for number, (segments, column) in enumerate(zip(covered, piece.columns, strict=True)):
                 if column is None or not len(segments):
                     continue
                 rows = row_ranges(begins[segments], piece.counts[segments])
