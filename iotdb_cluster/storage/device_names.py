@@ -76,6 +76,9 @@ class DeviceNames:
             return [NO_DEVICES] * len(measurements)
         slots, result = slots[indexes], []
         for measurement in measurements:
+            if not stone.may_cover(measurement):
+                result.append(NO_DEVICES)
+                continue
             states = self._tested.get((stone.pattern, measurement), NO_DEVICES)
             if len(states) < len(candidates):
                 self._charge(len(candidates) - len(states))

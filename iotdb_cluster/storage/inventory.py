@@ -1,19 +1,21 @@
-"""Lists what units hold without a schema: their devices, in groups that have the same columns."""
+"""Lists what units hold without a schema: their devices, in groups that have similar columns."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
+from itertools import compress
 
 import numpy as np
 
 from iotdb_cluster.columns import BoolArray, Int64Array
 from iotdb_cluster.interruption import interruptible
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.storage.chunk_reader import Group
 from iotdb_cluster.storage.device_names import sorted_union
 from iotdb_cluster.storage.device_scan import Scan, pieces_of
 from iotdb_cluster.storage.device_table import device_shape, group_starts
-from iotdb_cluster.storage.grouping import SeriesKey, shared_groups
+from iotdb_cluster.storage.grouping import SPARSE_FACTOR, SeriesKey, families, shared_groups
 from iotdb_cluster.storage.snapshot import SnapshotReader
 from iotdb_cluster.storage.table_sources import Located, Piece, Selection, file_uses, reporting, table_sources
 
@@ -21,18 +23,53 @@ SLICE_CELLS = 1 << 20
 
 
 @dataclass(slots=True)
-class _Layout:
-    """The tables, and the row groups of some devices, that have the same columns."""
+class _Census:
+    """The rows and values of each device, and for each series the devices with a value of it (perhaps repeated)."""
 
-    keys: Collection[SeriesKey]
-    located: list[Located] = field(default_factory=list)
-    row_group_devices: list[int] = field(default_factory=list)
-    rows: int = 0
-    cells: int = 0
+    rows: Int64Array
+    cells: Int64Array
+    holders: dict[SeriesKey, list[Int64Array]] = field(default_factory=dict)
 
-    def positions(self) -> Int64Array:
-        """Return the devices, some perhaps several times."""
-        return np.concatenate([np.array(self.row_group_devices, np.int64), *(item.positions for item in self.located)])
+    def add_table(self, located: Located) -> None:
+        source, positions, indexes = located
+        table = source.table
+        counts = np.diff(table.starts)[indexes]
+        self.rows[positions] += counts
+        for key in interruptible(table.keys):
+            with reporting(source.readers):
+                valid = table.presence(key, slice(0, table.starts.item(-1)))
+            cells = counts if valid is None else np.add.reduceat(valid, table.starts[:-1], dtype=np.int64)[indexes]
+            self.cells[positions] += cells
+            self.holders.setdefault(key, []).append(positions if cells.all() else positions[cells > 0])
+
+    def add_row_group(self, position: int, group: Group) -> None:
+        self.rows[position] += group.rows
+        self.cells[position] += int(group.columns["count"].sum())
+        positions = np.array([position])
+        for key in compress(group.places, group.columns["count"].tolist()):
+            self.holders.setdefault(key, []).append(positions)
+
+    def classes(self, selected: BoolArray) -> Iterator[tuple[list[SeriesKey], Int64Array]]:
+        """Yield each distinct set of series, and the selected devices that have values of exactly those."""
+        alike: dict[tuple[int, ...], list[SeriesKey]] = {}  # series that are in the very same arrays
+        for key, arrays in self.holders.items():
+            alike.setdefault(tuple(map(id, arrays)), []).append(key)
+        # Labels form a tree: a label stands for the series of its parent and some more.
+        labels, parents, added = np.zeros(len(selected), np.int64), [0], list[list[SeriesKey]]([[]])
+        for keys in interruptible(alike.values()):
+            positions = np.concatenate(self.holders[keys[0]])
+            old, inverse = np.unique(labels[positions], return_inverse=True)
+            labels[positions] = len(parents) + inverse
+            parents += old.tolist()
+            added += [keys] * len(old)
+        order = np.flatnonzero(selected & (labels > 0))
+        order = order[np.argsort(labels[order], kind="stable")]
+        for positions in interruptible(np.split(order, group_starts(labels[order])[1:-1]) if len(order) else ()):
+            label, series = labels.item(positions[0]), list[SeriesKey]()
+            while label:
+                series += added[label]
+                label = parents[label]
+            yield series, positions
 
 
 @dataclass(slots=True)
@@ -58,6 +95,7 @@ class Inventory:
         self.names = sorted_union(lists)
         selection = Selection(self.names)
         self._located = selection.locate(sources)
+        self._table_bounds = np.array([item.positions[[0, -1]] for item in self._located], np.int64).reshape(-1, 2)
         self._has_row_groups = selection.with_row_groups(self._uses)
 
     def row_counts(self) -> Int64Array:
@@ -86,64 +124,54 @@ class Inventory:
     def groups(self, selected: BoolArray | None = None) -> list[DeviceGroup]:
         """Group the selected devices (None: all). Each series that they have is in exactly one group."""
         selected = np.ones(len(self.names), np.bool_) if selected is None else selected
-        layouts = self._layouts(selected)
-        # Devices get the same label if they are in the same layouts.
-        labels = np.zeros(len(self.names), np.int64)
-        layouts_of: list[tuple[int, ...]] = [()]
-        shapes = []
-        for number, layout in enumerate(interruptible(layouts)):
-            positions = layout.positions()
-            old, inverse = np.unique(labels[positions], return_inverse=True)
-            labels[positions] = len(layouts_of) + inverse
-            layouts_of += [(*layouts_of[label], number) for label in old.tolist()]
-            rows = -(-layout.rows // len(positions))
-            shapes.append((layout.keys, rows, -(-rows * layout.cells // layout.rows)))
-        order = np.flatnonzero(selected & (labels > 0))
-        if not len(order):
-            return []
-        order = order[np.argsort(labels[order], kind="stable")]
-        members: dict[tuple[SeriesKey, ...], tuple[list[Int64Array], set[int]]] = {}
-        for positions in interruptible(np.split(order, group_starts(labels[order])[1:-1])):
-            numbers = layouts_of[labels[positions[0]]]
-            for keys in shared_groups([shapes[number] for number in numbers]):
-                parts, used = members.setdefault(tuple(sorted(keys)), ([], set()))
-                parts.append(positions)
-                used.update(numbers)
-        return [
-            DeviceGroup(
-                keys, np.sort(np.concatenate(parts)), [item for n in sorted(used) for item in layouts[n].located]
-            )
-            for keys, (parts, used) in members.items()
-        ]
+        census = self._census(selected)
+        dense: list[tuple[list[SeriesKey], Int64Array]] = []
+        sparse: dict[tuple[SeriesKey, ...], list[Int64Array]] = {}
+        for keys, positions in census.classes(selected):
+            if census.rows[positions].sum() * len(keys) <= SPARSE_FACTOR * census.cells[positions].sum():
+                dense.append((keys, positions))
+            else:  # any way to divide the series of one of these devices suits the others too
+                for part in self.key_groups(self.names[positions[0]]):
+                    sparse.setdefault(tuple(sorted(part)), []).append(positions)
+        clusters = families([(keys, len(positions)) for keys, positions in dense])
+        members = [(tuple(keys), [dense[index][1] for index in indexes]) for keys, indexes in clusters]
+        tables_of: dict[SeriesKey, list[int]] = {}
+        for number, item in enumerate(self._located):
+            for key in item.source.table.keys:
+                tables_of.setdefault(key, []).append(number)
+        groups = []
+        for columns, parts in interruptible([*members, *sparse.items()]):
+            positions = np.sort(np.concatenate(parts))
+            numbers = sorted(set().union(*(tables_of.get(key, ()) for key in columns)))
+            numbers = self._near(numbers, positions)
+            groups.append(DeviceGroup(columns, positions, [self._located[number] for number in numbers]))
+        return groups
 
-    def _layouts(self, selected: BoolArray) -> list[_Layout]:
-        layouts: dict[frozenset[SeriesKey], _Layout] = {}
-        for item in interruptible(self._located):
+    def _near(self, numbers: list[int], positions: Int64Array) -> list[int]:
+        """Return those of some tables whose range of devices overlaps that of `positions`."""
+        first, last = self._table_bounds[numbers].T
+        near: list[int] = np.array(numbers, np.int64)[(first <= positions[-1]) & (last >= positions[0])].tolist()
+        return near
+
+    def _census(self, selected: BoolArray) -> _Census:
+        census = _Census(np.zeros(len(self.names), np.int64), np.zeros(len(self.names), np.int64))
+        for item in self._located:
             if selected[item.positions].any():
-                table = item.source.table
-                layout = layouts.setdefault(frozenset(table.keys), _Layout(table.keys))
-                layout.located.append(item)
-                layout.rows += table.starts.item(-1)
-                layout.cells += sum(map(table.cell_count, table.keys))
+                census.add_table(item)
         for position in interruptible(np.flatnonzero(self._has_row_groups & selected).tolist()):
             for use in self._uses:
                 with reporting(use.readers):
-                    groups = list(map(use.file.group, use.file.row_groups().get(self.names[position], ())))
-                for group in groups:
-                    layout = layouts.setdefault(frozenset(group.places), _Layout(group.places))
-                    layout.row_group_devices.append(position)
-                    layout.rows += group.rows
-                    layout.cells += int(group.columns["count"].sum())
-        return list(layouts.values())
+                    for number in use.file.row_groups().get(self.names[position], ()):
+                        census.add_row_group(position, use.file.group(number))
+        return census
 
     def scan(self, group: DeviceGroup, *, presence_only: bool = False) -> Iterator[Piece]:
         """Yield the live rows of a group; their positions are those in `names`."""
         located = []
         for source, positions, indexes in interruptible(group.located):
-            if any(key in source.table.keys for key in group.keys):
-                local, rows = _intersection(group.positions, positions)
-                if len(local):
-                    located.append(Located(source, local, indexes[rows]))
+            local, rows = _intersection(group.positions, positions)
+            if len(local):
+                located.append(Located(source, local, indexes[rows]))
         devices = list(map(self.names.__getitem__, group.positions.tolist()))
         streamed, undecoded = self._has_row_groups[group.positions], set(group.keys if presence_only else ())
         scan = Scan(self._readers, devices, located, streamed, group.keys, INT64_MIN, INT64_MAX, undecoded, SLICE_CELLS)

@@ -26,7 +26,8 @@ def _compiled(pattern: str) -> re.Pattern[str]:
 
 
 @lru_cache(maxsize=4096)
-def _prefixes(pattern: str) -> tuple[str, ...]:
+def _literal_ends(pattern: str) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """Return strings of which every match starts with one, and strings of which it ends with one."""
     alternatives: list[list[tuple[str, int]]] = [[]]  # of the whole pattern: each token with its nesting depth
     depth = 0
     for token in _TOKEN.findall(pattern):
@@ -36,14 +37,30 @@ def _prefixes(pattern: str) -> tuple[str, ...]:
         else:
             alternatives[-1].append((token, depth))
         depth += token.startswith("(")
-    return tuple(map(_literal_start, alternatives))
+    return tuple(map(_literal_start, alternatives)), tuple(map(_literal_end, alternatives))
+
+
+def _unwrapped(tokens: list[tuple[str, int]]) -> list[tuple[str, int]]:
+    """Return the content of an alternative that is a single `(?s:...)` without alternatives of its own, or nothing."""
+    inner = tokens[1:-1] if tokens and tokens[0][0] == "(?s:" else []
+    return [] if any(depth == 0 or (token, depth) == ("|", 1) for token, depth in inner) else inner
+
+
+def _literal_end(tokens: list[tuple[str, int]]) -> str:
+    """Return the last node with its dot, if it is literal."""
+    end = ""
+    for token, _ in reversed(_unwrapped(tokens)):
+        if not _LITERAL.fullmatch(token):
+            break
+        end = token[-1] + end
+        if token == r"\.":
+            return end
+    return ""
 
 
 def _literal_start(tokens: list[tuple[str, int]]) -> str:
     if tokens and tokens[0][0] == "(?s:":
-        tokens = tokens[1:-1]
-        if any(depth == 0 or (token, depth) == ("|", 1) for token, depth in tokens):
-            return ""
+        tokens = _unwrapped(tokens)
     start = ""
     for token, _ in tokens:
         if not _LITERAL.fullmatch(token):
@@ -78,7 +95,11 @@ class Tombstone:
     @property
     def prefixes(self) -> tuple[str, ...]:
         """Every covered path starts with one of these strings."""
-        return ("",) if self.pattern is None else _prefixes(self.pattern)
+        return ("",) if self.pattern is None else _literal_ends(self.pattern)[0]
+
+    def may_cover(self, measurement: str) -> bool:
+        """Return False if the end of the pattern rules this measurement out for every device."""
+        return self.pattern is None or f".{measurement}".endswith(_literal_ends(self.pattern)[1])
 
     def to_json(self) -> list[Any]:
         return [*self.position, self.pattern, self.low, self.high]
@@ -136,7 +157,8 @@ class Ranges:
     def mask(self, times: Int64Array) -> BoolArray:
         """bool[n]: which times are in a range."""
         if len(self.lows) == 1:
-            return np.logical_and(times >= self.lows[0], times <= self.highs[0])
+            inside: BoolArray = (times >= self.lows[0]) & (times <= self.highs[0])
+            return inside
         return self.touch_each(times, times)
 
     def without(self, column: Column, times: Int64Array) -> Column:

@@ -38,6 +38,7 @@ TINY_LIMITS = {
     "chunk.rewrite.FEW_DEVICES": 2,
     "chunk.rewrite.LONG_ROWS": 30,
     "inventory.SLICE_CELLS": 90,
+    "grouping.SMALL_GROUP_DEVICES": 2,
     "latest.SLICE_CELLS": 20,
     "digest.DEVICES_PER_STEP": 3,
     "device_names.NAMES_PER_STEP": 2,
@@ -309,8 +310,11 @@ def check_scan(
     expected = []
     for device in devices:
         columns = [points.get((device, *key), {}) for key in wanted]
-        for time in sorted(time for time in set().union(*columns) if bounds[0] <= time <= bounds[1]):
-            expected.append((device, time, [cell(number, column.get(time)) for number, column in enumerate(columns)]))
+        expected += [
+            (device, time, [cell(number, column.get(time)) for number, column in enumerate(columns)])
+            for time in sorted(set().union(*columns))
+            if bounds[0] <= time <= bounds[1]
+        ]
     actual = []
     slice_cells = rng.choice([1, 60, 300, 1 << 20])
     for rows in scan_devices(readers, devices, wanted, *bounds, presence_only=undecoded, slice_cells=slice_cells):

@@ -391,7 +391,8 @@ _ENGINE: list[Key] = [
         "0.13", "compaction_bytes_per_s", "megabytes"),
     _e("query_timeout_threshold", "60000", "query_timeout_ms", "positive", "timeout of a query in ms; a call may set "
        "another one"),
-    _e("max_deduplicated_path_num", "1000", "query_series_max", "positive", "maximum number of series or columns in a query (see docs/limits.md)"),
+    _e("max_deduplicated_path_num", "1000", "query_series_max", "positive", "maximum number of series or columns in "
+       "a query (see docs/limits.md)"),
     _e("query_memory_mb", "256", "query_memory_bytes", "megabytes", "memory limit of one query in MiB; a query that "
        "needs more is refused: docs/limits.md"),
     _e("node_query_memory_mb", "384", "node_query_memory_bytes", "megabytes", "memory limit of all queries on this "

@@ -1,0 +1,140 @@
+"""How many devices are laid out in memtables and files. The model tests compare their points with a dict."""
+
+from __future__ import annotations
+
+import random
+import re
+from typing import Any
+
+import numpy as np
+import pytest
+
+from iotdb_cluster.columns import Column, DataType, Devices, Tablet, shape_of
+from iotdb_cluster.simulation.disk import SimulatedDisk
+from iotdb_cluster.storage import Store, UnitId, chunk_facts, has_long_history, scan_devices
+from iotdb_cluster.storage.device_names import DeviceNames, GrowingNames
+from iotdb_cluster.storage.tombstones import Tombstone
+
+UNIT = UnitId(1, 0)
+MIN, MAX = -(1 << 63), (1 << 63) - 1
+
+
+class Fleet:
+    def __init__(self, tools: Any) -> None:
+        self.tools, self.disk, self.index = tools, SimulatedDisk(random.Random(1)), 1
+        self.store = Store.open(self.disk, "/data/store")
+        self.store.open_unit(UNIT, (1, 1))
+        self.model, self.rng = tools.Model(), np.random.default_rng(1)
+
+    def write(self, devices: list[str], times: Any, measurements: list[str], missing: float = 0.0) -> None:
+        count = len(devices)
+        columns = [
+            Column(DataType.DOUBLE, self.rng.integers(0, 100, count) / 4, self.rng.random(count) >= missing)
+            for _ in measurements
+        ]
+        shape = shape_of(tuple(measurements), (DataType.DOUBLE,) * len(measurements))
+        self.add(Tablet(Devices(devices), shape, np.broadcast_to(times, count).astype(np.int64), columns))
+
+    def add(self, tablet: Tablet) -> None:
+        self.index += 1
+        self.store.write(UNIT, 1, self.index, [tablet])
+        self.model.write([tablet])
+
+    def flushed(self, what: str) -> list[dict[str, Any]]:
+        """Flush, compare with the model, and return what `iotdb chunk-file --check` prints of one kind."""
+        self.tools.flush(self.store)
+        with self.store.reader(UNIT) as reader:
+            self.tools.check_devices([reader], self.model.points, random.Random(1))
+        facts = chunk_facts(self.disk, self.store.files_of(UNIT)[-1].path, check=True)
+        return [fact for fact in facts if fact["what"] == what]
+
+
+@pytest.fixture
+def fleet(tools: Any) -> Fleet:
+    return Fleet(tools)
+
+
+def names(count: int, prefix: str = "d") -> list[str]:
+    return [f"root.sg.{prefix}{number}" for number in range(count)]
+
+
+def test_each_device_model_gets_one_table_group_despite_missing_cells(fleet: Fleet) -> None:
+    for tick in range(2):
+        for model in range(5):
+            own = [f"m{model}_{number}" for number in range(4)]
+            fleet.write(names(200, f"m{model}.d"), tick, ["a", "b", "c", "d", *own], missing=0.05)
+    assert [(group["devices"], group["columns"]) for group in fleet.flushed("table group")] == [(200, 8)] * 5
+
+
+def test_rows_that_all_lack_different_cells_share_a_table_group(fleet: Fleet) -> None:
+    fleet.write(names(100), 1, [f"s{number}" for number in range(60)], missing=0.2)
+    assert [group["devices"] for group in fleet.flushed("table group")] == [100]
+
+
+def test_series_with_their_own_times_do_not_share_a_time_column(fleet: Fleet) -> None:
+    for number in range(8):
+        fleet.write(names(100), number, [f"s{number}"])
+    assert [(group["rows"], group["columns"]) for group in fleet.flushed("table group")] == [(100, 1)] * 8
+
+
+def test_only_a_long_history_gets_row_groups(fleet: Fleet) -> None:
+    fleet.write(names(50), 1, ["a"])
+    fleet.write(["root.sg.d7"] * 300, np.arange(300), ["a"])
+    assert [group["device"] for group in fleet.flushed("row group")] == ["root.sg.d7"]
+    with fleet.store.reader(UNIT) as reader:
+        assert np.flatnonzero(has_long_history([reader], names(50))).tolist() == [7]
+
+
+@pytest.mark.parametrize(("allowed", "version", "table_groups"), [(False, 2, 0), (True, 3, 1)])
+def test_table_groups_wait_for_the_cluster_level(fleet: Fleet, allowed: bool, version: int, table_groups: int) -> None:
+    fleet.store.allows_table_groups = lambda: allowed
+    fleet.write(names(5), 1, ["a"])
+    (file,) = fleet.flushed("file")
+    assert (file["version"], file["devices"], file["table_groups"]) == (version, 5, table_groups)
+
+
+def test_long_strings_make_slices_short(fleet: Fleet) -> None:
+    column = Column.of(DataType.TEXT, [bytes([97 + number % 26]) * 100_000 for number in range(100)])
+    fleet.add(Tablet(Devices(names(100)), shape_of(("t",), (DataType.TEXT,)), np.zeros(100, np.int64), [column]))
+    for _ in range(2):
+        with fleet.store.reader(UNIT) as reader:
+            slices = list(scan_devices([reader], names(100), [("t", DataType.TEXT)], MIN, MAX, slice_cells=1 << 17))
+        assert sum(map(len, slices)) == 100
+        assert max(rows.columns[0].values.nbytes for rows in slices) <= 1.1 * (8 << 17)
+        fleet.tools.flush(fleet.store)
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_tombstones_cover_the_series_that_their_pattern_matches(seed: int) -> None:
+    """The literal start and end of a pattern rule series out before it is evaluated."""
+    rng = random.Random(seed)
+    devices = sorted({".".join(rng.choices(["a", "ab", "b", '"a.b"'], k=rng.randint(1, 3))) for _ in range(60)})
+    measurements = ["a", "b", "ab", '"a.b"']
+    growing, numbers = GrowingNames(), np.arange(len(devices))
+    growing.add_all(devices[::-1])
+    parts = [
+        "a",
+        "b",
+        r"\.",
+        r"\.a",
+        r"\.b",
+        "a?",
+        "b*",
+        "[^.]+",
+        r"(?:\..+)?",
+        "(a|b)",
+        "|",
+        "a{0,1}",
+        '"',
+        r"\x61",
+        ".*",
+    ]
+    for _ in range(400):
+        alternatives = ["".join(rng.choices(parts, k=rng.randint(1, 5))) for _ in range(rng.randint(1, 2))]
+        pattern = "|".join(f"(?s:{text})" if rng.random() < 0.7 else text for text in alternatives)
+        for known in (DeviceNames(devices), growing):
+            covered = known.covered(Tombstone((1, 1), pattern, MIN, MAX), numbers, measurements)
+            assert [indexes.tolist() for indexes in covered] == [
+                [number for number, device in enumerate(known.names) if re.fullmatch(pattern, f"{device}.{name}")]
+                for name in measurements
+            ], pattern
