@@ -3,7 +3,8 @@
 A `Store` is a directory of units; a unit (`UnitId`) holds the points of one storage group and time partition. Writes,
 deletions and expiry come in the order of the group's log, each with its position (slot epoch, log index), and go to a
 memtable; `seal` freezes memtables and gives `FlushJob`s, which a worker thread turns into immutable chunk files.
-`reader` pins a snapshot of a unit: `UnitReader` is the read interface of queries (`ReadInterface`).
+`reader` pins a snapshot of a unit: `UnitReader` reads one device (`ReadInterface`); `scan_devices` and
+`latest_points` read many devices from several readers at once.
 
 Which thread: `write`, `delete`, `expire`, `open_unit`, `drop_unit`, `seal`, `reader`, `pick`, `finish` on the loop;
 `run` of a job, and everything of a reader, on any.

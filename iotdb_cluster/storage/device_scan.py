@@ -16,7 +16,6 @@ from iotdb_cluster.columns import BoolArray, Column, DataType, Int32Array, Int64
 from iotdb_cluster.interruption import interruption_point
 from iotdb_cluster.storage.device_table import group_starts, sort_rows
 from iotdb_cluster.storage.grouping import SeriesKey
-from iotdb_cluster.storage.merge import in_batches
 from iotdb_cluster.storage.snapshot import SnapshotReader
 from iotdb_cluster.storage.table_sources import Located, Piece, Selection, file_uses, reporting, table_sources
 from iotdb_cluster.storage.tables import Table, collapse, concat_optional, finished, live_rows
@@ -162,11 +161,14 @@ def _slices(scan: Scan, read: Sequence[SeriesKey]) -> Iterator[tuple[int, int, b
 
 
 def _streamed(scan: Scan, position: int) -> Iterator[Piece]:
-    rows_max = max(1, scan.slice_cells // (len(scan.wanted) + 1))
     for reader in scan.readers:
         with reporting((reader,)):
-            for table in in_batches(reader.rows(scan.devices[position], scan.wanted, scan.low, scan.high), rows_max):
-                yield Piece(np.array([position]), np.array([len(table)]), table.times, table.columns, 0)
+            for table in reader.rows(scan.devices[position], scan.wanted, scan.low, scan.high):
+                cells = max(len(table) * (len(scan.wanted) + 1), table.nbytes // 8)
+                step = max(1, len(table) * scan.slice_cells // cells)
+                for begin in range(0, len(table), step):
+                    part = table[begin : begin + step]
+                    yield Piece(np.array([position]), np.array([len(part)]), part.times, part.columns, 0)
 
 
 def _merged(pieces: Sequence[Piece]) -> Piece:

@@ -18,6 +18,7 @@ from itertools import groupby, islice
 from typing import Any, TypeAlias
 
 import crc32c
+import numpy as np
 
 from iotdb_cluster.cluster.coordinator import SchemaChanges, Writer
 from iotdb_cluster.cluster.maintenance import Contents
@@ -27,21 +28,20 @@ from iotdb_cluster.cluster.operations.overlay import Overlay
 from iotdb_cluster.cluster.operations.restore_metadata import MetadataRestore
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.columns import DataType, Tablet, shape_of
+from iotdb_cluster.columns import DataType, Devices, Tablet, shape_of
 from iotdb_cluster.data import DataGroup, PinnedContent, digests_of, merged_digests
 from iotdb_cluster.errors import CallerError, CorruptData, Status
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN, SNAPSHOT_PIECE_BYTES
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.precision import PER_SECOND
 from iotdb_cluster.schema import PathPattern, SchemaTree, SeriesSpec
-from iotdb_cluster.storage import UnitId, UnitReader
+from iotdb_cluster.storage import UnitId, UnitReader, scan_devices
 from iotdb_cluster.tasks import cancelled
 from iotdb_cluster.world import FileSystem, Pool, World
 
 STEP_MS = 60_000  # timeout of one command or insert
 SERIES_PER_STEP = 500  # keeps the event loop busy for some milliseconds
-CELLS_PER_STEP = 200_000  # values of one insert
-TEXTS_PER_STEP = 256  # values of one insert if they are texts, which may be large
+CELLS_PER_STEP = 200_000  # values of one insert; 8 bytes of strings count as a value
 INSERTS_MAX = 4  # concurrent inserts
 REFUSED_PAUSE_MS = 500  # before an insert is retried that was rejected for lack of memory or disk space, ...
 REFUSED_MAX = 120  # ... up to this many times
@@ -265,24 +265,31 @@ class _Points:
             await cancelled(*inserts)
 
     def _tablets(self, reader: UnitReader, tree: SchemaTree | None) -> Iterator[Tablet]:
-        """The points of a unit; runs on a worker."""
-        for device, members in groupby(reader.series(), key=lambda one: one[0]):
+        """Yield the points of a unit, with devices that have the same series in one tablet; runs on a worker."""
+        for columns, devices in self._devices_by_columns(reader, tree).items():
+            shape = shape_of(tuple(name for name, _ in columns), tuple(kind for _, kind in columns))
+            for rows in scan_devices([reader], devices, columns, INT64_MIN, INT64_MAX, slice_cells=CELLS_PER_STEP):
+                names = [devices[position] for position in rows.devices.tolist()]
+                index = np.repeat(np.arange(len(names), dtype=np.int32), np.diff(rows.starts))
+                yield Tablet(Devices(names, index) if len(names) > 1 else names[0], shape, rows.times, rows.columns)
+
+    def _devices_by_columns(
+        self, reader: UnitReader, tree: SchemaTree | None
+    ) -> dict[tuple[tuple[str, DataType], ...], list[str]]:
+        devices: dict[tuple[tuple[str, DataType], ...], list[str]] = {}
+        for device, members in groupby(reader.series(), key=lambda series: series[0]):
             wanted: list[tuple[str, DataType]] = []
             for _, name, kind in members:
-                found = None if tree is None else tree.get(f"{device}.{name}")
-                if found is not None and found.type == kind:
+                series = None if tree is None else tree.get(f"{device}.{name}")
+                if series is not None and series.type == kind:
                     wanted.append((name, kind))
                 else:
                     self.left_out.add((device, name, kind))
             # Each text column by itself: a row with several texts may exceed the size of an entry.
-            texts = [[column] for column in wanted if column[1] is DataType.TEXT]
-            for columns in [[column for column in wanted if column[1] is not DataType.TEXT], *texts]:
-                if not columns:
-                    continue
-                shape = shape_of(tuple(name for name, _ in columns), tuple(kind for _, kind in columns))
-                rows = TEXTS_PER_STEP if columns in texts else max(1, CELLS_PER_STEP // len(columns))
-                for batch in reader.read_device(device, columns, INT64_MIN, INT64_MAX, batch_rows=rows):
-                    yield Tablet(device, shape, batch.times, batch.columns)
+            texts = [(column,) for column in wanted if column[1] is DataType.TEXT]
+            for columns in filter(None, [tuple(column for column in wanted if column[1] is not DataType.TEXT), *texts]):
+                devices.setdefault(columns, []).append(device)
+        return devices
 
     async def _insert(self, tablet: Tablet) -> None:
         for attempt in range(REFUSED_MAX):
