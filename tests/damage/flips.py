@@ -133,7 +133,10 @@ def columns(rng: np.random.Generator) -> list[Column]:
 
 
 def new_group(disk: SimulatedDisk, seed: int) -> DataGroup:
-    """A group with two files in one unit and one in another, a deletion, and a checkpoint."""
+    """A group with two files in one unit and one in another, a deletion, and a checkpoint.
+
+    Each file has row groups and a table group.
+    """
     group = DataGroup.open(1, disk, "/group")
     rng = np.random.default_rng(seed)
     shape = shape_of(tuple(SERIES), tuple(SERIES.values()))
@@ -156,7 +159,9 @@ def new_group(disk: SimulatedDisk, seed: int) -> DataGroup:
         for part in range(2):
             times = np.arange(ROWS, dtype=np.int64) * 1_000 + part * 700_000 + partition * 10_000_000
             header = Header(RequestId(1, 1, sequence, 1), GROUP, SLOT, 1, 0, partition)
-            apply(encode_insert(header, [Tablet(DEVICE, shape, times, columns(rng))]))
+            fleet = Devices([f"{DEVICE}_{number % FLEET_DEVICES}" for number in range(FLEET_ROWS)])
+            few_rows = Tablet(fleet, shape, times[:FLEET_ROWS], [column[:FLEET_ROWS] for column in columns(rng)])
+            apply(encode_insert(header, [Tablet(DEVICE, shape, times, columns(rng)), few_rows]))
             sequence += 1
             group.checkpoint_now()
     return group
@@ -173,6 +178,8 @@ def read_group(disk: SimulatedDisk) -> Any:
             with group.store.reader(unit) as reader:
                 found.append((unit, reader.digest()))
                 for device, name, kind in reader.series():
+                    if device != DEVICE:  # table groups have no statistics, so the digest has read all of their bytes
+                        continue
                     for width in (10_000_000, 1_500_000):
                         starts = np.arange(0, 20_000_000, width)
                         got = reader.window_statistics(device, name, kind, starts, starts + width - 1)
