@@ -64,15 +64,6 @@ class Checkpoint:
     imports: tuple[ImportBlob, ...]
     jobs: list[AnyFlushJob]
 
-    def step(self) -> bool:
-        """Copy more of the schema trees, for some milliseconds, on the event loop. False when all is copied."""
-        return any(blob.tree is not None and blob.tree.step() for blob in self.schemas)
-
-    def walk(self) -> None:
-        """Copy the rest of the schema trees at once."""
-        while self.step():
-            pass
-
 
 def _read(files: FileSystem, path: str) -> bytes:
     return bytes(_ENVELOPE.open(read_file(files, path), path)[1])

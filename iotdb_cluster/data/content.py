@@ -55,7 +55,7 @@ def digests_of(
     found, units = Content(), dict[tuple[int, int], dict[int, UnitReader]]()
     for group in groups:
         for number, tree in group.trees.items():
-            found.schemas[number] = _schema_digest(SchemaTree.load(tree.encode()))
+            found.schemas[number] = _schema_digest(SchemaTree.load(tree.dump()))
         for (number, partition), reader in group.readers.items():
             if any(series not in without for series in reader.series()):
                 units.setdefault((number, partition // joined), {})[partition] = reader

@@ -14,8 +14,7 @@ from iotdb_cluster.storage import Store, UnitId, UnitReader
 class Pinned:
     """Schemas and units as of the moment of construction.
 
-    Call `step` on the event loop until it returns False; then a worker may read. As a context manager it unpins
-    everything on exit, which must be on the loop.
+    A worker may read them. As a context manager it unpins everything on exit, which must be on the event loop.
     """
 
     def __init__(self, store: Store, units: Mapping[tuple[int, int], Any], trees: Mapping[int, SchemaTree]) -> None:
@@ -29,10 +28,6 @@ class Pinned:
             self.close()
             raise
         self.trees.update((number, tree.snapshot()) for number, tree in sorted(trees.items()))
-
-    def step(self) -> bool:
-        """Copy more of the schemas, for some milliseconds. False when all are copied."""
-        return any(tree.step() for tree in self.trees.values())
 
     def close(self) -> None:
         for reader in self.readers.values():
@@ -63,7 +58,7 @@ class Digest(Pinned):
 
     def compute(self) -> str:
         """On a worker. CorruptData if a unit is damaged."""
-        found = hashlib.sha256(pack(self._state, [tree.encode() for tree in self.trees.values()] + self._imports))
+        found = hashlib.sha256(pack(self._state, [tree.dump() for tree in self.trees.values()] + self._imports))
         for (storage_group, partition), reader in self.readers.items():
             found.update(f"{storage_group} {partition} {reader.digest()}\n".encode())
         return found.hexdigest()

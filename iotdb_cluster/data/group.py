@@ -451,9 +451,9 @@ class DataGroup(GroupView):
     def freeze(self) -> Checkpoint:
         """The state at `applied`, and jobs that flush every memtable as it is now.
 
-        The caller calls `step` until it returns False. It then executes the jobs in order, `job.run()` on a worker and
-        `job.finish()` on the loop. After these and all earlier jobs, a worker calls the function that `publisher`
-        returns. From then on the log up to `checkpoint.index` is not needed.
+        The caller executes the jobs in order, `job.run()` on a worker and `job.finish()` on the loop. After these and
+        all earlier jobs, a worker calls the function that `publisher` returns. From then on the log up to
+        `checkpoint.index` is not needed.
         """
         schemas = []
         for number, one in sorted(self._state.storage_groups.items()):
@@ -476,7 +476,6 @@ class DataGroup(GroupView):
         InvariantViolation if a unit has points up to the checkpoint's index in memory only, unless its files are
         absent.
         """
-        checkpoint.walk()
         for key in self._state.units:
             oldest = self.store.oldest_unflushed(UnitId(*key))
             if oldest is None or oldest > checkpoint.index:
@@ -550,8 +549,6 @@ class DataGroup(GroupView):
     def digest(self) -> str:
         """A hash over the logical content at `applied`; equal on equal replicas, whatever their files look like."""
         with self.digester() as digest:
-            while digest.step():
-                pass
             return digest.compute()
 
     def digester(self) -> Digest:

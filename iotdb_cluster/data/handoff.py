@@ -34,7 +34,7 @@ def moves_directory(directory: str) -> str:
 
 
 class Export:
-    """The export of fenced slots. Call `step` on the event loop until it returns False, then `parts` on a worker."""
+    """The export of fenced slots. Create it on the event loop, then call `parts` on a worker."""
 
     def __init__(self, move: int, slots: Runs, state: GroupState, compact: bool) -> None:
         """`compact`: whether every node can read the compact format of schemas."""
@@ -54,14 +54,8 @@ class Export:
         }
         self._trees: list[TreeSnapshot] = [one.tree.snapshot() for _, one in groups]
 
-    def step(self) -> bool:
-        """Copy more of the schema trees, for some milliseconds. False when all is copied."""
-        return any(tree.step() for tree in self._trees)
-
     def parts(self) -> list[Import]:
         """The entries for the target's log, in order."""
-        while self.step():
-            pass
         content = pack(self._head, [tree.dump(self._compact) for tree in self._trees])
         export = int.from_bytes(hashlib.sha256(content).digest()[:8], "big") >> 1
         pieces = [content[at : at + PART_BYTES] for at in range(0, len(content), PART_BYTES)]

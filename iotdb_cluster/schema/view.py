@@ -198,13 +198,6 @@ class SchemaView:
 class TreeSnapshot(SchemaView):
     """An immutable schema."""
 
-    def step(self) -> bool:
-        """Return False: a snapshot is complete from the start."""
-        return False
-
-    def encode(self) -> bytes:
-        return self.dump()
-
 
 def _series(device: str, name: str, measurements: MeasurementSet, labels: LabelSet) -> Series | None:
     real = measurements.real_name(name)

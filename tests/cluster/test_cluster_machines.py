@@ -462,7 +462,7 @@ def test_a_flush_whose_caller_goes_is_carried_out_whole() -> None:
         published: list[int] = []
         store = SimpleNamespace(memory_bytes=lambda: 0, pinned_bytes=lambda: 0, collect=lambda: 0)
         store.corrupt, store.mirroring = {}, False
-        checkpoint = SimpleNamespace(jobs=jobs, index=1, step=lambda: False)
+        checkpoint = SimpleNamespace(jobs=list(jobs), index=1)
         data = SimpleNamespace(
             store=store,
             freeze=lambda: checkpoint,
@@ -492,12 +492,12 @@ def test_a_checkpoint_that_is_cancelled_leaves_no_memtable_without_a_job() -> No
         jobs = [FakeJob() for _ in range(3)]
         store = SimpleNamespace(corrupt={}, mirroring=False)
 
-        def step() -> bool:
+        def publisher(_: object) -> Callable[[], None]:
             running.cancel()
-            return True
+            return lambda: None
 
-        checkpoint = SimpleNamespace(jobs=jobs, index=1, step=step)
-        data = SimpleNamespace(store=store, freeze=lambda: checkpoint)
+        checkpoint = SimpleNamespace(jobs=list(jobs), index=1)
+        data = SimpleNamespace(store=store, freeze=lambda: checkpoint, publisher=publisher)
         kept = Kept({7: SimpleNamespace(data=data, members=None, members_known=True, replaced=[])}, {})
         running = asyncio.create_task(kept.keeper.checkpoint(7))
         (outcome,) = await asyncio.gather(running, return_exceptions=True)

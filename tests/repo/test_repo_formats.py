@@ -139,7 +139,6 @@ def test_checkpoint_of_a_data_group(tmp_path: Path) -> None:
     arriving = ImportState(((0, 1, 2),), 11, 1, 4, None, {0: b"part"})
     state = {"position": [6, 1], "imports": [arriving.to_json(8)]}
     checkpoint = Checkpoint(6, 1, state, (SchemaBlob(1, 6, tree),), (ImportBlob(8, 4, arriving),), ())
-    checkpoint.walk()
     write_checkpoint(FILES, str(tmp_path), checkpoint)
     check("data-checkpoint", written(tmp_path))
     found = load_newest(FILES, str(tmp_path))

@@ -290,8 +290,6 @@ class Checkpointer:
         mirroring = data.store.mirroring
         checkpoint = data.freeze()
         await self._flush(checkpoint.jobs)  # comes first, so that cancellation leaves no sealed memtable without a job
-        for _ in iter(checkpoint.step, False):
-            await asyncio.sleep(0)
         if data.store.corrupt and not machine.alone:
             await self._node.world.workers.run(data.store.mark_absent)
         elif data.store.corrupt:  # newer writes to the damaged units are only in the log, which must keep them

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Mapping, Sequence
 
@@ -187,8 +186,6 @@ class MoveSource:
         parts = self._exports.get(asked.move)
         if parts is None or asked.part == 0:
             export = data.export(asked.move)
-            for _step in iter(export.step, False):
-                await asyncio.sleep(0)
             parts = self._exports[asked.move] = await self._node.world.workers.run(export.parts)
         if asked.part >= len(parts):
             raise CallerError(Status.ILLEGAL_PARAMETER, f"move {asked.move} has {len(parts)} parts, not {asked.part}")

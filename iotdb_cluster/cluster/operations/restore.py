@@ -69,8 +69,6 @@ class _Source:
         """As `Contents.digests` of a cluster with such time partitions that lacks these points; runs on a worker."""
         with ExitStack() as pinned:
             contents = [pinned.enter_context(PinnedContent(group)) for group in self.groups]
-            while any(content.step() for content in contents):
-                pass
             found = digests_of(contents, interval // self.meta.partition_interval, without)
         return merged_digests([found], self.paths)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Iterable
 from typing import TypeVar
 
@@ -46,8 +45,6 @@ async def applied_here(driver: Driver, group: Group, index: int, deadline: Deadl
 async def read_pinned(workers: Workers, pinned: Pinned, read: Callable[[], T]) -> T:
     """The result of `read` on a worker; releases `pinned` when that has ended."""
     try:
-        for _ in iter(pinned.step, False):
-            await asyncio.sleep(0)
         return await workers.run(read, pool=Pool.LONG)
     finally:
         pinned.close()
