@@ -24,7 +24,7 @@ from typing import Any
 import numpy as np
 
 from iotdb_cluster.cluster.log import open_identity, set_identifier
-from iotdb_cluster.columns import Column, DataType, Tablet, TextColumn, shape_of
+from iotdb_cluster.columns import Column, DataType, Devices, Tablet, TextColumn, shape_of
 from iotdb_cluster.data import CreateSeries, DataGroup, Header, ListPartition, OpenUnit, Own, encode, encode_insert
 from iotdb_cluster.errors import SystemFault
 from iotdb_cluster.requests import NO_REQUEST, RequestId
@@ -33,6 +33,7 @@ from iotdb_cluster.simulation.disk import SimulatedDisk
 
 TESTS = Path(__file__).parents[1]
 GROUP, SLOT, ROWS = 5, 40, 3_000
+FLEET_DEVICES, FLEET_ROWS = 40, 400
 DEVICE = "root.sg.d"
 KINDS = ("chunk", "compacted chunk", "manifest", "checkpoint", "schema", "log segment", "identity", "incarnation")
 SERIES = {
