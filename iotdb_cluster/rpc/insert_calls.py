@@ -90,9 +90,10 @@ async def _write_later(caller: Caller, session: Session, insert: Insert) -> Any:
     redirect: Redirect | None = None
 
     def note(error: CallerError, items: Sequence[int]) -> None:
-        worst = most_severe(error.parts) or error
-        item = items[error.parts.index(worst)] if len(error.parts) == len(items) else items[0]
-        failures.setdefault(item, worst)
+        if len(error.parts) == len(items):  # parts are in block order, which is not the order of the call
+            failures.update({item: part for item, part in zip(items, error.parts, strict=True) if part is not None})
+        else:
+            failures.setdefault(items[0], most_severe(error.parts) or error)
 
     if insert.blocks:
         try:

@@ -146,7 +146,15 @@ class Grouping:
     def __init__(self, layouts: Sequence[Layout], devices: Sequence[str], times: Int64Array | None) -> None:
         self._layouts, self._numbers = factorize(layouts)
         families, family_numbers = factorize(list(map(attrgetter("family"), self._layouts)))
-        keys = device_keys(devices) if len(families) > 1 else None
+        # A family may have grown since a narrow layout joined it; such rows would consist mostly of nulls.
+        widths = self._per_layout("width")
+        is_sparse = self._per_layout("size") * 2 * _SPARSENESS_MAX < widths.max()
+        if is_sparse.any():
+            family_widths = np.zeros(len(families), np.int64)
+            np.maximum.at(family_widths, family_numbers, widths)
+            is_sparse = self._per_layout("size") * 2 * _SPARSENESS_MAX < family_widths[family_numbers]
+            family_numbers = family_numbers + len(families) * is_sparse * np.frexp(widths)[1]
+        keys = device_keys(devices) if family_numbers.any() else None
         if keys is not None and _has_type_conflict(families):
             times = None  # the first row of a device decides the type of a new series
         self.order, self.bounds = group_rows(family_numbers[self._numbers], keys, times)

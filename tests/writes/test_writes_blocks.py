@@ -326,6 +326,21 @@ def test_rows_that_lack_cells_share_a_block_per_model_and_need_no_lookup(wire: W
     run_virtual(run)
 
 
+def test_narrow_records_do_not_get_the_nulls_of_much_wider_ones() -> None:
+    widths, idl = [4] * 2_000 + [8, 16, 32, 64, 128, 256, 512, 1_024], client()
+    request = idl.TSInsertRecordsReq(
+        1,
+        [f"root.a.d{number}" for number in range(len(widths))],
+        [[f"s{column}" for column in range(width)] for width in widths],
+        [(b"\4" + struct.pack(">d", 1)) * width for width in widths],
+        [1] * len(widths),
+    )
+    frame = encode(BINARY, idl.TSIService.insertRecords_args(request))
+    blocks = InsertDecoder().decode(BINARY, "insertRecords", frame, 0).blocks
+    assert sum(map(len, blocks)) == len(widths)
+    assert sum(len(block) * len(block.shape) for block in blocks) <= 10 * sum(widths)
+
+
 def test_path_ttls_expire_exactly_their_devices() -> None:
     async def run() -> None:
         pipeline = Pipeline(random.Random(1))
