@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import click
@@ -26,10 +26,25 @@ def _warn(text: str) -> None:
     click.echo(text, err=True)
 
 
-def _execute(connection: Connection, fallback: DialectFallback, query: str) -> tuple[str, Results | str]:
+def _execute(connection: Connection, sessions: ExitStack, query: str) -> tuple[str, Results | str]:
     """Return the statement that a query stands for, and its result. A path means all series below it."""
+    from iotdb_cluster.tools.export_paths import execute_by_device, is_too_wide, statement_by_device  # slow to load
+
+    fallback = sessions.enter_context(closing(DialectFallback()))
     if not query.lower().startswith("root"):
         return query, fallback.execute(connection, query)
+    try:
+        return _execute_wide(connection, fallback, query)
+    except Refused as error:
+        if not is_too_wide(error) or (statement := statement_by_device(connection, query)) is None:
+            raise
+    current = sessions.enter_context(closing(connection.open_another(Release.V1_0)))
+    current.fetch_rows, current.timeout_ms = connection.fetch_rows, connection.timeout_ms
+    return statement, execute_by_device(current, statement, _warn)
+
+
+def _execute_wide(connection: Connection, fallback: DialectFallback, query: str) -> tuple[str, Results | str]:
+    """Select the series below a path, with one column for each."""
     statement = f"SELECT * FROM {query}"
     # In the current dialect, * is one level only.
     current = statement if query.split()[0].endswith("**") else f"SELECT ** FROM {query}"
@@ -89,9 +104,9 @@ def export_command(
         raise click.BadParameter(str(error), param_hint="--zone") from None
     connect = connector(host, port, user, password, compact, zone_name, DIALECTS[dialect])
     try:
-        with closing(connect()) as connection, closing(DialectFallback()) as fallback:
+        with closing(connect()) as connection, ExitStack() as sessions:
             connection.fetch_rows, connection.timeout_ms = FETCH_ROWS, TIMEOUT_MS
-            statement, results = _execute(connection, fallback, query)
+            statement, results = _execute(connection, sessions, query)
             if not isinstance(results, Results):
                 raise click.UsageError(f"{query} gives no rows")
             style = Style(connection.properties.timestampPrecision, shown_in, numbers, types, formula_escape)

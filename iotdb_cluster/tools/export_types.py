@@ -35,7 +35,7 @@ def current_pages(
 ) -> Generator[ResultPage, None, None]:
     """Yield a page without rows, for its header, and then the pages of the result."""
     header = results.empty()
-    select = _select(statement, connection) if results.release is Release.V0_12 else None
+    select = parsed_select(statement, connection) if results.release is Release.V0_12 else None
     if select is None or select.last:
         yield header
         yield from results.pages()
@@ -64,7 +64,8 @@ def current_pages(
         yield ResultPage(list(map(modern, page.columns)), page.rows)
 
 
-def _select(statement: str, connection: Connection) -> Select | None:
+def parsed_select(statement: str, connection: Connection) -> Select | None:
+    """Return the statement as a SELECT of the 0.12 dialect, if it is one."""
     context = ParseContext(
         zone_of(connection.zone()), time.time_ns() // 1_000_000, connection.properties.timestampPrecision
     )
@@ -111,7 +112,7 @@ def _real_types(
     kinds: dict[str, ClientType] = {}
     scope = ROOT
     if select.align_by_device:
-        prefixes = [join_path([ROOT, *_quoted(split_path(prefix)[1:])]) for prefix in select.from_]
+        prefixes = [quoted_path(prefix) for prefix in select.from_]
         scope = ", ".join(f"{prefix}, {prefix}.**" for prefix in prefixes)
     batches = [names[start : start + SERIES_PER_QUERY] for start in range(0, len(names), SERIES_PER_QUERY)]
     while batches:
@@ -133,6 +134,11 @@ def _common_type(current: Connection, select: Select, measurement: str) -> Clien
     paths = [f"{prefix}{levels}.{measurement}" for prefix in select.from_ for levels in ("", ".**")]
     types = set(_probe(current, paths, ROOT, by_device=False) or ())
     return types.pop() if len(types) == 1 else None
+
+
+def quoted_path(path: str) -> str:
+    """Return a path or pattern as the current dialect reads it."""
+    return join_path([ROOT, *_quoted(split_path(path)[1:])])
 
 
 def _quoted(nodes: Sequence[str]) -> list[str]:

@@ -1,0 +1,107 @@
+"""A path with too many series for one column each is exported by device, and import restores it."""
+
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+from click.testing import CliRunner, Result
+
+from iotdb_cluster.files import Options
+from iotdb_cluster.releases import Release
+from iotdb_cluster.tools.cli_connection import Connection, Results
+from iotdb_cluster.tools.export_files import export_command
+from iotdb_cluster.tools.importing import Screen, import_files
+
+# Import gives some of these names a special role in other files.
+CELLS = {
+    "value": ("FLOAT", "1.5"),
+    "name": ("STRING", "'=1+1'"),
+    "zone": ("TEXT", "'UTC'"),
+    "date": ("DATE", "'2024-06-30'"),
+    "seen": ("TIMESTAMP", "1700000000123"),
+    "device": ("TEXT", "'pump'"),
+    "Größe (mm)": ("INT64", "7"),
+    "raw": ("BLOB", "X'00ff'"),
+    "on": ("BOOLEAN", "true"),
+}
+T0 = 1_700_000_000_000
+
+
+def connect(port: str) -> Connection:
+    connection = Connection("127.0.0.1", int(port))
+    connection.open("root", "root", "UTC", Release.V1_0)
+    return connection
+
+
+@pytest.fixture
+def connection(port: str) -> Iterator[Connection]:
+    with closing(connect(port)) as opened:
+        yield opened
+
+
+def add_wide_devices(connection: Connection, path: str, devices: int) -> None:
+    names = ", ".join(f"s{number}" for number in range(260))
+    for device in range(devices):
+        values = ", ".join(str(device * 1_000 + number) for number in range(260))
+        connection.execute(f"INSERT INTO {path}.d{device}(time, {names}) VALUES ({T0 + device}, {values})")
+
+
+def points(connection: Connection, path: str) -> dict[tuple[Any, ...], Any]:
+    results = connection.execute(f"SELECT * FROM {path}, {path}.** ALIGN BY DEVICE")
+    assert isinstance(results, Results)
+    return {
+        (device, column.name, column.client_type, time): cell
+        for page in results.pages()
+        for column in page.columns[2:]
+        for time, device, cell in zip(*(one.cells.tolist() for one in (*page.columns[:2], column)), strict=True)
+        if cell is not None
+    }
+
+
+def export(port: str, *words: str) -> Result:
+    return CliRunner().invoke(export_command, ["-p", port, "--zone", "UTC", *words])
+
+
+@pytest.mark.parametrize("form", ["csv", "jsonl", "parquet"])
+def test_a_fleet_is_exported_by_device_and_imported(
+    port: str, connection: Connection, tmp_path: Path, form: str
+) -> None:
+    path, file = f"root.fleet_{form}", str(tmp_path / f"fleet.{form}")
+    connection.execute(f"CREATE DATABASE {path}")
+    add_wide_devices(connection, path, 4)
+    for device in (path, f"{path}.north.`d-1`", f"{path}.`7`"):
+        for name, (kind, cell) in CELLS.items():
+            connection.execute(f"CREATE TIMESERIES {device}.`{name}` {kind}")
+            connection.execute(f"INSERT INTO {device}(time, `{name}`) VALUES ({T0 + len(name) % 2}, {cell})")
+    before = points(connection, path)
+    assert len(before) == 4 * 260 + 3 * len(CELLS)
+    exported = export(port, path, "--types", "-o", file)
+    assert (exported.exit_code, exported.stdout) == (0, f"{file}: 10 rows\n"), exported.output
+    assert "ALIGN BY DEVICE" in exported.stderr
+    connection.execute(f"DELETE DATABASE {path}")
+    said: list[str] = []
+    assert import_files(lambda: connect(port), [file], Options(), Screen(lambda *lines: said.extend(lines))), said
+    assert points(connection, path) == before
+
+
+def test_only_a_time_condition_is_kept(port: str, connection: Connection) -> None:
+    add_wide_devices(connection, "root.clauses.`a-1`", 4)
+    exported = export(port, f"root.clauses.a-1 where time > {T0 + 1}", "--numbers")
+    assert [line.split(",")[:3] for line in exported.stdout.splitlines()] == [
+        ["Time", "Device", "s0"],
+        [str(T0 + 2), '"root.clauses.`a-1`.d2"', "2000.0"],
+        [str(T0 + 3), '"root.clauses.`a-1`.d3"', "3000.0"],
+    ]
+    for clause in ("LIMIT 1", "WHERE time > 0 LIMIT 1", "WHERE s0 > 0"):
+        refused = export(port, f"root.clauses.a-1.* {clause}")
+        assert (refused.exit_code, "Too many paths" in refused.stderr) == (1, True), refused.output
+
+
+def test_mixed_types_keep_one_column_per_series(port: str, connection: Connection) -> None:
+    add_wide_devices(connection, "root.mixed", 4)
+    connection.execute(f"INSERT INTO root.mixed.other(time, s0) VALUES ({T0}, 'text')")
+    exported = export(port, "root.mixed")
+    header, *rows = exported.stdout.splitlines()
+    assert (header.count(",root.mixed."), len(rows), exported.stderr) == (4 * 260 + 1, 4, "")
