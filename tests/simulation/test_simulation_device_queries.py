@@ -1,0 +1,184 @@
+"""Queries over many devices in a simulated cluster: privileges, the result cache, KILL QUERY and timeouts."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from iotdb_cluster.cluster.coordinator import brief_queries
+from iotdb_cluster.cluster.coordinator.reads import StatementReads
+from iotdb_cluster.cluster.coordinator.reads_here import ReadsHere
+from iotdb_cluster.cluster.serving import points, schema
+from iotdb_cluster.errors import OutcomeUnknown
+from iotdb_cluster.query.requests import AggregateDevices, MatchSets, ScanDevices
+from iotdb_cluster.simulation.client import Record, SimulatedClient
+from iotdb_cluster.simulation.nodes import CLIENT_PORT, node_name
+from tests.cluster.trial import Trial
+from tests.simulation.test_simulation_brief import brief
+
+PARTITION_MS = 1_000_000
+PASSWORD = "secret12"
+ROWS = "SELECT * FROM root.** ALIGN BY DEVICE"
+SUMS = "SELECT sum(v) FROM root.** ALIGN BY DEVICE"
+LAST = "SELECT LAST * FROM root.**"
+TOTAL = "SELECT count(*) FROM root.** GROUP BY LEVEL = 0"
+
+
+class Fleet:
+    """A cluster, and `points` by (device, measurement, time) as they should be visible."""
+
+    def __init__(self, trial: Trial) -> None:
+        self.trial = trial
+        self.admin = self.client("root", "root")
+        self.points: dict[tuple[str, str, int], float] = {}
+        self.requests: list[type] = []
+        devices = [f"root.{site}.d{number}" for site in ("a.north", "a.south", "b.east") for number in range(3)]
+        self.insert(*(Record(name, time, {"v": 1.0, "w": 2.0}) for name in devices for time in (1, PARTITION_MS + 1)))
+
+    def client(self, user: str, password: str = PASSWORD) -> SimulatedClient:
+        return SimulatedClient(
+            self.trial.world, node_name(1), CLIENT_PORT, version="V_1_0", user=user, password=password
+        )
+
+    def insert(self, *rows: Record) -> None:
+        self.trial.run(self.trial.client(len(self.trial.numbers)).insert_records(rows))
+        self.points |= {(row.device, name, row.time): float(cell) for row in rows for name, cell in row.values.items()}
+
+    def execute(self, *statements: str) -> None:
+        for statement in statements:
+            self.trial.run(self.admin.execute(statement))
+
+    def remove(self, prefix: str, before: int = 1 << 62) -> None:
+        self.points = {
+            (device, name, time): value
+            for (device, name, time), value in self.points.items()
+            if not (f"{device}.{name}".startswith(prefix) and time < before)
+        }
+
+    def check(self, client: SimulatedClient, readable: tuple[str, ...] = ("root",)) -> None:
+        """Compare the four statements with the points of the series that start with one of `readable`."""
+        visible = {key: value for key, value in self.points.items() if f"{key[0]}.{key[1]}".startswith(readable)}
+        rows, sums, last, total = (self.trial.run(client.select(text)) for text in (ROWS, SUMS, LAST, TOTAL))
+        assert visible == {
+            (row["Device"].decode(), name, row["Time"]): cell
+            for row in rows
+            for name, cell in row.items()
+            if name not in ("Device", "Time") and cell is not None
+        }
+        expected: dict[str, float] = {}
+        for (device, name, _), value in visible.items():
+            if name == "v":
+                expected[device] = expected.get(device, 0) + value
+        assert {row["Device"].decode(): row["sum(v)"] for row in sums if row["sum(v)"] is not None} == expected
+        assert all(f"{row['Device'].decode()}.v".startswith(readable) for row in sums)
+        assert {row["Timeseries"].decode(): (row["Time"], float(row["Value"])) for row in last} == {
+            f"{device}.{name}": (time, value) for (device, name, time), value in sorted(visible.items())
+        }
+        assert sum(count for row in total for count in row.values()) == len(visible)
+
+
+def recording(answer: Any, requests: list[type]) -> Any:
+    def record(reads: Any, request: Any) -> Any:
+        requests.append(type(request))
+        return answer(reads, request)
+
+    return record
+
+
+@pytest.fixture(params=["fast path", "distributed"])
+def fleet(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Fleet]:
+    fast = request.param == "fast path"
+    brief(monkeypatch, works=fast)
+    monkeypatch.setattr(brief_queries, "BRIEF_LONG_SKIPS_FIRST", 0)
+    monkeypatch.setattr(schema, "NODES_INLINE_MAX", 0)  # the schema's leader caches every match
+    with Trial(1, nodes=1 if fast else 3, replication=1 if fast else 3, partition_interval_ms=PARTITION_MS) as trial:
+        cluster, reads = Fleet(trial), ReadsHere if fast else StatementReads
+        monkeypatch.setattr(reads, "answer", recording(reads.answer, cluster.requests))
+        yield cluster
+        assert {MatchSets, ScanDevices, AggregateDevices} <= set(cluster.requests)
+
+
+def test_users_see_only_the_series_that_they_may_read(fleet: Fleet) -> None:
+    fleet.execute(f"CREATE USER reader '{PASSWORD}'", "GRANT READ_SCHEMA ON root.** TO USER reader")
+    reader = fleet.client("reader")
+    fleet.check(fleet.admin)  # fills the caches
+    fleet.check(reader, ())
+    fleet.execute("GRANT READ_DATA ON root.a.north.**, root.a.south.d1.w, root.b.east.d2.v TO USER reader")
+    fleet.check(reader, ("root.a.north.", "root.a.south.d1.w", "root.b.east.d2.v"))
+    # A condition does not reveal the values of other series.
+    filtered = fleet.trial.run(reader.select("SELECT w FROM root.a.south.* WHERE v > 0 ALIGN BY DEVICE"))
+    assert filtered == []
+    plan = fleet.trial.run(reader.select("EXPLAIN ANALYZE SELECT * FROM root.b.** ALIGN BY DEVICE"))
+    assert [*plan[0].values(), *plan[-1].values()] == [b"Columns: Device, v", b"Rows: 2"]
+    fleet.execute("REVOKE READ_DATA ON root.a.north.** FROM USER reader")
+    fleet.check(reader, ("root.a.south.d1.w", "root.b.east.d2.v"))
+    fleet.check(fleet.admin)
+
+
+def test_cached_results_follow_every_change(fleet: Fleet) -> None:
+    fleet.check(fleet.admin)
+    fleet.trial.simulation.run_until(500)  # results are cached once this node's replicas have caught up
+    fleet.check(fleet.admin)
+    sent = len(fleet.requests)
+    fleet.check(fleet.admin)
+    assert len(fleet.requests) == sent
+    for row in (
+        Record("root.a.north.d1", PARTITION_MS + 1, {"v": 7.0}),  # an overwrite
+        Record("root.a.south.d2", 5 * PARTITION_MS, {"v": 3.0}),  # a new partition
+        Record("root.a.south.d0", 2, {"x": 4.0}),  # a new measurement
+        Record("root.b.east.d9", 2, {"v": 5.0}),  # a new device
+        Record("root.c.west.d0", 2, {"v": 6.0}),  # a new database
+    ):
+        fleet.insert(row)
+        fleet.check(fleet.admin)
+    fleet.execute("DELETE FROM root.a.north.d1.v WHERE time < 10")
+    fleet.remove("root.a.north.d1.v", 10)
+    fleet.check(fleet.admin)
+    for statement, prefix in (
+        ("DELETE TIMESERIES root.b.east.d0.*", "root.b.east.d0."),
+        ("DELETE DATABASE root.c", "root.c."),
+        ("SET TTL TO root.a.south.** 60000", "root.a.south."),
+    ):
+        fleet.execute(statement)
+        fleet.remove(prefix)
+        fleet.check(fleet.admin)
+    # With a TTL, results change although nothing is written.
+    fleet.insert(Record("root.a.south.d1", fleet.trial.world.clock.wall_ms() - 57_000, {"v": 8.0}))
+    fleet.check(fleet.admin)
+    fleet.trial.simulation.run_until(4_000)
+    fleet.remove("root.a.south.")
+    fleet.check(fleet.admin)
+
+
+def test_a_waiting_query_is_killed_or_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    brief(monkeypatch, works=False)
+    read_units, stalled = points.PointServing._units, [True]
+
+    async def slow(*arguments: Any) -> Any:
+        await asyncio.sleep(5 if stalled else 0)
+        return await read_units(*arguments)
+
+    monkeypatch.setattr(points.PointServing, "_units", slow)
+    with Trial(1, partition_interval_ms=PARTITION_MS, query_timeout_ms=1_000) as trial:
+        fleet = Fleet(trial)
+        client = fleet.client("root", "root")
+
+        async def kill_soon() -> None:
+            await asyncio.sleep(0.3)
+            await fleet.admin.execute("KILL ALL QUERIES")
+
+        for text in (ROWS, SUMS, LAST, TOTAL):
+            killing = trial.simulation.spawn(kill_soon())
+            with pytest.raises(OutcomeUnknown, match="was killed"):
+                trial.run(client.select(text))
+            trial.until(killing.done)
+            killing.result()
+            with pytest.raises(OutcomeUnknown, match="time out"):
+                trial.run(client.select(text))
+        stalled.clear()
+        fleet.check(client)
+        trial.simulation.run_until(5_000)
+        assert [node.context.query_budget.reserved_bytes for node in trial.built()] == [0, 0, 0]
