@@ -5,7 +5,7 @@ Requests for single series are answered from the dicts, requests for many device
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from random import Random
@@ -58,7 +58,7 @@ def _value(random: Random, kind: DataType) -> Any:
 
 
 class FleetDatabase(Naive):
-    def __init__(self, directory: Path, seed: int, devices: int) -> None:
+    def __init__(self, directory: Path, seed: int, devices: int, named: Sequence[str] = ()) -> None:
         super().__init__(interval=INTERVAL, batch_rows=1_000)
         random = Random(seed)
         self.trees = {path: SchemaTree(path) for path in ("root.a", "root.b")}
@@ -72,6 +72,8 @@ class FleetDatabase(Naive):
             name = random.choice([f"d{number}"] * 6 + [f"d-{number}", f"{number}"]) if number != 11 else "d11"
             device = "root.b.d11" if number == 11 else f"root.{random.choice('aab')}.{place}{name}"
             self._add_device(random, device, random.choice([0, 1, 3, 8, 8, 8, 20, 20]) if number != 5 else 250)
+        for device in named:
+            self._add_device(random, device, 20)
         self._write(flushed=True)
         self._write(flushed=False)
 

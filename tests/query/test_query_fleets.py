@@ -85,6 +85,13 @@ def database(tmp_path_factory: pytest.TempPathFactory) -> FleetDatabase:
     return FleetDatabase(tmp_path_factory.mktemp("fleet"), seed=1, devices=30)
 
 
+@pytest.fixture(scope="module")
+def nested_database(tmp_path_factory: pytest.TempPathFactory) -> FleetDatabase:
+    """Devices whose order differs from that of their series' paths."""
+    named = [f"root.a.z.{name}" for name in ("d", "d-1", "d.ab", "d1")]
+    return FleetDatabase(tmp_path_factory.mktemp("nested"), seed=1, devices=3, named=named)
+
+
 def header(database: FleetDatabase, text: str, **context: Any) -> Any:
     settings = QueryContext(release=Release.V1_0, **context)
     return drive(prepare(tree.parse(text, ParseContext(), Release.V1_0), settings), database.answer).header
@@ -121,6 +128,23 @@ def test_plans_by_set_agree_with_plans_by_series(
     monkeypatch.setattr(pushdown, "SLICE_CELLS", 100)
     monkeypatch.setattr(pushdown, "has_long_history", lambda _, names: np.array([name[-1] == "5" for name in names]))
     assert_same(table(database, text, device_requests=True), expected, text)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "SELECT count(*), max_time(a) FROM root.**",
+        "SELECT count(*) FROM root.a.z.** SLIMIT 3 SOFFSET 1",
+        "SELECT count(*) FROM root.a.z.*, root.a.z.**",
+    ],
+)
+def test_wide_aggregations_have_the_columns_of_narrow_ones(
+    nested_database: FleetDatabase, text: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    expected = header(nested_database, text), table(nested_database, text)
+    monkeypatch.setattr(by_time, "WIDE_SERIES_MIN", 2)
+    rows, _ = kinds_requested(nested_database, text)
+    assert (header(nested_database, text, device_requests=True), rows) == expected
 
 
 def points_of(database: FleetDatabase, measurement: str) -> dict[bytes, dict[int, Any]]:

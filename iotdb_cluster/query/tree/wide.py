@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import pairwise
 
 import numpy as np
 
@@ -82,7 +83,7 @@ def plan_wide(query: Query, context: QueryContext, matched: Matched) -> Plan:
     owners = np.repeat(np.arange(len(sources)), sizes)
     devices = np.concatenate([source.positions for source in sources])
     items = np.array([source.item for source in sources])[owners]
-    chosen = np.lexsort((devices, fleet.origins[devices], items))[query.soffset : stop]
+    chosen = np.lexsort((_path_ranks(fleet, sources, devices), fleet.origins[devices], items))[query.soffset : stop]
     shown = [name.decode() for name in shown_devices(fleet.devices).tolist()] if later else fleet.devices
     named: list[tuple[str, Kind]] = [
         (f"{calls[sources[owner].item].name}({shown[device]}{endings[owner]}", kinds[owner])
@@ -94,6 +95,18 @@ def plan_wide(query: Query, context: QueryContext, matched: Matched) -> Plan:
     rows: Operator = WideRows(query, context, fleet, sources, chosen, [kind.type for kind in held])
     rows = filled(rows, query.fill, held)
     return Plan(header, Limit(rows, query.limit, query.offset))
+
+
+def _path_ranks(fleet: Fleet, sources: Sequence[_Source], devices: Int64Array) -> Int64Array:
+    """Return a key for each column, with which a stable sort puts the columns in the order of their series' paths."""
+    # The order of devices is the same, unless the series of d1.x or d1-x sort before some of those of d1.
+    if not any(after < f"{before}/" for before, after in pairwise(fleet.devices)):
+        return devices
+    paths: list[str] = []
+    for source in interruptible(sources):
+        name = fleet.sets[source.set_number].measurements[source.position].name
+        paths += [f"{device}.{name}" for device in fleet.names(source.positions)]
+    return np.argsort(sorted(range(len(paths)), key=paths.__getitem__))
 
 
 class WideRows(Operator):
