@@ -186,6 +186,12 @@ def test_last_and_count_of_all_series(database: FleetDatabase) -> None:
     assert sum(counts) == sum(map(len, visible.values()))
 
 
+@pytest.mark.parametrize("align", ["", "ALIGN BY DEVICE"])
+def test_functions_of_whole_series_are_refused_in_where(database: FleetDatabase, align: str) -> None:
+    with pytest.raises(CallerError, match="cannot be used in WHERE"):
+        table(database, f"SELECT a FROM root.a.* WHERE DIFFERENCE(a) > 0 {align}", device_requests=True)
+
+
 def test_a_limit_reads_few_devices(database: FleetDatabase) -> None:
     rows, _ = kinds_requested(database, "SELECT * FROM root.** LIMIT 2 ALIGN BY DEVICE")
     scans = [request for request in database.requests if isinstance(request, ask.ScanDevices)]

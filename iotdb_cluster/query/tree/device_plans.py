@@ -117,9 +117,8 @@ class SetPlan:
         self.leaves: Sequence[Leaf] = (END, *self.calls) if self.calls else self.series
         self.needs: dict[SeriesInfo, Needs] = dict.fromkeys(self.series, Needs.COUNT)
         condition = condition_of(query.where, part.find)
-        tested = () if condition.value is None else condition.value.leaves
         by_windows = query.grouping is None or isinstance(query.grouping, GroupByTime)
-        if not by_windows or is_stateful(query) or any(isinstance(leaf, SequenceCall) for leaf in (*inputs, *tested)):
+        if not by_windows or is_stateful(query) or any(isinstance(leaf, SequenceCall) for leaf in inputs):
             self.method = Method.EACH
         elif is_aggregation(query) and all(map(_is_pushed_down, self.calls)):
             self.method = Method.STATES
