@@ -155,13 +155,13 @@ def test_cached_results_follow_every_change(fleet: Fleet) -> None:
 
 def test_a_waiting_query_is_killed_or_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     brief(monkeypatch, works=False)
-    read_units, stalled = points.PointServing._units, [True]
+    read_points, stalled = points.PointServing.points, [True]
 
     async def slow(*arguments: Any) -> Any:
         await asyncio.sleep(5 if stalled else 0)
-        return await read_units(*arguments)
+        return await read_points(*arguments)
 
-    monkeypatch.setattr(points.PointServing, "_units", slow)
+    monkeypatch.setattr(points.PointServing, "points", slow)
     with Trial(1, partition_interval_ms=PARTITION_MS, query_timeout_ms=1_000) as trial:
         fleet = Fleet(trial)
         client = fleet.client("root", "root")
