@@ -35,7 +35,7 @@ class Trial:
     def arrives(self, move: int, slots: list[tuple[int, int]]) -> None:
         """All of a move up to its readiness; it holds nothing."""
         runs = runs_of(slots)
-        parts = Export(move, runs, GroupState()).parts()
+        parts = Export(move, runs, GroupState(), compact=True).parts()
         for part in parts:
             assert isinstance(part, Import)
             self.log(part)

@@ -239,7 +239,8 @@ def _interpolated(times: Int64Array, column: Column) -> Column:
     if not len(gaps):
         return column
     numbers, low, high = doubles(column), before[gaps], behind[gaps]
-    share = (times[gaps] - times[low]) / (times[high] - times[low])
+    spans = times[high] - times[low]  # zero between devices that report at the same time: take the previous value
+    share = np.divide(times[gaps] - times[low], spans, out=np.zeros(len(gaps)), where=spans != 0)
     values = np.array(column.values)
     values[gaps] = (numbers[low] + (numbers[high] - numbers[low]) * share).astype(values.dtype)
     valid = there.copy()
