@@ -218,8 +218,14 @@ class LineClient:
         self.connection.close()
 
     def request(self, path: str, body: bytes | None = None, **parameters: Any) -> bytes:
-        self.connection.request("GET" if body is None else "POST", f"{path}?{urlencode(parameters)}", body)
-        response = self.connection.getresponse()
+        request = "GET" if body is None else "POST", f"{path}?{urlencode(parameters)}", body
+        try:
+            self.connection.request(*request)
+            response = self.connection.getresponse()
+        except ConnectionError:  # servers close connections that stay idle while the next requests are encoded
+            self.connection.close()
+            self.connection.request(*request)
+            response = self.connection.getresponse()
         content = response.read()
         if response.status >= 300:
             raise RequestFailed(f"{response.status}: {content[:300].decode(errors='replace')}")
