@@ -5,9 +5,9 @@ from __future__ import annotations
 import numpy as np
 
 from iotdb_cluster.columns import Column, DataType
-from iotdb_cluster.query.tree.filling import _interpolated
+from iotdb_cluster.query.tree.filling import interpolated
 
 
 def test_a_gap_between_equal_times_takes_the_previous_value() -> None:
     column = Column.of(DataType.INT32, [4, None, 8, None, 12])
-    assert _interpolated(np.array([5, 5, 5, 6, 7]), column).tolist() == [4, 4, 8, 10, 12]
+    assert interpolated(np.array([5, 5, 5, 6, 7]), column).tolist() == [4, 4, 8, 10, 12]

@@ -226,11 +226,12 @@ class FillLinear(Stage):
                 parts = [previous, RowBatch(rows.times, [column]), self._ahead.following.get(index)]
                 span = concat_rows([part for part in parts if part is not None])
                 first = int(previous is not None)
-                columns[index] = _interpolated(span.times, span.columns[0])[first : first + len(rows)]
+                columns[index] = interpolated(span.times, span.columns[0])[first : first + len(rows)]
         return RowBatch(rows.times, columns)
 
 
-def _interpolated(times: Int64Array, column: Column) -> Column:
+def interpolated(times: Int64Array, column: Column) -> Column:
+    """Return the column with each null between two values replaced by the point on the line between them."""
     there = column.mask()
     places = np.arange(len(there))
     before = np.maximum.accumulate(np.where(there, places, -1))
