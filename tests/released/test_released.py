@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from bench.thrift_session import execute_as_0_12
+from iotdb_cluster.storage.chunk_layout import TABLES_VERSION
 from tests.released.fleet_load import FleetLoad, chunk_versions, compact
 
 HERE = Path(__file__).parent
@@ -60,12 +61,11 @@ def check_content(release: Path, questions: Path, cluster: Any, processes: Modul
 def compact_with_a_fleet(cluster: Any, database: str) -> None:
     """Rewrite the old files together with multi-device data in the current format, then drop the new series."""
     ports = [member.client_port for member in cluster.loopback.present]
-    old_version = max(chunk_versions(cluster.directory))
     fleet = FleetLoad(f"{database}.added", devices=20, devices_max=30)
     for port in ports:
         fleet.write(port)
     compact(ports)
-    assert max(chunk_versions(cluster.directory)) > old_version
+    assert max(chunk_versions(cluster.directory)) == TABLES_VERSION
     fleet.check(ports[0])
     execute_as_0_12(ports[0], f"DELETE TIMESERIES {fleet.prefix}")
 
@@ -73,6 +73,7 @@ def compact_with_a_fleet(cluster: Any, database: str) -> None:
 @pytest.mark.parametrize("archive", sorted(HERE.glob("*/data.tar.xz")), ids=lambda path: path.parent.name)
 def test_data_of_a_release_open_whole(archive: Path, tmp_path: Path, processes: ModuleType) -> None:
     extract(archive, tmp_path)
+    assert max(chunk_versions(tmp_path)) < TABLES_VERSION  # before the nodes start, because they compact by themselves
     with processes.Processes(tmp_path) as cluster:
         check_content(archive.parent, tmp_path / "questions.sql", cluster, processes)
         compact_with_a_fleet(cluster, DATABASES[archive.parent.name])
