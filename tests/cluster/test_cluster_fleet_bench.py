@@ -2,6 +2,7 @@
 
 import importlib.util
 import json
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -14,7 +15,11 @@ BENCH = Path(__file__).parents[2] / "bench"
 
 def test_the_untidy_fleet_gives_correct_results_before_and_after_flush_and_restart() -> None:
     options = ["--small", "--devices", "60", "--ticks", "9", "--seconds", "0", "--only", "here", "--fleets", "untidy"]
-    run = subprocess.run([sys.executable, BENCH / "fleet.py", *options], capture_output=True, text=True, check=False)
+    command, environment = (
+        [sys.executable, BENCH / "fleet.py", *options],
+        os.environ | {"PYTHONPATH": str(BENCH.parent)},
+    )
+    run = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
     assert run.returncode == 0, run.stdout + run.stderr
     measured = json.loads(run.stdout.splitlines()[-1])["runs"]["untidy"]["here"]
     assert measured["checked"] >= 5 * 7 + 6
