@@ -11,6 +11,7 @@ import numpy as np
 from iotdb_cluster.columns import ClientType
 from iotdb_cluster.limits import QUERY_IDS_PER_NODE
 from iotdb_cluster.precision import from_ms
+from iotdb_cluster.query.functions.catalog import all_functions
 from iotdb_cluster.query.plan import Plan, QueryContext
 from iotdb_cluster.query.requests import (
     Aggregate,
@@ -31,7 +32,6 @@ from iotdb_cluster.query.requests import (
     Steps,
 )
 from iotdb_cluster.query.show import latest_first, table
-from iotdb_cluster.query.tree.catalog import all_functions
 from iotdb_cluster.releases import BUILD_INFO, Release
 from iotdb_cluster.schema import Series, java_map_json, split_path
 from iotdb_cluster.sql import show_statements as st

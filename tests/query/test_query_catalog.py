@@ -3,9 +3,9 @@
 import pytest
 
 from iotdb_cluster.errors import CallerError
-from iotdb_cluster.query.tree.catalog import FUNCTIONS, all_functions
-from iotdb_cluster.query.tree.functions import function_of
-from iotdb_cluster.query.tree.sequences import sequence_of
+from iotdb_cluster.query.functions.catalog import FUNCTIONS, all_functions
+from iotdb_cluster.query.functions.scalar import function_of
+from iotdb_cluster.query.functions.series import sequence_of
 
 
 @pytest.mark.parametrize("name", sorted(set(FUNCTIONS) - {"JEXL"}))  # which compiler.py reads by itself

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import pairwise, takewhile
 
+from iotdb_cluster.query.expressions.compiler import SUBSTITUTES_MAX
 from iotdb_cluster.query.plan import Plan, QueryContext
 from iotdb_cluster.query.requests import Steps
-from iotdb_cluster.query.tree.compiler import SUBSTITUTES_MAX
 from iotdb_cluster.query.tree.levels import compares_strings, is_reducible, plan_by_level
 from iotdb_cluster.query.tree.matching import match_sets, spans_devices
 from iotdb_cluster.query.tree.plain import plain_of

@@ -8,11 +8,11 @@ from typing import Any, get_args
 from msgspec import structs
 
 from iotdb_cluster.columns import Column
-from iotdb_cluster.query.tree import arithmetic
+from iotdb_cluster.query.expressions import arithmetic
+from iotdb_cluster.query.expressions.compiler import Compiler, Find, SequenceCall
+from iotdb_cluster.query.expressions.values import BOOLEAN, EXECUTE_ERROR, SEMANTIC_ERROR, Frame, Value, refuse
 from iotdb_cluster.query.tree.absent import settled
-from iotdb_cluster.query.tree.compiler import Compiler, Find, SequenceCall
 from iotdb_cluster.query.tree.sources import Condition, times_of
-from iotdb_cluster.query.tree.values import BOOLEAN, EXECUTE_ERROR, SEMANTIC_ERROR, Frame, Value, refuse
 from iotdb_cluster.sql.tree.expressions import Binary, Call, Constant, ConstantKind, Expression, children_of
 
 _NODES = {kind.__name__: kind for kind in get_args(Expression)}

@@ -20,6 +20,7 @@ from iotdb_cluster.query.aggregation import STATES_MAX
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
 from iotdb_cluster.query.device_pages import Page, batch_of, first_devices
 from iotdb_cluster.query.device_states import run_starts
+from iotdb_cluster.query.expressions.values import compute_all
 from iotdb_cluster.query.filters import EVER, intersect
 from iotdb_cluster.query.joining import drop_empty_rows, scatter
 from iotdb_cluster.query.operators import Limit, Operator, Stage, rows_for_width
@@ -32,7 +33,6 @@ from iotdb_cluster.query.tree.merged_states import states_of_windows
 from iotdb_cluster.query.tree.parts import Chained, Layout, rows_of_part
 from iotdb_cluster.query.tree.plain import is_aggregation
 from iotdb_cluster.query.tree.sources import frame_of, times_of
-from iotdb_cluster.query.tree.values import compute_all
 from iotdb_cluster.query.windows import Bounds, WholeWindow, Windows, windows_of
 from iotdb_cluster.sql.statements import GroupByTime
 from iotdb_cluster.sql.tree.names import shown_path

@@ -23,19 +23,19 @@ from iotdb_cluster.query.device_states import (
     state_kind,
     states_of,
 )
+from iotdb_cluster.query.expressions.compiler import Compiler, Find, Named, SequenceCall
+from iotdb_cluster.query.expressions.values import Leaf, compute_all
+from iotdb_cluster.query.functions.accumulators import finished, fold_of, is_partial, needs_of
+from iotdb_cluster.query.functions.aggregates import AggregateCall
 from iotdb_cluster.query.panes import Panes
 from iotdb_cluster.query.plan import QueryContext
 from iotdb_cluster.query.requests import DevicePart, Needs, Output, SeriesInfo
 from iotdb_cluster.query.tree.absent import settled
-from iotdb_cluster.query.tree.aggregates import AggregateCall
-from iotdb_cluster.query.tree.compiler import Compiler, Find, Named, SequenceCall
 from iotdb_cluster.query.tree.conditions import condition_of, expression_to_json
-from iotdb_cluster.query.tree.folds import finished, fold_of, is_partial, needs_of
 from iotdb_cluster.query.tree.parts import Layout, Part
 from iotdb_cluster.query.tree.plain import is_aggregation
 from iotdb_cluster.query.tree.planner import END, columns_of, expressions_of, having_of, key_value
 from iotdb_cluster.query.tree.sources import frame_of, times_of
-from iotdb_cluster.query.tree.values import Leaf, compute_all
 from iotdb_cluster.query.windows import Bounds
 from iotdb_cluster.sql.statements import GroupByTime
 from iotdb_cluster.sql.tree.expressions import Call, Expression, Path, TimeOperand, children_of, paths_of

@@ -10,6 +10,7 @@ from msgspec import structs
 from iotdb_cluster.columns import DataType
 from iotdb_cluster.interruption import interruptible
 from iotdb_cluster.query.budget import Reservation
+from iotdb_cluster.query.expressions.values import TEXT, Kind, refuse
 from iotdb_cluster.query.operators import Limit, Operator, Pick
 from iotdb_cluster.query.plan import Plan, QueryContext, header_of, in_memory
 from iotdb_cluster.query.requests import Steps
@@ -27,7 +28,6 @@ from iotdb_cluster.query.tree.planner import (
     rows_wanted,
 )
 from iotdb_cluster.query.tree.sorting import Sort, SortKey
-from iotdb_cluster.query.tree.values import TEXT, Kind, refuse
 from iotdb_cluster.releases import Release
 from iotdb_cluster.schema import split_path
 from iotdb_cluster.sql.tree.expressions import Expression, TimeOperand, paths_of

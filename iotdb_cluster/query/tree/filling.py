@@ -12,10 +12,10 @@ from iotdb_cluster.columns import Column, DataType, Int64Array, RowBatch, TextCo
 from iotdb_cluster.interruption import interruptible
 from iotdb_cluster.limits import MIB
 from iotdb_cluster.query.budget import Reservation, batch_bytes, repeated, scaled
+from iotdb_cluster.query.expressions.values import Kind, doubles, full
 from iotdb_cluster.query.joining import concat_rows
 from iotdb_cluster.query.operators import Limit, Operator, Pick, SlicedStage, Stage, rows_for_width
 from iotdb_cluster.query.requests import Steps
-from iotdb_cluster.query.tree.values import Kind, doubles, full
 from iotdb_cluster.sql.times import integer_of
 from iotdb_cluster.sql.tree.expressions import Constant, ConstantKind
 from iotdb_cluster.sql.tree.statements import Fill

@@ -12,14 +12,14 @@ import numpy.typing as npt
 from iotdb_cluster.columns import Column, DataType, Int64Array, RowBatch, TextColumn
 from iotdb_cluster.interruption import interruption_point
 from iotdb_cluster.query.budget import Reservation
+from iotdb_cluster.query.expressions.arithmetic import compare
+from iotdb_cluster.query.expressions.values import Value, compute_all, doubles
+from iotdb_cluster.query.functions.accumulators import Accumulator
+from iotdb_cluster.query.functions.aggregates import AggregateCall
 from iotdb_cluster.query.operators import Operator
 from iotdb_cluster.query.requests import Steps
-from iotdb_cluster.query.tree.aggregates import AggregateCall
-from iotdb_cluster.query.tree.arithmetic import compare
-from iotdb_cluster.query.tree.folds import Accumulator
 from iotdb_cluster.query.tree.sorting import gathered
 from iotdb_cluster.query.tree.sources import Condition, frame_of, leaf_rows
-from iotdb_cluster.query.tree.values import Value, compute_all, doubles
 from iotdb_cluster.sql.tree.statements import ByCondition, ByCount, BySession, ByVariation
 
 Array: TypeAlias = npt.NDArray[Any]

@@ -13,13 +13,13 @@ from iotdb_cluster.columns import ClientType, Column, DataType, RowBatch, Tablet
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import SCAN_BATCH_ROWS
 from iotdb_cluster.outcomes import Outcome, outcome_of
+from iotdb_cluster.query.expressions.compiler import SUBSTITUTES_MAX, Compiler
+from iotdb_cluster.query.expressions.values import refuse
 from iotdb_cluster.query.plan import Plan, QueryContext, header_of, in_memory
 from iotdb_cluster.query.requests import MatchSeries, Steps, Write
-from iotdb_cluster.query.tree.compiler import SUBSTITUTES_MAX, Compiler
 from iotdb_cluster.query.tree.devices import parts_of
 from iotdb_cluster.query.tree.matching import match_sets
 from iotdb_cluster.query.tree.planner import ResultColumn, columns_of, finder, match_all
-from iotdb_cluster.query.tree.values import refuse
 from iotdb_cluster.releases import Release
 from iotdb_cluster.schema import join_path, split_device, split_path, takes
 from iotdb_cluster.sql.times import integer_of

@@ -8,6 +8,7 @@ import numpy as np
 
 from iotdb_cluster.columns import Column, DataType, RowBatch, TextColumn, bytes_of_text
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.query.expressions.values import refuse
 from iotdb_cluster.query.filters import Intervals
 from iotdb_cluster.query.last import SERIES_MAX
 from iotdb_cluster.query.operators import Limit, Operator
@@ -18,7 +19,6 @@ from iotdb_cluster.query.tree.matching import match_sets, spans_devices
 from iotdb_cluster.query.tree.planner import finder, match_all, rows_wanted
 from iotdb_cluster.query.tree.sorting import Sort, SortKey
 from iotdb_cluster.query.tree.sources import times_of
-from iotdb_cluster.query.tree.values import refuse
 from iotdb_cluster.releases import Release
 from iotdb_cluster.schema import java_text
 from iotdb_cluster.sql.tree.expressions import Path, TimeOperand

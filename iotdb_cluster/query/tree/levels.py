@@ -18,14 +18,14 @@ from iotdb_cluster.interruption import interruptible
 from iotdb_cluster.query import partials
 from iotdb_cluster.query.device_sets import Fleet
 from iotdb_cluster.query.device_states import dense, state_kind
+from iotdb_cluster.query.expressions.compiler import SUBSTITUTES_MAX, Named, is_aggregate, too_many_substitutes
 from iotdb_cluster.query.filters import EVER
+from iotdb_cluster.query.functions.accumulators import OF_ROWS
 from iotdb_cluster.query.operators import Operator, Stage
 from iotdb_cluster.query.partials import Partials
 from iotdb_cluster.query.plan import Plan, QueryContext
 from iotdb_cluster.query.requests import Aggregate, Needs, SeriesInfo, Steps
-from iotdb_cluster.query.tree.compiler import SUBSTITUTES_MAX, Named, is_aggregate, too_many_substitutes
 from iotdb_cluster.query.tree.device_plans import OF_TIMES
-from iotdb_cluster.query.tree.folds import OF_ROWS
 from iotdb_cluster.query.tree.matching import Matched
 from iotdb_cluster.query.tree.merged_states import Member, Merging
 from iotdb_cluster.query.tree.planner import expressions_of, patterns_of, plan_series

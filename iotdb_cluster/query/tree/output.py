@@ -7,11 +7,11 @@ from collections.abc import Sequence
 import numpy as np
 
 from iotdb_cluster.columns import BoolArray, RowBatch
+from iotdb_cluster.query.expressions.compiler import SequenceCall
+from iotdb_cluster.query.expressions.values import Leaf, Value, compute_all
 from iotdb_cluster.query.operators import Operator, SlicedStage, rows_for_width
 from iotdb_cluster.query.requests import Steps
-from iotdb_cluster.query.tree.compiler import SequenceCall
 from iotdb_cluster.query.tree.sources import frame_of
-from iotdb_cluster.query.tree.values import Leaf, Value, compute_all
 
 
 class Calculate(SlicedStage):

@@ -8,8 +8,8 @@ from operator import is_
 from typing import Any
 
 from iotdb_cluster.limits import MATCHED_REMEMBERED_MAX, SELECTIONS_REMEMBERED
+from iotdb_cluster.query.expressions.compiler import aggregates_in, is_aggregate
 from iotdb_cluster.query.requests import SeriesInfo
-from iotdb_cluster.query.tree.compiler import aggregates_in, is_aggregate
 from iotdb_cluster.sql.statements import GroupByTime, is_full_path
 from iotdb_cluster.sql.tree.expressions import Call, Expression, Path
 from iotdb_cluster.sql.tree.statements import Item, Query

@@ -10,12 +10,7 @@ from iotdb_cluster.columns import Column, DataType, RowBatch
 from iotdb_cluster.interruption import interruptible
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN, MATCHED_REMEMBERED_MAX
 from iotdb_cluster.query.budget import Reservation
-from iotdb_cluster.query.filters import intersect
-from iotdb_cluster.query.operators import Limit, Operator, Pick, Stage, WithoutNull
-from iotdb_cluster.query.plan import Header, Plan, QueryContext, header_of, in_memory
-from iotdb_cluster.query.requests import MatchSeries, SeriesInfo, Steps
-from iotdb_cluster.query.tree.aggregates import AggregateCall
-from iotdb_cluster.query.tree.compiler import (
+from iotdb_cluster.query.expressions.compiler import (
     LONG_NAME_CHARS,
     SUBSTITUTES_MAX,
     Compiler,
@@ -24,14 +19,7 @@ from iotdb_cluster.query.tree.compiler import (
     aggregates_in,
     is_aggregate,
 )
-from iotdb_cluster.query.tree.conditions import all_of, condition_of
-from iotdb_cluster.query.tree.filling import Reread, filled, reread_all
-from iotdb_cluster.query.tree.groups import GroupRows, rule_of
-from iotdb_cluster.query.tree.output import Calculate
-from iotdb_cluster.query.tree.plain import END_TIME, is_aggregation, is_usual, plain_of
-from iotdb_cluster.query.tree.sorting import Sort, SortKey
-from iotdb_cluster.query.tree.sources import Condition, leaf_rows, times_of
-from iotdb_cluster.query.tree.values import (
+from iotdb_cluster.query.expressions.values import (
     BLOB,
     BOOLEAN,
     EXECUTE_ERROR,
@@ -41,6 +29,18 @@ from iotdb_cluster.query.tree.values import (
     Value,
     refuse,
 )
+from iotdb_cluster.query.filters import intersect
+from iotdb_cluster.query.functions.aggregates import AggregateCall
+from iotdb_cluster.query.operators import Limit, Operator, Pick, Stage, WithoutNull
+from iotdb_cluster.query.plan import Header, Plan, QueryContext, header_of, in_memory
+from iotdb_cluster.query.requests import MatchSeries, SeriesInfo, Steps
+from iotdb_cluster.query.tree.conditions import all_of, condition_of
+from iotdb_cluster.query.tree.filling import Reread, filled, reread_all
+from iotdb_cluster.query.tree.groups import GroupRows, rule_of
+from iotdb_cluster.query.tree.output import Calculate
+from iotdb_cluster.query.tree.plain import END_TIME, is_aggregation, is_usual, plain_of
+from iotdb_cluster.query.tree.sorting import Sort, SortKey
+from iotdb_cluster.query.tree.sources import Condition, leaf_rows, times_of
 from iotdb_cluster.query.tree.windows import WindowRows
 from iotdb_cluster.query.windows import WholeWindow, windows_of
 from iotdb_cluster.releases import Release

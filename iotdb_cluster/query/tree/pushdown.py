@@ -25,6 +25,7 @@ from iotdb_cluster.query.device_states import (
     state_kind,
     states_of,
 )
+from iotdb_cluster.query.expressions.values import Frame
 from iotdb_cluster.query.filters import Intervals, intersect, times_within
 from iotdb_cluster.query.fragments import WINDOWS_TOGETHER, Unit
 from iotdb_cluster.query.joining import row_sizes
@@ -38,7 +39,6 @@ from iotdb_cluster.query.requests import (
     SeriesInfo,
 )
 from iotdb_cluster.query.tree.conditions import condition_of, expression_from_json
-from iotdb_cluster.query.tree.values import Frame
 from iotdb_cluster.storage import DeviceRows, has_long_history, latest_points, round_values, scan_devices
 from iotdb_cluster.storage.device_scan import SLICE_CELLS
 

@@ -11,10 +11,10 @@ from iotdb_cluster.columns import Array, Column, DataType, Int64Array, RowBatch,
 from iotdb_cluster.interruption import interruptible
 from iotdb_cluster.limits import INT64_MAX
 from iotdb_cluster.query.budget import Reservation, batch_bytes
+from iotdb_cluster.query.expressions.values import text_ranks
 from iotdb_cluster.query.joining import concat_rows
 from iotdb_cluster.query.operators import Operator, Stage, rows_for_width
 from iotdb_cluster.query.requests import Steps
-from iotdb_cluster.query.tree.values import text_ranks
 
 CANDIDATES_FACTOR = 4  # with so many times more rows than wanted, the best are selected before they are sorted
 ROW_BYTES, KEY_BYTES = 24, 10  # working memory to sort one row, and more for each key

@@ -9,6 +9,8 @@ import numpy as np
 
 from iotdb_cluster.columns import BoolArray, RowBatch
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.query.expressions.compiler import SequenceCall
+from iotdb_cluster.query.expressions.values import Frame, Leaf, Value
 from iotdb_cluster.query.filters import EVER, Intervals, complement, intersect, times_within, unite
 from iotdb_cluster.query.operators import (
     BATCH_ROWS_MIN,
@@ -22,8 +24,6 @@ from iotdb_cluster.query.operators import (
 )
 from iotdb_cluster.query.requests import SeriesInfo, Steps
 from iotdb_cluster.query.scans import SCANS_MAX
-from iotdb_cluster.query.tree.compiler import SequenceCall
-from iotdb_cluster.query.tree.values import Frame, Leaf, Value
 from iotdb_cluster.sql.times import integer_of
 from iotdb_cluster.sql.tree.expressions import (
     Between,

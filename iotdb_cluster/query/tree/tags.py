@@ -9,10 +9,11 @@ from msgspec import structs
 
 from iotdb_cluster.interruption import interruptible
 from iotdb_cluster.query.device_sets import fleet_of_series
+from iotdb_cluster.query.expressions.compiler import Compiler, Find
+from iotdb_cluster.query.expressions.values import TEXT, refuse
 from iotdb_cluster.query.operators import Limit
 from iotdb_cluster.query.plan import Plan, QueryContext, header_of, in_memory
 from iotdb_cluster.query.requests import SeriesInfo, Steps
-from iotdb_cluster.query.tree.compiler import Compiler, Find
 from iotdb_cluster.query.tree.filling import filled
 from iotdb_cluster.query.tree.levels import MergedSeries, OverMergedSeries, compares_strings, is_reducible
 from iotdb_cluster.query.tree.matching import Matched
@@ -27,7 +28,6 @@ from iotdb_cluster.query.tree.planner import (
     written_paths,
 )
 from iotdb_cluster.query.tree.sorting import Sort, SortKey
-from iotdb_cluster.query.tree.values import TEXT, refuse
 from iotdb_cluster.schema import split_path
 from iotdb_cluster.sql.tree.names import shown_node
 from iotdb_cluster.sql.tree.statements import Query

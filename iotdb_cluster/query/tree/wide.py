@@ -14,22 +14,22 @@ from iotdb_cluster.query.aggregation import windows_per_run
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.device_sets import Fleet
 from iotdb_cluster.query.device_states import StateKind, dense, state_kind
+from iotdb_cluster.query.expressions.compiler import Compiler
+from iotdb_cluster.query.expressions.values import Kind
 from iotdb_cluster.query.filters import EVER
+from iotdb_cluster.query.functions.accumulators import finished, needs_of
 from iotdb_cluster.query.operators import Limit, Operator
 from iotdb_cluster.query.panes import Panes
 from iotdb_cluster.query.plan import Plan, QueryContext, in_memory
 from iotdb_cluster.query.requests import Steps
-from iotdb_cluster.query.tree.compiler import Compiler
 from iotdb_cluster.query.tree.device_plans import OF_TIMES
 from iotdb_cluster.query.tree.filling import filled
-from iotdb_cluster.query.tree.folds import finished, needs_of
 from iotdb_cluster.query.tree.levels import aggregate_calls, is_reducible
 from iotdb_cluster.query.tree.matching import Matched, shown_devices
 from iotdb_cluster.query.tree.merged_states import Member, Merging
 from iotdb_cluster.query.tree.plain import plain_of
 from iotdb_cluster.query.tree.planner import by_alias, check_columns, descending_by_time, header_of_kinds, rows_wanted
 from iotdb_cluster.query.tree.sources import times_of
-from iotdb_cluster.query.tree.values import Kind
 from iotdb_cluster.query.windows import WholeWindow, WindowRuns, Windows, windows_of
 from iotdb_cluster.releases import Release
 from iotdb_cluster.sql.statements import GroupByTime

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from iotdb_cluster.query.tree.values import DOUBLE, EXECUTE_ERROR, INT64, NUMBERS, Kind, Leaf, Value, refuse
+from iotdb_cluster.query.expressions.values import DOUBLE, EXECUTE_ERROR, INT64, NUMBERS, Kind, Leaf, Value, refuse
 
 _NUMERIC = ("AVG", "SUM", "EXTREME", "STDDEV", "STDDEV_POP", "STDDEV_SAMP", "VARIANCE", "VAR_POP", "VAR_SAMP")
 _ORDERED = (*NUMBERS, "STRING", "DATE", "TIMESTAMP")

@@ -23,9 +23,9 @@ from iotdb_cluster.columns import (
     spread,
 )
 from iotdb_cluster.query.budget import Reservation, column_bytes, repeated
-from iotdb_cluster.query.tree.aggregates import BEST_BY, AggregateCall
-from iotdb_cluster.query.tree.arithmetic import RELATIONS, compare
-from iotdb_cluster.query.tree.values import text_ranks
+from iotdb_cluster.query.expressions.arithmetic import RELATIONS, compare
+from iotdb_cluster.query.expressions.values import text_ranks
+from iotdb_cluster.query.functions.aggregates import BEST_BY, AggregateCall
 
 MODE_ENTRY_BYTES = 80  # working memory to group one value
 

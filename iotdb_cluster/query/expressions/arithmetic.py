@@ -12,8 +12,8 @@ from typing import Any
 import numpy as np
 
 from iotdb_cluster.columns import BoolArray, Column, DataType, TextColumn, concat_values
+from iotdb_cluster.query.expressions.values import both, doubles, texts
 from iotdb_cluster.query.patterns import TextPattern, search_texts
-from iotdb_cluster.query.tree.values import both, doubles, texts
 
 _ARITHMETIC: dict[str, Callable[[Any, Any], Any]] = {
     "+": np.add,

@@ -8,7 +8,7 @@ import numpy as np
 
 from iotdb_cluster.errors import CallerError
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.query.tree.values import (
+from iotdb_cluster.query.expressions.values import (
     BLOB,
     BOOLEAN,
     DATE,

@@ -12,11 +12,11 @@ import numpy as np
 from iotdb_cluster.columns import Column, DataType, Int64Array, RowBatch, TextColumn
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.query.budget import Reservation, batch_bytes
+from iotdb_cluster.query.expressions.values import DOUBLE, INT64, NUMBERS, Kind, Value, doubles, refuse
+from iotdb_cluster.query.functions.scalar import number_of, require
 from iotdb_cluster.query.joining import concat_rows
 from iotdb_cluster.query.operators import Operator, Stage
 from iotdb_cluster.query.requests import Steps
-from iotdb_cluster.query.tree.functions import number_of, require
-from iotdb_cluster.query.tree.values import DOUBLE, INT64, NUMBERS, Kind, Value, doubles, refuse
 from iotdb_cluster.query.udtf import K_MAX, Call
 
 Rows: TypeAlias = tuple[Int64Array, Column]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from iotdb_cluster.query.tree.aggregates import AGGREGATIONS
+from iotdb_cluster.query.functions.aggregates import AGGREGATIONS
 
 _PACKAGE = "org.apache.iotdb.commons.udf.builtin."
 # What the class is called behind UDTF, where that is not the name in capitals and small letters (TOP_K: TopK).

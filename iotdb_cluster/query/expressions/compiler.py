@@ -15,14 +15,10 @@ from iotdb_cluster.errors import CallerError
 from iotdb_cluster.interruption import interruption_point
 from iotdb_cluster.limits import INT64_MAX
 from iotdb_cluster.query.budget import Reservation
-from iotdb_cluster.query.patterns import compile_regex, like_pattern
-from iotdb_cluster.query.requests import SeriesInfo
-from iotdb_cluster.query.tree import arithmetic, functions
-from iotdb_cluster.query.tree.aggregates import AGGREGATIONS, aggregate_call, kind_of
-from iotdb_cluster.query.tree.casts import cast, cast_0_13
-from iotdb_cluster.query.tree.constants import as_kind, constant_value, date_of, single
-from iotdb_cluster.query.tree.sequences import SeriesFunction, sequence_of
-from iotdb_cluster.query.tree.values import (
+from iotdb_cluster.query.expressions import arithmetic
+from iotdb_cluster.query.expressions.casts import cast, cast_0_13
+from iotdb_cluster.query.expressions.constants import as_kind, constant_value, date_of, single
+from iotdb_cluster.query.expressions.values import (
     BOOLEAN,
     DATE,
     DOUBLE,
@@ -42,6 +38,11 @@ from iotdb_cluster.query.tree.values import (
     refuse,
     wrong_type,
 )
+from iotdb_cluster.query.functions import scalar as functions
+from iotdb_cluster.query.functions.aggregates import AGGREGATIONS, aggregate_call, kind_of
+from iotdb_cluster.query.functions.series import SeriesFunction, sequence_of
+from iotdb_cluster.query.patterns import compile_regex, like_pattern
+from iotdb_cluster.query.requests import SeriesInfo
 from iotdb_cluster.sql import ParseContext
 from iotdb_cluster.sql.times import integer_of
 from iotdb_cluster.sql.tree import parse

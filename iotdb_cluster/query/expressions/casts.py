@@ -12,7 +12,7 @@ from iotdb_cluster.columns import Column, DataType, TextColumn, bytes_of_text, t
 from iotdb_cluster.errors import CallerError
 from iotdb_cluster.precision import PER_MS
 from iotdb_cluster.query.budget import Reservation
-from iotdb_cluster.query.tree.values import BLOB, DATE, EXECUTE_ERROR, TEXT, TIMESTAMP, Kind, refuse, texts
+from iotdb_cluster.query.expressions.values import BLOB, DATE, EXECUTE_ERROR, TEXT, TIMESTAMP, Kind, refuse, texts
 from iotdb_cluster.schema import java_texts, read_date
 from iotdb_cluster.sql import ParseContext
 from iotdb_cluster.sql.tree.times import moment_of

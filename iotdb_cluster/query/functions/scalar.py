@@ -12,8 +12,7 @@ import numpy as np
 from iotdb_cluster.columns import Column, DataType, TextColumn
 from iotdb_cluster.interruption import interruptible
 from iotdb_cluster.query.budget import Reservation
-from iotdb_cluster.query.patterns import compile_regex
-from iotdb_cluster.query.tree.values import (
+from iotdb_cluster.query.expressions.values import (
     BOOLEAN,
     DOUBLE,
     INT32,
@@ -28,6 +27,7 @@ from iotdb_cluster.query.tree.values import (
     refuse,
     texts,
 )
+from iotdb_cluster.query.patterns import compile_regex
 from iotdb_cluster.query.udtf import MATH
 
 Compute: TypeAlias = Callable[[Sequence[Column]], Column]

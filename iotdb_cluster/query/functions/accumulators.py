@@ -16,11 +16,11 @@ import numpy.typing as npt
 from iotdb_cluster.columns import Column, DataType, Int64Array
 from iotdb_cluster.query import partials
 from iotdb_cluster.query.budget import Reservation
+from iotdb_cluster.query.expressions.values import doubles
+from iotdb_cluster.query.functions.aggregates import VARIANCES, AggregateCall
+from iotdb_cluster.query.functions.row_aggregates import BestFold, CountIfFold, CountTimeFold, ModeFold, rows_in_windows
 from iotdb_cluster.query.partials import Partials
 from iotdb_cluster.query.requests import Needs
-from iotdb_cluster.query.tree.aggregates import VARIANCES, AggregateCall
-from iotdb_cluster.query.tree.row_folds import BestFold, CountIfFold, CountTimeFold, ModeFold, rows_in_windows
-from iotdb_cluster.query.tree.values import doubles
 
 OF_ROWS = VARIANCES | {"mode", "max_by", "min_by", "count_if", "count_time"}
 PIECE_BYTES = 1_000  # the Python objects of one piece

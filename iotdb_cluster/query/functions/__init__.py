@@ -1,0 +1,1 @@
+"""The built-in scalar, aggregate and series functions of SQL."""
