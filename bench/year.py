@@ -18,7 +18,7 @@ import time
 import numpy as np
 
 from iotdb_cluster.columns import ClientType, Column, DataType, Tablet, client_shape
-from iotdb_cluster.releases import Release
+from iotdb_cluster.dialects import V1_0
 from iotdb_cluster.tools.cli_connection import Connection
 from iotdb_cluster.tools.import_session import RETRY_S_DEFAULT, ImportSession
 from iotdb_cluster.tools.tablets import TabletSender
@@ -39,7 +39,7 @@ def day(number: int) -> Tablet:
 def load(port: int, days: int) -> None:
     def connect() -> Connection:
         connection = Connection("127.0.0.1", port)
-        connection.open("root", "root", "UTC", Release.V1_0)
+        connection.open("root", "root", "UTC", V1_0)
         return connection
 
     session = ImportSession(connect, RETRY_S_DEFAULT)

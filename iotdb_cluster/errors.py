@@ -109,7 +109,7 @@ class CallerError(Exception):
 
     `parts`, where the call had several, holds one entry a part in the caller's order: None where the part succeeded.
     `later`: the number for clients of 1.0 and later, where these tell failures apart that have one code here; 0 where
-    `releases` says it.
+    the dialect maps `code`.
     """
 
     code: Status

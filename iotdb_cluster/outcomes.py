@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from enum import IntEnum
 
-from iotdb_cluster.errors import READ_ONLY_MESSAGE, CallerError, CreationDenied, Status
-from iotdb_cluster.releases import Release, code_of, is_passing
+from iotdb_cluster.dialects import CURRENT_DIALECT, Dialect
+from iotdb_cluster.errors import READ_ONLY_MESSAGE, CallerError, CreationDenied, StaleSchema, Status
 
 
 class Outcome(IntEnum):
@@ -43,8 +43,26 @@ _REJECTIONS = frozenset(
     }
 )
 # The same rejections as 1.0+ clients receive them, including the codes that only they have.
-_CURRENT_REJECTIONS = frozenset({code_of(CallerError(code, ""), Release.V1_0) for code in _REJECTIONS} | {506, 516})
-_TRANSIENT = frozenset(code for code in Status if is_passing(CallerError(code, "")))
+_CURRENT_REJECTIONS = frozenset(
+    {CURRENT_DIALECT.status.code(CallerError(code, "")) for code in _REJECTIONS} | {506, 516}
+)
+# These depend on the state of the cluster, so the same call may succeed later.
+_TRANSIENT = frozenset(
+    {
+        Status.STORAGE_GROUP_NOT_READY,
+        Status.STORAGE_GROUP_NOT_EXIST,
+        Status.WRITE_PROCESS_REJECT,
+        Status.PARTITION_NOT_READY,
+        Status.NO_LEADER,
+        Status.CONSISTENCY_FAILURE,
+        Status.NO_CONNECTION,
+    }
+)
+
+
+def is_transient(error: CallerError) -> bool:
+    """Return whether retrying the call may help."""
+    return error.code in _TRANSIENT or isinstance(error, StaleSchema)
 
 
 def outcome_of(error: CallerError | None) -> Outcome:
@@ -53,7 +71,7 @@ def outcome_of(error: CallerError | None) -> Outcome:
         return Outcome.STORED
     if any(error.parts):
         return max(map(outcome_of, error.parts))
-    if is_passing(error) or isinstance(error, CreationDenied) or error.message == READ_ONLY_MESSAGE:
+    if is_transient(error) or isinstance(error, CreationDenied) or error.message == READ_ONLY_MESSAGE:
         return Outcome.RETRYABLE
     if error.code in _REJECTIONS or (
         error.code is Status.EXECUTE_STATEMENT_ERROR and error.later in _CURRENT_REJECTIONS
@@ -62,8 +80,8 @@ def outcome_of(error: CallerError | None) -> Outcome:
     return Outcome.UNKNOWN
 
 
-def outcome_of_code(code: int, release: Release, message: str | None = None, need_retry: bool | None = None) -> Outcome:
-    """Classify a status that a client of `release` received. Pass its `message` and `needRetry` fields, too.
+def outcome_of_code(code: int, dialect: Dialect, message: str | None = None, need_retry: bool | None = None) -> Outcome:
+    """Classify a status that a client of `dialect` received. Pass its `message` and `needRetry` fields, too.
 
     Read-only mode has no status code of its own, so only the message distinguishes it from a rejection.
     """
@@ -71,7 +89,7 @@ def outcome_of_code(code: int, release: Release, message: str | None = None, nee
         return Outcome.STORED
     if need_retry or message == READ_ONLY_MESSAGE:
         return Outcome.RETRYABLE
-    if release >= Release.V1_0:
+    if dialect.status.reports_retry:
         return Outcome.REJECTED if code in _CURRENT_REJECTIONS else Outcome.UNKNOWN
     if code in _TRANSIENT:
         return Outcome.RETRYABLE

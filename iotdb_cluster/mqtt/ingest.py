@@ -6,11 +6,11 @@ import logging
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from typing import Any, Protocol
 
+from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import LOGGED_STATEMENT_CHARS_MAX, MQTT_ROWS_TOGETHER
 from iotdb_cluster.mqtt.payloads import read_points
 from iotdb_cluster.outcomes import Outcome, most_severe, outcome_of
-from iotdb_cluster.releases import Release
 from iotdb_cluster.rpc import ClientService, Session, TextRow
 
 logger = logging.getLogger(__name__)
@@ -72,7 +72,7 @@ class Ingest:
 
         async def login() -> Session:
             await clients.handler.login(user, password, address)
-            return Session(clients.next_id("session"), user, "Z", address, Release.V1_0)
+            return Session(clients.next_id("session"), user, "Z", address, CURRENT_DIALECT)
 
         session: Session = await self._on_node(login())
         return session

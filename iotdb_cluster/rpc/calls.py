@@ -10,9 +10,9 @@ from collections.abc import Awaitable, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol, TypeVar
 
+from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import SESSIONS_PER_CONNECTION_MAX
-from iotdb_cluster.releases import BUILD_INFO, Release
 from iotdb_cluster.rpc.cursors import Login
 from iotdb_cluster.rpc.handler import (
     ClientHandler,
@@ -59,7 +59,7 @@ class Caller(Protocol):
         """Of all connections."""
         ...
 
-    def release(self, request: Any) -> Release:
+    def dialect(self, request: Any) -> Dialect:
         """Of the client that sent the request."""
         ...
 
@@ -100,7 +100,7 @@ def login_of(caller: Caller, session_id: int) -> Login:
     login = caller.logins.get(session_id)
     if login is None and len(caller.logins) == 1:
         (only,) = caller.logins.values()
-        login = only if only.session.release >= Release.V1_0 else None  # Python 2.x swaps it with the statement's id
+        login = only if only.session.dialect.swaps_session_id else None
     if login is None:
         raise caller.refusal or CallerError(Status.NOT_LOGIN, NOT_LOGGED_IN)
     return login
@@ -133,7 +133,7 @@ async def open_session(caller: Caller, req: Any) -> Any:
         caller.refusal = error
         raise
     told = None
-    if session.release >= Release.V1_0:
+    if session.dialect.ts_blocks:
         told = {"timestamp_precision": caller.handler.properties().timestamp_precision}
     return client().TSOpenSessionResp(status(Status.SUCCESS, "Login successfully"), PROTOCOL_V3, session.id, told)
 
@@ -143,9 +143,9 @@ async def _opened(caller: Caller, req: Any) -> Session:
         raise CallerError(Status.NOT_LOGIN, "This server takes passwords by TLS alone: connect by TLS (--ca FILE)")
     await caller.handler.login(req.username or "", req.password or "", caller.address)
     told = req.configuration or {}
-    release = caller.handler.properties().release_for(told.get("version"))
+    dialect = caller.handler.properties().dialect_for(told.get("version"))
     if req.client_protocol != PROTOCOL_V3:
-        version = release.version
+        version = dialect.server_version
         raise CallerError(Status.INCOMPATIBLE_VERSION, f"The version is incompatible, please upgrade to {version}")
     try:
         zone = await caller.canonical_zone(req.zoneId)
@@ -159,7 +159,7 @@ async def _opened(caller: Caller, req: Any) -> Session:
         raise CallerError(
             Status.UNSUPPORTED_SQL_DIALECT, f"sql_dialect={told['sql_dialect']} is not supported: use the tree model"
         )
-    session = Session(caller.next_session_id(), req.username, zone, caller.address, release, caller.now_ms())
+    session = Session(caller.next_session_id(), req.username, zone, caller.address, dialect, caller.now_ms())
     session.sent_version = bool(told.get("version"))
     caller.logins[session.id] = Login(session)
     return session
@@ -189,21 +189,21 @@ async def set_time_zone(caller: Caller, req: Any) -> Any:
 
 
 async def get_properties(caller: Caller, _: Any) -> Any:
-    known, release = caller.handler.properties(), caller.release(None)
-    declared = client().ServerProperties if release < Release.V1_0 else client().ServerPropertiesOf1_2
+    known, dialect = caller.handler.properties(), caller.dialect(None)
+    declared = client().ServerPropertiesOf1_2 if dialect.build_info else client().ServerProperties
     answer = declared(
-        version=release.version,
+        version=dialect.server_version,
         supportedTimeAggregationOperations=list(known.aggregations),
         timestampPrecision=known.timestamp_precision,
         maxConcurrentClientNum=caller.limits.connections_max,
         thriftMaxFrameSize=caller.limits.frame_bytes_max,
         isReadOnly=known.read_only,
     )
-    if release is Release.V0_13:  # JDBC makes an encoder of them before it lists anything, and uses it for nothing
+    if dialect.needs_watermark:
         answer.watermarkSecretKey, answer.watermarkBitString = "none", "0"
         answer.watermarkParamMarkRate = answer.watermarkParamMaxRightBit = 1
-    elif release >= Release.V1_0:
-        answer.buildInfo, answer.logo = BUILD_INFO, ""
+    if dialect.build_info:
+        answer.buildInfo, answer.logo = dialect.build_info, ""
     return answer
 
 

@@ -6,9 +6,9 @@ from collections.abc import Callable
 from typing import Any, TypeVar
 
 from iotdb_cluster.columns import Column, RowBatch, TextColumn, bytes_of_text
+from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.errors import CallerError, Status, check
 from iotdb_cluster.limits import FETCH_ROWS_DEFAULT, FETCH_ROWS_MAX, RESPONSE_BYTES_MAX, SESSION_QUERIES_MAX
-from iotdb_cluster.releases import Release
 from iotdb_cluster.rpc.handler import ResultHeader, ResultSet, Session
 from iotdb_cluster.rpc.idl import client
 from iotdb_cluster.rpc.results import (
@@ -60,13 +60,13 @@ class Cursor:
     """
 
     def __init__(
-        self, statement_id: int, result: ResultSet, workers: Workers, release: Release, *, by_name: bool = False
+        self, statement_id: int, result: ResultSet, workers: Workers, dialect: Dialect, *, by_name: bool = False
     ) -> None:
         self.statement_id = statement_id
         self._workers = workers
         self.header, self._seen = result.header.by_name() if by_name else (result.header, [])
         self._width = self.header.width()
-        self._blobs = blobs_of(self.header) if release >= Release.V1_0 else frozenset()
+        self._blobs = blobs_of(self.header) if dialect.extended_types else frozenset()
         self._heading = heading_bytes(self.header)  # goes with the first block
         self._result: ResultSet | None = result
         self._rows: RowBatch | None = None

@@ -12,8 +12,8 @@ from enum import Enum
 from typing import Literal, Protocol, TypeAlias
 
 from iotdb_cluster.columns import Block, Column, DataType, Int64Array, RowBatch
+from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect, dialect_of_login
 from iotdb_cluster.errors import CallerError
-from iotdb_cluster.releases import Release
 
 StatementKind: TypeAlias = Literal["any", "query", "update"]
 MetadataKind: TypeAlias = Literal["METADATA_IN_JSON", "COLUMN", "ALL_COLUMNS"]
@@ -27,9 +27,13 @@ class Session:
     user: str
     zone: str
     client: str  # "address:port" of the other side, for logs and process lists
-    release: Release = Release.V0_12  # of the client; a call that only later ones have raises it
+    dialect: Dialect = DEFAULT_DIALECT  # a call that only newer clients make upgrades it
     opened_ms: int = 0
     sent_version: bool = True  # False for 0.12 clients and for Go 1.x clients, which cannot be told apart
+
+    @property
+    def release(self) -> Dialect:
+        return self.dialect
 
 
 class InsertKind(Enum):
@@ -106,11 +110,11 @@ class ServerProperties:
     timestamp_precision: str = "ms"
     aggregations: tuple[str, ...] = ("max_time", "min_time")
     read_only: bool = False
-    default_release: Release = Release.V0_12
+    default_dialect: Dialect = DEFAULT_DIALECT
 
-    def release_for(self, version: str | None) -> Release:
-        """Return the release of a client that sent this `version` at login, or none."""
-        return Release.named(version) if version else self.default_release
+    def dialect_for(self, version: str | None) -> Dialect:
+        """Return the dialect of a client that sent this `version` at login, or none."""
+        return dialect_of_login(version) if version else self.default_dialect
 
 
 @dataclass(frozen=True, slots=True)

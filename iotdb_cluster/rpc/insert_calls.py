@@ -7,7 +7,6 @@ from typing import Any
 
 from iotdb_cluster.errors import CallerError, Status, check
 from iotdb_cluster.outcomes import most_severe
-from iotdb_cluster.releases import Release
 from iotdb_cluster.rpc.calls import Caller, login_of, require_equal
 from iotdb_cluster.rpc.handler import InsertKind, Redirect, Session, TextRow
 from iotdb_cluster.rpc.replies import never_400, several_status, status_of
@@ -52,8 +51,8 @@ async def insert_string_records(caller: Caller, req: Any) -> Any:
 async def write(caller: Caller, insert: Insert) -> Any:
     """Pass an insert to the handler. A TSStatus, or, if everything succeeded, a Redirect or None."""
     session = login_of(caller, insert.session_id).session
-    if session.release >= Release.V1_0:
-        return await _write_later(caller, session, insert)
+    if session.dialect.single_write_error:
+        return await _write_with_single_error(caller, session, insert)
     errors, kind = insert.errors, insert.kind
     if -1 in errors:
         raise errors[-1]
@@ -66,25 +65,25 @@ async def write(caller: Caller, insert: Insert) -> Any:
             redirect = await caller.handler.insert(session, insert.blocks, kind, aligned=insert.aligned)
         except CallerError as error:
             if kind in (InsertKind.RECORD, InsertKind.TABLET) or (single and not error.parts):
-                return status_of(never_400(error, session), session.release)
+                return status_of(never_400(error, session), session.dialect)
             _spread(error, insert.block_items, errors)
     if insert.rows:
         try:
             redirect = await caller.handler.insert_text(session, insert.rows, kind, aligned=insert.aligned)
         except CallerError as error:
             if single and not error.parts:
-                return status_of(never_400(error, session), session.release)
+                return status_of(never_400(error, session), session.dialect)
             _spread(error, insert.row_items, errors)
     if not errors:
         return redirect if kind.one_device else None
     if kind in (InsertKind.RECORD, InsertKind.TABLET, InsertKind.STRING_RECORD):
-        return status_of(never_400(errors[min(errors)], session), session.release)
+        return status_of(never_400(errors[min(errors)], session), session.dialect)
     if kind is InsertKind.RECORDS_OF_ONE_DEVICE:  # as in IoTDB 0.12, the answer lists only the failures
-        return several_status([errors[i] for i in sorted(errors)], session.release, insert.count)
-    return several_status([errors.get(i) for i in range(insert.count)], session.release)
+        return several_status([errors[i] for i in sorted(errors)], session.dialect, insert.count)
+    return several_status([errors.get(i) for i in range(insert.count)], session.dialect)
 
 
-async def _write_later(caller: Caller, session: Session, insert: Insert) -> Any:
+async def _write_with_single_error(caller: Caller, session: Session, insert: Insert) -> Any:
     """As `write`, for 1.0+ clients: the response is one error, and records without measurements are ignored."""
     failures = {item: error for item, error in insert.errors.items() if error.message != NOTHING_NAMED}
     redirect: Redirect | None = None
@@ -107,7 +106,7 @@ async def _write_later(caller: Caller, session: Session, insert: Insert) -> Any:
             note(error, insert.row_items)
     failure = most_severe(failures[item] for item in sorted(failures))
     if failure is not None:
-        return status_of(failure, session.release)
+        return status_of(failure, session.dialect)
     return redirect if insert.kind.one_device else None
 
 

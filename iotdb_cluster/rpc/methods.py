@@ -45,14 +45,14 @@ from iotdb_cluster.rpc.typed_queries import aggregation, last, raw
 class Method:
     """`run` gets the argument `req`, or all arguments if there is no `req`; `failed` wraps a failing status.
 
-    `later_form`: the method of `client.thrift` that has the arguments which clients from 0.13 on send.
+    `named_template_form`: the method of `client.thrift` that has the arguments which clients from 0.13 on send.
     """
 
     run: Callable[[Caller, Any], Awaitable[Any]]
     operation: str
     failed: Callable[[Any], Any] = lambda failure: failure
     is_query: bool = False  # changes nothing: cancelled when its client disconnects
-    later_form: str = ""
+    named_template_form: str = ""
 
 
 def _open_failed(failure: Any) -> Any:
@@ -122,7 +122,7 @@ METHODS: dict[str, Method] = {
     "deleteTimeseries": Method(delete_timeseries, "deleting timeseries"),
     "deleteData": Method(delete_data, "deleting data"),
     "createSchemaTemplate": Method(
-        template_calls.create, "creating schema template", later_form="createSchemaTemplateOf0_13"
+        template_calls.create, "creating schema template", named_template_form="createSchemaTemplateOf0_13"
     ),
     "setSchemaTemplate": Method(template_calls.set_on, "setting schema template"),
     "unsetSchemaTemplate": Method(template_calls.unset, "unsetting schema template"),

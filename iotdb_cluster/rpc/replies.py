@@ -8,9 +8,9 @@ from typing import Any
 
 from thriftpy2.thrift import TApplicationException
 
+from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.outcomes import Outcome, outcome_of
-from iotdb_cluster.releases import Release, code_of, is_passing, text_of
+from iotdb_cluster.outcomes import Outcome, is_transient, outcome_of
 from iotdb_cluster.rpc.checker import encode
 from iotdb_cluster.rpc.handler import Redirect, Session
 from iotdb_cluster.rpc.idl import client
@@ -31,33 +31,33 @@ def status(
     return idl.TSStatus(int(code), message, parts, node)
 
 
-def _plain(error: CallerError, release: Release) -> Any:
+def _plain(error: CallerError, dialect: Dialect) -> Any:
     """A failing status always has a message, because the Go client dereferences it."""
-    failure = status(code_of(error, release), text_of(error.message, release) or error.code.name)
-    if release >= Release.V1_0:
-        failure.needRetry = is_passing(error)
+    failure = status(dialect.status.code(error), dialect.status.message(error) or error.code.name)
+    if dialect.status.reports_retry:
+        failure.needRetry = is_transient(error)
     return failure
 
 
-def part_statuses(parts: Iterable[CallerError | None], release: Release) -> list[Any]:
+def part_statuses(parts: Iterable[CallerError | None], dialect: Dialect) -> list[Any]:
     """One status per part, 200 for None."""
-    return [status(Status.SUCCESS) if part is None else _plain(part, release) for part in parts]
+    return [status(Status.SUCCESS) if part is None else _plain(part, dialect) for part in parts]
 
 
-def several_status(parts: Sequence[CallerError | None], release: Release, count: int | None = None) -> Any:
+def several_status(parts: Sequence[CallerError | None], dialect: Dialect, count: int | None = None) -> Any:
     """506 for a call of `count` parts (default: all that are given), at least one of which failed."""
     failed = [part for part in parts if part is not None]
     first = failed[0].message or failed[0].code.name
     message = f"{len(failed)} of {len(parts) if count is None else count} failed; the first: {first}"
-    code = code_of(CallerError(Status.MULTIPLE_ERROR, message), release)
-    return status(code, message, part_statuses(parts, release))
+    code = dialect.status.code(CallerError(Status.MULTIPLE_ERROR, message))
+    return status(code, message, part_statuses(parts, dialect))
 
 
-def status_of(error: CallerError, release: Release) -> Any:
+def status_of(error: CallerError, dialect: Dialect) -> Any:
     """506 with one status per part if the error has parts, else the error's own code; as that release numbers them."""
     if any(part is not None for part in error.parts):
-        return several_status(error.parts, release)
-    return _plain(error, release)
+        return several_status(error.parts, dialect)
+    return _plain(error, dialect)
 
 
 def never_400(error: CallerError, session: Session) -> CallerError:

@@ -8,6 +8,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
+from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.errors import CallerError, InvariantViolation, Status
 from iotdb_cluster.limits import (
     ANSWER_BYTES_MAX,
@@ -21,7 +22,6 @@ from iotdb_cluster.limits import (
     MIB,
     PIPELINED_CALLS_MAX,
 )
-from iotdb_cluster.releases import Release
 from iotdb_cluster.rpc.calls import Limits
 from iotdb_cluster.rpc.checker import decode
 from iotdb_cluster.rpc.cursors import Login
@@ -87,7 +87,7 @@ class _Connection(Frames):
     def session(self, session_id: int) -> Session | None:
         return self._service.session(session_id)
 
-    def release(self, request: Any) -> Release:
+    def dialect(self, request: Any) -> Dialect:
         """Whose numbers a failure of this request is to have: the session's, or those that its login names."""
         if isinstance(request, Insert):
             login = self.logins.get(request.session_id)
@@ -96,8 +96,8 @@ class _Connection(Frames):
         if login is None:
             login = next(iter(self.logins.values()), None)
         if login is not None:
-            return login.session.release
-        return self.handler.properties().release_for((getattr(request, "configuration", None) or {}).get("version"))
+            return login.session.dialect
+        return self.handler.properties().dialect_for((getattr(request, "configuration", None) or {}).get("version"))
 
     def sessions(self) -> list[Session]:
         return self._service.sessions()
@@ -365,7 +365,7 @@ class ClientService:
                 return status_reply(wire, message)
             if message.name in NOT_SUPPORTED:
                 refusal = CallerError(Status.UNSUPPORTED_OPERATION, f"{message.name} is not supported by this server")
-                return reply(wire, message, refused(message.name, status_of(refusal, connection.release(None))))
+                return reply(wire, message, refused(message.name, status_of(refusal, connection.dialect(None))))
             return exception_reply(wire, message, UNKNOWN_METHOD, f"Invalid method name: '{message.name}'")
         except Malformed as error:
             tally.failed(Status.ILLEGAL_PARAMETER)
@@ -385,7 +385,7 @@ class ClientService:
             raise Malformed(
                 f"a call of {len(frame)} bytes exceeds the limit of {CALL_BYTES_MAX} (inserts may be longer)"
             )
-        form = method.later_form if connection.release(None) > Release.V0_12 else ""
+        form = method.named_template_form if connection.dialect(None).named_templates else ""
         declared = getattr(client().TSIService, f"{form or message.name}_args")
         arguments = await self._decode(frame, lambda: decode(wire, declared, frame, message.body))
         request = getattr(arguments, "req", arguments)
@@ -395,7 +395,7 @@ class ClientService:
                 return status_reply(wire, message, answer)
         except CallerError as error:
             self._note_failure(connection, message.name, error)
-            return _failed(wire, message, method, request, status_of(error, connection.release(request)))
+            return _failed(wire, message, method, request, status_of(error, connection.dialect(request)))
         except Exception as error:
             self.tallies.of(message.name).failed(Status.INTERNAL_SERVER_ERROR)
             operation = method.operation.format(getattr(request, "statement", ""))
@@ -403,7 +403,7 @@ class ClientService:
             failure = CallerError(Status.INTERNAL_SERVER_ERROR, text)
             if message.name in WITHOUT_STATUS:
                 return exception_reply(wire, message, INTERNAL_ERROR, text)
-            return _failed(wire, message, method, request, status_of(failure, connection.release(request)))
+            return _failed(wire, message, method, request, status_of(failure, connection.dialect(request)))
         if message.name == "openSession" and connection.logins:
             connection.frame_bytes_max = self.limits.frame_bytes_max
         if is_wide(answer):
@@ -419,13 +419,13 @@ class ClientService:
         text = f"the answer takes {len(encoded):,} bytes, clients take {ANSWER_BYTES_MAX:,}: ask for fewer columns"
         failure = CallerError(Status.QUERY_PROCESS_ERROR, text)
         self.tallies.of(message.name).failed(failure.code)
-        return _failed(wire, message, method, request, status_of(failure, connection.release(request)))
+        return _failed(wire, message, method, request, status_of(failure, connection.dialect(request)))
 
     async def _insert(self, connection: _Connection, wire: Wire, message: Message, frame: Buffer) -> bytes:
         if not connection.logins:  # checked first, so that nobody can fill the decoder's cache without a login
             refusal = connection.refusal or CallerError(Status.NOT_LOGIN, NOT_LOGGED_IN)
             self.tallies.of(message.name).failed(refusal.code)
-            return reply(wire, message, status_of(refusal, connection.release(None)))
+            return reply(wire, message, status_of(refusal, connection.dialect(None)))
         insert = await self._decode(frame, lambda: self._decoder.decode(wire, message.name, frame, message.body))
         try:
             if insert.rest is not None:
@@ -433,12 +433,12 @@ class ClientService:
             answer = await write(connection, insert)
         except CallerError as error:
             self._note_failure(connection, message.name, error)
-            answer = status_of(error, connection.release(insert))
+            answer = status_of(error, connection.dialect(insert))
         except Exception as error:
             self.tallies.of(message.name).failed(Status.INTERNAL_SERVER_ERROR)
             operation = _OPERATIONS[insert.kind]
             failure = CallerError(Status.INTERNAL_SERVER_ERROR, self.unexpected(error, operation))
-            answer = status_of(failure, connection.release(insert))
+            answer = status_of(failure, connection.dialect(insert))
         if answer is None or isinstance(answer, Redirect):
             with_part = insert.kind is InsertKind.RECORDS_OF_ONE_DEVICE
             return status_reply(wire, message, answer, with_part=with_part)

@@ -10,8 +10,8 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from iotdb_cluster.columns import DataType
+from iotdb_cluster.dialects import CURRENT_DIALECT, with_exact_patterns
 from iotdb_cluster.errors import CallerError, Status, check
-from iotdb_cluster.releases import Release
 from iotdb_cluster.rpc.calls import Caller, done, in_time, login_of, timeout_ms_of
 from iotdb_cluster.rpc.cursors import Cursor, Login, fetch_rows
 from iotdb_cluster.rpc.handler import Done, ResultSet, StatementKind
@@ -28,7 +28,7 @@ def _login(caller: Caller, session_id: int, blocks: bool) -> Login:
     """The login; one that asks for blocks is of release 1.0 or later, whatever it said."""
     login = login_of(caller, session_id)
     if blocks:
-        login.session.release = max(login.session.release, Release.V1_0)
+        login.session.dialect = CURRENT_DIALECT
     return login
 
 
@@ -36,7 +36,7 @@ async def _answer_query(
     caller: Caller, login: Login, query_id: int, statement_id: int, result: ResultSet, rows: int, blocks: bool
 ) -> Any:
     """The header and first block of a result; the result set is closed if that fails."""
-    cursor = Cursor(statement_id, result, caller.workers, login.session.release, by_name=not blocks)
+    cursor = Cursor(statement_id, result, caller.workers, login.session.dialect, by_name=not blocks)
     try:
         block, has_rows = await (cursor.next_ts_block(rows) if blocks else cursor.next_block(rows))
         if not blocks or not cursor.ended:
@@ -45,7 +45,7 @@ async def _answer_query(
         await cursor.close()
         raise
     header = cursor.header
-    names = header.type_names if login.session.release >= Release.V1_0 else None
+    names = header.type_names if login.session.dialect.extended_types else None
     answer = client().TSExecuteStatementResp(
         status=status(Status.SUCCESS),
         queryId=query_id,
@@ -74,7 +74,7 @@ def statement(kind: StatementKind, *, blocks: bool = False) -> Run:
 
     async def execute(caller: Caller, req: Any) -> Any:
         login = _login(caller, req.sessionId, blocks)
-        taken = kind if login.session.release < Release.V1_0 else "any"  # later servers take all by any of the calls
+        taken = "any" if login.session.dialect.ts_blocks else kind
         return await _execute(caller, login, req, req.statement, taken, blocks)
 
     return execute
@@ -104,7 +104,7 @@ def typed_query(text_of: Callable[[Any, str], str], *, blocks: bool = False) -> 
 
     async def execute(caller: Caller, req: Any) -> Any:
         login = _login(caller, req.sessionId, blocks)
-        login.session.release = max(login.session.release, Release.V0_13)
+        login.session.dialect = with_exact_patterns(login.session.dialect)
         text = text_of(req, caller.handler.properties().timestamp_precision)
         return await _execute(caller, login, req, text, "query", blocks)
 
@@ -114,7 +114,7 @@ def typed_query(text_of: Callable[[Any, str], str], *, blocks: bool = False) -> 
 async def raw_query(caller: Caller, req: Any) -> Any:
     """The call for the points of some paths within a range of time, which 0.12 has, too."""
     login = login_of(caller, req.sessionId)
-    if login.session.release > Release.V0_12:
+    if login.session.dialect.exact_patterns:
         return await typed_query(raw)(caller, req)
     query_id = caller.next_query_id()
     rows, timeout_ms = fetch_rows(req.fetchSize), timeout_ms_of(caller, req.timeout)
@@ -188,7 +188,7 @@ async def execute_batch(caller: Caller, req: Any) -> Any:
     parts = await caller.handler.execute_batch(session, req.statements)
     check(len(parts) == len(req.statements), "%d outcomes of %d statements", len(parts), len(req.statements))
     if any(part is not None for part in parts):
-        return several_status(parts, session.release)
+        return several_status(parts, session.dialect)
     return status(Status.SUCCESS, "Execute batch statements successfully")
 
 

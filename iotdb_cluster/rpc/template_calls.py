@@ -8,7 +8,6 @@ from typing import Any
 from iotdb_cluster.columns import ClientType, Compressor, Encoding, TextColumn
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import FETCH_ROWS_MAX
-from iotdb_cluster.releases import Release
 from iotdb_cluster.rpc.calls import Caller, create_template, done, login_of, set_template
 from iotdb_cluster.rpc.handler import Done, ResultSet, Session
 from iotdb_cluster.rpc.idl import client
@@ -82,7 +81,7 @@ async def create(caller: Caller, req: Any) -> Any:
 
 async def set_on(caller: Caller, req: Any) -> Any:
     session = login_of(caller, req.sessionId).session
-    if session.release is Release.V0_12:
+    if not session.dialect.named_templates:
         return await set_template(caller, req)
     text = f"SET DEVICE TEMPLATE {_quoted(req.templateName)} TO {require_path(req.prefixPath)}"
     await _run(caller, session, text)

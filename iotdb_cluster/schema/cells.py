@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from calendar import monthrange
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import partial
 from itertools import compress
 from operator import is_not
@@ -13,8 +14,8 @@ from typing import Any, TypeAlias
 import numpy as np
 
 from iotdb_cluster.columns import ClientType, Column, DataType, TextColumn, Values, offsets_of, spread
+from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.releases import Release
 from iotdb_cluster.schema.inference import LONG_FROM, InferenceRules, Value, ValueClass, convert, series_type, unquote
 
 Cell: TypeAlias = str | int | None
@@ -23,8 +24,6 @@ Faults: TypeAlias = dict[int, str]
 """Why cells are no values of their column's type, by their places."""
 Moment: TypeAlias = Callable[[str], int]
 
-_RULES = InferenceRules()
-_LATER_RULES = InferenceRules(integer=DataType.DOUBLE, floating=DataType.DOUBLE)
 _WHOLE = re.compile(r"[+-]?[0-9]+")
 _DECIMAL = re.compile(r"[+-]?(?:Infinity|(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]+)?)")
 _DATE = re.compile(r"([0-9]{4})-([0-9]{2})-([0-9]{2})")
@@ -39,15 +38,14 @@ _FLOAT_MIN = 2.0**-126  # smaller ones have fewer digits
 _QUOTES = b"'\""
 
 
-def rules_for(release: Release, configured: InferenceRules) -> InferenceRules:
-    """The types of new series: what the configuration changes counts for all clients, the rest is their release's."""
-    if release < Release.V1_0:
-        return configured
-    chosen = {
-        name: getattr(_LATER_RULES if getattr(configured, name) is getattr(_RULES, name) else configured, name)
-        for name in InferenceRules.__slots__
-    }
-    return InferenceRules(**chosen)
+def rules_for(dialect: Dialect, configured: InferenceRules) -> InferenceRules:
+    """Return the rules for a client. For numbers, the configured default FLOAT means the client's own default."""
+    number = dialect.inferred_number_type
+    return replace(
+        configured,
+        integer=number if configured.integer is DataType.FLOAT else configured.integer,
+        floating=number if configured.floating is DataType.FLOAT else configured.floating,
+    )
 
 
 def infer_cell(cell: str | int, rules: InferenceRules) -> ClientType:

@@ -11,8 +11,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from iotdb_cluster.columns import ClientType, Compressor, Encoding
+from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
 from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.releases import Release
 from iotdb_cluster.schema.facts import Facts, facts_of
 from iotdb_cluster.schema.series import (
     HIDDEN,
@@ -22,7 +22,6 @@ from iotdb_cluster.schema.series import (
     HIDDEN_TEMPLATE,
     HIDDEN_TYPE,
     SeriesSpec,
-    default_encoding,
     is_legal,
 )
 
@@ -51,9 +50,9 @@ _TAKES: dict[ClientType, frozenset[ClientType]] = {
 }
 
 
-def takes(series: ClientType, written: ClientType, release: Release) -> bool:
-    """Whether clients of that release may write values of this type to a series of that one."""
-    if release < Release.V1_0:
+def takes(series: ClientType, written: ClientType, dialect: Dialect) -> bool:
+    """Whether clients of that dialect may write values of this type to a series of that one."""
+    if not dialect.extended_types:
         return series.kept is written.kept
     return series is written or written in _TAKES.get(series, ())
 
@@ -79,7 +78,7 @@ def declared(
         kept[HIDDEN_TYPE] = kind.name
     if encoding in _LATER.get(kind, ()):
         kept[HIDDEN_ENCODING] = "DICTIONARY" if encoding is Encoding.DICTIONARY else encoding.name
-        encoding = default_encoding(kind)
+        encoding = DEFAULT_DIALECT.default_encoding(kind)
     elif not is_legal(kind.kept, encoding):
         raise CallerError(Status.METADATA_ERROR, f"encoding {encoding.name} does not support {kind.name}")
     if compressor > Compressor.LZ4:

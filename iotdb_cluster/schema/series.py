@@ -8,10 +8,10 @@ from dataclasses import dataclass, field, fields
 from typing import Any, NoReturn, Self
 
 from iotdb_cluster.columns import ClientType, Compressor, DataType, Encoding
+from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
 from iotdb_cluster.errors import CallerError, CorruptData, Status
 from iotdb_cluster.limits import TAG_BYTES_MAX
 from iotdb_cluster.packing import typed
-from iotdb_cluster.releases import Release
 from iotdb_cluster.schema.paths import split_device
 
 HIDDEN = "$"  # begins the keys of properties that clients neither set nor see: `declaration` says which
@@ -28,27 +28,16 @@ _LEGAL: dict[DataType, frozenset[Encoding]] = {
     DataType.DOUBLE: _FLOATS,
     DataType.TEXT: frozenset({Encoding.PLAIN}),
 }
-_DEFAULT_ENCODING: dict[DataType, Encoding] = {
-    DataType.BOOLEAN: Encoding.RLE,
-    DataType.INT32: Encoding.RLE,
-    DataType.INT64: Encoding.RLE,
-    DataType.FLOAT: Encoding.GORILLA,
-    DataType.DOUBLE: Encoding.GORILLA,
-    DataType.TEXT: Encoding.PLAIN,
-}
-_LATER_ENCODING = {DataType.INT32: Encoding.TS_2DIFF, DataType.INT64: Encoding.TS_2DIFF}  # from release 1.0 on
 _ROUNDING = frozenset({Encoding.RLE, Encoding.TS_2DIFF})
 _MAX_POINT_NUMBER = "max_point_number"
 
 
-def default_encoding(kind: DataType | ClientType, release: Release = Release.V0_12) -> Encoding:
-    kept = ClientType(kind).kept
-    later = _LATER_ENCODING.get(kept) if release >= Release.V1_0 else None
-    return _DEFAULT_ENCODING[kept] if later is None else later
+def default_encoding(kind: DataType | ClientType, dialect: Dialect = DEFAULT_DIALECT) -> Encoding:
+    return dialect.default_encoding(kind)
 
 
-def default_compressor(release: Release) -> Compressor:
-    return Compressor.LZ4 if release >= Release.V1_0 else DEFAULT_COMPRESSOR
+def default_compressor(dialect: Dialect) -> Compressor:
+    return dialect.default_compressor
 
 
 def is_legal(kind: DataType, encoding: Encoding) -> bool:
@@ -85,9 +74,9 @@ class SeriesSpec:
     properties: Mapping[str, str] = field(default_factory=dict)
 
     @classmethod
-    def default(cls, path: str, kind: DataType, release: Release = Release.V0_12) -> SeriesSpec:
-        """As automatic creation for a client of that release declares it."""
-        return cls(path, kind, default_encoding(kind, release), default_compressor(release))
+    def default(cls, path: str, kind: DataType, dialect: Dialect = DEFAULT_DIALECT) -> SeriesSpec:
+        """As automatic creation for a client of that dialect declares it."""
+        return cls(path, kind, dialect.default_encoding(kind), dialect.default_compressor)
 
     @property
     def aligned(self) -> bool:

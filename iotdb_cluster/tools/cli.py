@@ -11,7 +11,7 @@ from pathlib import Path
 
 from thriftpy2.thrift import TApplicationException
 
-from iotdb_cluster.releases import Release
+from iotdb_cluster.dialects import DEFAULT_DIALECT
 from iotdb_cluster.tls import trusting
 from iotdb_cluster.tools.cli_connection import Disconnected, Refused
 from iotdb_cluster.tools.cli_running import FAILED, connector, exit_code_of, read_lines, run_shell
@@ -165,7 +165,7 @@ def _run(arguments: Arguments, lines: Sequence[str] | None) -> int:
         connect,
         sys.stdout,
         errors,
-        release=Release.V0_12,
+        dialect=DEFAULT_DIALECT,
         fallback=True,
         page_rows=arguments.page_rows,
         time_kind="long" if arguments.numbers else "default",

@@ -20,9 +20,9 @@ import numpy as np
 from thriftpy2.thrift import TApplicationException
 
 from iotdb_cluster.columns import ClientType, Column, DataType, Int64Array
+from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
 from iotdb_cluster.limits import FRAME_BYTES_MAX
 from iotdb_cluster.places import plain_host
-from iotdb_cluster.releases import Release
 from iotdb_cluster.rpc.checker import decode, encode
 from iotdb_cluster.rpc.idl import client
 from iotdb_cluster.rpc.wire import BINARY, COMPACT, Malformed, MessageKind, guarded
@@ -33,8 +33,6 @@ from iotdb_cluster.tools.port_hints import with_port_hint
 CONNECT_TIMEOUT_S = 10.0  # also of the first answer
 LOGIN_TIMEOUT_S = 60.0  # the server makes logins wait where many have failed
 PROTOCOL_V3 = 2
-# A redirect is a success. 1.0 gave it the code 400, which is an error in earlier releases.
-SUCCESS_CODES = {Release.V0_12: (200, 707), Release.V0_13: (200, 707), Release.V1_0: (200, 400)}
 RUNNING = 0  # instead of a query's number: whichever this connection waits for
 
 
@@ -51,9 +49,9 @@ class Refused(Exception):
         self.message = message
 
 
-def first_bad(status: Any, release: Release = Release.V0_12) -> Any:
-    """Return the first failing status of a response to a session of that release, or None if the call succeeded."""
-    success = SUCCESS_CODES[release]
+def first_bad(status: Any, dialect: Dialect = DEFAULT_DIALECT) -> Any:
+    """Return the first failing status of a response to a session of that dialect, or None if the call succeeded."""
+    success = (200, dialect.status.redirect)
     if status.code in success:
         return None
     return next((part for part in status.subStatus or () if part.code not in success), status)
@@ -95,7 +93,7 @@ class Connection:
         self._tls = tls
         self._login = ("", "", "")  # user, password, zone
         self._seqid = 0
-        self.release = Release.V0_12
+        self.dialect = DEFAULT_DIALECT
         self.session = 0
         self.statement = 0
         self.fetch_rows = 1_000
@@ -165,23 +163,23 @@ class Connection:
 
     # --- the session --------------------------------------------------------------------------------------------------
 
-    def open(self, user: str, password: str, zone: str, release: Release = Release.V0_12) -> None:
-        """Log in. `release` selects the SQL dialect, the path rules, the data types and the status codes."""
+    def open(self, user: str, password: str, zone: str, dialect: Dialect = DEFAULT_DIALECT) -> None:
+        """Log in. `dialect` selects the SQL dialect, the path rules, the data types and the status codes."""
         self.properties = self.call("getProperties")  # a port of another kind is known by its silence
         self.socket.settimeout(LOGIN_TIMEOUT_S)
-        request = client().TSOpenSessionReq(PROTOCOL_V3, zone, user, password, {"version": release.login_name})
+        request = client().TSOpenSessionReq(PROTOCOL_V3, zone, user, password, {"version": dialect.login_name})
         answer = self.call("openSession", request)
         self.socket.settimeout(None)
-        self.release, self._login = release, (user, password, zone)
+        self.dialect, self._login = dialect, (user, password, zone)
         self.require(answer.status)
         self.session = answer.sessionId
         self.statement = self.call("requestStatementId", self.session)
 
-    def open_another(self, release: Release) -> Connection:
+    def open_another(self, dialect: Dialect) -> Connection:
         """Open a second connection to the same server, logged in as the same user."""
         other = Connection(self.host, self.port, compact=self._wire is COMPACT, tls=self._tls)
         try:
-            other.open(*self._login, release)
+            other.open(*self._login, dialect)
         except BaseException:
             other.abandon()
             raise
@@ -189,7 +187,7 @@ class Connection:
 
     def require(self, status: Any) -> None:
         """Raise Refused unless the status is a success for this session's release."""
-        bad = first_bad(status, self.release)
+        bad = first_bad(status, self.dialect)
         if bad is not None:
             raise Refused(bad.code, bad.message or "")
 
@@ -218,7 +216,7 @@ class Connection:
     @property
     def uses_ts_blocks(self) -> bool:
         """Whether results come from the V2 calls, which can tell two columns of the same name apart."""
-        return self.release >= Release.V1_0
+        return self.dialect.ts_blocks
 
     def execute(self, text: str) -> Results | str:
         """The results of a query; the message of another statement. Ctrl-C cancels it, a second one gives it up."""
@@ -312,7 +310,7 @@ class Results:
         self._connection = connection
         self._text = text
         self._answer = answer
-        self.release = connection.release
+        self.dialect = connection.dialect
         self.query_id: int | None = answer.queryId
         self.names: list[str] = list(answer.columns)
         self.client_types = [ClientType[name] for name in answer.dataTypeList]

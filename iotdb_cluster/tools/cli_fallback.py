@@ -5,12 +5,12 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 
+from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.releases import Release, code_of
 from iotdb_cluster.tools.cli_connection import Connection, Disconnected, Refused, Results
 
 NOTICE = "Note: this is not 0.12 SQL, so it was run in the current dialect (the default of `iotdb sql`)."
-_CURRENT_PARSE_ERROR = code_of(CallerError(Status.SQL_PARSE_ERROR, ""), Release.V1_0)
+_CURRENT_PARSE_ERROR = CURRENT_DIALECT.status.code(CallerError(Status.SQL_PARSE_ERROR, ""))
 
 
 def _to_stderr(text: str) -> None:
@@ -33,7 +33,7 @@ class DialectFallback:
         try:
             return connection.execute(text)
         except Refused as error:
-            if connection.release is not Release.V0_12 or error.code != Status.SQL_PARSE_ERROR:
+            if connection.dialect.exact_patterns or error.code != Status.SQL_PARSE_ERROR:
                 raise
             parse_error = error
         try:
@@ -57,7 +57,7 @@ class DialectFallback:
     def _session_like(self, connection: Connection) -> Connection:
         """Return the session in the current dialect, with the settings that `connection` has now."""
         if self._current is None:
-            self._current = connection.open_another(Release.V1_0)
+            self._current = connection.open_another(CURRENT_DIALECT)
         self._current.set_zone(connection.zone())
         self._current.fetch_rows, self._current.timeout_ms = connection.fetch_rows, connection.timeout_ms
         return self._current

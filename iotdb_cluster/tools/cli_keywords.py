@@ -7,7 +7,7 @@ from functools import cache
 from importlib.resources import files
 
 from iotdb_cluster.columns import ClientType, Compressor, Encoding
-from iotdb_cluster.releases import Release
+from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.sql import lexer as old_lexer
 from iotdb_cluster.sql.tree import lexer
 
@@ -22,12 +22,12 @@ SUM TIME_DURATION VARIANCE
 
 
 @cache
-def keywords(release: Release) -> list[str]:
+def keywords(dialect: Dialect) -> list[str]:
     """Return the sorted keywords of a dialect. 0.12 also gets the current ones, which its fallback accepts."""
     grammar = files("iotdb_cluster.sql.tree").joinpath("schema.lark").read_text(encoding="utf-8")
     terminals = set(re.findall(r"\b_[A-Z_]+\b", grammar)) - lexer.WORDLESS - {"_WORD"}
     words = {terminal[1:] for terminal in terminals} | lexer.KEYWORDS | set(_CONTEXTUAL.split())
     words.update(ClientType.__members__, Encoding.__members__, Compressor.__members__)
-    if release < Release.V1_0:
+    if dialect.grammar.legacy_keywords:
         words.update(old_lexer.KEYWORDS)
     return sorted(words)

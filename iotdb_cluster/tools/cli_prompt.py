@@ -17,7 +17,7 @@ from prompt_toolkit.key_binding import KeyBindings
 from prompt_toolkit.key_binding.key_processor import KeyPressEvent
 from thriftpy2.thrift import TApplicationException
 
-from iotdb_cluster.releases import Release
+from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.tools.cli_connection import Disconnected, Refused
 from iotdb_cluster.tools.cli_keywords import keywords
 from iotdb_cluster.tools.cli_shell import LOCAL_COMMANDS, PROMPT, Quit, Shell, completions
@@ -50,7 +50,7 @@ class _Completer(Completer):
         if path is not None and "." in path[0]:
             yield from self._paths(path[0])
             return
-        yield from complete_word(before, self._shell.release)
+        yield from complete_word(before, self._shell.dialect)
 
     def _paths(self, typed: str) -> Iterable[Completion]:
         try:
@@ -62,7 +62,7 @@ class _Completer(Completer):
                 yield Completion(name, start_position=-len(typed))
 
 
-def complete_word(before: str, release: Release) -> Iterable[Completion]:
+def complete_word(before: str, dialect: Dialect) -> Iterable[Completion]:
     """Yield the shell commands and keywords that continue the text before the cursor."""
     begun = before.lstrip().lower()
     for command in LOCAL_COMMANDS:
@@ -71,17 +71,17 @@ def complete_word(before: str, release: Release) -> Iterable[Completion]:
     word = _WORD.search(before)
     if word is None:
         return
-    for keyword in keywords(release):
+    for keyword in keywords(dialect):
         if keyword.startswith(word[0].upper()):
             yield Completion(keyword.lower() if word[0].islower() else keyword, start_position=-len(word[0]))
 
 
-def _keys(session: PromptSession[str], release: Release) -> KeyBindings:
+def _keys(session: PromptSession[str], dialect: Dialect) -> KeyBindings:
     """Enter sends what is whole and goes on with a new line where a quote or a bracket is open."""
     keys = KeyBindings()
 
     def open_() -> bool:
-        return is_open(session.default_buffer.text, release)
+        return is_open(session.default_buffer.text, dialect)
 
     for key in ("enter", "c-j"):  # the latter: typed before the editor took the terminal over
 
@@ -106,7 +106,7 @@ def _session(shell: Shell) -> PromptSession[str]:
         multiline=True,
         prompt_continuation=lambda _width, _line, is_soft_wrap: "" if is_soft_wrap else CONTINUED,
     )
-    session.key_bindings = _keys(session, shell.release)
+    session.key_bindings = _keys(session, shell.dialect)
     return session
 
 
@@ -121,7 +121,7 @@ def converse(shell: Shell) -> None:
         except EOFError:
             return
         try:
-            for statement in statements(split_lines(text), shell.release):
+            for statement in statements(split_lines(text), shell.dialect):
                 shell.run(statement)
         except Quit:
             return

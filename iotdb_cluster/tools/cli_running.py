@@ -8,7 +8,7 @@ import sys
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
-from iotdb_cluster.releases import Release
+from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.tools.cli_connection import Connection
 from iotdb_cluster.tools.cli_shell import Quit, Shell
 from iotdb_cluster.tools.cli_text import statements
@@ -19,13 +19,13 @@ FAILED = 1  # a statement or the login failed
 
 def connector(
     host: str, port: int, user: str, password: str, zone: str, compact: bool, tls: ssl.SSLContext | None
-) -> Callable[[Release], Connection]:
+) -> Callable[[Dialect], Connection]:
     """Return a function that opens a session in a given dialect; it raises Disconnected or Refused."""
 
-    def connect(release: Release) -> Connection:
+    def connect(dialect: Dialect) -> Connection:
         connection = Connection(host, port, compact=compact, tls=tls)
         try:
-            connection.open(user, password, zone, release)
+            connection.open(user, password, zone, dialect)
         except BaseException:
             connection.abandon()
             raise
@@ -57,7 +57,7 @@ def run_shell(shell: Shell, *scripts: Iterable[str]) -> int:
     failed = False
     try:
         for lines in scripts or [sys.stdin]:
-            for statement in statements(lines, shell.release):
+            for statement in statements(lines, shell.dialect):
                 failed |= not shell.run(statement)
     except Quit:
         return FAILED if failed else DONE

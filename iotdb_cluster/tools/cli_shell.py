@@ -10,7 +10,7 @@ from typing import Any, TextIO
 
 from thriftpy2.thrift import TApplicationException
 
-from iotdb_cluster.releases import Release
+from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.tools.cli_connection import Connection, Disconnected, Refused, ResultPage, Results
 from iotdb_cluster.tools.cli_fallback import DialectFallback
@@ -50,11 +50,11 @@ class Shell:
 
     def __init__(
         self,
-        connect: Callable[[Release], Connection],
+        connect: Callable[[Dialect], Connection],
         out: TextIO,
         errors: TextIO,
         *,
-        release: Release,
+        dialect: Dialect,
         fallback: bool,
         page_rows: int = 1_000,
         time_kind: str = "default",
@@ -66,7 +66,7 @@ class Shell:
         With `fallback`, statements that 0.12 cannot parse run in the current dialect. `ask` prompts before each
         further page; None prints all pages.
         """
-        self.release = release
+        self.dialect = dialect
         self._fallback = DialectFallback() if fallback else None
         self._connect = connect
         self._out = out
@@ -105,7 +105,7 @@ class Shell:
     def connection(self) -> Connection:
         """Opened anew where it was lost; raises Disconnected or Refused."""
         if self._connection is None:
-            made = self._connect(self.release)
+            made = self._connect(self.dialect)
             made.fetch_rows = self._fetch_rows
             known = made.properties
             self._version, self._precision = known.version, known.timestampPrecision
@@ -302,7 +302,7 @@ class Shell:
         if not Path(path).exists():
             return self._bad("File not found!")
         zone = self.connection.zone() if self._zone else machine_zone()
-        return import_path(lambda: self._connect(Release.V0_12), path, self._precision, zone, self.say)
+        return import_path(lambda: self._connect(DEFAULT_DIALECT), path, self._precision, zone, self.say)
 
 
 def completions(connection: Connection, text: str) -> list[str]:

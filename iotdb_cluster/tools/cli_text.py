@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator
 
-from iotdb_cluster.releases import Release
+from iotdb_cluster.dialects import DEFAULT_DIALECT, DIALECTS, Dialect
 
 _FIRST_WORD = re.compile(r"\s*([A-Za-z_]+|\S)?")
 # Words with which a line goes on with the statement of the line before.
@@ -37,8 +37,8 @@ _LINE_END = re.compile(r"\r\n|\r|\n")
 class _Quoting:
     """The patterns that depend on how a dialect quotes. A backslash escapes only in 0.12."""
 
-    def __init__(self, release: Release) -> None:
-        inside = r"(?:\\.|[^{0}\\])*+" if release is Release.V0_12 else r"[^{0}]*+"
+    def __init__(self, dialect: Dialect) -> None:
+        inside = r"(?:\\.|[^{0}\\])*+" if dialect.grammar.backslash_escapes else r"[^{0}]*+"
         opened = [quote + inside.format(quote) for quote in "'\""]
         name = r"`[^`\n]*+`"
         self.plain = re.compile(rf"""[^'"`;()]++|{opened[0]}'|{opened[1]}"|{name}|`""", re.DOTALL)
@@ -68,7 +68,7 @@ class _Quoting:
         return pieces, text[start:], depth, False
 
 
-_QUOTING = {release: _Quoting(release) for release in Release}
+_QUOTING = {dialect: _Quoting(dialect) for dialect in DIALECTS}
 
 
 def split_lines(text: str) -> list[str]:
@@ -76,9 +76,9 @@ def split_lines(text: str) -> list[str]:
     return _LINE_END.split(text)
 
 
-def is_open(text: str, release: Release = Release.V0_12) -> bool:
+def is_open(text: str, dialect: Dialect = DEFAULT_DIALECT) -> bool:
     """Return whether the text ends in a statement that is certainly incomplete."""
-    quoting = _QUOTING[release]
+    quoting = _QUOTING[dialect]
     _, rest, depth, quoted = quoting.cut(quoting.without_comments(text))
     if _PLAIN_IMPORT.fullmatch(rest):
         return False
@@ -90,15 +90,15 @@ def _goes_on(line: str) -> bool:
     return found is not None and (found[1] or "").upper() in _GOES_ON
 
 
-def statements(lines: Iterable[str], release: Release = Release.V0_12) -> Iterator[str]:
+def statements(lines: Iterable[str], dialect: Dialect = DEFAULT_DIALECT) -> Iterator[str]:
     """Yield the non-blank statements of a text, each as soon as its end is known."""
-    quoting, rest = _QUOTING[release], ""
+    quoting, rest = _QUOTING[dialect], ""
     for raw_line in lines:
         line = raw_line.rstrip("\r\n")
         text = quoting.without_comments(f"{rest}\n{line}" if rest.strip() else line)
         if line.strip() and text.rstrip() == rest.rstrip():
             continue  # a comment alone does not end a statement
-        if rest.strip() and not is_open(rest, release) and not _goes_on(quoting.without_comments(line)):
+        if rest.strip() and not is_open(rest, dialect) and not _goes_on(quoting.without_comments(line)):
             yield rest.strip()
             text = quoting.without_comments(line)
         pieces, rest, _, quoted = quoting.cut(text)

@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 
 import click
 
-from iotdb_cluster.releases import Release
+from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
 from iotdb_cluster.tools.cli_connection import Connection
 from iotdb_cluster.tools.tls_options import tls_options, wanted_tls
 
@@ -37,7 +37,7 @@ def connection_options(command: _Command) -> _Command:
 
 
 def connector(
-    host: str, port: int, user: str, password: str, compact: bool, zone: str, release: Release = Release.V0_12
+    host: str, port: int, user: str, password: str, compact: bool, zone: str, dialect: Dialect = DEFAULT_DIALECT
 ) -> Callable[[], Connection]:
     """Opens connections that are logged in; they raise Disconnected and Refused."""
     if password == _ASK:
@@ -47,7 +47,7 @@ def connector(
     def connect() -> Connection:
         made = Connection(host, port, compact=compact, tls=tls)
         try:
-            made.open(user, password, zone, release)
+            made.open(user, password, zone, dialect)
         except BaseException:
             made.abandon()
             raise

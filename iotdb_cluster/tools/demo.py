@@ -14,7 +14,7 @@ from shlex import quote
 import click
 from thriftpy2.thrift import TApplicationException
 
-from iotdb_cluster.releases import Release
+from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.tools import demo_data
 from iotdb_cluster.tools.cli_connection import Connection, Disconnected, Refused, Results
 from iotdb_cluster.tools.cli_running import connector
@@ -128,7 +128,7 @@ def choose_ports(cluster: Loopback, offsets: Sequence[int]) -> None:
 
 def _load_and_query(node: Member) -> None:
     connect = connector("127.0.0.1", node.client_port, "root", "root", machine_zone(), False, None)
-    with closing(Shell(connect, sys.stdout, sys.stderr, release=Release.V1_0, fallback=False)) as shell:
+    with closing(Shell(connect, sys.stdout, sys.stderr, dialect=CURRENT_DIALECT, fallback=False)) as shell:
         connection = shell.connection
         existing = _sample_series(connection)
         for path, statement in demo_data.create_statements():

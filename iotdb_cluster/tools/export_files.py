@@ -9,14 +9,13 @@ from pathlib import Path
 import click
 from thriftpy2.thrift import TApplicationException
 
+from iotdb_cluster.dialects import CURRENT_DIALECT, DIALECTS_BY_NAME
 from iotdb_cluster.errors import Status
-from iotdb_cluster.releases import Release
 from iotdb_cluster.tools.cli_connection import Connection, Disconnected, Refused, Results
 from iotdb_cluster.tools.cli_fallback import DialectFallback
 from iotdb_cluster.tools.connecting import connection_options, connector
 from iotdb_cluster.tools.exits import BAD_ARGUMENTS, UNREACHABLE
 from iotdb_cluster.tools.local_zone import machine_zone, zone_of
-from iotdb_cluster.tools.sql import DIALECTS
 
 FETCH_ROWS = 50_000
 TIMEOUT_MS = 24 * 3_600_000  # an export may take its time
@@ -38,7 +37,7 @@ def _execute(connection: Connection, sessions: ExitStack, query: str) -> tuple[s
     except Refused as error:
         if not is_too_wide(error) or (statement := statement_by_device(connection, query)) is None:
             raise
-    current = sessions.enter_context(closing(connection.open_another(Release.V1_0)))
+    current = sessions.enter_context(closing(connection.open_another(CURRENT_DIALECT)))
     current.fetch_rows, current.timeout_ms = connection.fetch_rows, connection.timeout_ms
     return statement, execute_by_device(current, statement, _warn)
 
@@ -48,7 +47,7 @@ def _execute_wide(connection: Connection, fallback: DialectFallback, query: str)
     statement = f"SELECT * FROM {query}"
     # In the current dialect, * is one level only.
     current = statement if query.split()[0].endswith("**") else f"SELECT ** FROM {query}"
-    if connection.release is Release.V0_12:
+    if not connection.dialect.exact_patterns:
         try:
             return statement, connection.execute(statement)
         except Refused as error:
@@ -72,7 +71,7 @@ def _execute_wide(connection: Connection, fallback: DialectFallback, query: str)
 @click.option("--formula-escape/--no-formula-escape", default=True, help="Write =1+1 in CSV as '=1+1 (default: yes).")
 @click.option(
     "--dialect",
-    type=click.Choice(list(DIALECTS)),
+    type=click.Choice(list(DIALECTS_BY_NAME)),
     default="0.12",
     help="SQL dialect (default: 0.12, and the current one for statements that 0.12 cannot parse).",
 )
@@ -102,7 +101,7 @@ def export_command(
         shown_in = zone_of(zone_name)
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="--zone") from None
-    connect = connector(host, port, user, password, compact, zone_name, DIALECTS[dialect])
+    connect = connector(host, port, user, password, compact, zone_name, DIALECTS_BY_NAME[dialect])
     try:
         with closing(connect()) as connection, ExitStack() as sessions:
             connection.fetch_rows, connection.timeout_ms = FETCH_ROWS, TIMEOUT_MS

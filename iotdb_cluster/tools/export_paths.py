@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 
+from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.errors import CallerError
-from iotdb_cluster.releases import Release
 from iotdb_cluster.sql import ParseContext, tree
 from iotdb_cluster.sql.tree.expressions import paths_of
 from iotdb_cluster.sql.tree.statements import Query
@@ -31,7 +31,7 @@ def statement_by_device(connection: Connection, query: str) -> str | None:
     if (parts := _PATHS_AND_WHERE.fullmatch(query.strip())) is None:
         return None
     paths, where = parts[1], parts[2] or ""
-    select = parsed_select(f"SELECT * FROM {paths}", connection) if connection.release is Release.V0_12 else None
+    select = None if connection.dialect.exact_patterns else parsed_select(f"SELECT * FROM {paths}", connection)
     written = select or _parsed(f"SELECT * FROM {paths}")
     if written is None or not _has_only_paths(paths):
         return None
@@ -52,7 +52,7 @@ def _has_only_paths(text: str) -> bool:
 
 def _parsed(statement: str) -> Query | None:
     try:
-        parsed = tree.parse(statement, ParseContext(), Release.V1_0)
+        parsed = tree.parse(statement, ParseContext(), CURRENT_DIALECT)
     except CallerError:
         return None  # the caller reports the server's refusal of the original query
     return parsed if isinstance(parsed, Query) else None

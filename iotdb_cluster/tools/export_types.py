@@ -13,9 +13,9 @@ from contextlib import closing
 from dataclasses import replace
 
 from iotdb_cluster.columns import ClientType, Column, DataType, TextColumn, bytes_of_text
+from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.outcomes import outcome_of_code
-from iotdb_cluster.releases import Release
 from iotdb_cluster.schema import ROOT, join_path, split_path
 from iotdb_cluster.sql import ParseContext, parse
 from iotdb_cluster.sql.statements import Aggregate, Constant, RawItem, Select
@@ -35,12 +35,12 @@ def current_pages(
 ) -> Generator[ResultPage, None, None]:
     """Yield a page without rows, for its header, and then the pages of the result."""
     header = results.empty()
-    select = parsed_select(statement, connection) if results.release is Release.V0_12 else None
+    select = None if results.dialect.exact_patterns else parsed_select(statement, connection)
     if select is None or select.last:
         yield header
         yield from results.pages()
         return
-    with closing(connection.open_another(Release.V1_0)) as current:
+    with closing(connection.open_another(CURRENT_DIALECT)) as current:
         kinds = _real_types(current, select, results, warn)
     aliases = {item.alias for item in select.items}
     names = {
@@ -152,7 +152,7 @@ def _probe(current: Connection, sources: Sequence[str], scope: str, by_device: b
     try:
         result = current.execute(f"SELECT {items} FROM {scope} {_NO_ROWS}{' ALIGN BY DEVICE' if by_device else ''}")
     except Refused as error:
-        if not outcome_of_code(error.code, Release.V1_0, error.message).is_final:
+        if not outcome_of_code(error.code, CURRENT_DIALECT, error.message).is_final:
             raise
         return None
     if not isinstance(result, Results):

@@ -11,7 +11,7 @@ import click
 from thriftpy2.thrift import TApplicationException
 
 from iotdb_cluster.columns import ClientType
-from iotdb_cluster.releases import Release
+from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.tools.cli_connection import Connection, Disconnected, Refused
 from iotdb_cluster.tools.connecting import connection_options, connector
 from iotdb_cluster.tools.exits import BAD_ARGUMENTS, DONE, INTERRUPTED, UNREACHABLE
@@ -120,7 +120,7 @@ def import_command(
         given_zone = zone_of(zone_name)
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="--zone") from None
-    connect = connector(host, port, user, password, compact, zone_name, Release.V1_0)
+    connect = connector(host, port, user, password, compact, zone_name, CURRENT_DIALECT)
     screen = Screen(_say, progress_bar if sys.stderr.isatty() else None)
     try:
         first = connect()

@@ -9,8 +9,8 @@ from typing import Any, TypeVar
 
 from thriftpy2.thrift import TApplicationException
 
+from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.outcomes import outcome_of_code
-from iotdb_cluster.releases import Release
 from iotdb_cluster.tools.cli_connection import Connection, Disconnected, Refused, Results, first_bad
 
 RETRY_S_DEFAULT = 60.0
@@ -41,9 +41,9 @@ class ImportSession:
         """The current connection, which is opened on demand."""
         if self._connection is None:
             connection = self._connect()
-            if connection.release is not Release.V1_0:
+            if not connection.dialect.extended_types:
                 with closing(connection) as older:
-                    connection = older.open_another(Release.V1_0)
+                    connection = older.open_another(CURRENT_DIALECT)
             connection.socket.settimeout(RESPONSE_S_MAX)
             self._connection = connection
         return self._connection
@@ -58,8 +58,11 @@ class ImportSession:
         """Send a write, built for a session id. Return None if it is stored, or the status that rejects it."""
 
         def attempt(connection: Connection) -> Any:
-            status = first_bad(connection.call(method, request_for(connection.session)), Release.V1_0)
-            if status is None or outcome_of_code(status.code, Release.V1_0, status.message, status.needRetry).is_final:
+            status = first_bad(connection.call(method, request_for(connection.session)), CURRENT_DIALECT)
+            if (
+                status is None
+                or outcome_of_code(status.code, CURRENT_DIALECT, status.message, status.needRetry).is_final
+            ):
                 return status
             raise _Transient(f"{status.code}: {status.message}")
 
@@ -73,7 +76,7 @@ class ImportSession:
                 result = connection.execute(statement)
                 pages = list(result.pages()) if isinstance(result, Results) else []
             except Refused as error:
-                if not outcome_of_code(error.code, Release.V1_0, error.message).is_final:
+                if not outcome_of_code(error.code, CURRENT_DIALECT, error.message).is_final:
                     raise
                 return []
             return [row for page in pages for row in zip(*(each.cells.tolist() for each in page.columns), strict=True)]

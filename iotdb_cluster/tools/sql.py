@@ -10,8 +10,8 @@ from pathlib import Path
 import click
 from thriftpy2.thrift import TApplicationException
 
+from iotdb_cluster.dialects import DIALECTS_BY_NAME
 from iotdb_cluster.places import place_text, plain_host
-from iotdb_cluster.releases import Release
 from iotdb_cluster.tools.cli_connection import Disconnected, Refused
 from iotdb_cluster.tools.cli_running import connector, exit_code_of, read_lines, run_shell
 from iotdb_cluster.tools.cli_shell import Shell
@@ -22,13 +22,6 @@ from iotdb_cluster.tools.local_zone import machine_zone
 from iotdb_cluster.tools.port_hints import DEFAULT_PORTS
 from iotdb_cluster.tools.tls_options import tls_options, wanted_tls
 
-DIALECTS = {
-    "current": Release.V1_0,
-    "2.0": Release.V1_0,
-    "1.0": Release.V1_0,
-    "0.13": Release.V0_13,
-    "0.12": Release.V0_12,
-}
 _PROMPT_FOR_PASSWORD = "\0"  # cannot be part of a command line
 
 
@@ -54,7 +47,7 @@ _PROMPT_FOR_PASSWORD = "\0"  # cannot be part of a command line
 )
 @click.option(
     "--dialect",
-    type=click.Choice(list(DIALECTS)),
+    type=click.Choice(list(DIALECTS_BY_NAME)),
     default="current",
     show_default=True,
     help="SQL dialect; 1.0 and 2.0 are the current one.",
@@ -102,7 +95,7 @@ def sql(
         connector(host, port, user, password, zone or machine_zone(), compact, wanted_tls()),
         sys.stdout,
         sys.stderr,
-        release=DIALECTS[dialect],
+        dialect=DIALECTS_BY_NAME[dialect],
         fallback=False,
         page_rows=page_rows,
         time_kind="long" if numbers else "default",

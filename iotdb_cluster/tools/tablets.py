@@ -13,9 +13,9 @@ from typing import Any, Generic, NamedTuple, TypeVar
 import numpy as np
 
 from iotdb_cluster.columns import ClientType, Column, Int64Array, RowBatch, Tablet, client_shape, only_device
+from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import KIB, TABLET_COLUMNS_MAX
-from iotdb_cluster.releases import Release, code_of
 from iotdb_cluster.rpc.idl import client
 from iotdb_cluster.rpc.results import pack_cells
 from iotdb_cluster.sql.tree.names import needs_backquotes, shown_node, shown_path
@@ -25,8 +25,8 @@ from iotdb_cluster.tools.import_session import CONNECTION_ERRORS, ImportSession
 SHARED_REQUEST_BYTES_MAX, SHARED_REQUEST_TABLETS_MAX = 512 * KIB, 2_000  # of a request with several tablets
 AHEAD = 4  # requests that are sent before the first response is read
 _TABLET_FIELDS = ("deviceId", "measurements", "values", "timestamps", "types", "size")
-_OUT_OF_TTL = code_of(CallerError(Status.OUT_OF_TTL, ""), Release.V1_0)
-_OTHER_ALIGNMENT = code_of(CallerError(Status.ALIGNED_TIMESERIES_ERROR, ""), Release.V1_0)
+_OUT_OF_TTL = CURRENT_DIALECT.status.code(CallerError(Status.OUT_OF_TTL, ""))
+_OTHER_ALIGNMENT = CURRENT_DIALECT.status.code(CallerError(Status.ALIGNED_TIMESERIES_ERROR, ""))
 _TYPE_MISMATCH = re.compile(r"is not consistent, registered type (\w+), inserting type \w+")
 _Tag = TypeVar("_Tag")
 
@@ -161,7 +161,7 @@ class TabletSender:
         try:
             while self._in_flight:
                 group, indexes = self._in_flight[0]
-                status = first_bad(self._session.connection.receive(_method(indexes)), Release.V1_0)
+                status = first_bad(self._session.connection.receive(_method(indexes)), CURRENT_DIALECT)
                 self._in_flight.popleft()
                 if status is not None:
                     failed.append((group, indexes))

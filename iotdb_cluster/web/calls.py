@@ -9,10 +9,10 @@ from typing import Any, Protocol, TypeVar
 import msgspec
 
 from iotdb_cluster.columns import RowBatch
+from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import FETCH_ROWS_MAX, MIB, WEB_ANSWER_BYTES_MAX, WEB_ROWS_DEFAULT
 from iotdb_cluster.outcomes import most_severe
-from iotdb_cluster.releases import Release, code_of
 from iotdb_cluster.rpc.calls import in_time
 from iotdb_cluster.rpc.handler import ClientHandler, Done, InsertKind, ResultSet, Session
 from iotdb_cluster.web.answers import Found
@@ -67,7 +67,7 @@ def failure(error: CallerError) -> bytes:
     failed = [part for part in error.parts if part is not None]
     first = most_severe(failed) or error
     more = f" (and {len(failed) - 1} more)" if len(failed) > 1 else ""
-    return _told(code_of(first, Release.V1_0), (first.message or first.code.name) + more)
+    return _told(CURRENT_DIALECT.status.code(first), (first.message or first.code.name) + more)
 
 
 def success(done: Done | None) -> bytes:

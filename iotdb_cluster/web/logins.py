@@ -5,8 +5,8 @@ from __future__ import annotations
 import base64
 import binascii
 
+from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.releases import Release
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.web.bodies import Refused
 from iotdb_cluster.web.calls import Clients
@@ -26,7 +26,7 @@ async def login(clients: Clients, authorization: str | None, address: str, zone:
         if error.code is not Status.WRONG_LOGIN_PASSWORD:
             raise
         raise Refused(401, error.code, f"WRONG_LOGIN_PASSWORD: {error.message}") from None
-    return Session(clients.next_id("session"), user, zone, address, Release.V1_0)
+    return Session(clients.next_id("session"), user, zone, address, CURRENT_DIALECT)
 
 
 def _read(authorization: str) -> tuple[str, str]:

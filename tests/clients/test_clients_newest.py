@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.releases import Release
+from iotdb_cluster.dialects import V1_0
 from iotdb_cluster.tools.cli_connection import Connection
 from tests.security.certificates import PAGE, make_authority, make_certificate
 
@@ -49,7 +49,7 @@ def python(request: pytest.FixtureRequest) -> str:
 @pytest.fixture
 def admin(cluster: Any) -> Iterator[Connection]:
     with closing(Connection("127.0.0.1", cluster.ports[0])) as connection:
-        connection.open("root", "root", "UTC", Release.V1_0)
+        connection.open("root", "root", "UTC", V1_0)
         yield connection
 
 

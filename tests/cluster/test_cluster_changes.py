@@ -16,8 +16,8 @@ from iotdb_cluster.cluster.coordinator.schema_changes import SchemaChanges
 from iotdb_cluster.cluster.transport import Deadline, Leaders
 from iotdb_cluster.columns import ClientType, DataType, shape_of
 from iotdb_cluster.data import decode_header
+from iotdb_cluster.dialects import V1_0
 from iotdb_cluster.errors import CallerError, Moved, OutcomeUnknown, Status
-from iotdb_cluster.releases import Release
 from iotdb_cluster.requests import RequestId
 from iotdb_cluster.schema import SeriesSpec
 from tests.cluster.shell import context_of, run_virtual, world_of
@@ -81,7 +81,7 @@ def test_what_a_backup_holds_goes_back_unchanged() -> None:
     shape = shape_of(("b", "t"), (DataType.TEXT, DataType.INT64))
     before = known.resolve(StorageGroupRef(1, "root.sg", None), "root.sg.d", shape, WriteOptions())
     assert (before.kept, before.casts, before.error, before.of_old_clients) == (None, None, None, True)
-    later = known.resolve(StorageGroupRef(1, "root.sg", None), "root.sg.d", shape, WriteOptions(Release.V1_0))
+    later = known.resolve(StorageGroupRef(1, "root.sg", None), "root.sg.d", shape, WriteOptions(V1_0))
     assert (later.kept, later.casts) == ((0, 1), (ClientType.BLOB, ClientType.TIMESTAMP))
 
 

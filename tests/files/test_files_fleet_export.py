@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
+from iotdb_cluster.dialects import V1_0
 from iotdb_cluster.files import Options
-from iotdb_cluster.releases import Release
 from iotdb_cluster.tools.cli_connection import Connection, Results
 from iotdb_cluster.tools.export_files import export_command
 from iotdb_cluster.tools.importing import Screen, import_files
@@ -31,7 +31,7 @@ T0 = 1_700_000_000_000
 
 def connect(port: str) -> Connection:
     connection = Connection("127.0.0.1", int(port))
-    connection.open("root", "root", "UTC", Release.V1_0)
+    connection.open("root", "root", "UTC", V1_0)
     return connection
 
 

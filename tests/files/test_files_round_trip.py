@@ -14,8 +14,8 @@ import numpy as np
 import pytest
 
 from iotdb_cluster.columns import Column, DataType, Tablet, shape_of
+from iotdb_cluster.dialects import V1_0
 from iotdb_cluster.files import Counts, Options
-from iotdb_cluster.releases import Release
 from iotdb_cluster.tools import tablets
 from iotdb_cluster.tools.cli_connection import Connection, Disconnected, Results, first_bad
 from iotdb_cluster.tools.import_session import Unconfirmed
@@ -173,7 +173,7 @@ def test_an_interrupted_import_goes_on(
 
     def connect(kind: type[Connection] = Connection) -> Connection:
         made = kind("127.0.0.1", int(port))
-        made.open("root", "root", "UTC", Release.V1_0)
+        made.open("root", "root", "UTC", V1_0)
         return made
 
     def run_with(kind: type[Connection]) -> bool:

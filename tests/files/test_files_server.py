@@ -19,8 +19,8 @@ from hypothesis import HealthCheck, Phase, example, given, settings
 from hypothesis import strategies as st
 
 from iotdb_cluster.columns import ClientType, Column, Tablet, client_shape
+from iotdb_cluster.dialects import V1_0
 from iotdb_cluster.files import Options, records
-from iotdb_cluster.releases import Release
 from iotdb_cluster.rpc.idl import client
 from iotdb_cluster.sql.tree.names import node_of
 from iotdb_cluster.tools.cli_connection import Connection, Disconnected, Results
@@ -37,7 +37,7 @@ Series = dict[str, tuple[str, dict[int, str]]]  # path -> (type, time -> repr of
 
 def connect(port: str, kind: type[Connection] = Connection) -> Connection:
     connection = kind("127.0.0.1", int(port))
-    connection.open("root", "root", "UTC", Release.V1_0)
+    connection.open("root", "root", "UTC", V1_0)
     return connection
 
 

@@ -24,6 +24,7 @@ VOCABULARY = {
     "durations",
 }
 ARROWS: dict[str, set[str]] = {
+    "dialects": set(),
     "raft": set(),
     "schema": set(),
     "partition": set(),
@@ -118,7 +119,7 @@ def test_every_room_is_listed() -> None:
 
 @pytest.mark.parametrize("room", [room for room in ARROWS if room != "simulation"])
 def test_arrows(room: str) -> None:
-    allowed = ARROWS[room] | VOCABULARY | {room}
+    allowed = ARROWS[room] | VOCABULARY | {room, "dialects"}
     wrong = []
     for path in modules(room):
         for line, name in imports(path):
@@ -185,7 +186,9 @@ def test_vocabulary_imports_vocabulary_only() -> None:
     for name in (*VOCABULARY, "world"):
         for line, imported in imports(PACKAGE / f"{name}.py"):
             parts = imported.split(".")
-            assert parts[0] != "iotdb_cluster" or len(parts) == 1 or parts[1] in VOCABULARY, f"{name}.py:{line}"
+            assert parts[0] != "iotdb_cluster" or len(parts) == 1 or parts[1] in {*VOCABULARY, "dialects"}, (
+                f"{name}.py:{line}"
+            )
 
 
 @pytest.mark.parametrize("room", NODE_ROOMS)

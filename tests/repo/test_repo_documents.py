@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from iotdb_cluster.dialects import V1_0
 from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.releases import Release, code_of
 from iotdb_cluster.tools.nodetool import main as nodetool
 
 ROOT = Path(__file__).parents[2]
@@ -87,7 +87,7 @@ def test_the_codes_of_later_releases_are_those_of_the_program() -> None:
     tables, _, rest = (ROOT / "docs" / "status-codes.md").read_text().partition("## Clients of 1.0 and later")
     said = {int(code): int(row[0]) for row in LATER_ROW.findall(rest) for code in row[1].split(", ")}
     codes = [Status(int(code)) for row in CODE_ROW.findall(tables) for code in row[0].split(", ")]
-    assert said == {int(code): code_of(CallerError(code, "why"), Release.V1_0) for code in codes}
+    assert said == {int(code): V1_0.status.code(CallerError(code, "why")) for code in codes}
 
 
 def test_every_status_that_the_program_uses_is_described() -> None:

@@ -10,8 +10,8 @@ from thriftpy2.thrift import TPayload, TType
 
 from iotdb_cluster import limits
 from iotdb_cluster.columns import Column, DataType, RowBatch
+from iotdb_cluster.dialects import V0_12, V0_13, V1_0
 from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.releases import Release, code_of
 from iotdb_cluster.rpc import ResultHeader
 from iotdb_cluster.rpc.checker import decode, encode
 from iotdb_cluster.rpc.idl import client as idl
@@ -41,11 +41,11 @@ def test_no_failure_is_a_success_to_any_client() -> None:
     for code in Status:
         if code is Status.SUCCESS:
             continue
-        for release in (Release.V0_13, Release.V1_0):
-            assert code_of(CallerError(code, "why"), release) not in (200, REDIRECTION_RECOMMEND), code
-        assert code_of(CallerError(code, "why"), Release.V0_12) == code
-    assert code_of(CallerError(Status.METADATA_ERROR, "why", later=501), Release.V1_0) == 501
-    assert code_of(CallerError(Status.METADATA_ERROR, "why", later=501), Release.V0_13) == 303
+        for dialect in (V0_13, V1_0):
+            assert dialect.status.code(CallerError(code, "why")) not in (200, REDIRECTION_RECOMMEND), code
+        assert V0_12.status.code(CallerError(code, "why")) == code
+    assert V1_0.status.code(CallerError(Status.METADATA_ERROR, "why", later=501)) == 501
+    assert V0_13.status.code(CallerError(Status.METADATA_ERROR, "why", later=501)) == 303
 
 
 @pytest.mark.parametrize(

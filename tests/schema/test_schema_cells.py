@@ -10,8 +10,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from iotdb_cluster.columns import ClientType, DataType
+from iotdb_cluster.dialects import V0_13, V1_0
 from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.releases import Release
 from iotdb_cluster.schema import Cell, InferenceRules, convert, infer_cell, read_cells, rules_for
 
 BOOLEAN, INT32, INT64, FLOAT, DOUBLE, TEXT, TIMESTAMP, DATE, BLOB, STRING = ClientType
@@ -97,14 +97,14 @@ def test_a_column_is_its_cells(data: st.DataObject, kind: ClientType) -> None:
     ],
 )
 def test_inferred_types(cell: str | int, later: ClientType, before: ClientType) -> None:
-    assert infer_cell(cell, rules_for(Release.V1_0, InferenceRules())) is later
-    assert infer_cell(cell, rules_for(Release.V0_13, InferenceRules())) is before
+    assert infer_cell(cell, rules_for(V1_0, InferenceRules())) is later
+    assert infer_cell(cell, rules_for(V0_13, InferenceRules())) is before
 
 
 def test_what_the_configuration_says_holds_for_all() -> None:
     configured = InferenceRules(integer=DataType.INT64)
-    assert infer_cell("1", rules_for(Release.V1_0, configured)) is INT64
-    assert infer_cell("1.5", rules_for(Release.V1_0, configured)) is DOUBLE
+    assert infer_cell("1", rules_for(V1_0, configured)) is INT64
+    assert infer_cell("1.5", rules_for(V1_0, configured)) is DOUBLE
 
 
 # What a real 2.0.1 stores, None where it refuses.

@@ -12,7 +12,7 @@ from types import ModuleType
 
 import pytest
 
-from iotdb_cluster.releases import Release
+from iotdb_cluster.dialects import V1_0
 from iotdb_cluster.tools import demo, port_hints
 from iotdb_cluster.tools.cli_connection import Connection, Results
 from iotdb_cluster.tools.loopback import Loopback, Member
@@ -57,7 +57,7 @@ def started(processes: ModuleType, tmp_path_factory: pytest.TempPathFactory) -> 
 
 def first_column(port: int, statement: str) -> list[object]:
     with closing(Connection("127.0.0.1", port)) as connection:
-        connection.open("root", "root", "UTC", Release.V1_0)
+        connection.open("root", "root", "UTC", V1_0)
         result = connection.execute(statement)
         pages = result.pages() if isinstance(result, Results) else ()
         values = [value for page in pages for value in page.columns[0].cells.tolist()]

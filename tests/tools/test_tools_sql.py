@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.releases import Release
+from iotdb_cluster.dialects import V0_12, V1_0, Dialect
 from iotdb_cluster.tools.cli_connection import Connection, Refused, Results, first_bad
 from iotdb_cluster.tools.cli_fallback import NOTICE, DialectFallback
 from iotdb_cluster.tools.cli_prompt import complete_word
@@ -40,9 +40,9 @@ def port(processes: ModuleType, tmp_path_factory: pytest.TempPathFactory) -> Ite
     assert node.complaints() == []
 
 
-def login(port: int, release: Release, user: str = "root", password: str = "root") -> closing[Connection]:
+def login(port: int, dialect: Dialect, user: str = "root", password: str = "root") -> closing[Connection]:
     connection = Connection("127.0.0.1", port)
-    connection.open(user, password, "UTC", release)
+    connection.open(user, password, "UTC", dialect)
     return closing(connection)
 
 
@@ -65,7 +65,7 @@ def insert_all_types(connection: Connection, device: str) -> str:
 
 @pytest.mark.parametrize("fetch_rows", [1, 3, 1_000])
 def test_results_have_all_ten_types_and_their_nulls(port: int, fetch_rows: int) -> None:
-    with login(port, Release.V1_0) as connection:
+    with login(port, V1_0) as connection:
         device = f"root.types.d{fetch_rows}"
         names = insert_all_types(connection, device)
         connection.fetch_rows = fetch_rows
@@ -78,7 +78,7 @@ def test_results_have_all_ten_types_and_their_nulls(port: int, fetch_rows: int) 
 
 
 def test_columns_of_the_same_name_keep_their_own_values(port: int) -> None:
-    with login(port, Release.V1_0) as connection:
+    with login(port, V1_0) as connection:
         connection.execute("INSERT INTO root.twins.d(time, a, b) VALUES (1, 10, 20)")
         result = connection.execute("SELECT a AS b, b FROM root.twins.d ALIGN BY DEVICE")
         assert rows_of(result) == [(1, b"root.twins.d", 10.0, 20.0)]
@@ -86,13 +86,13 @@ def test_columns_of_the_same_name_keep_their_own_values(port: int) -> None:
 
 def test_status_400_is_a_success_only_from_1_0() -> None:
     status = SimpleNamespace(code=400, subStatus=None)
-    assert first_bad(status, Release.V1_0) is None
-    assert first_bad(status, Release.V0_12) is status
+    assert first_bad(status, V1_0) is None
+    assert first_bad(status, V0_12) is status
 
 
 def test_fallback_runs_a_statement_once_and_only_after_a_parse_error(port: int) -> None:
     notes: list[str] = []
-    with login(port, Release.V0_12) as connection, closing(DialectFallback(notes.append)) as fallback:
+    with login(port, V0_12) as connection, closing(DialectFallback(notes.append)) as fallback:
         fallback.execute(connection, "CREATE DATABASE root.once")  # a second execution would fail
         fallback.execute(connection, "INSERT INTO root.once.line.motor(time, v) VALUES (1, 1), (2, 2)")
         assert notes == [NOTICE] * 2
@@ -109,7 +109,7 @@ def test_fallback_runs_a_statement_once_and_only_after_a_parse_error(port: int) 
 
 
 def test_fallback_follows_the_time_zone_of_the_session(port: int) -> None:
-    with login(port, Release.V0_12) as connection, closing(DialectFallback(lambda _: None)) as fallback:
+    with login(port, V0_12) as connection, closing(DialectFallback(lambda _: None)) as fallback:
         for zone, value in (("+00:00", 1), ("+01:00", 2)):
             connection.set_zone(zone)
             fallback.execute(connection, f"INSERT INTO root.zones.d(time, `a-b`) VALUES (1970-01-01T02:00:00, {value})")
@@ -118,9 +118,9 @@ def test_fallback_follows_the_time_zone_of_the_session(port: int) -> None:
 
 def test_fallback_reports_a_failed_second_login(port: int) -> None:
     notes: list[str] = []
-    with login(port, Release.V1_0) as admin:
+    with login(port, V1_0) as admin:
         admin.execute("CREATE USER fallback_user 'first_password'")
-        with login(port, Release.V0_12, "fallback_user", "first_password") as connection:
+        with login(port, V0_12, "fallback_user", "first_password") as connection:
             admin.execute("ALTER USER fallback_user SET PASSWORD 'second_password'")
             with pytest.raises(Refused, match=r"^401: "):
                 DialectFallback(notes.append).execute(connection, "SHOW DATABASES")
@@ -143,7 +143,7 @@ def iotdb(port: int, capsys: pytest.CaptureFixture[str]) -> Run:
 
 
 def test_sql_prints_all_ten_types(port: int, iotdb: Run) -> None:
-    with login(port, Release.V1_0) as connection:
+    with login(port, V1_0) as connection:
         query = f"SELECT {insert_all_types(connection, 'root.shown.d')} FROM root.shown.d LIMIT 3"
     code, out, _ = iotdb("sql", "--format", "csv", "--zone", "+01:00", "--page-rows", "2", "-e", query)
     assert code == 0
@@ -248,11 +248,11 @@ def test_import_takes_the_file_name_as_typed(
 )
 def test_statements_of_the_current_dialect_stay_whole(statement: str) -> None:
     lines = split_lines(f"{statement}\nSHOW VERSION")
-    assert list(statements(lines, Release.V1_0)) == [statement, "SHOW VERSION"]
-    assert list(statements([f"{line}\n" for line in lines], Release.V1_0)) == [statement, "SHOW VERSION"]
-    assert not is_open(statement, Release.V1_0)
+    assert list(statements(lines, V1_0)) == [statement, "SHOW VERSION"]
+    assert list(statements([f"{line}\n" for line in lines], V1_0)) == [statement, "SHOW VERSION"]
+    assert not is_open(statement, V1_0)
 
 
 @pytest.mark.parametrize(("typed", "word"), [("show datab", "databases"), ("CREATE C", "CQ"), ("... HAV", "HAVING")])
 def test_current_keywords_are_completed(typed: str, word: str) -> None:
-    assert word in [completion.text for completion in complete_word(typed, Release.V1_0)]
+    assert word in [completion.text for completion in complete_word(typed, V1_0)]

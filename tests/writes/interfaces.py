@@ -24,8 +24,8 @@ from typing import Any
 import paho.mqtt.client as paho
 
 from iotdb_cluster.columns import ClientType
+from iotdb_cluster.dialects import V0_12, V1_0, Dialect
 from iotdb_cluster.outcomes import Outcome, outcome_of_code
-from iotdb_cluster.releases import Release
 from iotdb_cluster.rpc.idl import client
 from iotdb_cluster.tools.cli_connection import Connection, Disconnected, Refused, Results
 from iotdb_cluster.tools.main import main
@@ -88,17 +88,17 @@ def password_of(user: str) -> str:
     return "root" if user == "root" else PASSWORD
 
 
-def connect(port: int, user: str = "root", release: Release | None = Release.V1_0) -> Connection:
+def connect(port: int, user: str = "root", dialect: Dialect | None = V1_0) -> Connection:
     """Log in; without a release, as 0.12 clients and Go 1.x clients do."""
     connection = Connection("127.0.0.1", port)
     try:
-        if release is None:
+        if dialect is None:
             response = connection.call("openSession", client().TSOpenSessionReq(2, "UTC", user, password_of(user)))
             connection.require(response.status)
             connection.session = response.sessionId
             connection.socket.settimeout(WAIT_S)
         else:
-            connection.open(user, password_of(user), "UTC", release)
+            connection.open(user, password_of(user), "UTC", dialect)
     except BaseException:
         connection.abandon()
         raise
@@ -180,8 +180,8 @@ def _as_read(point: Point) -> Any:
     return point.value.encode() if isinstance(point.value, str) else point.value
 
 
-def _reply(statuses: Sequence[tuple[int, str | None, bool | None]], release: Release) -> Reply:
-    outcome = max(outcome_of_code(code, release, message, retry) for code, message, retry in statuses)
+def _reply(statuses: Sequence[tuple[int, str | None, bool | None]], dialect: Dialect) -> Reply:
+    outcome = max(outcome_of_code(code, dialect, message, retry) for code, message, retry in statuses)
     return {Outcome.STORED: Reply.STORED, Outcome.REJECTED: Reply.REJECTED}.get(outcome, Reply.SEND_AGAIN)
 
 
@@ -210,11 +210,11 @@ class Interface:
 
 class _Thrift(Interface):
     modules = ("rpc/insert_calls.py",)
-    release: Release | None = Release.V1_0
+    dialect: Dialect | None = V1_0
 
     def __init__(self, target: Target, points: Sequence[Point], user: str = "root") -> None:
         super().__init__(target, points, user)
-        self.connection = connect(target.port, user, self.release)
+        self.connection = connect(target.port, user, self.dialect)
         weakref.finalize(self, self.connection.abandon)  # a node may be killed before the constructor returns
 
     def request(self) -> tuple[str, Any]:
@@ -227,9 +227,9 @@ class _Thrift(Interface):
             return Reply.SEND_AGAIN
         status = getattr(response, "status", response)
         parts = status.subStatus if status.code in (302, 506) else [status]
-        if self.release is not Release.V1_0 and status.code == 506:  # there 400 is the code of a malformed path
+        if self.dialect is not V1_0 and status.code == 506:  # there 400 is the code of a malformed path
             parts = [client().TSStatus(315) if "legal path" in (part.message or "") else part for part in parts]
-        return _reply([(part.code, part.message, part.needRetry) for part in parts], self.release or Release.V0_12)
+        return _reply([(part.code, part.message, part.needRetry) for part in parts], self.dialect or V0_12)
 
     def close(self) -> None:
         self.connection.close()
@@ -247,7 +247,7 @@ class Records(_Thrift):
 class RecordsWithoutVersion(Records):
     """Go 1.x clients, and with them Telegraf."""
 
-    release = None
+    dialect = None
 
 
 class Tablets(_Thrift):
@@ -269,7 +269,7 @@ class StringRecords(_Thrift):
 
 
 class OldStringRecords(StringRecords):
-    release = Release.V0_12
+    dialect = V0_12
     has_current_types = False
 
 
@@ -302,7 +302,7 @@ class Rest(Interface):
         except (OSError, http.client.HTTPException):
             return Reply.SEND_AGAIN
         message = response["message"].partition(" (and ")[0]
-        return _reply([(response["code"], message, None)], Release.V1_0)
+        return _reply([(response["code"], message, None)], V1_0)
 
 
 class Mqtt(Interface):

@@ -18,9 +18,9 @@ from iotdb_cluster.cluster.coordinator.writes import Writer
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry
 from iotdb_cluster.columns import ClientType, Rows, Shape, device_numbers
 from iotdb_cluster.data import INSERTS, cut, decode_header, decode_points, units_of
+from iotdb_cluster.dialects import V1_0
 from iotdb_cluster.errors import CallerError, Moved, StaleSchema, Status
 from iotdb_cluster.meta import FLEET_LEVEL
-from iotdb_cluster.releases import Release
 from iotdb_cluster.requests import RequestId
 from iotdb_cluster.rpc.checker import encode
 from iotdb_cluster.rpc.idl import client
@@ -241,7 +241,7 @@ class Pipeline:
         method, frame = frame_of(wire, items, tablets)
         insert = self.decoder.decode(wire, method, bytearray(frame), 0)
         batch = parse_blocks(insert.blocks, current=True)
-        failures = await self.writer.insert(batch, NOW, Deadline(self.world, 60_000), WriteOptions(Release.V1_0))
+        failures = await self.writer.insert(batch, NOW, Deadline(self.world, 60_000), WriteOptions(V1_0))
         parts = (
             request_error(failures, insert.blocks, insert.kind).parts if failures else [None] * len(insert.block_items)
         )

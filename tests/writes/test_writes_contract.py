@@ -9,7 +9,7 @@ from contextlib import closing
 
 import pytest
 
-from iotdb_cluster.releases import Release
+from iotdb_cluster.dialects import V0_12
 from tests.writes.interfaces import (
     INTERFACES,
     ROOT,
@@ -188,7 +188,7 @@ def test_a_grant_on_one_series_is_enough(interface: type[Interface], target: Tar
 @every_interface
 def test_a_0_12_insert_grant_includes_auto_creation(interface: type[Interface], target: Target) -> None:
     path, user = f"root.{unique('db')}", target.user()
-    with closing(connect(target.port, release=Release.V0_12)) as old:
+    with closing(connect(target.port, dialect=V0_12)) as old:
         old.execute(f"GRANT USER {user} PRIVILEGES 'INSERT_TIMESERIES' ON {path}")
     points = [Point(f"{path}.d", T0, 1.5)]
     assert send(interface, target, points, user) is Reply.STORED

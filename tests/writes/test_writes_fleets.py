@@ -6,7 +6,7 @@ from contextlib import closing
 
 import pytest
 
-from iotdb_cluster.releases import Release
+from iotdb_cluster.dialects import V0_12
 from iotdb_cluster.rpc.idl import client
 from tests.writes.interfaces import (
     Import,
@@ -59,7 +59,7 @@ def test_rows_neither_create_nor_fail_on_columns_that_they_lack(strings: bool, t
     devices = [f"{path}.d{number}" for number in range(12)]
     lists = [[name for name in names if name != names[number % 4]] for number in range(12)]
     rows = [[Point(device, T0, 2.5, name) for name in own] for device, own in zip(devices, lists, strict=True)]
-    with closing(connect(target.port, release=Release.V0_12)) as connection:
+    with closing(connect(target.port, dialect=V0_12)) as connection:
         common = connection.session, devices, lists
         for _ in range(2):  # the second call finds the devices in the cache
             if strings:

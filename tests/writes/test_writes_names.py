@@ -11,9 +11,9 @@ import pytest
 
 from iotdb_cluster.cluster.coordinator.client_handler import request_error
 from iotdb_cluster.cluster.coordinator.parts import Failure
+from iotdb_cluster.dialects import DIALECTS, V0_12, V0_13, V1_0, Dialect
 from iotdb_cluster.errors import READ_ONLY_MESSAGE, CallerError, CreationDenied, OutcomeUnknown, StaleSchema, Status
-from iotdb_cluster.outcomes import Outcome, most_severe, outcome_of, outcome_of_code
-from iotdb_cluster.releases import Release, code_of, is_passing
+from iotdb_cluster.outcomes import Outcome, is_transient, most_severe, outcome_of, outcome_of_code
 from iotdb_cluster.rpc import InsertKind
 from iotdb_cluster.rpc.idl import client
 from iotdb_cluster.sql.tree.request_names import Quoting, parse_measurements, parse_path
@@ -24,9 +24,9 @@ DOUBLE, INT64, GORILLA, SNAPPY = 4, 2, 8, 1
 NANOSECONDS = 1_700_000_000_000_000_000
 
 
-@pytest.fixture(params=[Release.V1_0, Release.V0_13, None], ids=["1.0", "0.13", "no version"])
+@pytest.fixture(params=[V1_0, V0_13, None], ids=["1.0", "0.13", "no version"])
 def session(request: pytest.FixtureRequest, target: Target) -> Iterator[Connection]:
-    with closing(connect(target.port, release=request.param)) as connection:
+    with closing(connect(target.port, dialect=request.param)) as connection:
         yield connection
 
 
@@ -98,7 +98,7 @@ def insert(session: Connection, device: str, name: str, kind: int, value: float,
 
 def test_only_failing_requests_change_for_a_client_without_version(target: Target) -> None:
     device = f"root.{unique('go')}.d"
-    with closing(connect(target.port, release=None)) as go, closing(connect(target.port, "root", Release.V0_12)) as old:
+    with closing(connect(target.port, dialect=None)) as go, closing(connect(target.port, "root", V0_12)) as old:
         assert insert(go, device, "v", DOUBLE, 1.5) == 200
         assert [insert(go, device, "v", INT64, time, time) for time in (2, 3)] == [200, 200]
         assert insert(old, device, "v", INT64, 4, 4) == 313
@@ -117,7 +117,7 @@ def test_only_failing_requests_change_for_a_client_without_version(target: Targe
 def test_a_spelling_names_one_series_in_all_calls_of_a_client_without_version(target: Target) -> None:
     device = f"root.{unique('go')}.d"
     path = f"{device}.`a.b`"
-    with closing(connect(target.port, release=None)) as go:
+    with closing(connect(target.port, dialect=None)) as go:
         go.require(
             go.call("createTimeseries", client().TSCreateTimeseriesReq(go.session, path, DOUBLE, GORILLA, SNAPPY))
         )
@@ -145,10 +145,10 @@ def test_the_default_dialect_applies_to_clients_without_version(target: Target) 
     file.write_text("default_client_dialect=1.0\n")
     try:
         target.run("LOAD CONFIGURATION")
-        with closing(connect(target.port, release=None)) as go:
+        with closing(connect(target.port, dialect=None)) as go:
             assert insert(go, device, "`p99.9`", DOUBLE, 2.5) == 200
             assert insert(go, device, "v", DOUBLE, 1.5, NANOSECONDS) == 701
-        with closing(connect(target.port, release=Release.V0_12)) as old:
+        with closing(connect(target.port, dialect=V0_12)) as old:
             assert insert(old, device, "`p99.9`", INT64, 1, NANOSECONDS) == 200
     finally:
         file.unlink()
@@ -161,14 +161,14 @@ def test_the_default_dialect_applies_to_clients_without_version(target: Target) 
 FINAL = {299, 300, 303, 304, 305, 313, 315, 318, 319, 401, 411, 602}
 
 
-@pytest.mark.parametrize("release", list(Release))
-def test_only_listed_errors_are_final(release: Release) -> None:
+@pytest.mark.parametrize("dialect", DIALECTS)
+def test_only_listed_errors_are_final(dialect: Dialect) -> None:
     for code in set(Status) - {Status.SUCCESS, Status.EXECUTE_STATEMENT_ERROR, Status.UNDEFINED_TEMPLATE}:
         error = CallerError(code, "any")
         assert outcome_of(error).is_final is (code in FINAL), code
-        received = outcome_of_code(code_of(error, release), release, error.message, is_passing(error))
+        received = outcome_of_code(dialect.status.code(error), dialect, error.message, is_transient(error))
         assert received.is_final is (code in FINAL), code
-    assert outcome_of_code(9_999, release) is Outcome.UNKNOWN
+    assert outcome_of_code(9_999, dialect) is Outcome.UNKNOWN
 
 
 def test_errors_that_share_a_code_with_a_rejection_are_not_final() -> None:

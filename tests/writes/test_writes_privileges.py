@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.releases import Release
+from iotdb_cluster.dialects import V0_12, V1_0, Dialect
 from iotdb_cluster.rpc.idl import client
 from iotdb_cluster.tools.cli_connection import Connection, Refused
 from tests.writes.interfaces import ROOT, Target, connect, rows_of, unique, until
@@ -26,7 +26,7 @@ DENIED = (602, 803)
 def login(target: Target) -> Iterator[Any]:
     """Logs in a new user with these grants."""
     with ExitStack() as stack:
-        yield lambda release, *grants: stack.enter_context(closing(connect(target.port, target.user(*grants), release)))
+        yield lambda dialect, *grants: stack.enter_context(closing(connect(target.port, target.user(*grants), dialect)))
 
 
 def code_of(connection: Connection, statement: str) -> int:
@@ -52,40 +52,40 @@ def count(target: Target, path: str) -> int:
 @pytest.mark.parametrize("statement", ["DELETE TIMESERIES {}", "DELETE FROM {}", "SET TTL TO {} 1"])
 def test_a_grant_on_a_path_does_not_cover_what_is_below_it(target: Target, login: Any, statement: str) -> None:
     path = filled(target)
-    assert code_of(login(Release.V0_12, f"WRITE ON {path}"), statement.format(path)) in DENIED
+    assert code_of(login(V0_12, f"WRITE ON {path}"), statement.format(path)) in DENIED
     assert count(target, path) == 4
 
 
 def test_a_ttl_needs_the_series_that_it_expires(target: Target, login: Any) -> None:
     path = filled(target)
-    user = login(Release.V1_0, f"WRITE ON {path}, {path}.open")
+    user = login(V1_0, f"WRITE ON {path}, {path}.open")
     assert [code_of(user, f"SET TTL TO {where} 1") for where in (path, f"{path}.open")] == [803, 803]
     assert count(target, path) == 4
-    assert code_of(login(Release.V1_0, f"WRITE ON {path}, {path}.**"), f"SET TTL TO {path} 1") == 200
+    assert code_of(login(V1_0, f"WRITE ON {path}, {path}.**"), f"SET TTL TO {path} 1") == 200
 
 
 def test_the_0_12_dialect_can_delete_what_the_grant_covers(target: Target, login: Any) -> None:
     path = filled(target)
-    assert code_of(login(Release.V0_12, f"WRITE ON {path}.open.v"), f"DELETE FROM {path}.open.v") == 200
+    assert code_of(login(V0_12, f"WRITE ON {path}.open.v"), f"DELETE FROM {path}.open.v") == 200
     assert count(target, path) == 3
-    assert code_of(login(Release.V0_12, f"WRITE ON {path}.secret.**"), f"DELETE TIMESERIES {path}.secret") == 200
+    assert code_of(login(V0_12, f"WRITE ON {path}.secret.**"), f"DELETE TIMESERIES {path}.secret") == 200
     assert count(target, path) == 1
 
 
 def test_a_wildcard_grant_of_0_12_does_not_cover_other_levels(target: Target) -> None:
     path, user = filled(target), target.user()
-    with closing(connect(target.port, release=Release.V0_12)) as old:
+    with closing(connect(target.port, dialect=V0_12)) as old:
         old.execute(f"GRANT USER {user} PRIVILEGES 'DELETE_TIMESERIES' ON root.*.v")
     with closing(connect(target.port, user)) as session:
         assert code_of(session, "DELETE FROM root.**.v") == 803
     assert count(target, path) == 4
 
 
-@pytest.mark.parametrize("release", [Release.V0_12, Release.V1_0])
+@pytest.mark.parametrize("dialect", [V0_12, V1_0])
 def test_creating_a_series_does_not_create_a_database_without_the_privilege(
-    target: Target, login: Any, release: Release
+    target: Target, login: Any, dialect: Dialect
 ) -> None:
-    path, user = f"root.{unique('new')}", login(release, "WRITE_SCHEMA ON root.**")
+    path, user = f"root.{unique('new')}", login(dialect, "WRITE_SCHEMA ON root.**")
     assert code_of(user, f"CREATE TIMESERIES {path}.d.v WITH DATATYPE=DOUBLE") in DENIED
     assert (
         user.call("createTimeseries", client().TSCreateTimeseriesReq(user.session, f"{path}.d.v", 4, 8, 1)).code
@@ -94,9 +94,9 @@ def test_creating_a_series_does_not_create_a_database_without_the_privilege(
     assert rows_of(target.admin, f"SHOW DATABASES {path}") == []
 
 
-@pytest.mark.parametrize("release", [Release.V0_12, Release.V1_0])
-def test_only_root_sets_the_password_of_root(target: Target, login: Any, release: Release) -> None:
-    helpdesk = login(release, "MANAGE_USER ON root.**")
+@pytest.mark.parametrize("dialect", [V0_12, V1_0])
+def test_only_root_sets_the_password_of_root(target: Target, login: Any, dialect: Dialect) -> None:
+    helpdesk = login(dialect, "MANAGE_USER ON root.**")
     assert code_of(helpdesk, "ALTER USER root SET PASSWORD 'other-1'") in DENIED
     assert code_of(helpdesk, f"ALTER USER {target.user()} SET PASSWORD 'other-1'") == 200
     connect(target.port).close()
@@ -105,8 +105,8 @@ def test_only_root_sets_the_password_of_root(target: Target, login: Any, release
 
 @pytest.mark.parametrize("statement", ["FLUSH", "CLEAR CACHE", "SHOW QUERIES", "SHOW CLUSTER", "SHOW DATA REGIONS"])
 def test_maintain_allows_operating_the_cluster(login: Any, statement: str) -> None:
-    assert code_of(login(Release.V1_0, "WRITE ON root.**"), statement) == 803
-    assert code_of(login(Release.V1_0, "MAINTAIN ON root.**"), statement) == 200
+    assert code_of(login(V1_0, "WRITE ON root.**"), statement) == 803
+    assert code_of(login(V1_0, "MAINTAIN ON root.**"), statement) == 200
 
 
 def test_templates_are_listed_only_with_extend_template(target: Target, login: Any) -> None:
@@ -114,7 +114,7 @@ def test_templates_are_listed_only_with_extend_template(target: Target, login: A
     target.run(f"CREATE DEVICE TEMPLATE {name} (v DOUBLE)")
     statements = ["SHOW DEVICE TEMPLATES", f"SHOW PATHS SET DEVICE TEMPLATE {name}"]
     statements += [f"SHOW NODES IN DEVICE TEMPLATE {name}", f"ALTER DEVICE TEMPLATE {name} ADD (w DOUBLE)"]
-    writer, extender = login(Release.V1_0, "WRITE ON root.**"), login(Release.V1_0, "EXTEND_TEMPLATE ON root.**")
+    writer, extender = login(V1_0, "WRITE ON root.**"), login(V1_0, "EXTEND_TEMPLATE ON root.**")
     assert [code_of(writer, statement) for statement in statements] == [803] * 4
     assert [code_of(extender, statement) for statement in statements] == [200] * 4
     assert code_of(writer, "SHOW DATANODES") == 200  # Java clients find the other nodes with it
@@ -126,14 +126,14 @@ def test_running_queries_of_others_are_hidden_from_0_12_clients(target: Target, 
     with closing(connect(target.port)) as reader:
         reader.fetch_rows = 1
         reader.execute(f"SELECT v FROM {device} WHERE v != 4711")
-        assert "4711" in str(rows_of(login(Release.V0_12, "MAINTAIN ON root.**"), "SHOW QUERY PROCESSLIST"))
-        assert rows_of(login(Release.V0_12), "SHOW QUERY PROCESSLIST") == []
+        assert "4711" in str(rows_of(login(V0_12, "MAINTAIN ON root.**"), "SHOW QUERY PROCESSLIST"))
+        assert rows_of(login(V0_12), "SHOW QUERY PROCESSLIST") == []
 
 
 def test_0_12_listings_leave_out_what_the_user_may_not_read(target: Target, login: Any) -> None:
     path, hidden = filled(target), filled(target)
     target.run(f"ALTER TIMESERIES {path}.secret.v ADD TAGS recipe=x")
-    user = login(Release.V0_12, f"READ_SCHEMA ON {path}.open.**")
+    user = login(V0_12, f"READ_SCHEMA ON {path}.open.**")
 
     def first_column(statement: str) -> list[Any]:
         return [row[0].decode() if isinstance(row[0], bytes) else row[0] for row in rows_of(user, statement)]
@@ -159,7 +159,7 @@ def test_0_12_listings_leave_out_what_the_user_may_not_read(target: Target, logi
 def test_create_cq_does_not_name_hidden_series(target: Target, login: Any) -> None:
     path, name = filled(target), unique("cq")
     target.run(f"CREATE TIMESERIES {path}.secret.recipe TEXT")
-    planner = login(Release.V1_0, "USE_CQ ON root.**", f"READ ON {path}.open.**")
+    planner = login(V1_0, "USE_CQ ON root.**", f"READ ON {path}.open.**")
     select = f"SELECT recipe, v INTO {path}.open(v, w) FROM {path}.*"
     with pytest.raises(Refused, match="number of source columns") as refusal:
         planner.execute(f"CREATE CQ {name} RESAMPLE EVERY 1h BEGIN {select} END")
@@ -210,7 +210,7 @@ def test_rest_accepts_credentials_without_a_scheme(target: Target) -> None:
 def test_text_from_clients_cannot_forge_or_flood_log_records(target: Target) -> None:
     with pytest.raises(Refused):
         connect(target.port, "a" * 5_000_000)
-    with closing(connect(target.port, release=Release.V0_12)) as old:
+    with closing(connect(target.port, dialect=V0_12)) as old:
         old.execute("TRACING ON")
         rows_of(old, "SELECT v\nFROM root.forged")
         old.execute("TRACING OFF")

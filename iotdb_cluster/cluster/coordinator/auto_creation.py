@@ -26,18 +26,16 @@ from iotdb_cluster.cluster.coordinator.set_requests import Creation
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.columns import ClientType, Shape
+from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.templates import Template
-from iotdb_cluster.releases import Release
 from iotdb_cluster.requests import RequestId
 from iotdb_cluster.schema import (
     Facts,
     check_measurement,
     check_series_path,
     declared,
-    default_compressor,
-    default_encoding,
     facts_of,
     is_plain_device,
     is_plain_measurement,
@@ -191,7 +189,7 @@ class AutoCreation:
                 if illegal and not denied:
                     errors[alike[0]] = illegal
                 aligned = known.aligned.get(first, False) if options.is_lenient else options.aligned
-                facts = {name: _default_facts(kind, options.release, aligned) for name, kind in new.items()}
+                facts = {name: _default_facts(kind, options.dialect, aligned) for name, kind in new.items()}
                 if facts and len(denied) < len(alike):
                     creations.append((facts, [device for device in alike if device not in denied]))
         known = replace(known, errors=errors, refused=refused)
@@ -216,7 +214,7 @@ class AutoCreation:
         refusals: Refusals = {}
         if self._node.settings.auto_create_schema:
             refusals = self._denied(options.user, "CREATE_TIMESERIES", group, members, list(new))
-        if new and options.release >= Release.V1_0 and not options.is_lenient:
+        if new and options.dialect.strict_writes and not options.is_lenient:
             for device in filter(known.series_paths.__contains__, members):
                 text = f"Path [{device}] already exist"
                 refusals[device] = CallerError(Status.PATH_ALREADY_EXIST, text, later=WRITE_FAILED)
@@ -294,7 +292,7 @@ class AutoCreation:
                 earlier = added.get(template.name, {})
                 added[template.name] = {**earlier, **new, **earlier}  # the first value decides
         for name, columns in added.items():
-            await self._extend_template(name, columns, options.release, deadline)
+            await self._extend_template(name, columns, options.dialect, deadline)
         if added:
             templates = self._templates(devices)
         creations: list[Creation] = []
@@ -315,7 +313,7 @@ class AutoCreation:
         self, device: str, columns: Columns, names: Iterable[str], known: Known, options: WriteOptions
     ) -> dict[str, ClientType]:
         """Return the measurements that the write adds to the device's template. Clients before 1.0 add none."""
-        if options.release < Release.V1_0 or not self._node.settings.auto_create_schema:
+        if not options.dialect.extends_templates or not self._node.settings.auto_create_schema:
             return {}
         existing = set(names)
         missing = {name: kind for name, kind in _missing(device, columns, known).items() if name not in existing}
@@ -323,11 +321,11 @@ class AutoCreation:
         return {name: kind for name, kind in missing.items() if name not in illegal}
 
     async def _extend_template(
-        self, template: str, added: Mapping[str, ClientType], release: Release, deadline: Deadline
+        self, template: str, added: Mapping[str, ClientType], dialect: Dialect, deadline: Deadline
     ) -> None:
-        meta, compressor = self._node.meta, default_compressor(release).name
+        meta, compressor = self._node.meta, dialect.default_compressor.name
         for name, kind in added.items():
-            column = name, kind.name, default_encoding(kind, release).name, compressor
+            column = name, kind.name, dialect.default_encoding(kind).name, compressor
             try:
                 await meta.propose_at(2, partial(_extension, template, column), deadline)
             except CallerError:
@@ -436,8 +434,8 @@ def _illegal(device: str, names: Iterable[str]) -> dict[str, CallerError]:
 
 
 @cache
-def _default_facts(kind: ClientType, release: Release, aligned: bool) -> Facts:
-    return facts_of(declared("", kind, default_encoding(kind, release), default_compressor(release), aligned=aligned))
+def _default_facts(kind: ClientType, dialect: Dialect, aligned: bool) -> Facts:
+    return facts_of(declared("", kind, dialect.default_encoding(kind), dialect.default_compressor, aligned=aligned))
 
 
 def _extension(template: str, column: tuple[str, str, str, str], request: RequestId) -> bytes:

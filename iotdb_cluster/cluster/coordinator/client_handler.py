@@ -20,10 +20,10 @@ from iotdb_cluster.cluster.coordinator.writes import Writer
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.columns import Block
+from iotdb_cluster.dialects import DIALECTS_BY_NAME
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.outcomes import outcome_of
 from iotdb_cluster.places import place_text
-from iotdb_cluster.releases import Release
 from iotdb_cluster.rpc.handler import (
     Done,
     InsertKind,
@@ -91,7 +91,7 @@ class ClientCalls:
         return ServerProperties(
             settings.timestamp_precision,
             read_only=self._privileges.read_only,
-            default_release=Release.of_dialect(settings.default_dialect),
+            default_dialect=DIALECTS_BY_NAME[settings.default_dialect],
         )
 
     def query_timeout_ms(self) -> int:
@@ -136,7 +136,7 @@ class ClientCalls:
         query_id: int,
     ) -> ResultSet:
         """SELECT of full paths with start <= time < end_exclusive."""
-        items = _items([parse_series_path(path, session.release) for path in paths])
+        items = _items([parse_series_path(path, session.dialect) for path in paths])
         text = f"raw query of {len(paths)} paths from {start} to {end_exclusive}"
         call = StatementCall(session, text, zone_info(session.zone), fetch_rows, timeout_ms, query_id)
         low = Comparison(TIME, CompareOp.GE, Literal(LiteralKind.INT, str(start)))
@@ -148,7 +148,7 @@ class ClientCalls:
     async def insert(
         self, session: Session, blocks: Sequence[Block], kind: InsertKind, *, aligned: bool = False
     ) -> Redirect | None:
-        batch = parse_blocks(blocks, current=session.release >= Release.V1_0)
+        batch = parse_blocks(blocks, current=session.dialect.backquoted_names)
         failures = await self._writes.write_blocks(session, batch, aligned, self._deadline())
         if failures:
             raise request_error(failures, blocks, kind)
@@ -182,7 +182,7 @@ class ClientCalls:
 
     async def create_timeseries(self, session: Session, specs: Sequence[SeriesRequest], multi: bool) -> None:
         deadline = self._deadline()
-        specs = [parse_request(spec, session.release) for spec in specs]
+        specs = [parse_request(spec, session.dialect) for spec in specs]
         operation = "CREATE_MULTI_TIMESERIES" if multi else "CREATE_TIMESERIES"
         paths = [spec.path for spec in specs]
         await self._privileges.require(session, operation, *paths, deadline=deadline)
@@ -191,10 +191,10 @@ class ClientCalls:
         wanted: list[SeriesSpec | CallerError] = []
         for spec in specs:
             try:
-                wanted.append(series_spec(spec, session.release))
+                wanted.append(series_spec(spec, session.dialect))
             except CallerError as error:
                 wanted.append(error)
-        if session.release is not Release.V0_12:
+        if session.dialect.aligned_series:
             if not multi:
                 await self._create_together(specs, wanted, deadline)
                 return
@@ -221,7 +221,7 @@ class ClientCalls:
         await self._changes.create_together(names, declared, deadline)
 
     async def delete_timeseries(self, session: Session, paths: Sequence[str]) -> None:
-        parsed = tuple(parse_series_path(path, session.release) for path in paths)
+        parsed = tuple(parse_series_path(path, session.dialect) for path in paths)
         await self._statements.update(session, DeleteTimeseries(parsed))
 
     async def set_storage_group(self, session: Session, path: str) -> None:
@@ -233,7 +233,7 @@ class ClientCalls:
     async def delete_data(self, session: Session, paths: Sequence[str], start: int, end: int) -> None:
         # Before 1.0, `a.b` has two readings. A path that matches nothing is not an error here, so delete both.
         readings = [
-            reading for path in paths for reading in (parse_path(path), parse_series_path(path, session.release))
+            reading for path in paths for reading in (parse_path(path), parse_series_path(path, session.dialect))
         ]
         await self._statements.update(session, Delete(tuple(dict.fromkeys(readings)), start, end))
 

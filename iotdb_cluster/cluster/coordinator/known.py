@@ -7,9 +7,9 @@ from dataclasses import dataclass, field
 from typing import NamedTuple, TypeVar
 
 from iotdb_cluster.columns import ClientType, Shape
+from iotdb_cluster.dialects import CURRENT_DIALECT, DEFAULT_DIALECT, Dialect
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.query.requests import SeriesInfo
-from iotdb_cluster.releases import Release
 from iotdb_cluster.schema import takes
 
 T = TypeVar("T")
@@ -28,16 +28,16 @@ class StorageGroupRef(NamedTuple):
 class WriteOptions(NamedTuple):
     """How a write is interpreted. The default is for the cluster's own writes, such as a restore."""
 
-    release: Release = Release.V0_12
+    dialect: Dialect = DEFAULT_DIALECT
     aligned: bool = False  # the client says that the device's series are aligned
     user: str | None = None  # who must be allowed to create missing series; None: no check
-    widens: bool = False  # accept a narrower numeric type as for 1.0+ clients, whatever the release
+    widens: bool = False  # accept a narrower numeric type as for 1.0+ clients, whatever the dialect
     lenient: bool = False
 
     @property
     def is_lenient(self) -> bool:
         """Whether the checks that came after 0.12 are skipped: alignment, series below series, huge timestamps."""
-        return self.lenient or self.release is Release.V0_12
+        return self.lenient or not self.dialect.aligned_series
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +55,7 @@ class Resolved:
 
     def holds_for(self, options: WriteOptions) -> bool:
         """Whether a write may use this cached result, which another client may have produced."""
-        if options.release >= Release.V1_0:
+        if options.dialect.extended_types:
             return True
         if self.casts is not None and not (options.widens and ClientType.BLOB not in self.casts):
             return False
@@ -112,7 +112,7 @@ class Known:
         """Check a write's columns against the schema: missing series and other types are left out."""
         if device in self.refused:
             return Resolved(group, self.epoch, (), self.refused[device])
-        release, errors = options.release, self.errors.get(device, {})
+        dialect, errors = options.dialect, self.errors.get(device, {})
         kept, failed, missing = [], [], []
         casts: dict[int, ClientType] = {}
         reason: CallerError | None = None
@@ -121,7 +121,7 @@ class Known:
             if existing is None:
                 missing.append(f"{device}.{name}")
                 reason = reason or errors.get(name)
-            elif takes(existing, kind, release) or (options.widens and takes(existing, kind, Release.V1_0)):
+            elif takes(existing, kind, dialect) or (options.widens and takes(existing, kind, CURRENT_DIALECT)):
                 kept.append(at)
                 casts[at] = existing
             else:
@@ -134,7 +134,7 @@ class Known:
             names, kept = tuple(columns), list(columns.values())
         written = [shape.client_types[at] for at in kept]
         # Clients before 1.0 write the stored representation of DATE, BLOB and the like: that needs no cast.
-        raw = [release < Release.V1_0 and casts[at].kept is shape.types[at] for at in kept]
+        raw = [not dialect.extended_types and casts[at].kept is shape.types[at] for at in kept]
         targets = [kind if is_raw else casts[at] for at, kind, is_raw in zip(kept, written, raw, strict=True)]
         cast = None if targets == written else tuple(targets)
         if not failed and not missing:
@@ -142,15 +142,15 @@ class Known:
             of_old_clients = targets != [casts[at] for at in kept]
             return Resolved(group, self.epoch, chosen, None, names, cast, self.aligned.get(device), of_old_clients)
         if failed:
-            error = _other_type(device, failed, release)
+            error = _other_type(device, failed, dialect)
         else:
             error = reason or CallerError(Status.TIMESERIES_NOT_EXIST, f"Path [{' '.join(missing)}] does not exist")
         return Resolved(group, self.epoch, tuple(kept), error, names, cast)
 
 
-def _other_type(device: str, failed: list[tuple[str, ClientType, ClientType]], release: Release) -> CallerError:
+def _other_type(device: str, failed: list[tuple[str, ClientType, ClientType]], dialect: Dialect) -> CallerError:
     names = ", ".join(name for name, _, _ in failed)
-    if release >= Release.V1_0:
+    if dialect.extended_types:
         causes = ", ".join(
             f"data type of {device}.{name} is not consistent, "
             f"registered type {existing.name}, inserting type {kind.name}"
@@ -173,7 +173,7 @@ def misaligned(device: str, aligned: bool | None, options: WriteOptions, complet
     if aligned is None or aligned is options.aligned or options.is_lenient:
         return None
     word = "" if aligned else "not "
-    if options.release is Release.V0_13:
+    if options.dialect.exact_alignment:
         wanted = str(aligned).lower()
         text = f"Timeseries under path [{device}] is {word}aligned , please set InsertPlan.isAligned() = {wanted}"
         return CallerError(Status.METADATA_ERROR, text)

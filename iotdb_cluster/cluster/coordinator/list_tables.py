@@ -10,8 +10,8 @@ import numpy as np
 from iotdb_cluster.auth import AuthState, later_code, no_later_permission
 from iotdb_cluster.cluster.coordinator.ready_result import ReadyResult
 from iotdb_cluster.columns import Column, DataType, RowBatch
+from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.releases import Release
 from iotdb_cluster.rpc.handler import ResultHeader
 from iotdb_cluster.sql.statements import (
     ListRolePrivileges,
@@ -38,7 +38,7 @@ class TableResult(ReadyResult):
         super().__init__(header, RowBatch(np.zeros(len(rows), np.int64), columns))
 
 
-def list_result(auth: AuthState, user: str, statement: Statement, release: Release = Release.V0_12) -> TableResult:
+def list_result(auth: AuthState, user: str, statement: Statement, dialect: Dialect) -> TableResult:
     """The table; empty if the user may not see it. 411 for a user or role that does not exist."""
     operation = statement.operation
     users = auth.permits(user, "LIST_USER")
@@ -55,17 +55,17 @@ def list_result(auth: AuthState, user: str, statement: Statement, release: Relea
     if isinstance(statement, ListUserPrivileges):
         allowed = users or statement.user == user
         rows = auth.user_privileges(statement.user, statement.path) if allowed else []
-        return TableResult(["role", "privilege"], [[role, _shown(text, release)] for role, text in rows], operation)
+        return TableResult(["role", "privilege"], [[role, _shown(text, dialect)] for role, text in rows], operation)
     if isinstance(statement, ListRolePrivileges):
         rows_of_role = auth.role_privileges(statement.role, statement.path) if roles else []
-        return TableResult(["privilege"], [[_shown(text, release)] for text in rows_of_role], operation)
+        return TableResult(["privilege"], [[_shown(text, dialect)] for text in rows_of_role], operation)
     raise CallerError(Status.UNSUPPORTED_OPERATION, f"{operation} is not supported by this server")
 
 
-def _shown(text: str, release: Release) -> str:
+def _shown(text: str, dialect: Dialect) -> str:
     """A line of privileges: from 0.13 on its path is a pattern."""
     path, _, names = text.partition(" : ")
-    return text if release < Release.V0_13 or path.endswith(".**") else f"{path}.** : {names}"
+    return text if not dialect.exact_patterns or path.endswith(".**") else f"{path}.** : {names}"
 
 
 _PRIVILEGES = ("Role", "Path", "Privileges", "GrantOption")

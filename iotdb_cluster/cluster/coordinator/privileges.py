@@ -11,7 +11,6 @@ from iotdb_cluster.auth import OPEN_OPERATIONS, named_privileges, no_later_permi
 from iotdb_cluster.cluster.replicas import MetaAccess
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.errors import READ_ONLY_MESSAGE, CallerError, CreationDenied, Status
-from iotdb_cluster.releases import Release
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.schema import join_path, split_path
 from iotdb_cluster.sql.statements import (
@@ -120,8 +119,8 @@ class Privileges:
             return
         for path in paths or ("root",):
             if not auth.permits(session.user, operation, path):
-                later = session.release >= Release.V1_0
-                raise no_later_permission(operation, path) if later else no_permission(operation)
+                grouped = session.dialect.grouped_privileges
+                raise no_later_permission(operation, path) if grouped else no_permission(operation)
 
     def require_insert(self, session: Session, device: str, measurements: Iterable[str]) -> None:
         """As `require_here`, for writing these series."""

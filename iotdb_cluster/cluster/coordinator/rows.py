@@ -20,7 +20,6 @@ from iotdb_cluster.columns import ClientType, Column, DataType, Int64Array, Tabl
 from iotdb_cluster.errors import CallerError, CreationDenied
 from iotdb_cluster.limits import TABLET_COLUMNS_MAX
 from iotdb_cluster.outcomes import Outcome, most_severe, outcome_of
-from iotdb_cluster.releases import Release
 from iotdb_cluster.rpc.batches import SMALL_TABLET_ROWS_MAX
 from iotdb_cluster.rpc.layouts import Grouping, Layout, Layouts, devices_of
 from iotdb_cluster.rpc.values import NULL
@@ -165,7 +164,7 @@ class RowsWriter:
 
         The earliest value of the first insert that has one decides the type.
         """
-        infer, rules = _literals(options).infer, rules_for(options.release, self._node.settings.inference)
+        infer, rules = _literals(options).infer, rules_for(options.dialect, self._node.settings.inference)
         devices: dict[str, dict[str, ClientType | None]] = {}
         untypable: dict[str, dict[str, CallerError]] = {}
         for insert in inserts:
@@ -243,7 +242,7 @@ def _rounds(inserts: Sequence[UntypedRows], indexes: Sequence[int]) -> list[tupl
 
 
 def _literals(options: WriteOptions) -> Literals:
-    if options.release is Release.V0_12:
+    if not options.dialect.typed_literals:
         return LEGACY_LITERALS
     return LENIENT_LITERALS if options.is_lenient else CURRENT_LITERALS
 

@@ -9,10 +9,10 @@ from functools import cache
 from typing import Any, TypeVar
 
 from iotdb_cluster.columns import ClientType, Compressor, Encoding
+from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
 from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.releases import Release
 from iotdb_cluster.rpc.handler import SeriesRequest
-from iotdb_cluster.schema import SeriesSpec, check_spec, check_tags, declared, default_encoding
+from iotdb_cluster.schema import SeriesSpec, check_spec, check_tags, declared
 from iotdb_cluster.sql.statements import CreateTimeseries
 from iotdb_cluster.sql.tree.request_names import (
     Quoting,
@@ -23,34 +23,28 @@ from iotdb_cluster.sql.tree.request_names import (
 )
 
 Code = TypeVar("Code", bound=IntEnum)
-# The newest codes that release 0.12 has.
-_NEWEST_OF_0_12: dict[type[IntEnum], int] = {
-    ClientType: ClientType.TEXT,
-    Encoding: Encoding.GORILLA,
-    Compressor: Compressor.LZ4,
-}
 
 
-def parse_request(request: SeriesRequest, release: Release) -> SeriesRequest:
+def parse_request(request: SeriesRequest, dialect: Dialect) -> SeriesRequest:
     """Return the request with its full path and its alias in internal form."""
-    quoting = Quoting.OPTIONAL if release >= Release.V1_0 else quoting_before_1_0(request.path)
+    quoting = Quoting.OPTIONAL if dialect.backquoted_names else quoting_before_1_0(request.path)
     path, alias = request.path, request.alias
     with suppress(CallerError):  # the check of the series' path reports it, for this series only
-        path = parse_series_path(path, release) if request.measurement is None else parse_path(path)
+        path = parse_series_path(path, dialect) if request.measurement is None else parse_path(path)
     if request.measurement is not None:
         path = ".".join((path, *parse_measurements([request.measurement], quoting)))
-    if alias and alias.startswith("`") and release >= Release.V1_0:
+    if alias and alias.startswith("`") and dialect.backquoted_names:
         (alias,) = parse_measurements([alias], quoting)
     return replace(request, path=path, alias=alias, measurement=None)
 
 
-def series_spec(request: SeriesRequest, release: Release) -> SeriesSpec:
+def series_spec(request: SeriesRequest, dialect: Dialect) -> SeriesSpec:
     """From a typed call; 400 for a code that the release lacks, 303 if the type does not support the encoding."""
     spec = declared(
         request.path,
-        _known(ClientType, "data type", request.type, request.path, release),
-        _known(Encoding, "encoding", request.encoding, request.path, release),
-        _known(Compressor, "compressor", request.compressor, request.path, release),
+        _known(ClientType, "data type", request.type, request.path, dialect),
+        _known(Encoding, "encoding", request.encoding, request.path, dialect),
+        _known(Compressor, "compressor", request.compressor, request.path, dialect),
         request.alias or None,
         request.tags,
         request.attributes,
@@ -62,13 +56,12 @@ def series_spec(request: SeriesRequest, release: Release) -> SeriesSpec:
 
 
 @cache
-def _codes(codes: type[IntEnum], release: Release) -> dict[int, Any]:
-    newest = _NEWEST_OF_0_12[codes] if release is Release.V0_12 else max(codes)
-    return {code.value: code for code in codes if code <= newest}
+def _codes(codes: type[IntEnum], dialect: Dialect) -> dict[int, Any]:
+    return {code.value: code for code in codes if code <= dialect.highest_codes[codes]}
 
 
-def _known(codes: type[Code], what: str, number: int, path: str, release: Release) -> Code:
-    found: dict[int, Code] = _codes(codes, release)
+def _known(codes: type[Code], what: str, number: int, path: str, dialect: Dialect) -> Code:
+    found: dict[int, Code] = _codes(codes, dialect)
     if number in found:
         return found[number]
     known = ", ".join(f"{code.value} {code.name}" for code in found.values())
@@ -83,7 +76,7 @@ def statement_spec(statement: CreateTimeseries) -> SeriesSpec:
     spec = declared(
         statement.path,
         ClientType(statement.data_type),
-        default_encoding(statement.data_type) if encoding is None else encoding,
+        DEFAULT_DIALECT.default_encoding(statement.data_type) if encoding is None else encoding,
         Compressor.SNAPPY if statement.compressor is None else statement.compressor,
         statement.alias,
         dict(statement.tags),

@@ -13,9 +13,9 @@ from iotdb_cluster.cluster.coordinator.list_tables import TableResult
 from iotdb_cluster.cluster.coordinator.schema_changes import TEMPLATE_SET, SchemaChanges
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.meta import commands
-from iotdb_cluster.releases import Release
 from iotdb_cluster.schema import EVERYTHING, Choice, Glob, split_path, template_facts, template_series
 from iotdb_cluster.sql import tree
 from iotdb_cluster.sql.statements import CreateTimeseries, Statement
@@ -157,21 +157,21 @@ class Templates:
 
     # --- tables -------------------------------------------------------------------------------------------------------
 
-    async def show(self, statement: tree.ShowTemplates, release: Release, deadline: Deadline) -> TableResult:
+    async def show(self, statement: tree.ShowTemplates, dialect: Dialect, deadline: Deadline) -> TableResult:
         await self._node.meta.barrier(deadline)
-        known, later = self._node.meta.state.templates, release >= Release.V1_0
+        known, titled = self._node.meta.state.templates, dialect.title_case_columns
         if not statement.name:
-            return TableResult(_NAMES[later], [(name,) for name in known.names()], "SHOW")
+            return TableResult(_NAMES[titled], [(name,) for name in known.names()], "SHOW")
         if statement.what == "nodes":
             columns = [(tree.shown_path(name), *rest) for name, *rest in known.get(statement.name).columns]
-            return TableResult(_NODES[later], columns, "SHOW")
+            return TableResult(_NODES[titled], columns, "SHOW")
         if statement.what == "set":
             known.get(statement.name)
             paths = [path for path, name in sorted(known.paths.items()) if name == statement.name]
         else:
             exists = statement.name in known.names()
             paths = await self._using(statement.name, "root.**", deadline) if exists else []
-        return TableResult(_PATHS[later], [(tree.shown_path(path),) for path in paths], "SHOW")
+        return TableResult(_PATHS[titled], [(tree.shown_path(path),) for path in paths], "SHOW")
 
 
 def _code(code: Any) -> str:

@@ -26,12 +26,12 @@ from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.columns import Block, device_numbers, pick
 from iotdb_cluster.data import span_of
 from iotdb_cluster.data.cutting import shape_with
+from iotdb_cluster.dialects import CURRENT_DIALECT, DEFAULT_DIALECT
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import INSERTED_TIME_MS_MAX, INT64_MAX, INT64_MIN
 from iotdb_cluster.outcomes import Outcome, most_severe, outcome_of
 from iotdb_cluster.precision import PER_MS
 from iotdb_cluster.query.requests import Write
-from iotdb_cluster.releases import Release
 from iotdb_cluster.rpc.handler import Session, TextRow
 from iotdb_cluster.rpc.values import NOTHING_NAMED
 from iotdb_cluster.schema import split_path
@@ -63,13 +63,13 @@ class WriteService:
     async def write_blocks(self, session: Session, batch: Batch, aligned: bool, deadline: Deadline) -> list[Failure]:
         """Write the result of `parse_blocks`. A missing WRITE_DATA privilege refuses the whole request."""
         options = _options(session, aligned)
-        if options.release >= Release.V1_0:
+        if options.dialect.strict_writes:
             self._check_plausible(max([span_of(block)[1] for block in batch.blocks]))
         return await self._write_blocks(session, batch, options, deadline)
 
     async def write_query_result(self, request: Write, deadline: Deadline) -> None:
         """Write rows of SELECT INTO or a continuous query. Raises the most severe error; other rows are stored."""
-        session = Session(0, request.user, "Z", "", Release.V1_0)
+        session = Session(0, request.user, "Z", "", CURRENT_DIALECT)
         failures = await self._write_blocks(
             session, Batch.whole([request.tablet]), _options(session, request.aligned), deadline
         )
@@ -105,9 +105,9 @@ class WriteService:
         """Write the string records of one request. A missing WRITE_DATA privilege refuses the whole request."""
         options = _options(session, aligned)
         if any(row.types for row in rows):  # only the 0.12 protocol mixes typed and untyped values
-            options = options._replace(release=Release.V0_12)
+            options = options._replace(dialect=DEFAULT_DIALECT)
         inserts = [_parsed_row(row, options, _text_quoting(session, row.device)) for row in rows]
-        if options.release is not Release.V0_12:
+        if options.dialect.typed_literals:
             inserts = list(map(_with_nulls, inserts))
         if self._privileges.is_restricted(session.user):
             for device, names in dict.fromkeys((insert.device, insert.measurements) for insert in inserts):
@@ -137,7 +137,7 @@ class WriteService:
 
     async def write_published(self, session: Session, rows: Sequence[TextRow], deadline: Deadline) -> Errors:
         """Write rows from a sender that cannot be told about errors (MQTT), each with its own outcome."""
-        options = WriteOptions(session.release, user=session.user, lenient=True)
+        options = WriteOptions(session.dialect, user=session.user, lenient=True)
         return await self._write_each(session, [_parsed_row(row, options, Quoting.OPTIONAL) for row in rows], deadline)
 
     async def _write_each(
@@ -183,7 +183,7 @@ class WriteService:
         earliest, latest = min(insert.times), max(insert.times)
         if earliest < INT64_MIN or latest > INT64_MAX:
             raise CallerError(Status.ILLEGAL_PARAMETER, f"a timestamp of {insert.device} does not fit in 64 bits")
-        if insert.options.release >= Release.V1_0 and not insert.options.is_lenient:
+        if insert.options.dialect.strict_writes and not insert.options.is_lenient:
             self._check_plausible(latest)
 
     def _check_plausible(self, latest: int) -> None:
@@ -197,11 +197,11 @@ class WriteService:
 
 
 def _options(session: Session, aligned: bool) -> WriteOptions:
-    return WriteOptions(session.release, aligned, session.user, widens=not session.sent_version)
+    return WriteOptions(session.dialect, aligned, session.user, widens=not session.sent_version)
 
 
 def _text_quoting(session: Session, device: str) -> Quoting:
-    return Quoting.OPTIONAL if session.release >= Release.V1_0 else quoting_before_1_0(device)
+    return Quoting.OPTIONAL if session.dialect.backquoted_names else quoting_before_1_0(device)
 
 
 def _parsed_row(row: TextRow, options: WriteOptions, quoting: Quoting) -> UntypedRows:

@@ -1,0 +1,31 @@
+"""What differs between client versions: one frozen `Dialect` record per version.
+
+A session gets its record at login. Code outside this package reads named fields and never compares versions. To add a
+difference, add a field to `record`, `grammar` or `queries` and give it a value for each version.
+"""
+
+from iotdb_cluster.dialects.record import Dialect
+from iotdb_cluster.dialects.versions import (
+    CURRENT_DIALECT,
+    DEFAULT_DIALECT,
+    DIALECTS,
+    DIALECTS_BY_NAME,
+    V0_12,
+    V0_13,
+    V1_0,
+    dialect_of_login,
+    with_exact_patterns,
+)
+
+__all__ = [
+    "CURRENT_DIALECT",
+    "DEFAULT_DIALECT",
+    "DIALECTS",
+    "DIALECTS_BY_NAME",
+    "V0_12",
+    "V0_13",
+    "V1_0",
+    "Dialect",
+    "dialect_of_login",
+    "with_exact_patterns",
+]

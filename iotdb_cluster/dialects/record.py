@@ -1,0 +1,76 @@
+"""The record that describes one client version."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import ClassVar
+
+from iotdb_cluster.columns import ClientType, Compressor, DataType, Encoding
+from iotdb_cluster.dialects.grammar import GrammarOptions
+from iotdb_cluster.dialects.queries import QueryOptions
+from iotdb_cluster.dialects.status_codes import StatusCodes
+
+
+@dataclass(frozen=True, slots=True, kw_only=True, eq=False, repr=False)
+class Dialect:
+    """Everything that depends on a client's version. Records are compared and hashed by identity."""
+
+    name: str  # as in `default_client_dialect` and `--dialect`
+    login_name: str  # the `version` that the client sends at login
+    server_version: str  # the version of Apache IoTDB that this server reports
+    build_info: str | None  # reported next to the version
+
+    grammar: GrammarOptions
+    query: QueryOptions
+    status: StatusCodes
+
+    # Paths
+    exact_patterns: bool  # `*` matches one node and `**` several; otherwise a path also matches everything below it
+    backquoted_names: bool  # backquotes in typed calls are always syntax, and results show them where needed
+
+    # Types
+    extended_types: bool  # DATE, TIMESTAMP, BLOB and STRING are visible, and writes convert between compatible types
+    highest_codes: Mapping[type, int]  # by enum, the last type, encoding or compressor that a call may declare
+    default_encodings: Mapping[DataType, Encoding]
+    default_compressor: Compressor
+    inferred_number_type: DataType  # of a series created from a number in text, unless configured otherwise
+
+    # Writes
+    aligned_series: bool  # the client knows aligned devices, so writes and new series are checked for alignment
+    exact_alignment: bool  # a write must state the device's alignment even if all its series exist
+    typed_literals: bool  # text values may be null, binary or dates, and are converted column by column
+    strict_writes: bool  # implausible timestamps and series below series are rejected
+    extends_templates: bool  # a write adds missing measurements to the device's template
+    single_write_error: bool  # a batch reports its most severe error instead of one status per row
+
+    # Calls
+    ts_blocks: bool  # results are fetched with the V2 calls, and any execute call accepts any statement
+    named_templates: bool  # template calls have the 0.13 arguments
+    swaps_session_id: bool  # the client may send its statement id as the session id (Python 2.x does)
+    needs_watermark: bool  # JDBC fails to list metadata unless the server properties describe a watermark
+
+    # Results
+    grouped_privileges: bool  # errors and LIST name privileges such as READ_DATA instead of READ_TIMESERIES
+    title_case_columns: bool  # SHOW results have columns such as `TemplateName` instead of `template name`
+
+    # For `releases.py` only.
+    V0_12: ClassVar[Dialect]
+    V0_13: ClassVar[Dialect]
+    V1_0: ClassVar[Dialect]
+
+    @property
+    def version(self) -> str:
+        return self.server_version
+
+    def __lt__(self, other: Dialect) -> bool:
+        return self.name < other.name
+
+    def __ge__(self, other: Dialect) -> bool:
+        return self.name >= other.name
+
+    def __repr__(self) -> str:
+        return f"Dialect({self.name})"
+
+    def default_encoding(self, kind: DataType | ClientType) -> Encoding:
+        return self.default_encodings[ClientType(kind).kept]

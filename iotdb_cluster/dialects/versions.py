@@ -1,0 +1,113 @@
+"""The record of each client version. Each one lists only what changed since the version before."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from iotdb_cluster.columns import ClientType, Compressor, DataType, Encoding
+from iotdb_cluster.dialects import grammar, queries
+from iotdb_cluster.dialects.record import Dialect
+from iotdb_cluster.dialects.status_codes import RENUMBERED_CODES, StatusCodes
+from iotdb_cluster.errors import Status
+
+V0_12 = Dialect(
+    name="0.12",
+    login_name="V_0_12",
+    server_version="0.12.5",
+    build_info=None,
+    grammar=grammar.GRAMMAR_0_12,
+    query=queries.QUERY_0_12,
+    status=StatusCodes(),
+    exact_patterns=False,
+    backquoted_names=False,
+    extended_types=False,
+    highest_codes={ClientType: ClientType.TEXT, Encoding: Encoding.GORILLA, Compressor: Compressor.LZ4},
+    default_encodings={
+        DataType.BOOLEAN: Encoding.RLE,
+        DataType.INT32: Encoding.RLE,
+        DataType.INT64: Encoding.RLE,
+        DataType.FLOAT: Encoding.GORILLA,
+        DataType.DOUBLE: Encoding.GORILLA,
+        DataType.TEXT: Encoding.PLAIN,
+    },
+    default_compressor=Compressor.SNAPPY,
+    inferred_number_type=DataType.FLOAT,
+    aligned_series=False,
+    exact_alignment=False,
+    typed_literals=False,
+    strict_writes=False,
+    extends_templates=False,
+    single_write_error=False,
+    ts_blocks=False,
+    named_templates=False,
+    swaps_session_id=False,
+    needs_watermark=False,
+    grouped_privileges=False,
+    title_case_columns=False,
+)
+
+V0_13 = replace(
+    V0_12,
+    name="0.13",
+    login_name="V_0_13",
+    server_version="0.13.0",
+    grammar=grammar.GRAMMAR_0_13,
+    query=queries.QUERY_0_13,
+    # 1.0.x clients also log in as 0.13, and they take 400 for a success.
+    status=StatusCodes(mapped={Status.EXECUTE_STATEMENT_ERROR: Status.QUERY_PROCESS_ERROR}),
+    exact_patterns=True,
+    highest_codes={codes: max(codes) for codes in (ClientType, Encoding, Compressor)},
+    aligned_series=True,
+    exact_alignment=True,
+    typed_literals=True,
+    named_templates=True,
+    needs_watermark=True,
+)
+
+# 1.x, and 2.x with the tree model.
+V1_0 = replace(
+    V0_13,
+    name="1.0",
+    login_name="V_1_0",
+    server_version="2.0.1-beta",
+    build_info="5f31648",
+    grammar=grammar.GRAMMAR_1_0,
+    query=queries.QUERY_1_0,
+    status=StatusCodes(
+        mapped=RENUMBERED_CODES,
+        fallback=301,
+        redirect=400,
+        reports_retry=True,
+        terms=(("set to storage group", "created as database"), ("storage group", "database")),
+    ),
+    backquoted_names=True,
+    extended_types=True,
+    default_encodings={**V0_13.default_encodings, DataType.INT32: Encoding.TS_2DIFF, DataType.INT64: Encoding.TS_2DIFF},
+    default_compressor=Compressor.LZ4,
+    inferred_number_type=DataType.DOUBLE,
+    exact_alignment=False,
+    strict_writes=True,
+    extends_templates=True,
+    single_write_error=True,
+    ts_blocks=True,
+    swaps_session_id=True,
+    needs_watermark=False,
+    grouped_privileges=True,
+    title_case_columns=True,
+)
+
+DIALECTS = (V0_12, V0_13, V1_0)
+CURRENT_DIALECT = V1_0  # of REST, MQTT, continuous queries and the bundled tools
+DEFAULT_DIALECT = V0_12  # of a client that sends no version, and of stored series that declare nothing
+DIALECTS_BY_NAME = {"current": CURRENT_DIALECT, "2.0": V1_0} | {dialect.name: dialect for dialect in reversed(DIALECTS)}
+_BY_LOGIN_NAME = {dialect.login_name: dialect for dialect in DIALECTS}
+
+
+def dialect_of_login(version: str) -> Dialect:
+    """Return the dialect for the `version` sent at login. An unknown version is assumed to be a newer one."""
+    return _BY_LOGIN_NAME.get(version, CURRENT_DIALECT)
+
+
+def with_exact_patterns(dialect: Dialect) -> Dialect:
+    """Return the dialect of a session that has made a call which only clients with exact patterns have."""
+    return dialect if dialect.exact_patterns else V0_13
