@@ -9,6 +9,7 @@ from lark import Lark
 from lark.exceptions import UnexpectedToken
 from lark.lexer import Lexer
 
+from iotdb_cluster.common.parser_tables import lalr_parser
 from iotdb_cluster.errors import CallerError, check
 from iotdb_cluster.sql.lexer import Source, syntax_error
 from iotdb_cluster.sql.statements import Statement
@@ -37,7 +38,7 @@ def soft(rule: Callable[..., Any]) -> Callable[[list[Any]], Any]:
 def grammar_of(text: str, terminals: Iterable[str], lexer: type[Lexer], builder: Any) -> Lark:
     """The grammar; `builder` has a method for each of its rules, which is called at the rule's end."""
     declared = f"\n%declare {' '.join(sorted(terminals))}\n"
-    return Lark(text + declared, parser="lalr", lexer=lexer, transformer=builder, maybe_placeholders=False)
+    return lalr_parser(text + declared, lexer, builder)
 
 
 def statement_by(grammar: Lark, source: Source, complaint: Callable[[UnexpectedToken], str]) -> Statement:

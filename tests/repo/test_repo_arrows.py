@@ -39,6 +39,7 @@ ARROWS: dict[str, set[str]] = {
     "web": {"rpc", "schema"},
     "mqtt": {"rpc"},
     "files": {"schema", "sql"},
+    "common": set(),  # every package may import it
     "simulation": set(),  # may import everything
     "tools": {"cluster", "files", "storage", "schema", "sql", "rpc", "web", "mqtt", "world"},
 }
@@ -92,7 +93,7 @@ WORLDLY_CALLS = {
     "asyncio.start_server",
     "np.random.default_rng",
 }
-NODE_ROOMS = [room for room in ARROWS if room not in ("files", "simulation", "tools")]
+NODE_ROOMS = [room for room in ARROWS if room not in ("common", "files", "simulation", "tools")]
 
 
 def modules(room: str) -> list[Path]:
@@ -124,7 +125,7 @@ def test_arrows(room: str) -> None:
     for path in modules(room):
         for line, name in imports(path):
             parts = name.split(".")
-            if parts[0] == "iotdb_cluster" and len(parts) > 1 and parts[1] not in allowed:
+            if parts[0] == "iotdb_cluster" and len(parts) > 1 and parts[1] not in {*allowed, "common"}:
                 wrong.append(f"{path.relative_to(ROOT)}:{line} imports {name}")
     assert not wrong, "\n".join(wrong)
 
