@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, Method, Question, messages
+from iotdb_cluster.common.cache import clear_caches
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.meta import Node
 
@@ -33,10 +34,10 @@ async def call_members(
 class ClusterWide:
     """Calls all registered nodes concurrently, and raises the first error after all have answered."""
 
-    def __init__(self, node: NodeContext, clear_caches: Callable[[], None]) -> None:
-        """`clear_caches()` empties what this node's coordinator remembers."""
+    def __init__(self, node: NodeContext, clear_others: Callable[[], None]) -> None:
+        """`clear_others()` empties the coordinator's caches that are not registered in `common.cache`."""
         self._node = node
-        self._clear = clear_caches
+        self._clear = clear_others
         node.calls.serve(messages.CLEAR_CACHE, self._clear_caches_here)
 
     async def flush(self, paths: Sequence[str], deadline: Deadline) -> None:
@@ -65,6 +66,7 @@ class ClusterWide:
                 raise answer
 
     async def _clear_caches_here(self, _: None, __: Deadline) -> None:
+        clear_caches()
         self._clear()
         for machine in self._node.machines.values():
             machine.data.store.cache.clear()

@@ -14,10 +14,10 @@ from iotdb_cluster.cluster.coordinator import Coordinator
 from iotdb_cluster.cluster.maintenance import Maintenance
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import NodePeers
+from iotdb_cluster.common.cache import CacheStatistics, cache_statistics
 from iotdb_cluster.durations import Durations
 from iotdb_cluster.errors import Status
 from iotdb_cluster.meta import META_GROUP
-from iotdb_cluster.storage import CacheFigures
 
 Sample: TypeAlias = tuple[Sequence[str], "float | Durations"]
 
@@ -247,18 +247,25 @@ class Metrics:
             "What is remembered of chunk files: indexes and decoded pages",
             sum(one.cached_bytes() for one in stores),
         )
-        caches: dict[str, list[CacheFigures]] = {}
+        caches = cache_statistics()
         for store in stores:
-            for name, figures in store.cache_figures().items():
-                caches.setdefault(name, []).append(figures)
+            for name, (hits, misses, size) in store.cache_figures().items():
+                totals = caches.setdefault(name, CacheStatistics())
+                totals.hits, totals.misses, totals.bytes = (
+                    totals.hits + hits,
+                    totals.misses + misses,
+                    totals.bytes + size,
+                )
 
-        def each(what: str, text: str, values: Callable[[CacheFigures], int]) -> Metric:
-            samples = [((name,), sum(map(values, found))) for name, found in caches.items()]
+        def each(what: str, text: str, value: Callable[[CacheStatistics], int]) -> Metric:
+            samples = [((name,), value(totals)) for name, totals in caches.items()]
             return Metric(f"cache_{what}", text, samples, ("cache",))
 
-        yield each("hits_total", "Lookups that found what they looked for", lambda one: one.hits)
-        yield each("misses_total", "Lookups that did not", lambda one: one.misses)
-        yield each("bytes", "What it holds", lambda one: one.bytes)
+        yield each("hits_total", "Lookups that found an entry", lambda totals: totals.hits)
+        yield each("misses_total", "Lookups that found no entry", lambda totals: totals.misses)
+        yield each("evictions_total", "Entries removed to stay within the limit", lambda totals: totals.evictions)
+        yield each("entries", "Entries in the cache", lambda totals: totals.entries)
+        yield each("bytes", "Estimated size; 0 if the cache limits only its entries", lambda totals: totals.bytes)
 
     def _of_peers(self) -> Iterator[Metric]:
         members = [node.id for node in self._node.meta.state.nodes if node.id != self._node.id]

@@ -1,0 +1,166 @@
+"""Bounded in-memory caches. Each has a name, under which it appears in the metrics, and CLEAR CACHE empties all.
+
+Use `Cache` for entries that are added or invalidated explicitly, and `@cached` for a pure function. Caches that share
+a name, such as one per replica, are reported as one. Never keep state here that must not be lost.
+"""
+
+from __future__ import annotations
+
+import functools
+import sys
+import threading
+import weakref
+from collections import OrderedDict, defaultdict
+from collections.abc import Callable, Hashable
+from dataclasses import dataclass, replace
+from typing import Any, Generic, Protocol, TypeVar
+
+from iotdb_cluster.errors import check
+
+K = TypeVar("K", bound=Hashable)
+V = TypeVar("V")
+
+
+@dataclass(slots=True)
+class CacheStatistics:
+    """Counters since the process started, and the current contents. `bytes` is 0 if entries have no size."""
+
+    hits: int = 0
+    misses: int = 0
+    evictions: int = 0
+    entries: int = 0
+    bytes: int = 0
+
+
+class Clearable(Protocol):
+    """What `register` needs of a cache."""
+
+    bytes: int
+
+    def __len__(self) -> int: ...
+
+    def clear(self) -> None: ...
+
+
+_registry_lock = threading.Lock()
+_counters: defaultdict[str, CacheStatistics] = defaultdict(CacheStatistics)
+_caches: weakref.WeakValueDictionary[tuple[str, int], Clearable] = weakref.WeakValueDictionary()
+_functions: list[tuple[str, functools._lru_cache_wrapper[Any]]] = []
+
+
+def register(name: str, cache: Clearable) -> CacheStatistics:
+    """Include a cache in the metrics and in CLEAR CACHE while it exists; return the counters that it must update."""
+    with _registry_lock:
+        _caches[name, id(cache)] = cache
+        return _counters[name]
+
+
+class Cache(Generic[K, V]):
+    """A thread-safe LRU cache with a limit on its entries, its bytes or both. Values must not be None."""
+
+    __slots__ = ("__weakref__", "_bytes_max", "_counters", "_entries", "_entries_max", "_lock", "bytes")
+
+    def __init__(self, name: str, *, entries_max: int = sys.maxsize, bytes_max: int = sys.maxsize) -> None:
+        check(min(entries_max, bytes_max) < sys.maxsize, "the cache %s has no limit", name)
+        self._entries_max, self._bytes_max = entries_max, bytes_max
+        self._entries: OrderedDict[K, tuple[V, int]] = OrderedDict()
+        self._lock = threading.Lock()
+        self.bytes = 0
+        self._counters = register(name, self)
+
+    def __len__(self) -> int:
+        return len(self._entries)
+
+    def get(self, key: K) -> V | None:
+        """Return the value and mark it as recently used, or return None."""
+        with self._lock:
+            entry = self._entries.get(key)
+            if entry is None:
+                self._counters.misses += 1
+                return None
+            self._counters.hits += 1
+            self._entries.move_to_end(key)
+            return entry[0]
+
+    def peek(self, key: K) -> V | None:
+        """Return the value without counting a lookup or changing the eviction order."""
+        with self._lock:
+            entry = self._entries.get(key)
+        return None if entry is None else entry[0]
+
+    def put(self, key: K, value: V, size: int = 0, *, evict_first: bool = False) -> None:
+        """Add or replace an entry of `size` bytes. A value larger than the whole cache only removes the old entry.
+
+        `evict_first` is for values read by a scan, which should not displace frequently used ones.
+        """
+        with self._lock:
+            entries = self._entries
+            if (old := entries.pop(key, None)) is not None:
+                self.bytes -= old[1]
+            if size > self._bytes_max:
+                return
+            entries[key] = (value, size)
+            self.bytes += size
+            if evict_first:
+                entries.move_to_end(key, last=False)
+            while len(entries) > self._entries_max or self.bytes > self._bytes_max:
+                self.bytes -= entries.popitem(last=False)[1][1]
+                self._counters.evictions += 1
+
+    def pop(self, key: K) -> V | None:
+        """Invalidate an entry; return its value, or None."""
+        with self._lock:
+            entry = self._entries.pop(key, None)
+            if entry is None:
+                return None
+            self.bytes -= entry[1]
+            return entry[0]
+
+    def clear(self) -> None:
+        with self._lock:
+            self._entries.clear()
+            self.bytes = 0
+
+
+def cached(name: str, entries_max: int) -> Callable[[Callable[..., V]], functools._lru_cache_wrapper[V]]:
+    """Decorate a module-level function with a registered `functools.lru_cache`, whose hits run no Python code."""
+
+    def decorate(function: Callable[..., V]) -> functools._lru_cache_wrapper[V]:
+        wrapper = functools.lru_cache(entries_max)(function)
+        with _registry_lock:
+            _functions.append((name, wrapper))
+        return wrapper
+
+    return decorate
+
+
+def _add_lookups(totals: CacheStatistics, info: functools._CacheInfo) -> None:
+    totals.hits += info.hits
+    totals.misses += info.misses
+    if info.currsize == info.maxsize:  # lru_cache does not count evictions; this includes calls that raised
+        totals.evictions += info.misses - info.currsize
+
+
+def cache_statistics() -> dict[str, CacheStatistics]:
+    """Return the totals of this process by cache name."""
+    with _registry_lock:
+        totals = defaultdict(CacheStatistics, {name: replace(counters) for name, counters in _counters.items()})
+        for (name, _), cache in _caches.items():
+            totals[name].entries += len(cache)
+            totals[name].bytes += cache.bytes
+        for name, function in _functions:
+            info = function.cache_info()
+            _add_lookups(totals[name], info)
+            totals[name].entries += info.currsize
+    return dict(sorted(totals.items()))
+
+
+def clear_caches() -> None:
+    """Empty every cache of this process. The counters keep their values."""
+    with _registry_lock:
+        caches = list(_caches.values())
+        for name, function in _functions:
+            _add_lookups(_counters[name], function.cache_info())
+            function.cache_clear()
+    for cache in caches:
+        cache.clear()
