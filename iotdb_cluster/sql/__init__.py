@@ -5,6 +5,7 @@ with 401 (syntax, with line and column) or 303 (meaning). `ParseContext` holds w
 the session's zone, the moment, the server's precision.
 """
 
+from iotdb_cluster.sql import tree  # first, so that the 0.12 rules can import its syntax tree nodes
 from iotdb_cluster.sql.cache import StatementCache
 from iotdb_cluster.sql.parser import parse, parse_by_grammar, warm_up
 from iotdb_cluster.sql.times import ParseContext, duration_of, time_of
@@ -16,5 +17,6 @@ __all__ = [
     "parse",
     "parse_by_grammar",
     "time_of",
+    "tree",
     "warm_up",
 ]

@@ -101,7 +101,7 @@ class Continuous:
 
     async def _check(self, query: ContinuousQuery) -> None:
         """Refuse a SELECT that could never be carried out with the series that there are: ask it for no rows."""
-        select = structs.replace(self._select_of(query, query.done), limit=0, offset=0)
+        select = structs.replace(self._select_of(query, query.done), limit=0, offset=0, stored=False)
         try:
             await self._execute(query, select)
         except CallerError as error:

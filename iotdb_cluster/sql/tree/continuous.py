@@ -210,6 +210,7 @@ def parse_window(select: str, context: ParseContext, window: tuple[int, int]) ->
     query = parse_by_grammar(select, context, window)
     if not isinstance(query, Query):
         raise _refused("the body must be a SELECT with INTO")
+    query = structs.replace(query, stored=True)
     if window == _ANY_WINDOW or isinstance(query.grouping, st.GroupByTime):
         return query
     within = _both(_compared(">=", window[0]), _compared("<", window[1]))

@@ -69,12 +69,13 @@ class IsNull(msgspec.Struct, frozen=True):
 
 
 class Match(msgspec.Struct, frozen=True):
-    """`child LIKE 'pattern'`, or REGEXP."""
+    """`child LIKE 'pattern' [ESCAPE 'c']`, or REGEXP."""
 
     child: Expression
     pattern: str
     like: bool
     negated: bool
+    escape: str | None = None
 
 
 class Case(msgspec.Struct, frozen=True):

@@ -85,6 +85,7 @@ class Query(Statement, frozen=True):
     items: tuple[Item, ...]
     from_: tuple[str, ...]
     last: bool = False
+    stored: bool = False  # a run of a stored continuous query, to which checks added since its creation do not apply
     into: tuple[Target, ...] = ()
     where: Expression | None = None
     grouping: Grouping | None = None
