@@ -11,7 +11,7 @@ import numpy as np
 from iotdb_cluster.columns import ClientType
 from iotdb_cluster.limits import QUERY_IDS_PER_NODE
 from iotdb_cluster.precision import from_ms
-from iotdb_cluster.query.functions.catalog import all_functions
+from iotdb_cluster.query.functions.registry import list_functions
 from iotdb_cluster.query.plan import Plan, QueryContext
 from iotdb_cluster.query.requests import (
     Aggregate,
@@ -298,7 +298,7 @@ def _show_system(statement: tree.ShowSystem, context: QueryContext) -> Steps[Pla
     elif name == "current_user":
         rows = [(context.user,)]
     elif name == "functions":
-        rows = all_functions()
+        rows = list_functions(legacy=False)
     return _table(statement, context, name, rows)
 
 

@@ -12,6 +12,7 @@ from iotdb_cluster.columns import Column, DataType, RowBatch
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import INT64_MIN
 from iotdb_cluster.precision import from_ms
+from iotdb_cluster.query.functions.registry import list_functions
 from iotdb_cluster.query.plan import Plan, QueryContext, header_of, in_memory
 from iotdb_cluster.query.requests import (
     CountNodes,
@@ -33,11 +34,10 @@ from iotdb_cluster.query.requests import (
     Steps,
     StorageGroupInfo,
 )
-from iotdb_cluster.query.udtf import BUILT_IN_CLASSES
 from iotdb_cluster.schema import split_path
 from iotdb_cluster.schema.javatext import java_map_json, java_map_order
 from iotdb_cluster.sql import show_statements as st
-from iotdb_cluster.sql.statements import AGGREGATIONS, Statement
+from iotdb_cluster.sql.statements import Statement
 
 TEXT, INT32, INT64, BOOLEAN = DataType.TEXT, DataType.INT32, DataType.INT64, DataType.BOOLEAN
 LAST_SERIES_MAX = 1_000  # series of one request for their newest points
@@ -259,12 +259,7 @@ def _show_queries(statement: st.ShowQueryProcesslist, precision: str) -> Steps[P
 
 
 def _show_functions(statement: st.ShowFunctions) -> Steps[Plan]:
-    rows = [(name.upper(), "native", "") for name in AGGREGATIONS]
-    rows += [
-        (name, "built-in UDTF", f"org.apache.iotdb.db.query.udf.builtin.UDTF{last}")
-        for name, last in BUILT_IN_CLASSES.items()
-    ]
-    shown = [] if statement.temporary else sorted(rows)
+    shown = [] if statement.temporary else list_functions(legacy=True)
     return _at_once(table(statement, _texts("function name", "function type", "class name (UDF)"), shown))
 
 

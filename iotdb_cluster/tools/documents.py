@@ -10,6 +10,7 @@ import textwrap
 from pathlib import Path
 
 from iotdb_cluster.cluster.config import CLUSTER_FILE, ENGINE_FILE, KEYS, Key
+from iotdb_cluster.query.functions.reference import reference_page
 
 ROOT = Path(__file__).parents[2]
 
@@ -78,6 +79,7 @@ def generated() -> dict[Path, str]:
     """Each generated file and its text."""
     return {
         ROOT / "docs" / "configuration.md": _configuration(),
+        ROOT / "docs" / "sql-functions.md": reference_page(),
         ROOT / "conf" / CLUSTER_FILE: _sample(CLUSTER_FILE),
         ROOT / "conf" / ENGINE_FILE: _sample(ENGINE_FILE),
     }

@@ -41,7 +41,7 @@ ARROWS: dict[str, set[str]] = {
     "files": {"schema", "sql"},
     "common": set(),  # every package may import it
     "simulation": set(),  # may import everything
-    "tools": {"cluster", "files", "storage", "schema", "sql", "rpc", "web", "mqtt", "world"},
+    "tools": {"cluster", "files", "storage", "schema", "sql", "query", "rpc", "web", "mqtt", "world"},
 }
 # The rooms inside `cluster/`, lowest first: a room may import the ones that it names. `node.py` puts them together.
 CLUSTER_ARROWS: dict[str, set[str]] = {

@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from itertools import product
 from typing import Any, TypeAlias
-
-import numpy as np
 
 from iotdb_cluster.columns import Column, DataType
 from iotdb_cluster.errors import CallerError
 from iotdb_cluster.interruption import interruption_point
-from iotdb_cluster.limits import INT64_MAX
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.expressions import arithmetic
 from iotdb_cluster.query.expressions.casts import cast, cast_0_13
@@ -38,14 +34,20 @@ from iotdb_cluster.query.expressions.values import (
     refuse,
     wrong_type,
 )
-from iotdb_cluster.query.functions import scalar as functions
-from iotdb_cluster.query.functions.aggregates import AGGREGATIONS, aggregate_call, kind_of
-from iotdb_cluster.query.functions.series import SeriesFunction, sequence_of
+from iotdb_cluster.query.functions.aggregates import AggregateCall
+from iotdb_cluster.query.functions.definitions import (
+    AggregateFunction,
+    Function,
+    LambdaFunction,
+    Options,
+    ScalarFunction,
+    SeriesFunction,
+    default_label,
+)
+from iotdb_cluster.query.functions.registry import FUNCTIONS, aggregate_of
+from iotdb_cluster.query.functions.series import SeriesCall
 from iotdb_cluster.query.patterns import compile_regex, like_pattern
 from iotdb_cluster.query.requests import SeriesInfo
-from iotdb_cluster.sql import ParseContext
-from iotdb_cluster.sql.times import integer_of
-from iotdb_cluster.sql.tree import parse
 from iotdb_cluster.sql.tree.expressions import (
     Between,
     Binary,
@@ -62,7 +64,6 @@ from iotdb_cluster.sql.tree.expressions import (
     Unary,
     children_of,
 )
-from iotdb_cluster.sql.tree.statements import Query
 
 Named: TypeAlias = tuple[SeriesInfo, str]
 Find: TypeAlias = Callable[[str], Sequence[Named]]
@@ -72,19 +73,9 @@ Merge: TypeAlias = Callable[[SeriesInfo, str], str]
 
 _RANKS = {"|": 20, "&": 30, "+": 70, "-": 70, "*": 80, "/": 80, "%": 80} | dict.fromkeys(arithmetic.RELATIONS, 60)
 _TEST, _PREFIX = 50, 90  # how tightly IN, BETWEEN, LIKE and IS NULL bind, and a sign
-_LAMBDA = re.compile(r"\s*\(?([\w\s,]*?)\)?\s*->\s*\{(.*)\}\s*", re.DOTALL)
+SequenceCall = SeriesCall
 SUBSTITUTES_MAX = 10_000  # values that the wildcards of one expression may become
 LONG_NAME_CHARS = 1_000  # longer names of columns count against the memory budget
-
-
-@dataclass(frozen=True, slots=True)
-class SequenceCall:
-    """A function of a whole series: a leaf whose rows are its own. Equal to another of the same name."""
-
-    name: str
-    leaves: tuple[Leaf, ...]
-    argument: Value = field(compare=False)
-    function: SeriesFunction = field(compare=False)
 
 
 def too_many_substitutes() -> CallerError:
@@ -95,7 +86,7 @@ def too_many_substitutes() -> CallerError:
 
 
 def is_aggregate(node: Expression) -> bool:
-    return isinstance(node, Call) and node.name.lower() in AGGREGATIONS
+    return aggregate_of(node) is not None
 
 
 def aggregates_in(node: Expression) -> bool:
@@ -113,7 +104,7 @@ class Compiler:
     `nested`: clients of 0.13 see every operation within another in brackets. `filtering`: constants take the type of
     the series that they are compared with, as WHERE does it. `merge`: aggregations of series that it gives one name
     are one, over the points of all (GROUP BY LEVEL and TAGS). `bound`: paths that stand for values. `casts`: the code
-    for a constant of IN that has another type than what it is compared with.
+    for a constant of IN that has another type than what it is compared with. `functions`: the dialect's functions.
     """
 
     def __init__(
@@ -126,6 +117,7 @@ class Compiler:
         bound: Mapping[str, Value] | None = None,
         precision: str = "ms",
         casts: int = SEMANTIC_ERROR,
+        functions: Mapping[str, Function] = FUNCTIONS,
     ) -> None:
         self._find = find
         self._precision = precision
@@ -134,6 +126,7 @@ class Compiler:
         self._merge = merge
         self._bound = bound or {}
         self._casts = casts
+        self._functions = functions
 
     def values(self, node: Expression) -> list[Value]:
         """One value for each combination of the series that its paths stand for; none where a path has none.
@@ -289,136 +282,72 @@ class Compiler:
     # --- calls --------------------------------------------------------------------------------------------------------
 
     def _calls(self, node: Call) -> Iterator[Value]:
-        if is_aggregate(node):
-            yield from self._aggregates(node)
+        function = self._functions.get(node.name.upper())
+        if isinstance(function, AggregateFunction):
+            yield from self._aggregates(function, node)
             return
-        special = {"ROUND": _round, "REPLACE": _replace, "SUBSTRING": _substring}.get(node.name.upper())
-        if special is not None:
-            for value in self.values(node.arguments[0]):
-                found = special(value, node)
-                yield replace(found, name=f"{node.name}({value.name})") if self._nested else found
-            return
-        if node.name.upper() == "JEXL":
-            yield from self._jexl(node)
-            return
-        attributes = dict(node.attributes)
-        for arguments in product(*map(self.values, node.arguments)):
-            shown = [*(one.name for one in arguments), *(f'"{key}"="{text}"' for key, text in node.attributes)]
-            name = f"{node.name}({', '.join(shown)})"
-            if arguments and all(not one.leaves and not one.reads_time for one in arguments):
-                raise refuse(f"Invalid function expression, all the arguments are constant operands: {name}")
-            if node.name.upper() == "DIFF":
-                functions.require(arguments, 1, *NUMBERS)
-                ignore = attributes.get("ignoreNull", "true").lower() == "true"
-                yield _derived(name, DOUBLE, arguments, _Differences(ignore))
-                continue
-            function = functions.function_of(node.name, arguments, attributes)
-            if function is not None:
-                yield _derived(name, function[0], arguments, function[1])
-                continue
-            sequence = sequence_of(node.name, arguments, attributes)
-            if sequence is None:
-                raise functions.no_function(node.name)
-            call = SequenceCall(name, arguments[0].leaves, arguments[0], sequence)
-            yield Value(name, sequence.kind, _reader(call), (call,))
+        for arguments in product(*map(self.values, node.arguments if function is None else function.operands(node))):
+            yield from self._call(function, node, arguments)
 
-    def _jexl(self, node: Call) -> Iterator[Value]:
-        """JEXL with an expression such as (x, y) -> {x + y}, which is read as one of this dialect."""
-        text = functions.attribute(dict(node.attributes), "expr")
-        match = _LAMBDA.fullmatch(text)
-        names = [] if match is None else [name.strip() for name in match[1].split(",")]
-        if match is None or len(names) != len(node.arguments):
-            raise refuse("JEXL takes an expression over as many names as it has series: (x, y) -> {x + y}")
-        body = parse(f"SELECT {match[2]} FROM root", ParseContext())
-        if not isinstance(body, Query):
-            raise refuse(f"JEXL: {match[2]} is no expression")
-        for arguments in product(*map(self.values, node.arguments)):
-            bound = dict(zip(names, arguments, strict=True))
-            shown = ", ".join([*(one.name for one in arguments), f'"expr"="{text}"'])
-            for value in Compiler(lambda _: (), bound=bound, precision=self._precision).values(
-                body.items[0].expression
-            ):
-                yield replace(value, name=f"{node.name}({shown})", rank=100, series=None)
+    def _call(self, function: Function | None, node: Call, arguments: Sequence[Value]) -> Iterator[Value]:
+        if not isinstance(function, ScalarFunction | SeriesFunction | LambdaFunction):
+            raise refuse(f"Failed to reflect UDF instance, because UDF {node.name.upper()} has not been registered.")
+        kind, options = function.bind(node, arguments)
+        names = [argument.name for argument in arguments]
+        name = default_label(node, names) if self._nested else function.column_name(node, names)
+        if not function.constants and not any(argument.leaves or argument.reads_time for argument in arguments):
+            raise refuse(f"Invalid function expression, all the arguments are constant operands: {name}")
+        if isinstance(function, ScalarFunction):
+            yield _derived(name, kind, arguments, function.evaluator(options))
+        elif isinstance(function, SeriesFunction):
+            function.start(*options)  # checks the combination of options
+            call = SeriesCall(name, arguments[0].leaves, arguments[0], function, kind, options)
+            yield Value(name, kind, _reader(call), (call,))
+        else:
+            ((parameters, body),) = options
+            if len(parameters) != len(arguments):
+                raise refuse(f"the expression of {function.name} must have one parameter for each argument")
+            bound = dict(zip(parameters, arguments, strict=True))
+            for value in Compiler(lambda _: (), bound=bound, precision=self._precision).values(body):
+                yield replace(value, name=name, rank=100, series=None)
 
-    def _aggregates(self, node: Call) -> Iterator[Value]:
-        function = node.name.lower()
-        if (
-            self._merge is None
-            and len(node.arguments) == 1
-            and isinstance(node.arguments[0], Path)
-            and function != "count_time"
-            and not node.attributes
-        ):
-            for value in self._values(node.arguments[0]):  # most are that
-                yield _aggregated(f"{node.name}({value.name})", function, (value,))
-            return
-        if any(aggregates_in(argument) for argument in node.arguments):
+    def _aggregates(self, function: AggregateFunction, node: Call) -> Iterator[Value]:
+        if any(map(aggregates_in, node.arguments)):
             raise refuse("Aggregation results cannot be as input of the aggregation function.")
-        if function == "count_time":
-            if len(node.arguments) != 1 or node.arguments[0] != Path("*"):
-                raise refuse("The parameter of count_time aggregation can only be '*'.")
-            every = tuple(self.values(node.arguments[0]))
-            if every:
-                call = aggregate_call(function, every, INT64)
-                yield Value(f"{node.name}(*)", INT64, _reader(call), (call,))
-            return
-        keep = None
-        if function == "count_if" and len(node.arguments) == 2:
-            keep = _keep(node.arguments[-1])
-        ignore = dict(node.attributes).get("ignoreNull", "true").lower() == "true"
-        named = self._named_arguments(node, node.arguments if keep is None else node.arguments[:1], keep is not None)
-        if self._merge is None:
-            for name, values in named:
-                yield _aggregated(name, function, values, keep, ignore)
-            return
-        groups: dict[str, dict[tuple[Leaf, ...], tuple[Value, ...]]] = {}
-        for name, values in named:  # the same series may be found twice
-            groups.setdefault(name, {})[tuple(leaf for value in values for leaf in value.leaves)] = values
-        for name, some in groups.items():
-            kinds = {kind_of(function, values, name) for values in some.values()}
-            if len(kinds) > 1:
+        if function.counts_rows:
+            if node.arguments != (Path("*"),):
+                raise refuse(f"The parameter of {function.name.lower()} aggregation can only be '*'.")
+            if every := self.values(node.arguments[0]):
+                yield _aggregate(f"{node.name}(*)", AggregateCall.of(function, every, *function.bind(node, every[:1])))
+        elif self._merge is not None:
+            yield from self._merged_aggregates(function, node, self._merge)
+        else:
+            for arguments in product(*map(self.values, function.operands(node))):
+                call = AggregateCall.of(function, arguments, *function.bind(node, arguments))
+                yield _aggregate(function.column_name(node, call.names), call)
+
+    def _merged_aggregates(self, function: AggregateFunction, node: Call, merge: Merge) -> Iterator[Value]:
+        """Yield one value for all calls that have the same name after `merge` has renamed their series."""
+        renamed = Compiler(
+            lambda path: [(series, merge(series, path)) for series, _ in self._find(path)],
+            nested=self._nested,
+            precision=self._precision,
+        )
+        groups: dict[str, dict[tuple[Leaf, ...], tuple[Value, ...]]] = {}  # by leaves: a series may match twice
+        types: dict[str, tuple[Kind, Options]] = {}
+        for arguments in product(*map(renamed.values, function.operands(node))):
+            bound = function.bind(node, arguments)
+            name = function.column_name(node, [argument.name for argument in arguments])
+            if types.setdefault(name, bound) != bound:
                 raise refuse(f"GROUP BY LEVEL: the data types of the same output column[{name}] should be the same.")
-            together = [value for values in some.values() for value in values]
-            call = aggregate_call(function, together, kinds.pop(), keep=keep, ignore_null=ignore, merged=True)
-            yield Value(name, call.kind, _reader(call), (call,))
-
-    def _named_arguments(
-        self, node: Call, arguments: Sequence[Expression], with_keep: bool
-    ) -> Iterator[tuple[str, tuple[Value, ...]]]:
-        """The call's name for each combination of series, which is the same for those that are merged."""
-        merge = self._merge
-        compiler = self
-        if merge is not None:
-            find = self._find
-            compiler = Compiler(
-                lambda path: [(series, merge(series, path)) for series, _ in find(path)],
-                nested=self._nested,
-                precision=self._precision,
-            )
-        for values in product(*map(compiler.values, arguments)):
-            shown = [value.name for value in values]
-            if with_keep:
-                shown.append(_keep_name(node.arguments[-1]))
-            shown += [f'"{key}"="{text}"' for key, text in node.attributes]
-            yield f"{node.name}({', '.join(shown)})", values
+            groups.setdefault(name, {})[tuple(leaf for value in arguments for leaf in value.leaves)] = arguments
+        for name, calls in groups.items():
+            together = [value for arguments in calls.values() for value in arguments]
+            yield _aggregate(name, AggregateCall.of(function, together, *types[name], merged=True))
 
 
-def _aggregated(
-    name: str, function: str, values: tuple[Value, ...], keep: tuple[str, int] | None = None, ignore_null: bool = True
-) -> Value:
-    kind = kind_of(function, values, name)
-    call = aggregate_call(function, values, kind, keep=keep, ignore_null=ignore_null)
-    return Value(name, kind, _reader(call), (call,), whole=call)
-
-
-def _keep(node: Expression) -> tuple[str, int]:
-    """COUNT_IF's second argument: a number (at least so many), or `keep >= n`."""
-    op, number = (">=", node)
-    if isinstance(node, Binary) and isinstance(node.left, Path) and node.left.text.lower() == "keep":
-        op, number = node.op, node.right
-    if not isinstance(number, Constant) or not number.text.isdecimal():
-        raise refuse("The second argument of count_if is a whole number, or keep in a relation to one: keep >= 2")
-    return op, min(integer_of(number.text) or 0, INT64_MAX)
+def _aggregate(name: str, call: AggregateCall) -> Value:
+    return Value(name, call.kind, _reader(call), (call,), whole=call)
 
 
 def _alike(left: Kind, right: Kind) -> bool:
@@ -426,12 +355,6 @@ def _alike(left: Kind, right: Kind) -> bool:
     if left == right or (left.is_text and right.is_text) or (left.is_number and right.is_number):
         return True
     return {left, right} == {INT64, TIMESTAMP}
-
-
-def _keep_name(node: Expression) -> str:
-    if isinstance(node, Binary) and isinstance(node.left, Path) and isinstance(node.right, Constant):
-        return f"{node.left.text} {node.op} {node.right.text}"
-    return node.text if isinstance(node, Constant) else ""
 
 
 # --- pieces -----------------------------------------------------------------------------------------------------------
@@ -501,75 +424,3 @@ def _case(conditions: Sequence[Value], results: Sequence[Value], otherwise: Valu
 
     pairs = [one for pair in zip(conditions, results, strict=True) for one in pair]
     return _derived(name, kind, [*pairs, *(() if otherwise is None else (otherwise,))], compute)
-
-
-# --- functions with a form of their own -------------------------------------------------------------------------------
-
-
-def _plain(node: Call, at: int) -> Constant:
-    argument = node.arguments[at]
-    if not isinstance(argument, Constant):
-        raise refuse(f"{node.name.upper()} takes constants behind its first argument")
-    return argument
-
-
-def _whole_number(node: Call, at: int) -> int:
-    constant = _plain(node, at)
-    number = integer_of(constant.text)
-    if number is None:
-        raise refuse(f"{node.name.upper()}: {constant.text} is no whole number")
-    return number
-
-
-def _round(value: Value, node: Call) -> Value:
-    functions.require([value], 1, *NUMBERS)
-    places = _whole_number(node, 1) if len(node.arguments) > 1 else 0
-    name = f"ROUND({','.join([value.name, *(_plain(node, at).text for at in range(1, len(node.arguments)))])})"
-    return _derived(name, DOUBLE, (value,), lambda columns: functions.rounded(columns[0], places))
-
-
-def _replace(value: Value, node: Call) -> Value:
-    functions.require([value], 1, "TEXT", "STRING")
-    if len(node.arguments) != 3:
-        raise refuse("REPLACE takes a text, what is looked for, and what takes its place")
-    old, new = _plain(node, 1).text, _plain(node, 2).text
-    name = f"REPLACE({value.name}, '{old}', '{new}')"
-    return _derived(name, TEXT, (value,), lambda columns: functions.replaced(columns[0], old, new))
-
-
-def _substring(value: Value, node: Call) -> Value:
-    functions.require([value], 1, "TEXT", "STRING")
-    if not 2 <= len(node.arguments) <= 3:
-        raise refuse("SUBSTRING takes a text, where to begin (from 1), and how many characters")
-    start = _whole_number(node, 1)
-    length = _whole_number(node, 2) if len(node.arguments) > 2 else None
-    if start < 0 or (length or 0) < 0:
-        raise refuse(
-            "Argument exception,the scalar function [SUBSTRING] beginPosition and length must be greater than 0"
-        )
-    words = f" FROM {start}" + ("" if length is None else f" FOR {length}")
-    plain = f",{start}" + ("" if length is None else f",{length}")
-    name = f"SUBSTRING({value.name}{words if node.words else plain})"
-    return _derived(name, TEXT, (value,), lambda columns: functions.cut(columns[0], start, length))
-
-
-class _Differences:
-    """DIFF: from the value before, across batches; a row without a value has none."""
-
-    def __init__(self, ignore_null: bool) -> None:
-        self._ignore_null = ignore_null
-        self._held: float | None = None
-
-    def __call__(self, columns: Sequence[Column]) -> Column:
-        numbers, there = doubles(columns[0]), columns[0].mask()
-        where = np.flatnonzero(there) if self._ignore_null else np.arange(len(numbers))
-        out, valid = np.zeros(len(numbers)), np.zeros(len(numbers), np.bool_)
-        if not len(where):
-            return Column(DataType.DOUBLE, out, valid)
-        known = there[where]
-        out[where[1:]] = numbers[where[1:]] - numbers[where[:-1]]
-        valid[where[1:]] = known[1:] & known[:-1]
-        if self._held is not None and known[0]:
-            out[where[0]], valid[where[0]] = numbers[where[0]] - self._held, True
-        self._held = float(numbers[where[-1]]) if known[-1] else None
-        return Column(DataType.DOUBLE, out, valid)

@@ -1,72 +1,162 @@
-"""The aggregations of the tree dialect: which types they take and give."""
+"""Calls of aggregate functions, and the aggregations that data groups compute from their statistics."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
+from functools import partial
+from operator import attrgetter
 
-from iotdb_cluster.query.expressions.values import DOUBLE, EXECUTE_ERROR, INT64, NUMBERS, Kind, Leaf, Value, refuse
+import numpy as np
 
-_NUMERIC = ("AVG", "SUM", "EXTREME", "STDDEV", "STDDEV_POP", "STDDEV_SAMP", "VARIANCE", "VAR_POP", "VAR_SAMP")
-_ORDERED = (*NUMBERS, "STRING", "DATE", "TIMESTAMP")
-VARIANCES = frozenset(("stddev", "stddev_pop", "stddev_samp", "variance", "var_pop", "var_samp"))
-BEST_BY = frozenset(("max_by", "min_by"))
-_OF_TIME = frozenset(("count", "min_time", "max_time", "time_duration", "count_if", "count_time"))
-_OF_VALUE = frozenset(("min_value", "max_value", "extreme", "first_value", "last_value", "mode"))
-AGGREGATIONS = frozenset(("sum", "avg")) | VARIANCES | BEST_BY | _OF_TIME | _OF_VALUE
+from iotdb_cluster.columns import Array, Column, DataType, Int64Array, Values
+from iotdb_cluster.errors import check
+from iotdb_cluster.query import partials
+from iotdb_cluster.query.expressions.values import DOUBLE, INT64, NUMBERS, Kind, Leaf, Value
+from iotdb_cluster.query.functions.definitions import ANY, SAME, AggregateFunction, Fold, Input, Options
+from iotdb_cluster.query.functions.row_aggregates import NUMERIC, ORDERED, BestFold
+from iotdb_cluster.query.partials import Partials
+from iotdb_cluster.query.requests import Needs
 
 
 @dataclass(frozen=True, slots=True)
 class AggregateCall:
-    """An aggregation of compiled arguments; equal to another of the same names and leaves.
+    """A checked call; calls with the same function, options and arguments are equal.
 
-    `merged`: the arguments of several calls, whose points count together (GROUP BY LEVEL and TAGS). `keep`: of
-    COUNT_IF, the relation and number that the length of a run must satisfy. `ignore_null`: of COUNT_IF.
+    `merged`: the arguments are those of several calls, whose points count together (GROUP BY LEVEL and TAGS).
     """
 
-    function: str
+    function: AggregateFunction
+    options: Options
     names: tuple[str, ...]
     leaves: tuple[Leaf, ...]
-    keep: tuple[str, int] | None = None
-    ignore_null: bool = True
-    merged: bool = False
-    arguments: tuple[Value, ...] = field(compare=False, default=())
-    kind: Kind = field(compare=False, default=INT64)
+    merged: bool
+    arguments: tuple[Value, ...] = field(compare=False)
+    kind: Kind = field(compare=False)
 
-
-def aggregate_call(
-    function: str,
-    arguments: Sequence[Value],
-    kind: Kind,
-    *,
-    keep: tuple[str, int] | None = None,
-    ignore_null: bool = True,
-    merged: bool = False,
-) -> AggregateCall:
-    leaves = tuple(dict.fromkeys(leaf for one in arguments for leaf in one.leaves))
-    names = tuple(one.name for one in arguments)
-    return AggregateCall(function, names, leaves, keep, ignore_null, merged, tuple(arguments), kind)
-
-
-def kind_of(function: str, arguments: Sequence[Value], name: str) -> Kind:
-    """The result's kind; raises CallerError where the aggregation does not take the arguments."""
-    expected = 2 if function in BEST_BY else 1
-    if len(arguments) != expected:
-        raise refuse(
-            f"Error size of input expressions. expression: {name}, actual size: {len(arguments)}, "
-            f"expected size: [{expected}]."
+    @classmethod
+    def of(
+        cls, function: AggregateFunction, arguments: Sequence[Value], kind: Kind, options: Options, merged: bool = False
+    ) -> AggregateCall:
+        leaves = tuple(dict.fromkeys(leaf for argument in arguments for leaf in argument.leaves))
+        return cls(
+            function, options, tuple(argument.name for argument in arguments), leaves, merged, tuple(arguments), kind
         )
-    kind = arguments[0].kind
-    if function.upper() in _NUMERIC and not kind.is_number:
-        raise refuse(
-            f"Aggregate functions [{', '.join(_NUMERIC)}] only support numeric data types [{', '.join(NUMBERS)}]"
-        )
-    if function in ("min_value", "max_value") and kind.name not in _ORDERED:
-        raise refuse(f"Aggregate functions [MIN_VALUE, MAX_VALUE] only support data types [{', '.join(_ORDERED)}]")
-    if function == "count_if" and kind.name != "BOOLEAN":
-        raise refuse("Input series of Aggregation function [count_if] only supports data type [BOOLEAN]")
-    if function in BEST_BY and arguments[1].kind.name not in _ORDERED:
-        raise refuse(f"Unsupported data type in MaxBy/MinBy: {arguments[1].kind.name}", EXECUTE_ERROR)
-    if function in _OF_TIME:
-        return INT64
-    return kind if function in _OF_VALUE | BEST_BY else DOUBLE
+
+    @property
+    def is_partial(self) -> bool:
+        """Whether its state is `Partials`, which data groups can compute."""
+        function = self.function
+        return function.is_partial and (function.fold is None or self.kind.type is not DataType.TEXT)
+
+    @property
+    def reads_nulls(self) -> bool:
+        """Whether rows in which the argument is null can change the result."""
+        names = [option.name for option in (*self.function.constants, *self.function.attributes)]
+        return ("ignoreNull", False) in zip(names, self.options, strict=True)
+
+    def fold(self) -> Fold:
+        fold = self.function.fold
+        return PartialFold(self.function) if fold is None or self.is_partial else fold(*self.options)
+
+
+class PartialFold:
+    """Computes `Partials` from rows."""
+
+    def __init__(self, function: AggregateFunction) -> None:
+        self._function, self._needs = function, function.needs
+
+    def piece(self, times: Int64Array, columns: Sequence[Column], starts: Int64Array, ends: Int64Array) -> Partials:
+        return partials.merge([partials.of_points(times, column, starts, ends, self._needs) for column in columns])
+
+    def reduce(self, pieces: Sequence[Partials], index: Int64Array | None, owner: Int64Array, windows: int) -> Partials:
+        return partials.reduce_pieces(pieces, index, owner, windows)
+
+    def nbytes(self, state: Partials) -> int:
+        return partials.state_bytes(self._needs) * len(state) + partials.text_bytes(state)
+
+    def finish(self, state: Partials) -> Column:
+        return self._function.finish(state)
+
+
+def _or_null(cells: Callable[[Partials], Values], kind: Kind | None = None) -> Callable[[Partials], Column]:
+    """Return a `finish` whose result is null for windows without points; by default it has the type of the series."""
+
+    def finish(state: Partials) -> Column:
+        values, present = cells(state), state.count > 0
+        check(values is not None, "the state lacks a part that the function needs")
+        return Column(state.type if kind is None else kind.type, values, None if present.all() else present)
+
+    return finish
+
+
+def _mean(state: Partials) -> Array:
+    with np.errstate(invalid="ignore"):
+        return np.asarray(state.sum_hi) / np.maximum(state.count, 1)
+
+
+def _extreme(state: Partials) -> Array:
+    low, high = np.asarray(state.low), np.asarray(state.high)
+    if low.dtype.kind == "i":
+        # Negated, not absolute: the lowest integer has no positive counterpart.
+        return np.where((low < 0) & ((high < 0) | (low < -high)), low, high)
+    return np.where(np.abs(low) > np.abs(high), low, high)
+
+
+_ORDERED = Input(
+    "x", ORDERED, f"Aggregate functions [MIN_VALUE, MAX_VALUE] only support data types [{', '.join(ORDERED)}]"
+)
+
+# fmt: off
+_SUM = AggregateFunction(
+    "SUM", (NUMERIC,), DOUBLE, "Sum of the values.", "SUM(n) -> 18", legacy=True,
+    finish=_or_null(attrgetter("sum_hi"), DOUBLE), needs=Needs.SUM)
+FUNCTIONS: tuple[AggregateFunction, ...] = (
+    AggregateFunction(
+        "COUNT", (ANY,), INT64, "Number of values.", "COUNT(n) -> 3", legacy=True,
+        finish=lambda state: Column(DataType.INT64, state.count)),
+    _SUM,
+    AggregateFunction(
+        "AVG", (NUMERIC,), DOUBLE, "Arithmetic mean.", "AVG(n) -> 6", legacy=True,
+        finish=_or_null(_mean, DOUBLE), needs=Needs.SUM),
+    AggregateFunction(
+        "MIN_VALUE", (_ORDERED,), SAME, "The least value.", "MIN_VALUE(x) -> -0.5", legacy=True,
+        finish=_or_null(attrgetter("low")), needs=Needs.EXTREMES, fold=partial(BestFold, greatest=False, inputs=1)),
+    AggregateFunction(
+        "MAX_VALUE", (_ORDERED,), SAME, "The greatest value.", "MAX_VALUE(n) -> 10", legacy=True,
+        finish=_or_null(attrgetter("high")), needs=Needs.EXTREMES, fold=partial(BestFold, greatest=True, inputs=1)),
+    AggregateFunction(
+        "EXTREME", (NUMERIC,), SAME, "The value with the greatest magnitude; the positive one if there is a tie.",
+        "EXTREME(x - 1) -> -1.5", legacy=True, finish=_or_null(_extreme), needs=Needs.EXTREMES),
+    AggregateFunction(
+        "FIRST_VALUE", (ANY,), SAME, "The earliest value.", "FIRST_VALUE(s) -> 'pump'", legacy=True,
+        finish=_or_null(attrgetter("first")), needs=Needs.ENDS, needs_times=True),
+    AggregateFunction(
+        "LAST_VALUE", (ANY,), SAME, "The latest value.", "LAST_VALUE(n) -> 10", legacy=True,
+        finish=_or_null(attrgetter("last")), needs=Needs.ENDS, needs_times=True),
+    AggregateFunction(
+        "MIN_TIME", (ANY,), INT64, "The earliest timestamp.", "MIN_TIME(n) -> 1", legacy=True,
+        finish=_or_null(attrgetter("first_time"), INT64), needs_times=True),
+    AggregateFunction(
+        "MAX_TIME", (ANY,), INT64, "The latest timestamp.", "MAX_TIME(n) -> 4", legacy=True,
+        finish=_or_null(attrgetter("last_time"), INT64), needs_times=True),
+    AggregateFunction(
+        "TIME_DURATION", (ANY,), INT64, "The latest timestamp minus the earliest.", "TIME_DURATION(n) -> 3",
+        finish=_or_null(lambda state: state.last_time - state.first_time, INT64), needs_times=True, sliding=False),
+)
+# fmt: on
+
+
+def _legacy(function: AggregateFunction, types: tuple[str, ...] = NUMBERS) -> AggregateFunction:
+    return replace(
+        function, inputs=(Input("x", types, f"Unsupported data type in aggregation {function.name} : {{actual}}"),)
+    )
+
+
+LEGACY_VARIANTS = [
+    *(_legacy(function) for function in FUNCTIONS if function.inputs[0].types),
+    replace(  # also counts true values, and is 0 without points
+        _legacy(_SUM, (*NUMBERS, "BOOLEAN")),
+        finish=lambda state: Column(DataType.DOUBLE, np.where(state.count > 0, np.asarray(state.sum_hi), 0.0)),
+    ),
+]

@@ -1,6 +1,6 @@
-"""Folds of the aggregations that storage cannot compute from its statistics; see `folds.Fold`.
+"""Aggregations that are computed from rows, because storage statistics are not enough. Each has a `Fold`.
 
-Each treats a row as the state of a tiny piece, so the same code reduces rows and pieces. Only the state of MODE grows
+A fold treats a row as the state of a tiny piece, so the same code reduces rows and pieces. Only the state of MODE grows
 with the data: it has an entry for each distinct value of a window.
 """
 
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 
 import numpy as np
 
@@ -22,12 +23,22 @@ from iotdb_cluster.columns import (
     offsets_of,
     spread,
 )
+from iotdb_cluster.limits import INT64_MAX
 from iotdb_cluster.query.budget import Reservation, column_bytes, repeated
 from iotdb_cluster.query.expressions.arithmetic import RELATIONS, compare
-from iotdb_cluster.query.expressions.values import text_ranks
-from iotdb_cluster.query.functions.aggregates import BEST_BY, AggregateCall
+from iotdb_cluster.query.expressions.values import DOUBLE, EXECUTE_ERROR, INT64, NUMBERS, doubles, text_ranks
+from iotdb_cluster.query.functions.definitions import ANY, SAME, AggregateFunction, Input, Option, default_label, flag
+from iotdb_cluster.sql.times import integer_of
+from iotdb_cluster.sql.tree.expressions import Binary, Call, Constant, Expression, Path
 
 MODE_ENTRY_BYTES = 80  # working memory to group one value
+ORDERED = (*NUMBERS, "STRING", "DATE", "TIMESTAMP")
+NUMERIC = Input(
+    "x",
+    NUMBERS,
+    "Aggregate functions [AVG, SUM, EXTREME, STDDEV, STDDEV_POP, STDDEV_SAMP, VARIANCE, VAR_POP, VAR_SAMP] only "
+    f"support numeric data types [{', '.join(NUMBERS)}]",
+)
 
 
 def rows_in_windows(times: Int64Array, starts: Int64Array, ends: Int64Array) -> tuple[Int64Array, Int64Array]:
@@ -71,6 +82,62 @@ def _placed(column: Column, cells: Int64Array, where: Int64Array, windows: int) 
 
 
 @dataclass(slots=True)
+class _Moments:
+    """Number, mean and sum of the squared distances from the mean, of w windows."""
+
+    count: Array
+    mean: Array
+    squares: Array
+
+
+class VarianceFold:
+    def __init__(self, *, root: bool, population: bool) -> None:
+        self._root, self._population = root, population
+
+    def piece(self, times: Int64Array, columns: Sequence[Column], starts: Int64Array, ends: Int64Array) -> _Moments:
+        parts = [self._of(times, column, starts, ends) for column in columns]
+        if len(parts) == 1:
+            return parts[0]
+        windows = len(starts)
+        index = np.arange(windows * len(parts)).reshape(len(parts), windows).T.ravel()
+        return self.reduce(parts, index, np.repeat(np.arange(windows), len(parts)), windows)
+
+    @staticmethod
+    def _of(times: Int64Array, column: Column, starts: Int64Array, ends: Int64Array) -> _Moments:
+        numbers, windows = doubles(column), len(starts)
+        rows, at = rows_in_windows(times, starts, ends)
+        present = column.mask()[rows]
+        at, numbers = at[present], numbers[rows[present]]
+        count = np.bincount(at, minlength=windows)
+        with np.errstate(all="ignore"):
+            mean = np.bincount(at, numbers, windows) / np.maximum(count, 1)
+            squares = np.bincount(at, (numbers - mean[at]) ** 2, windows)
+        return _Moments(count, mean, squares)
+
+    def reduce(self, pieces: Sequence[_Moments], index: Int64Array | None, owner: Int64Array, windows: int) -> _Moments:
+        count, mean, squares = (
+            np.concatenate([getattr(piece, name) for piece in pieces]) for name in ("count", "mean", "squares")
+        )
+        if index is not None:
+            count, mean, squares = count[index], mean[index], squares[index]
+        total = np.bincount(owner, count, windows)
+        with np.errstate(all="ignore"):
+            middle = np.bincount(owner, count * mean, windows) / np.maximum(total, 1)
+            squares = np.bincount(owner, squares + count * (mean - middle[owner]) ** 2, windows)
+        return _Moments(total, middle, squares)
+
+    def finish(self, state: _Moments) -> Column:
+        divisor = state.count - (0 if self._population else 1)
+        with np.errstate(all="ignore"):
+            found = state.squares / np.maximum(divisor, 1)
+            found = np.sqrt(found) if self._root else found
+        return Column(DataType.DOUBLE, found, divisor > 0)
+
+    def nbytes(self, state: _Moments) -> int:
+        return 3 * state.count.nbytes
+
+
+@dataclass(slots=True)
 class _Best:
     """The best key of each window (null if it has none), and the value in the same row."""
 
@@ -81,9 +148,8 @@ class _Best:
 class BestFold:
     """MAX_BY and MIN_BY, and MAX_VALUE and MIN_VALUE of strings. The earliest of equal keys wins."""
 
-    def __init__(self, call: AggregateCall) -> None:
-        self._greatest = call.function.startswith("max")
-        self._width = 2 if call.function in BEST_BY else 1
+    def __init__(self, *, greatest: bool, inputs: int) -> None:
+        self._greatest, self._width = greatest, inputs
 
     def piece(self, times: Int64Array, columns: Sequence[Column], starts: Int64Array, ends: Int64Array) -> _Best:
         _, value = _interleaved(times, columns[:: self._width])
@@ -190,9 +256,9 @@ class CountIfFold:
     it, the number of matching runs between the first and the last false, and the length of the run after the last.
     """
 
-    def __init__(self, call: AggregateCall) -> None:
-        self._ignore_null = call.ignore_null
-        self._op, self._length = call.keep or (">=", 1)
+    def __init__(self, keep: tuple[str, int] | None, ignore_null: bool) -> None:
+        self._ignore_null = ignore_null
+        self._op, self._length = keep or (">=", 1)
 
     def piece(self, times: Int64Array, columns: Sequence[Column], starts: Int64Array, ends: Int64Array) -> Int64Array:
         rows, owner = rows_in_windows(times, starts, ends)
@@ -230,8 +296,6 @@ class CountIfFold:
         return state
 
     def _matches(self, lengths: Int64Array) -> BoolArray:
-        if self._op not in RELATIONS:
-            return np.zeros(len(lengths), np.bool_)
         wanted = Column(DataType.INT64, np.full(len(lengths), self._length))
         matches: BoolArray = np.asarray(compare(self._op, Column(DataType.INT64, lengths), wanted).values)
         return matches & (lengths > 0)
@@ -242,3 +306,62 @@ class CountIfFold:
 
     def nbytes(self, state: Int64Array) -> int:
         return state.nbytes
+
+
+def _keep(node: Expression) -> tuple[str, int]:
+    """Return the comparison that a run's length must satisfy: `n` means `keep >= n`."""
+    op = ">="
+    if isinstance(node, Binary) and isinstance(node.left, Path) and node.left.text.lower() == "keep":
+        op, node = node.op, node.right
+    if op not in RELATIONS or not isinstance(node, Constant) or not node.text.isdecimal():
+        raise ValueError("an integer, or a comparison such as keep >= 2")
+    return op, min(integer_of(node.text) or 0, INT64_MAX)
+
+
+def _count_if_label(call: Call, inputs: Sequence[str]) -> str:
+    match call.arguments[1:]:
+        case [Binary(op, Path(word), Constant(_, text))]:
+            inputs = [*inputs, f"{word} {op} {text}"]
+        case [Constant(_, text)]:
+            inputs = [*inputs, text]
+    return default_label(call, inputs)
+
+
+def _variance(name: str, description: str, result: float, *, root: bool, population: bool) -> AggregateFunction:
+    fold = partial(VarianceFold, root=root, population=population)
+    return AggregateFunction(name, (NUMERIC,), DOUBLE, description, f"{name}(n) -> {result}", fold=fold)
+
+
+_KEY = Input("y", ORDERED, "Unsupported data type in MaxBy/MinBy: {actual}", EXECUTE_ERROR)
+_CONDITION = Input(
+    "condition", ("BOOLEAN",), "Input series of Aggregation function [count_if] only supports data type [BOOLEAN]"
+)
+
+# fmt: off
+FUNCTIONS: tuple[AggregateFunction, ...] = (
+    _variance("VAR_SAMP", "Sample variance.", 12, root=False, population=False),
+    _variance("VARIANCE", "Same as VAR_SAMP.", 12, root=False, population=False),
+    _variance("VAR_POP", "Population variance.", 8, root=False, population=True),
+    _variance("STDDEV_SAMP", "Sample standard deviation.", 3.464, root=True, population=False),
+    _variance("STDDEV", "Same as STDDEV_SAMP.", 3.464, root=True, population=False),
+    _variance("STDDEV_POP", "Population standard deviation.", 2.828, root=True, population=True),
+    AggregateFunction(
+        "MAX_BY", (ANY, _KEY), SAME, "x in the first row with the greatest y.", "MAX_BY(s, n) -> 'pump 2'",
+        fold=partial(BestFold, greatest=True, inputs=2)),
+    AggregateFunction(
+        "MIN_BY", (ANY, _KEY), SAME, "x in the first row with the least y.", "MIN_BY(s, n) -> 'pump'",
+        fold=partial(BestFold, greatest=False, inputs=2)),
+    AggregateFunction(
+        "MODE", (ANY,), SAME, "The most frequent value; the earliest one if there is a tie.", "MODE(n) -> 4",
+        fold=ModeFold, sliding=False),
+    AggregateFunction(
+        "COUNT_IF", (_CONDITION,), INT64,
+        "Number of runs of at least `keep` rows in which the condition holds. `keep` can also be a comparison, as in "
+        "`keep = 2`. With `ignoreNull`, a null does not end a run.", "COUNT_IF(n < 5, 2) -> 1", fold=CountIfFold,
+        constants=(Option("keep", _keep, None),), attributes=(Option("ignoreNull", flag, True),),
+        label=_count_if_label, sliding=False),
+    AggregateFunction(
+        "COUNT_TIME", (Input("*"),), INT64, "Number of rows. It cannot be combined with other aggregations.",
+        "COUNT_TIME(*) -> 6", fold=CountTimeFold, counts_rows=True, sliding=False),
+)
+# fmt: on

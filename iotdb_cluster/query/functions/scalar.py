@@ -1,231 +1,179 @@
-"""Functions of one row: from the columns of their arguments to one column."""
+"""Scalar functions of numbers, and those that take any type."""
 
 from __future__ import annotations
 
 import math
-from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any, TypeAlias
+import re
+from collections.abc import Callable, Sequence
+from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.columns import Column, DataType, TextColumn
-from iotdb_cluster.interruption import interruptible
-from iotdb_cluster.query.budget import Reservation
-from iotdb_cluster.query.expressions.values import (
-    BOOLEAN,
-    DOUBLE,
-    INT32,
-    KINDS,
-    NUMBERS,
-    TEXT,
-    Kind,
-    Value,
-    both,
-    doubles,
-    full,
-    refuse,
-    texts,
+from iotdb_cluster.columns import Column, DataType
+from iotdb_cluster.query.expressions.values import BOOLEAN, DOUBLE, KINDS, Kind, doubles, full, refuse
+from iotdb_cluster.query.functions.definitions import (
+    ANY,
+    NUMBER,
+    SAME,
+    Function,
+    Input,
+    LambdaFunction,
+    Option,
+    ResultType,
+    ScalarFunction,
+    flag,
+    integer,
+    literal,
+    number,
 )
-from iotdb_cluster.query.patterns import compile_regex
-from iotdb_cluster.query.udtf import MATH
+from iotdb_cluster.sql import ParseContext
+from iotdb_cluster.sql.tree import parse
+from iotdb_cluster.sql.tree.expressions import Call, Constant, Expression
+from iotdb_cluster.sql.tree.statements import Query
 
-Compute: TypeAlias = Callable[[Sequence[Column]], Column]
-Function: TypeAlias = tuple[Kind, Compute]
-_UDF = "Error occurred during inferring UDF data type: "
-
-_MATH = MATH | {"SINH": np.sinh, "COSH": np.cosh, "TANH": np.tanh}
 PLACES_MAX = 308  # a larger power of ten is not a DOUBLE
-_CONSTANTS = {"PI": math.pi, "E": math.e}
+_LAMBDA = re.compile(r"\s*\(?([\w\s,]*?)\)?\s*->\s*\{(.*)\}\s*", re.DOTALL)
 
 
-def no_function(name: str) -> Exception:
-    return refuse(f"{_UDF}Failed to reflect UDF instance, because UDF {name.upper()} has not been registered.")
+def _math(name: str, apply: Callable[[Any], Any], description: str, example: str, **more: Any) -> ScalarFunction:
+    """Define a function from one number to a DOUBLE."""
+
+    def compute(column: Column) -> Column:
+        with np.errstate(all="ignore"):
+            return Column(DataType.DOUBLE, apply(doubles(column)), column.valid)
+
+    return ScalarFunction(name, (NUMBER,), DOUBLE, description, example, compute, **more)
 
 
-def attribute(attributes: Mapping[str, str], key: str) -> str:
-    """Raises CallerError where the call lacks it."""
-    if key not in attributes:
-        raise refuse(f'{_UDF}attribute "{key}" is required but was not provided.')
-    return attributes[key]
+def _abs(column: Column) -> Column:
+    return Column(column.type, np.abs(np.asarray(column.values)), column.valid)
 
 
-def number_of(attributes: Mapping[str, str], key: str, read: Callable[[str], Any] = float) -> Any:
-    """An attribute as a number; raises CallerError."""
-    text = attribute(attributes, key)
-    try:
-        return read(text)
-    except ValueError:
-        raise refuse(f'{_UDF}attribute "{key}" is no number: "{text[:100]}"') from None
-
-
-def require(arguments: Sequence[Value], count: int, *kinds: str) -> None:
-    """Raises CallerError unless there are so many arguments, each of one of these kinds (none: any)."""
-    if len(arguments) != count:
-        raise refuse(f"{_UDF}the number of the input series is not valid. expected: {count}. actual: {len(arguments)}.")
-    for at, argument in enumerate(arguments):
-        if kinds and argument.kind.name not in kinds:
-            raise refuse(
-                f"{_UDF}the data type of the input series (index: {at}) is not valid. expected: [{', '.join(kinds)}]. "
-                f"actual: {argument.kind.name}."
-            )
-
-
-def _each_text(column: Column, change: Callable[[str], str], growth: Callable[[str], int] | None = None) -> Column:
-    """Change each distinct string once. `growth` tells beforehand by how many bytes a string becomes longer."""
-    changed: dict[bytes, bytes] = {}
-    cells = texts(column)
-    with Reservation("string functions", 2 * column.values.nbytes) as reservation:
-        for cell, count in interruptible(Counter(cells).items()):
-            text = cell.decode("utf-8", "replace")
-            if growth is not None and (added := growth(text)) > 0:
-                reservation.add(added * (count + (2 if text.isascii() else 5)))  # the rows, and the temporary copies
-            changed[cell] = change(text).encode()
-        return Column(DataType.TEXT, TextColumn.of([changed[cell] for cell in cells]), column.valid)
-
-
-def _of_texts(kind: Kind, column: Column, tell: Callable[[str], Any]) -> Column:
-    """What is told of each text; of equal ones once."""
-    cells = texts(column)
-    known = {cell: tell(cell.decode("utf-8", "replace")) for cell in interruptible(set(cells))}
-    return Column(kind.type, np.array([known[cell] for cell in cells], kind.type.dtype), column.valid)
-
-
-def substring(text: str, start: int, length: int | None) -> str:
-    """Places count from 1; what lies before the first is empty."""
-    begin = max(start - 1, 0)
-    return text[begin:] if length is None else text[begin : max(begin, start - 1 + length)]
-
-
-def _text_function(name: str, arguments: Sequence[Value], attributes: Mapping[str, str]) -> Function | None:
-    changes: dict[str, Callable[[str], str]] = {"UPPER": str.upper, "LOWER": str.lower, "TRIM": str.strip}
-    if name in changes:
-        require(arguments, 1, "TEXT", "STRING")
-        return TEXT, lambda columns: _each_text(columns[0], changes[name])
-    if name == "LENGTH":
-        require(arguments, 1, "TEXT", "STRING")
-        return INT32, lambda columns: _of_texts(INT32, columns[0], len)
-    if name in ("STARTSWITH", "ENDSWITH", "STRING_CONTAINS", "STRING_MATCHES"):
-        require(arguments, 1, "TEXT", "STRING")
-        wanted = attribute(attributes, {"STRING_CONTAINS": "s", "STRING_MATCHES": "regex"}.get(name, "target"))
-        tests: dict[str, Callable[[str], Any]] = {
-            "STARTSWITH": lambda text: text.startswith(wanted),
-            "ENDSWITH": lambda text: text.endswith(wanted),
-            "STRING_CONTAINS": lambda text: wanted in text,
-        }
-        tell = tests.get(name) or compile_regex(wanted).fullmatch
-        return BOOLEAN, lambda columns: _of_texts(BOOLEAN, columns[0], tell)
-    if name == "LOCATE":
-        require(arguments, 1, "TEXT", "STRING")
-        target = attribute(attributes, "target")
-        if not target:
-            raise refuse(f"{_UDF}target should not be empty")
-        find = str.rfind if attributes.get("reverse", "false").lower() == "true" else str.find
-        return INT32, lambda columns: _of_texts(INT32, columns[0], lambda text: find(text, target))
-    if name == "STRCMP":
-        require(arguments, 2, "TEXT", "STRING")
-        return INT32, lambda columns: Column(
-            DataType.INT32,
-            np.fromiter(map(_difference, texts(columns[0]), texts(columns[1])), np.int32, len(columns[0])),
-            both(*columns),
-        )
-    if name == "CONCAT":
-        for argument in arguments:
-            require([argument], 1, "TEXT", "STRING")
-        targets = "".join(value for key, value in attributes.items() if key.startswith("target"))
-        behind = attributes.get("series_behind", "false").lower() == "true"
-        return TEXT, lambda columns: _joined(columns, targets, behind)
-    return None
-
-
-def _difference(left: bytes, right: bytes) -> int:
-    """As `String.compareTo`: of the first characters that differ, else of the lengths."""
-    a, b = left.decode("utf-8", "replace"), right.decode("utf-8", "replace")
-    return next((ord(x) - ord(y) for x, y in zip(a, b, strict=False) if x != y), len(a) - len(b))
-
-
-def _joined(columns: Sequence[Column], targets: str, behind: bool) -> Column:
-    """Null is the empty text."""
-    added = targets.encode()
-    size = len(added) * len(columns[0]) + sum(column.values.nbytes + 16 * len(column) for column in columns)
-    with Reservation("CONCAT", 4 * size):
-        known = [
-            [text if there else b"" for text, there in zip(texts(column), column.mask().tolist(), strict=True)]
-            for column in interruptible(columns)
-        ]
-        cells = [b"".join(row) for row in zip(*known, strict=True)]
-        return Column(DataType.TEXT, TextColumn.of([added + one if behind else one + added for one in cells]))
-
-
-def _constant(name: str, arguments: Sequence[Value], attributes: Mapping[str, str]) -> Function:
-    require(arguments, 1)
-    if name != "CONST":
-        return DOUBLE, lambda columns: Column(
-            DataType.DOUBLE, np.full(len(columns[0]), _CONSTANTS[name]), columns[0].valid
-        )
-    text, kind = attribute(attributes, "value"), KINDS.get(attribute(attributes, "type").upper())
-    if kind is None:
-        raise refuse(f"{_UDF}the type {attributes['type']} is not supported: use one of {', '.join(KINDS)}")
-    cell: Any = text.encode()
-    if kind is BOOLEAN:
-        cell = text.lower() == "true"
-    elif kind.type is not DataType.TEXT:
-        cell = number_of(attributes, "value", int if kind.name.startswith("INT") else float)
-        try:
-            with np.errstate(over="ignore"):
-                cell = kind.type.dtype.type(cell)
-        except (OverflowError, ValueError):
-            raise refuse(f"{_UDF}{text[:100]} is out of the range of {kind.name}") from None
-    return kind, lambda columns: Column(kind.type, full(kind, cell, len(columns[0])).values, columns[0].valid)
-
-
-def function_of(name: str, arguments: Sequence[Value], attributes: Mapping[str, str]) -> Function | None:
-    """The function, checked; None where none of one row has the name. Raises CallerError (701)."""
-    name = name.upper()
-    if name in _MATH:
-        require(arguments, 1, *NUMBERS)
-        return DOUBLE, lambda columns: Column(
-            DataType.DOUBLE, _silent(_MATH[name], doubles(columns[0])), columns[0].valid
-        )
-    if name == "ABS":
-        require(arguments, 1, *NUMBERS)
-        kind = arguments[0].kind
-        return kind, lambda columns: Column(kind.type, np.abs(np.asarray(columns[0].values)), columns[0].valid)
-    if name == "ON_OFF":
-        require(arguments, 1, *NUMBERS)
-        threshold = number_of(attributes, "threshold")
-        return BOOLEAN, lambda columns: Column(DataType.BOOLEAN, doubles(columns[0]) >= threshold, columns[0].valid)
-    if name == "IN_RANGE":
-        require(arguments, 1, *NUMBERS)
-        low, high = number_of(attributes, "lower"), number_of(attributes, "upper")
-        return BOOLEAN, lambda columns: _within(columns[0], low, high)
-    if name in ("CONST", "PI", "E"):
-        return _constant(name, arguments, attributes)
-    return _text_function(name, arguments, attributes)
-
-
-def _silent(function: Callable[[Any], Any], numbers: Any) -> Any:
-    with np.errstate(all="ignore"):
-        return function(numbers)
-
-
-def _within(column: Column, low: float, high: float) -> Column:
-    numbers = doubles(column)
-    return Column(DataType.BOOLEAN, (numbers >= low) & (numbers <= high), column.valid)
-
-
-def rounded(column: Column, places: int) -> Column:
-    """Half to even."""
+def _round(column: Column, places: int) -> Column:
     with np.errstate(all="ignore"):
         scale = 10.0 ** max(-PLACES_MAX, min(places, PLACES_MAX))
         return Column(DataType.DOUBLE, np.rint(doubles(column) * scale) / scale, column.valid)
 
 
-def replaced(column: Column, old: str, new: str) -> Column:
-    # In a Python string with one wide character, every character takes four bytes.
-    added = max((len(new) if new.isascii() else 4 * len(new)) - len(old), 0)
-    return _each_text(column, lambda text: text.replace(old, new), lambda text: added * text.count(old))
+def _round_label(call: Call, inputs: Sequence[str]) -> str:
+    return f"ROUND({','.join([*inputs, *(node.text for node in call.arguments[1:] if isinstance(node, Constant))])})"
 
 
-def cut(column: Column, start: int, length: int | None) -> Column:
-    return _each_text(column, lambda text: substring(text, start, length))
+def _in_range(column: Column, lower: float, upper: float = math.inf) -> Column:
+    numbers = doubles(column)
+    return Column(DataType.BOOLEAN, (numbers >= lower) & (numbers <= upper), column.valid)
+
+
+def _type(text: str) -> Kind:
+    if text.upper() not in KINDS:
+        raise ValueError(f'one of {", ".join(KINDS)}, not "{text[:100]}"')
+    return KINDS[text.upper()]
+
+
+def _constant(column: Column, text: str, kind: Kind) -> Column:
+    """Raises CallerError if the text is not a value of the type."""
+    cell: Any = text.encode()
+    if kind is BOOLEAN:
+        cell = flag(text)
+    elif kind.type is not DataType.TEXT:
+        try:
+            with np.errstate(over="ignore"):
+                cell = kind.type.dtype.type(int(text) if kind.name.startswith("INT") else float(text))
+        except (OverflowError, ValueError):
+            raise refuse(f'attribute "value" of CONST must be a valid {kind.name}, not "{text[:100]}"') from None
+    return Column(kind.type, full(kind, cell, len(column)).values, column.valid)
+
+
+def _constant_type(_: Kind, text: str, kind: Kind) -> Kind:
+    _constant(Column.nulls(kind.type, 0), text, kind)  # fail before any row is read
+    return kind
+
+
+class _Diff:
+    """Subtracts the previous value, across batches."""
+
+    def __init__(self, ignore_null: bool) -> None:
+        self._ignore_null = ignore_null
+        self._previous: float | None = None
+
+    def __call__(self, column: Column) -> Column:
+        numbers, present = doubles(column), column.mask()
+        rows = np.flatnonzero(present) if self._ignore_null else np.arange(len(numbers))
+        out, valid = np.zeros(len(numbers)), np.zeros(len(numbers), np.bool_)
+        if not len(rows):
+            return Column(DataType.DOUBLE, out, valid)
+        known = present[rows]
+        out[rows[1:]] = numbers[rows[1:]] - numbers[rows[:-1]]
+        valid[rows[1:]] = known[1:] & known[:-1]
+        if self._previous is not None and known[0]:
+            out[rows[0]], valid[rows[0]] = numbers[rows[0]] - self._previous, True
+        self._previous = float(numbers[rows[-1]]) if known[-1] else None
+        return Column(DataType.DOUBLE, out, valid)
+
+
+def _lambda(text: str) -> tuple[list[str], Expression]:
+    """Return the parameters and the body of `(x, y) -> {x + y}`. The body is an SQL expression."""
+    match = _LAMBDA.fullmatch(text)
+    body = match and parse(f"SELECT {match[2]} FROM root", ParseContext())
+    if match is None or not isinstance(body, Query):
+        raise ValueError("an expression such as (x, y) -> {x + y}")
+    return [name.strip() for name in match[1].split(",")], body.items[0].expression
+
+
+# fmt: off
+FUNCTIONS: tuple[Function, ...] = (
+    _math("SIN", np.sin, "Sine of an angle in radians.", "SIN(x) -> -0.479, 0, 0.841", legacy=True),
+    _math("COS", np.cos, "Cosine of an angle in radians.", "COS(x) -> 0.878, 1, 0.54", legacy=True),
+    _math("TAN", np.tan, "Tangent of an angle in radians.", "TAN(x) -> -0.546, 0, 1.557", legacy=True),
+    _math("ASIN", np.arcsin, "Inverse sine, in radians.", "ASIN(x) -> -0.524, 0, 1.571", legacy=True),
+    _math("ACOS", np.arccos, "Inverse cosine, in radians.", "ACOS(x) -> 2.094, 1.571, 0", legacy=True),
+    _math("ATAN", np.arctan, "Inverse tangent, in radians.", "ATAN(x) -> -0.464, 0, 0.785", legacy=True),
+    _math("SINH", np.sinh, "Hyperbolic sine.", "SINH(x) -> -0.521, 0, 1.175"),
+    _math("COSH", np.cosh, "Hyperbolic cosine.", "COSH(x) -> 1.128, 1, 1.543"),
+    _math("TANH", np.tanh, "Hyperbolic tangent.", "TANH(x) -> -0.462, 0, 0.762"),
+    _math("DEGREES", np.degrees, "Converts radians to degrees.", "DEGREES(x) -> -28.648, 0, 57.296", legacy=True),
+    _math("RADIANS", np.radians, "Converts degrees to radians.", "RADIANS(n) -> 0.07, 0.07, 0.175", legacy=True),
+    _math("SIGN", np.sign, "-1, 0 or 1, by the sign of x.", "SIGN(x) -> -1, 0, 1", legacy=True),
+    _math("CEIL", np.ceil, "Rounds up to an integer.", "CEIL(n / 3) -> 2, 2, 4", legacy=True),
+    _math("FLOOR", np.floor, "Rounds down to an integer.", "FLOOR(x) -> -1, 0, 1", legacy=True),
+    _math("EXP", np.exp, "e to the power of x.", "EXP(x) -> 0.607, 1, 2.718", legacy=True),
+    _math("LN", np.log, "Natural logarithm.", "LN(n) -> 1.386, 1.386, 2.303", legacy=True, java_class="UDTFLog"),
+    _math("LOG10", np.log10, "Base 10 logarithm.", "LOG10(n) -> 0.602, 0.602, 1", legacy=True),
+    _math("SQRT", np.sqrt, "Square root.", "SQRT(n) -> 2, 2, 3.162", legacy=True),
+    ScalarFunction(
+        "PI", (ANY,), DOUBLE, "The number pi in each row that has an x.", "PI(x) -> 3.142, 3.142, 3.142",
+        lambda column: _constant(column, str(math.pi), DOUBLE), java_class="UDTFConstPi"),
+    ScalarFunction(
+        "E", (ANY,), DOUBLE, "The number e in each row that has an x.", "E(x) -> 2.718, 2.718, 2.718",
+        lambda column: _constant(column, str(math.e), DOUBLE), java_class="UDTFConstE"),
+    ScalarFunction("ABS", (NUMBER,), SAME, "Absolute value.", "ABS(x) -> 0.5, 0, 1", _abs, legacy=True),
+    ScalarFunction(
+        "ROUND", (NUMBER,), DOUBLE, "Rounds to a number of decimal places; halves go to the even neighbor.",
+        "ROUND(n / 3, 1) -> 1.3, 1.3, 3.3", _round, label=_round_label, legacy=True, built_in_scalar=True,
+        constants=(Option("places", lambda node: integer(literal(node)), 0),)),
+    ScalarFunction(
+        "ON_OFF", (NUMBER,), BOOLEAN, "Whether x is at least the threshold.",
+        "ON_OFF(x, 'threshold'='0') -> false, true, true", _in_range, attributes=(Option("threshold", number),)),
+    ScalarFunction(
+        "IN_RANGE", (NUMBER,), BOOLEAN, "Whether x is between the bounds, inclusive.",
+        "IN_RANGE(x, 'lower'='-1', 'upper'='0') -> true, true, false", _in_range,
+        attributes=(Option("lower", number), Option("upper", number))),
+    ScalarFunction(
+        "DIFF", (NUMBER,), DOUBLE, "x minus the previous x. With `ignoreNull`, rows without x are skipped.",
+        "DIFF(n) -> null, 0, 6", _Diff, attributes=(Option("ignoreNull", flag, True),), stateful=True,
+        built_in_scalar=True),
+    ScalarFunction(
+        "CONST", (ANY,), ResultType("`type`", _constant_type), "A constant in each row that has an x.",
+        "CONST(x, 'value'='7', 'type'='INT32') -> 7, 7, 7", _constant,
+        attributes=(Option("value"), Option("type", _type))),
+    LambdaFunction(
+        "JEXL", (ANY,), ResultType("the expression's type", SAME.of),
+        "Evaluates an expression of the arguments. The body uses SQL syntax; JEXL statements are not supported.",
+        "JEXL(x, n, 'expr'='(a, b) -> {a * b}') -> -2, 0, 10", attributes=(Option("expr", _lambda),), variadic=True,
+        stateful=True),
+    Function(
+        "CAST", (Input("x AS type"),), ResultType("`type`", SAME.of),
+        "Converts to another type. A cast to an integer rounds halves up; a value that does not fit is an error.",
+        "CAST(x AS INT32) -> 0, 0, 1", built_in_scalar=True),
+)
+# fmt: on

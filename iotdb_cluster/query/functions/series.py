@@ -1,241 +1,145 @@
-"""Functions of a whole series: their rows are their own, and are joined with the others' by time."""
+"""Series functions that compare neighboring points or select points, and the operator that runs series functions."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+import heapq
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import TypeAlias
+from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.columns import Column, DataType, Int64Array, RowBatch, TextColumn
-from iotdb_cluster.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.columns import Array, Column, DataType, Int64Array, RowBatch, TextColumn
 from iotdb_cluster.query.budget import Reservation, batch_bytes
-from iotdb_cluster.query.expressions.values import DOUBLE, INT64, NUMBERS, Kind, Value, doubles, refuse
-from iotdb_cluster.query.functions.scalar import number_of, require
+from iotdb_cluster.query.expressions.values import DOUBLE, INT64, NUMBERS, Kind, Leaf, Value, refuse
+from iotdb_cluster.query.functions.definitions import (
+    ANY,
+    NUMBER,
+    SAME,
+    Input,
+    Option,
+    Options,
+    SeriesFunction,
+    Transform,
+)
 from iotdb_cluster.query.joining import concat_rows
 from iotdb_cluster.query.operators import Operator, Stage
 from iotdb_cluster.query.requests import Steps
-from iotdb_cluster.query.udtf import K_MAX, Call
+from iotdb_cluster.sql.times import integer_of
 
-Rows: TypeAlias = tuple[Int64Array, Column]
-Array: TypeAlias = np.ndarray[tuple[int], np.dtype[np.float64]]
-Distance: TypeAlias = Callable[[Array, Array, Int64Array], Array]
-"""How far rows lie off, by times, numbers and the bucket of each."""
-Whole: TypeAlias = Callable[[Int64Array, Column], Rows]
-Bucketed: TypeAlias = Callable[[RowBatch, bool], tuple[RowBatch, RowBatch | None]]
-"""(rows, whether they are the last) -> (results, rows to put in front of the next batch)."""
-
+K_MAX = 1000
 ROW_WORK_BYTES = 100  # working memory of a function for one row
-ROWS_MAX = 1 << 62  # sizes of buckets are clamped to it
-
-_DELTAS = ("DIFFERENCE", "NON_NEGATIVE_DIFFERENCE", "TIME_DIFFERENCE", "DERIVATIVE", "NON_NEGATIVE_DERIVATIVE")
-_RUNS = ("ZERO_COUNT", "NON_ZERO_COUNT", "ZERO_DURATION", "NON_ZERO_DURATION")
-_PROPORTION = "Illegal sample proportion: it has to be above 0 and at most 1"
-_BUCKET_TYPES = ("avg", "max", "min", "sum", "extreme", "variance")
-_SAMPLES = ("EQUAL_SIZE_BUCKET_M4_SAMPLE", "EQUAL_SIZE_BUCKET_AGG_SAMPLE", "EQUAL_SIZE_BUCKET_RANDOM_SAMPLE")
 
 
 @dataclass(frozen=True, slots=True)
-class SeriesFunction:
-    """A checked function: its result's kind, and its operator over the rows of its argument, which hold no null."""
+class SeriesCall:
+    """A checked call of a series function: a leaf with its own rows. Calls with the same name are equal."""
 
-    kind: Kind
-    over: Callable[[Operator], Operator]
+    name: str
+    leaves: tuple[Leaf, ...]
+    argument: Value = field(compare=False)
+    definition: SeriesFunction = field(compare=False)
+    kind: Kind = field(compare=False)
+    options: Options = field(compare=False)
+
+    @property
+    def function(self) -> SeriesCall:
+        return self
+
+    def over(self, source: Operator, *, descending: bool = False) -> Operator:
+        """Return the function's rows. `source` has the points of the argument, without nulls."""
+        start = self.definition.start
+        if descending and self.definition.chronological:
+            start = partial(start, reverse=True)
+        return _Transformed(source, self, start(*self.options))
 
 
-class _Buckets(Stage):
-    """Applies a function to complete buckets of rows; the rows of the open bucket wait for the next batch."""
-
-    def __init__(self, source: Operator, kind: Kind, function: Callable[[], Bucketed]) -> None:
-        super().__init__(source, [kind.type])
-        self._function = function()
-        self._open: RowBatch | None = None
-        self._reservation = Reservation("a bucket of a series function")
+class _Transformed(Stage):
+    def __init__(self, source: Operator, call: SeriesCall, transform: Transform) -> None:
+        super().__init__(source, [call.kind.type])
+        self._transform, self._name = transform, call.definition.name
+        self._carried: RowBatch | None = None
+        self._reservation = Reservation(self._name)
         self._done = False
 
     def pull(self) -> Steps[RowBatch | None]:
         while not self._done:
             rows = yield from self._source.pull()
             self._done = rows is None
-            parts = [part for part in (self._open, rows) if part is not None]
+            parts = [part for part in (self._carried, rows) if part is not None]
             if not parts:
                 break
-            with Reservation("a bucket of a series function", ROW_WORK_BYTES * sum(map(len, parts))):
-                result, self._open = self._function(concat_rows(parts), self._done)
-            self._reservation.resize(batch_bytes(self._open))
+            with Reservation(self._name, sum(max(ROW_WORK_BYTES * len(part), 2 * batch_bytes(part)) for part in parts)):
+                result, self._carried = self._transform(concat_rows(parts), self._done)
+            self._reservation.resize(batch_bytes(self._carried))
             if len(result):
                 return result
         return None
 
     def close(self) -> Steps[None]:
-        self._done, self._open = True, None
+        self._done, self._carried = True, None
         self._reservation.release()
         return self._source.close()
 
 
-def _by_size(size: int, whole: Whole) -> Callable[[], Bucketed]:
-    """Apply `whole` to buckets of `size` rows."""
+def _deltas(compute: Callable[[Array, Int64Array], Array], *, of_values: bool = True) -> Callable[..., Transform]:
+    """Apply `compute(change of the value, elapsed time)` to each point and the one before it."""
 
-    def bucketed(rows: RowBatch, last: bool) -> tuple[RowBatch, RowBatch | None]:
-        count = len(rows) if last else len(rows) - len(rows) % size
-        if not count:
-            return rows[:0], rows
-        times, column = whole(rows.times[:count], rows.columns[0][:count])
-        return RowBatch(times, [column]), rows[count:] if count < len(rows) else None
-
-    return lambda: bucketed
-
-
-def _bucket_size(rows: int, proportion: float) -> int:
-    return int(min(rows / proportion, ROWS_MAX))
-
-
-def sequence_of(name: str, arguments: Sequence[Value], attributes: Mapping[str, str]) -> SeriesFunction | None:
-    """The function, checked; None where none of a whole series has the name. Raises CallerError (701)."""
-    name = name.upper()
-    if name in _DELTAS:
-        require(arguments, 1, *(() if name == "TIME_DIFFERENCE" else NUMBERS))
-        kind = arguments[0].kind if name.endswith("VALUE") or name in _DELTAS[:2] else DOUBLE
-        kind = INT64 if name == "TIME_DIFFERENCE" else kind
-        return SeriesFunction(kind, lambda source: _call(name, kind).operator(source, descending=False))
-    if name in ("TOP_K", "BOTTOM_K"):
-        require(arguments, 1, *NUMBERS, "TEXT", "STRING", "DATE", "TIMESTAMP")
-        k = number_of(attributes, "k", int)
-        if not 0 < k <= K_MAX:
-            raise refuse(f"k has to be greater than 0 and less than or equal to {K_MAX}.")
-        kind = arguments[0].kind
-        return SeriesFunction(kind, lambda source: _call(name, kind, str(k)).operator(source, descending=False))
-    if name == "EQUAL_SIZE_BUCKET_OUTLIER_SAMPLE":
-        require(arguments, 1, *NUMBERS)
-        kind = arguments[0].kind
-        return SeriesFunction(kind, partial(_Buckets, kind=kind, function=outliers(attributes)))
-    bucketed = _bucketed_of(name, arguments, attributes)
-    if bucketed is None:
-        return None
-    kind, function = bucketed
-    return SeriesFunction(kind, partial(_Buckets, kind=kind, function=function))
-
-
-def _call(name: str, kind: Kind, argument: str = "") -> Call:
-    return Call(name, kind.type, argument)
-
-
-def outliers(attributes: Mapping[str, str]) -> Callable[[], Bucketed]:
-    """Of each bucket of rows those that lie farthest off."""
-    proportion = number_of({"proportion": "0.1", **attributes}, "proportion")
-    number = _positive({"number": "3", **attributes}, "number")
-    method = attributes.get("type", "avg").lower()
-    if not 0 < proportion <= 1:
-        raise refuse(_PROPORTION)
-    if method not in _DISTANCES:
-        raise refuse(f"Illegal outlier method. Outlier type should be one of {', '.join(_DISTANCES)}.")
-    size = _bucket_size(number, proportion)
-
-    def farthest(times: Int64Array, column: Column) -> Rows:
-        bucket = np.arange(len(times)) // size
-        off = _DISTANCES[method](times.astype(np.float64), doubles(column), bucket)
-        order = np.lexsort((-off, bucket))
-        rank = np.arange(len(times)) - size * bucket  # in its bucket: each but the last has `size` rows
-        chosen = np.sort(order[rank < number])
-        return times[chosen], column[chosen]
-
-    return _by_size(size, farthest)
-
-
-def _from_mean(_: Array, numbers: Array, bucket: Int64Array) -> Array:
-    return np.abs(numbers - (np.bincount(bucket, numbers) / np.bincount(bucket))[bucket])
-
-
-def _from_line(times: Array, numbers: Array, bucket: Int64Array) -> Array:
-    """From the line between the first and the last row of the bucket, in units that are the same within one."""
-    first = np.searchsorted(bucket, bucket, "left")
-    last = np.searchsorted(bucket, bucket, "right") - 1
-    height, length = numbers[last] - numbers[first], times[last] - times[first]
-    return np.abs(height * (times - times[first]) - length * (numbers - numbers[first]))
-
-
-def _between_neighbours(measure: Callable[[Array, Array, Array, Array], Array]) -> Distance:
-    """A measure of the steps to and from a row; the ends of a bucket have none."""
-
-    def distance(times: Array, numbers: Array, bucket: Int64Array) -> Array:
-        found = np.full(len(times), -np.inf)
-        inner = np.flatnonzero((bucket[2:] == bucket[1:-1]) & (bucket[1:-1] == bucket[:-2])) + 1
-        length, height = np.diff(times), np.diff(numbers)
+    def transform(rows: RowBatch, _last: bool, *, reverse: bool) -> tuple[RowBatch, RowBatch | None]:
+        earlier, later = (slice(1, None), slice(-1)) if reverse else (slice(-1), slice(1, None))
+        values = np.asarray(rows.columns[0].values) if of_values else rows.times
         with np.errstate(all="ignore"):
-            found[inner] = measure(length[inner - 1], height[inner - 1], length[inner], height[inner])
-        return found
+            cells = compute(values[later] - values[earlier], rows.times[later] - rows.times[earlier])
+        return RowBatch(rows.times[later], [Column(_TYPES[cells.dtype], cells)]), rows[-1:]
 
-    return distance
-
-
-_DISTANCES: dict[str, Distance] = {
-    "avg": _from_mean,
-    "stendis": _from_line,
-    "cos": _between_neighbours(lambda a, b, c, d: -(a * c + b * d) / (np.hypot(a, b) * np.hypot(c, d))),
-    "prenextdis": _between_neighbours(lambda a, b, c, d: np.abs(a) + np.abs(b) + np.abs(c) + np.abs(d)),
-}
+    return lambda reverse=False: partial(transform, reverse=reverse)
 
 
-def _bucketed_of(
-    name: str, arguments: Sequence[Value], attributes: Mapping[str, str]
-) -> tuple[Kind, Callable[[], Bucketed]] | None:
-    if name == "CHANGE_POINTS":
-        require(arguments, 1)
-        return arguments[0].kind, _ChangePoints
-    if name in _RUNS:
-        require(arguments, 1, *NUMBERS, "BOOLEAN")
-        return INT64, partial(_Runs, zero=not name.startswith("NON"), count="COUNT" in name)
-    if name == "M4":
-        require(arguments, 1, *NUMBERS)
-        return arguments[0].kind, _windows_of_m4(attributes)
-    if name in _SAMPLES:
-        require(arguments, 1, *NUMBERS)
-        proportion = number_of({"proportion": "0.1", **attributes}, "proportion")
-        if not 0 < proportion <= 1:
-            raise refuse(_PROPORTION)
-        if name.endswith("M4_SAMPLE"):
-            size = _bucket_size(4, proportion)
-            return arguments[0].kind, _by_size(
-                size, lambda times, column: _m4(times, column, np.arange(len(times)) // size, inner=True)
-            )
-        size = _bucket_size(1, proportion)
-        if name.endswith("RANDOM_SAMPLE"):  # any one of a bucket will do: the first
-            return arguments[0].kind, _by_size(size, lambda times, column: (times[::size], column[::size]))
-        aggregation = attributes.get("type", "avg").lower()
-        if aggregation not in _BUCKET_TYPES:
-            raise refuse(f'attribute "type" is one of {", ".join(_BUCKET_TYPES)}, not "{aggregation}"')
-        kind = DOUBLE if aggregation in ("avg", "variance") else arguments[0].kind
-        return kind, _by_size(size, lambda times, column: _bucket_values(times, column, size, aggregation, kind))
-    return None
+_TYPES = {DataType[name].dtype: DataType[name] for name in NUMBERS}
 
 
-def _positive(attributes: Mapping[str, str], key: str) -> int:
-    number = int(number_of(attributes, key, int))
-    if number <= 0:
-        raise refuse(f'attribute "{key}" has to be greater than 0')
-    return min(number, ROWS_MAX)
+def _rate(change: Array, elapsed: Int64Array) -> Array:
+    return change.astype(np.float64) / elapsed.astype(np.float64)
 
 
-def _differ(column: Column) -> np.ndarray[tuple[int], np.dtype[np.bool_]]:
-    """bool[n]: which cells differ from the one before; the first does."""
-    values = column.values
-    if isinstance(values, TextColumn):
-        cells = values.tolist()
-        return np.array([True, *(a != b for a, b in zip(cells[1:], cells[:-1], strict=True))], np.bool_)
-    return np.concatenate(([True], values[1:] != values[:-1]))
+def _k(text: str) -> int:
+    k = integer_of(text.strip()) or 0
+    if not 0 < k <= K_MAX:
+        raise refuse(f"k has to be greater than 0 and less than or equal to {K_MAX}.")
+    return k
+
+
+def _best(k: int, *, greatest: bool, reverse: bool = False) -> Transform:
+    """Keep the k greatest or least values; the first of equal ones, or with `reverse` the last. NaN is the greatest."""
+
+    def transform(rows: RowBatch, last: bool) -> tuple[RowBatch, RowBatch | None]:
+        if len(rows) > k:
+            positions = np.arange(len(rows))[:: -1 if reverse else 1]
+            values = rows.columns[0].values[positions] if reverse else rows.columns[0].values
+            order: Any
+            if isinstance(values, TextColumn):
+                pick = heapq.nlargest if greatest else heapq.nsmallest
+                order = pick(k, range(len(rows)), key=values.tolist().__getitem__)
+            elif greatest:  # reversed twice, so that the first of equal values stays first
+                order = (len(rows) - 1 - np.argsort(values[::-1], kind="stable"))[::-1]
+            else:
+                order = np.argsort(values, kind="stable")
+            rows = rows[np.sort(positions[order[:k]])]
+        return (rows, None) if last else (rows[:0], rows)
+
+    return transform
 
 
 class _ChangePoints:
-    """The rows whose value differs from the previous one."""
-
     def __init__(self) -> None:
         self._started = False
 
     def __call__(self, rows: RowBatch, _last: bool) -> tuple[RowBatch, RowBatch | None]:
-        changes = _differ(rows.columns[0])
-        changes[0] = not self._started  # later, the first row is the last one of the previous batch
+        values = rows.columns[0].values
+        cells = np.array(values.tolist(), object) if isinstance(values, TextColumn) else values
+        # After the first batch, the first row is the last one of the previous batch.
+        changes = np.concatenate(([not self._started], cells[1:] != cells[:-1]))
         self._started = True
         return rows[changes], rows[-1:]
 
@@ -261,81 +165,52 @@ class _Runs:
         return RowBatch(rows.times[begin], [Column(DataType.INT64, values)])[wanted], rows[edges]
 
 
-def _m4(times: Int64Array, column: Column, bucket: Int64Array, *, inner: bool = False) -> Rows:
-    """First, last, lowest and highest of each bucket, each once; `inner`: the latter two of what lies between."""
-    numbers = doubles(column)
-    begin = np.flatnonzero(np.concatenate(([True], bucket[1:] != bucket[:-1])))
-    owner = np.cumsum(np.concatenate(([0], bucket[1:] != bucket[:-1])))
-    last = np.append(begin[1:], len(times)) - 1
-    kept = np.zeros(len(times), np.bool_)
-    kept[begin] = kept[last] = True
-    candidates = np.flatnonzero(~kept) if inner else np.arange(len(times))
-    for sign in (1.0, -1.0):
-        order = candidates[np.lexsort((candidates, sign * numbers[candidates], owner[candidates]))]
-        if len(order):
-            kept[order[np.flatnonzero(np.concatenate(([True], owner[order][1:] != owner[order][:-1])))]] = True
-    return times[kept], column[kept]
+_SORTABLE = Input("x", (*NUMBERS, "TEXT", "STRING", "DATE", "TIMESTAMP"))
+_SWITCH = Input("x", (*NUMBERS, "BOOLEAN"))
 
-
-def _windows_of_m4(attributes: Mapping[str, str]) -> Callable[[], Bucketed]:
-    """M4 over windows of rows, or of time from `displayWindowBegin` (else the first row) to `displayWindowEnd`."""
-    of_rows = "windowSize" in attributes
-    length = _positive(attributes, "windowSize" if of_rows else "timeInterval")
-    step = _positive({"slidingStep": str(length), **attributes}, "slidingStep")
-    if step < length:
-        raise refuse("M4 takes no windows that overlap: slidingStep has to be as long as a window, or longer")
-    low, high = (
-        max(INT64_MIN, min(int(number_of({key: str(default), **attributes}, key, int)), INT64_MAX))
-        for key, default in (("displayWindowBegin", INT64_MIN), ("displayWindowEnd", INT64_MAX))
-    )
-    return partial(_M4, length, step, None if of_rows else (low, high))
-
-
-class _M4:
-    """M4 over windows of time within `shown`, or of rows if that is None. Only the M4 of the open window is kept."""
-
-    def __init__(self, length: int, step: int, shown: tuple[int, int] | None) -> None:
-        self._length, self._step, self._shown = length, step, shown
-        self._origin = None if shown is None or shown[0] == INT64_MIN else shown[0]
-        self._seen = 0  # rows
-        self._carried = np.zeros(0, np.int64)  # the window of each row kept from the previous batch
-
-    def __call__(self, rows: RowBatch, last: bool) -> tuple[RowBatch, RowBatch | None]:
-        times = rows.times[len(self._carried) :]
-        if self._shown is None:
-            position, inside = self._seen + np.arange(len(times)), np.ones(len(times), np.bool_)
-            self._seen += len(times)
-        else:
-            inside = (times >= self._shown[0]) & (times < self._shown[1])
-            if self._origin is None and inside.any():
-                self._origin = int(times[inside][0])
-            position = times - (self._origin or 0)
-        inside &= position % self._step < self._length
-        windows = np.concatenate([self._carried, position[inside] // self._step])
-        rows = rows[np.concatenate([np.ones(len(self._carried), np.bool_), inside])]
-        if not len(rows):
-            return rows, None
-        kept, _ = _m4(np.arange(len(rows)), rows.columns[0], windows)
-        is_open = (windows[kept] == windows[-1]) & (not last)
-        self._carried = windows[kept[is_open]]
-        return rows[kept[~is_open]], rows[kept[is_open]]
-
-
-def _bucket_values(times: Int64Array, column: Column, size: int, aggregation: str, kind: Kind) -> Rows:
-    """One value for each bucket, at the time of its first row."""
-    numbers = np.asarray(column.values).astype(kind.type.dtype)
-    begin = np.arange(0, len(times), size)
-    counts = np.diff(np.append(begin, len(times)))
-    match aggregation:
-        case "max" | "min":
-            found = (np.maximum if aggregation == "max" else np.minimum).reduceat(numbers, begin)
-        case "extreme":
-            high, low = np.maximum.reduceat(numbers, begin), np.minimum.reduceat(numbers, begin)
-            found = np.where(np.abs(low) > np.abs(high), low, high)
-        case "variance":
-            means = np.add.reduceat(numbers, begin) / counts
-            found = np.add.reduceat((numbers - np.repeat(means, counts)) ** 2, begin) / counts
-        case _:
-            found = np.add.reduceat(numbers, begin, dtype=numbers.dtype)
-            found = found / counts if aggregation == "avg" else found
-    return times[begin], Column(kind.type, found)
+# fmt: off
+FUNCTIONS: tuple[SeriesFunction, ...] = (
+    SeriesFunction(
+        "DIFFERENCE", (NUMBER,), SAME, "Change since the previous point.",
+        "DIFFERENCE(v) -> 2: -5, 4: 0, 5: 9, 7: -7, 8: 4", _deltas(lambda change, _: change), legacy=True,
+        java_class="UDTFCommonValueDifference"),
+    SeriesFunction(
+        "NON_NEGATIVE_DIFFERENCE", (NUMBER,), SAME, "Absolute change since the previous point.",
+        "NON_NEGATIVE_DIFFERENCE(v) -> 2: 5, 4: 0, 5: 9, 7: 7, 8: 4", _deltas(lambda change, _: np.abs(change)),
+        legacy=True, java_class="UDTFNonNegativeValueDifference"),
+    SeriesFunction(
+        "TIME_DIFFERENCE", (ANY,), INT64, "Time since the previous point.",
+        "TIME_DIFFERENCE(v) -> 2: 1, 4: 2, 5: 1, 7: 2, 8: 1", _deltas(lambda _, elapsed: elapsed, of_values=False),
+        legacy=True),
+    SeriesFunction(
+        "DERIVATIVE", (NUMBER,), DOUBLE, "Change per timestamp unit since the previous point.",
+        "DERIVATIVE(v) -> 2: -5, 4: 0, 5: 9, 7: -3.5, 8: 4", _deltas(_rate), legacy=True,
+        java_class="UDTFCommonDerivative"),
+    SeriesFunction(
+        "NON_NEGATIVE_DERIVATIVE", (NUMBER,), DOUBLE, "Absolute value of the derivative.",
+        "NON_NEGATIVE_DERIVATIVE(v) -> 2: 5, 4: 0, 5: 9, 7: 3.5, 8: 4",
+        _deltas(lambda change, elapsed: np.abs(_rate(change, elapsed))), legacy=True),
+    SeriesFunction(
+        "TOP_K", (_SORTABLE,), SAME, f"The k greatest points; k is at most {K_MAX}.", "TOP_K(v, 'k'='2') -> 5: 9, 8: 6",
+        partial(_best, greatest=True), attributes=(Option("k", _k),), legacy=True),
+    SeriesFunction(
+        "BOTTOM_K", (_SORTABLE,), SAME, f"The k least points; k is at most {K_MAX}.", "BOTTOM_K(v, 'k'='1') -> 2: 0",
+        partial(_best, greatest=False), attributes=(Option("k", _k),), legacy=True),
+    SeriesFunction(
+        "CHANGE_POINTS", (ANY,), SAME, "The points whose value differs from the previous one.",
+        "CHANGE_POINTS(v) -> 1: 5, 2: 0, 5: 9, 7: 2, 8: 6", _ChangePoints),
+    SeriesFunction(
+        "ZERO_COUNT", (_SWITCH,), INT64, "Number of points in each run of zeros (or false), at its first point.",
+        "ZERO_COUNT(v) -> 2: 2", partial(_Runs, zero=True, count=True)),
+    SeriesFunction(
+        "NON_ZERO_COUNT", (_SWITCH,), INT64, "Number of points in each run of other values.",
+        "NON_ZERO_COUNT(v) -> 1: 1, 5: 3", partial(_Runs, zero=False, count=True)),
+    SeriesFunction(
+        "ZERO_DURATION", (_SWITCH,), INT64, "Time from the first to the last point of each run of zeros (or false).",
+        "ZERO_DURATION(v) -> 2: 2", partial(_Runs, zero=True, count=False)),
+    SeriesFunction(
+        "NON_ZERO_DURATION", (_SWITCH,), INT64, "Time from the first to the last point of each run of other values.",
+        "NON_ZERO_DURATION(v) -> 1: 0, 5: 3", partial(_Runs, zero=False, count=False)),
+)
+# fmt: on
+LEGACY_VARIANTS = [replace(function, chronological=True) for function in FUNCTIONS if function.legacy]

@@ -27,7 +27,7 @@ from iotdb_cluster.query.operators import Limit, Operator, Stage, rows_for_width
 from iotdb_cluster.query.panes import Panes
 from iotdb_cluster.query.plan import QueryContext, drive
 from iotdb_cluster.query.requests import Aggregate, CloseScan, OpenScan, Pull, Request, ScanDevices, Steps, Stream
-from iotdb_cluster.query.tree.device_plans import OF_TIMES, Method, SetPlan, SetRows, is_stateful, part_of
+from iotdb_cluster.query.tree.device_plans import Method, SetPlan, SetRows, is_stateful, part_of
 from iotdb_cluster.query.tree.matching import CHUNK_DEVICES_MAX, Matched, shown_devices
 from iotdb_cluster.query.tree.merged_states import states_of_windows
 from iotdb_cluster.query.tree.parts import Chained, Layout, rows_of_part
@@ -138,7 +138,7 @@ class DeviceChunks(Operator):
             parts.append(plan.request(self._fleet.names(positions), Method.STATES, slots[-1]))
             slots.append(slots[-1] + len(plan.series) * len(positions))
         panes = Panes(*run[:2])
-        with_times = any(call.function in OF_TIMES for plan, _ in sets for call in plan.calls)
+        with_times = any(call.function.needs_times for plan, _ in sets for call in plan.calls)
         answer = yield from states_of_windows(parts, panes.starts, panes.ends, self._intervals, with_times)
         self._position, self._size = self._position + count, GROWTH * count
         with Reservation("aggregation states", slots[-1] * len(panes) * 2 * partials.STATE_BYTES_MAX):

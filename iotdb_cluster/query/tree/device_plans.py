@@ -23,10 +23,11 @@ from iotdb_cluster.query.device_states import (
     state_kind,
     states_of,
 )
-from iotdb_cluster.query.expressions.compiler import Compiler, Find, Named, SequenceCall
+from iotdb_cluster.query.expressions.compiler import Compiler, Find, Named
 from iotdb_cluster.query.expressions.values import Leaf, compute_all
-from iotdb_cluster.query.functions.accumulators import finished, fold_of, is_partial, needs_of
 from iotdb_cluster.query.functions.aggregates import AggregateCall
+from iotdb_cluster.query.functions.registry import AGGREGATES, function_of
+from iotdb_cluster.query.functions.series import SeriesCall
 from iotdb_cluster.query.panes import Panes
 from iotdb_cluster.query.plan import QueryContext
 from iotdb_cluster.query.requests import DevicePart, Needs, Output, SeriesInfo
@@ -38,13 +39,12 @@ from iotdb_cluster.query.tree.planner import END, columns_of, expressions_of, ha
 from iotdb_cluster.query.tree.sources import frame_of, times_of
 from iotdb_cluster.query.windows import Bounds
 from iotdb_cluster.sql.statements import GroupByTime
-from iotdb_cluster.sql.tree.expressions import Call, Expression, Path, TimeOperand, children_of, paths_of
+from iotdb_cluster.sql.tree.expressions import Expression, Path, TimeOperand, children_of, paths_of
 from iotdb_cluster.sql.tree.names import shown_node, shown_path
 from iotdb_cluster.sql.tree.statements import OrderKey, Query
 from iotdb_cluster.storage import DeviceRows
 
-_STATEFUL = ("DIFF", "JEXL")  # row-wise functions that may remember the previous row
-OF_TIMES = frozenset(("min_time", "max_time", "time_duration", "first_value", "last_value"))
+OF_TIMES = {name.lower() for name, function in AGGREGATES.items() if function.needs_times}
 
 
 class Method(IntEnum):
@@ -88,7 +88,8 @@ def is_stateful(query: Query) -> bool:
     """Return whether compiled expressions keep state, so that each device needs its own."""
 
     def keeps_state(node: Expression) -> bool:
-        return (isinstance(node, Call) and node.name.upper() in _STATEFUL) or any(map(keeps_state, children_of(node)))
+        function = function_of(node)
+        return (function is not None and function.stateful) or any(map(keeps_state, children_of(node)))
 
     return any(map(keeps_state, expressions_of(query)))
 
@@ -118,12 +119,12 @@ class SetPlan:
         self.needs: dict[SeriesInfo, Needs] = dict.fromkeys(self.series, Needs.COUNT)
         condition = condition_of(query.where, part.find)
         by_windows = query.grouping is None or isinstance(query.grouping, GroupByTime)
-        if not by_windows or is_stateful(query) or any(isinstance(leaf, SequenceCall) for leaf in inputs):
+        if not by_windows or is_stateful(query) or any(isinstance(leaf, SeriesCall) for leaf in inputs):
             self.method = Method.EACH
         elif is_aggregation(query) and all(map(_is_pushed_down, self.calls)):
             self.method = Method.STATES
             for call in self.calls:
-                self.needs[_series_of(call)] |= needs_of(call.function)
+                self.needs[_series_of(call)] |= call.function.needs
         else:
             self.method = Method.ROWS
         self._scanned = list(dict.fromkeys([*self.series, *condition.series]))
@@ -168,7 +169,7 @@ class SetPlan:
             kind = state_kind(series.type, needs)
             of_panes = dense(answer.get(kind), kind, first_slot * len(panes) + index * size, size)
             states[series] = tiled.combine(of_panes, partials.reduce_pieces)
-        return self._windows([finished(call.function, states[_series_of(call)]) for call in self.calls], count, run)
+        return self._windows([call.function.finish(states[_series_of(call)]) for call in self.calls], count, run)
 
     def rows_of_folds(self, rows: DeviceRows | None, count: int, run: Bounds, panes: Panes) -> SetRows:
         """Aggregate the rows of `count` devices."""
@@ -181,10 +182,10 @@ class SetPlan:
         frame, all_keys = frame_of(self.series, batch_of(rows)), np.arange(count * len(panes))
         results = []
         for call in interruptible(self.calls):
-            fold, columns = fold_of(call), compute_all([argument.compute for argument in call.arguments], frame)
+            fold, columns = call.fold(), compute_all([argument.compute for argument in call.arguments], frame)
             state: Any
-            if is_partial(call):
-                needs = needs_of(call.function)
+            if call.is_partial:
+                needs = call.function.needs
                 sparse = states_of(rows.times, columns[0], bounds, keys, needs, exact=True) if len(keys) else None
                 state = dense(sparse and reduced(sparse), state_kind(columns[0].type, needs), 0, len(all_keys))
             else:  # the other folds use times only to find the window, so each key can be a window of its own
@@ -205,7 +206,7 @@ class SetPlan:
 
 
 def _is_pushed_down(call: AggregateCall) -> bool:
-    return is_partial(call) and call.arguments[0].series is not None
+    return call.is_partial and call.arguments[0].series is not None
 
 
 def _series_of(call: AggregateCall) -> SeriesInfo:

@@ -17,12 +17,12 @@ from iotdb_cluster.query.device_states import StateKind, dense, state_kind
 from iotdb_cluster.query.expressions.compiler import Compiler
 from iotdb_cluster.query.expressions.values import Kind
 from iotdb_cluster.query.filters import EVER
-from iotdb_cluster.query.functions.accumulators import finished, needs_of
+from iotdb_cluster.query.functions.definitions import AggregateFunction
+from iotdb_cluster.query.functions.registry import AGGREGATES
 from iotdb_cluster.query.operators import Limit, Operator
 from iotdb_cluster.query.panes import Panes
 from iotdb_cluster.query.plan import Plan, QueryContext, in_memory
 from iotdb_cluster.query.requests import Steps
-from iotdb_cluster.query.tree.device_plans import OF_TIMES
 from iotdb_cluster.query.tree.filling import filled
 from iotdb_cluster.query.tree.levels import aggregate_calls, is_reducible
 from iotdb_cluster.query.tree.matching import Matched, shown_devices
@@ -52,7 +52,9 @@ def is_plain_aggregation(query: Query) -> bool:
 class _Source:
     """The columns of one aggregation of one measurement of a set: one for each of the devices at `positions`."""
 
-    def __init__(self, item: int, function: str, set_number: int, position: int, positions: Int64Array) -> None:
+    def __init__(
+        self, item: int, function: AggregateFunction, set_number: int, position: int, positions: Int64Array
+    ) -> None:
         self.item, self.function, self.set_number, self.position = item, function, set_number, position
         self.positions = positions
 
@@ -70,7 +72,7 @@ def plan_wide(query: Query, context: QueryContext, matched: Matched) -> Plan:
                 series = fleet.sets[number].series("root", position)
                 name = by_alias(series, path).removeprefix("root.")
                 (value,) = Compiler(lambda _: [(series, name)]).values(call)  # noqa: B023
-                sources.append(_Source(item, call.name.lower(), number, position, positions))
+                sources.append(_Source(item, AGGREGATES[call.name.upper()], number, position, positions))
                 endings.append(f".{shown_node(name) if later else name})")
                 kinds.append(value.kind)
     sizes = [len(source.positions) for source in sources]
@@ -135,15 +137,17 @@ class WideRows(Operator):
         targets[chosen[order]] = np.arange(len(chosen))  # those of one source are adjacent
         groups, first = np.zeros(len(fleet), np.int64), 0
         members: dict[int, list[Member]] = {}
-        self._ranges: list[tuple[str, StateKind, int]] = []  # function, kind and number of adjacent targets
+        self._ranges: list[
+            tuple[AggregateFunction, StateKind, int]
+        ] = []  # function, kind and number of adjacent targets
         for source in sources:
             own, first = targets[first : first + len(source.positions)], first + len(source.positions)
             if count := int(np.count_nonzero(own >= 0)):
-                groups[source.positions], needs = np.arange(len(own)), needs_of(source.function)
+                groups[source.positions], needs = np.arange(len(own)), source.function.needs
                 members.setdefault(source.set_number, []).append(Member(source.position, needs, own))
                 kind = state_kind(fleet.sets[source.set_number].measurements[source.position].type, needs)
                 self._ranges.append((source.function, kind, count))
-        self._merging = Merging(fleet, groups, members, any(source.function in OF_TIMES for source in sources))
+        self._merging = Merging(fleet, groups, members, any(source.function.needs_times for source in sources))
 
     def pull(self) -> Steps[RowBatch | None]:
         if (run := self._runs.next()) is None:
@@ -154,7 +158,7 @@ class WideRows(Operator):
         columns: list[Column] = []
         for function, kind, count in interruptible(self._ranges):
             states = dense(answer.get(kind), kind, len(columns) * len(panes), count * len(panes))
-            cells = finished(function, panes.repeated(count).combine(states, partials.reduce_pieces))
+            cells = function.finish(panes.repeated(count).combine(states, partials.reduce_pieces))
             if self._descending:
                 cells = cells[np.arange(len(cells)).reshape(count, windows)[:, ::-1].ravel()]
             columns += [cells[first : first + windows] for first in range(0, len(cells), windows)]

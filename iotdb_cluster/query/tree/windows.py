@@ -12,7 +12,7 @@ from iotdb_cluster.query import partials
 from iotdb_cluster.query.aggregation import over_windows, stored_states, windows_per_run
 from iotdb_cluster.query.budget import Reservation, column_bytes
 from iotdb_cluster.query.expressions.values import Frame, Leaf, compute_all
-from iotdb_cluster.query.functions.accumulators import Accumulator, finished, is_partial, needs_of
+from iotdb_cluster.query.functions.accumulators import Accumulator
 from iotdb_cluster.query.functions.aggregates import AggregateCall
 from iotdb_cluster.query.operators import Operator
 from iotdb_cluster.query.panes import Panes
@@ -27,14 +27,14 @@ FINISH_BYTES = 256 * KIB  # of one aggregation's states; beyond it, complete win
 def is_direct(call: AggregateCall, condition: Condition) -> bool:
     """Whether the stores can compute it: a common function of series as they stand, under a condition on time."""
     return (
-        condition.value is None and is_partial(call) and all(argument.series is not None for argument in call.arguments)
+        condition.value is None and call.is_partial and all(argument.series is not None for argument in call.arguments)
     )
 
 
 def _sees_all_rows(call: AggregateCall) -> bool:
     """Whether those rows count, too, in which none of its series has a value: IS NULL is true there."""
     series = [leaf for leaf in call.leaves if isinstance(leaf, SeriesInfo)]
-    if (call.function == "count_if" and not call.ignore_null) or len(series) < len(call.leaves):
+    if call.reads_nulls or len(series) < len(call.leaves):
         return True
     nothing: dict[Leaf, Column] = {one: Column.nulls(one.type, 1) for one in series}
     frame = Frame(np.zeros(1, np.int64), nothing)
@@ -93,17 +93,17 @@ class WindowRows(Operator):
         needs: dict[SeriesInfo, Needs] = {}
         of_calls = []
         for call in calls:
-            need = needs_of(call.function)
+            need = call.function.needs
             series = [argument.series for argument in call.arguments if argument.series is not None]
-            of_calls.append((call.function, need, series))
+            of_calls.append((call.function, series))
             for one in series:
                 needs[one] = needs.get(one, need) | need
         intervals = self._condition.intervals
         answers = yield from stored_states(tuple(needs), tuple(needs.values()), panes.starts, panes.ends, intervals)
         states = dict(zip(needs, over_windows(answers, panes), strict=True))
         return [
-            finished(function, partials.merge(_only(need, [states[one] for one in series])))
-            for function, need, series in of_calls
+            function.finish(partials.merge(_only(function.needs, [states[one] for one in series])))
+            for function, series in of_calls
         ]
 
     def _gathered(self, calls: Sequence[AggregateCall], panes: Panes) -> Steps[list[Column]]:

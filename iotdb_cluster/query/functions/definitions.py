@@ -1,0 +1,233 @@
+"""The classes that describe a function: its signature, implementation and documentation."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import KW_ONLY, dataclass
+from types import EllipsisType
+from typing import Any, NamedTuple, Protocol, TypeAlias
+
+from iotdb_cluster.columns import Column, Int64Array, RowBatch
+from iotdb_cluster.errors import InvariantViolation
+from iotdb_cluster.query.expressions.values import NUMBERS, SEMANTIC_ERROR, Kind, Value, refuse
+from iotdb_cluster.query.partials import Partials
+from iotdb_cluster.query.requests import Needs
+from iotdb_cluster.sql.times import integer_of
+from iotdb_cluster.sql.tree.expressions import Call, Constant, Expression
+
+Options: TypeAlias = tuple[Any, ...]
+"""The values of a call's constant arguments, then of its attributes, in the order of the definition."""
+Transform: TypeAlias = Callable[[RowBatch, bool], tuple[RowBatch, RowBatch | None]]
+"""(rows, whether they are the last) -> (results, rows to put in front of the next batch)."""
+
+
+class Input(NamedTuple):
+    """An argument that is computed for each row. Without `types` it can have any type."""
+
+    name: str
+    types: tuple[str, ...] = ()
+    error: str = ""  # replaces the default message for a wrong type
+    code: int = SEMANTIC_ERROR
+
+
+class Option(NamedTuple):
+    """A constant argument, or an attribute such as 'k'='3'. It is required unless it has a default.
+
+    `read` converts an attribute's text or an argument's expression. It raises ValueError with what it expects.
+    An attribute named `target*` is the concatenation of all attributes that start with `target`.
+    """
+
+    name: str
+    read: Callable[[Any], Any] = str
+    default: str | float | EllipsisType | None = ...
+
+
+class ResultType(NamedTuple):
+    """A result type that depends on the call: `of(type of the first argument, *options)`."""
+
+    description: str
+    of: Callable[..., Kind]
+
+
+ANY, NUMBER, STRING = Input("x"), Input("x", NUMBERS), Input("s", ("TEXT", "STRING"))
+SAME = ResultType("the type of x", lambda kind, *_: kind)
+
+
+@dataclass(frozen=True, eq=False)
+class Function:
+    """`example` is "call -> result" on the sample data of the reference page; a test runs it."""
+
+    name: str
+    inputs: tuple[Input, ...]
+    returns: Kind | ResultType
+    description: str
+    example: str
+    _: KW_ONLY
+    constants: tuple[Option, ...] = ()  # arguments after the inputs
+    attributes: tuple[Option, ...] = ()
+    variadic: bool = False  # the last input can be repeated
+    stateful: bool = False  # a row's result can depend on earlier rows
+    label: Callable[[Call, Sequence[str]], str] | None = None  # the column name, from the names of the inputs
+    legacy: bool = False  # part of the function set of the oldest dialect
+    java_class: str = ""  # for SHOW FUNCTIONS, if it is not derived from the name
+    built_in_scalar: bool = False  # SHOW FUNCTIONS lists it without a class
+
+    def operands(self, call: Call) -> Sequence[Expression]:
+        """Return the arguments that are inputs."""
+        return call.arguments[: len(self.inputs)] if self.constants else call.arguments
+
+    def column_name(self, call: Call, inputs: Sequence[str]) -> str:
+        """Return the name of a checked call's column."""
+        return (self.label or default_label)(call, inputs)
+
+    def bind(self, call: Call, arguments: Sequence[Value]) -> tuple[Kind, Options]:
+        """Check a call, and return its result type and options. Raises CallerError."""
+        count = len(self.inputs)
+        if len(arguments) < count or (len(call.arguments) > count + len(self.constants) and not self.variadic):
+            raise refuse(
+                f"the number of the input series is not valid. expected: {count}. actual: {len(call.arguments)}."
+            )
+        for index, argument in enumerate(arguments):
+            _, types, error, code = self.inputs[min(index, count - 1)]
+            if types and argument.kind.name not in types:
+                message = error.format(actual=argument.kind.name) or (
+                    f"the data type of the input series (index: {index}) is not valid. "
+                    f"expected: [{', '.join(types)}]. actual: {argument.kind.name}."
+                )
+                raise refuse(message, code)
+        options = self._options(call) if self.constants or self.attributes else ()
+        returns = self.returns
+        return returns if isinstance(returns, Kind) else returns.of(arguments[0].kind, *options), options
+
+    def _options(self, call: Call) -> Options:
+        constants = dict(zip(self.constants, call.arguments[len(self.inputs) :], strict=False))
+        attributes = dict(call.attributes)
+        for name in (option.name for option in self.attributes if option.name.endswith("*")):
+            attributes[name] = "".join(text for key, text in attributes.items() if key.startswith(name[:-1]))
+        return (
+            *(self._read("argument", option, constants.get(option)) for option in self.constants),
+            *(self._read("attribute", option, attributes.get(option.name)) for option in self.attributes),
+        )
+
+    def _read(self, role: str, option: Option, given: Expression | str | None) -> Any:
+        if given is None:
+            if option.default is ...:
+                raise refuse(f'{role} "{option.name}" is required but was not provided.')
+            return option.default
+        try:
+            return option.read(given)
+        except ValueError as expected:
+            raise refuse(f'{role} "{option.name}" of {self.name} must be {expected}') from None
+
+
+@dataclass(frozen=True, eq=False)
+class ScalarFunction(Function):
+    """Computes one value for each row: `compute(*columns, *options)`.
+
+    A variadic function gets its columns as one list. For a stateful one, `compute(*options)` returns a function of the
+    columns, which is called for consecutive batches.
+    """
+
+    compute: Callable[..., Any]
+
+    def evaluator(self, options: Options) -> Callable[[Sequence[Column]], Column]:
+        if self.stateful:
+            instance = self.compute(*options)
+            return lambda columns: instance(*columns)
+        if self.variadic:
+            return lambda columns: self.compute(columns, *options)
+        return lambda columns: self.compute(*columns, *options)
+
+
+@dataclass(frozen=True, eq=False)
+class LambdaFunction(Function):
+    """Evaluates an expression. Its only option is (the names that the expression gives the inputs, the expression)."""
+
+
+@dataclass(frozen=True, eq=False)
+class SeriesFunction(Function):
+    """Turns the points of a series into other points. `start(*options)` returns the `Transform` for one scan.
+
+    The points come in the order of the result. If the function is `chronological` and that order is descending, `start`
+    gets `reverse=True`, and the result must be the ascending one in reverse.
+    """
+
+    start: Callable[..., Transform]
+    chronological: bool = False
+
+
+class Fold(Protocol):
+    """The mergeable states of one aggregation, for several windows at once."""
+
+    def piece(self, times: Int64Array, columns: Sequence[Column], starts: Int64Array, ends: Int64Array) -> Any:
+        """Return the states of windows (ascending, disjoint, inclusive) over rows in order of time."""
+
+    def reduce(self, pieces: Sequence[Any], index: Int64Array | None, owner: Int64Array, windows: int) -> Any:
+        """Merge states: number index[i] of the concatenated pieces (None: i) belongs to window owner[i], ascending."""
+
+    def finish(self, state: Any) -> Column: ...
+    def nbytes(self, state: Any) -> int: ...
+
+
+def _needs_rows(_: Partials) -> Column:
+    raise InvariantViolation("this aggregation is computed from rows")
+
+
+@dataclass(frozen=True, eq=False, kw_only=True)
+class AggregateFunction(Function):
+    """Computes one value for each group of rows.
+
+    With `finish`, it is computed from the parts of a `Partials` state that `needs` names, which data groups provide.
+    Otherwise `fold(*options)` computes it from rows. If it has both, the fold is for strings.
+    """
+
+    finish: Callable[[Partials], Column] = _needs_rows
+    needs: Needs = Needs.COUNT
+    needs_times: bool = False  # `finish` depends on the first and last timestamps
+    fold: Callable[..., Fold] | None = None
+    sliding: bool = True  # windows may overlap
+    counts_rows: bool = False  # takes `*`, and has one result for all series that it matches
+
+    @property
+    def is_partial(self) -> bool:
+        return self.finish is not _needs_rows
+
+
+def default_label(call: Call, arguments: Sequence[str]) -> str:
+    attributes = [f'"{key}"="{text}"' for key, text in call.attributes]
+    return f"{call.name}({', '.join([*arguments, *attributes])})"
+
+
+# --- readers of options -----------------------------------------------------------------------------------------------
+def number(text: str) -> float:
+    try:
+        return float(text)
+    except ValueError:
+        raise ValueError(f'a number, not "{text[:100]}"') from None
+
+
+def integer(text: str) -> int:
+    value = integer_of(text.strip())
+    if value is None:
+        raise ValueError(f'an integer, not "{text[:100]}"')
+    return value
+
+
+def flag(text: str) -> bool:
+    return text.lower() == "true"
+
+
+def one_of(*choices: str) -> Callable[[str], str]:
+    def read(text: str) -> str:
+        if text.lower() not in choices:
+            raise ValueError(f'one of {", ".join(choices)}, not "{text[:100]}"')
+        return text.lower()
+
+    return read
+
+
+def literal(node: Expression) -> str:
+    """Return the text of a constant argument."""
+    if not isinstance(node, Constant):
+        raise ValueError("a constant")
+    return node.text

@@ -1,0 +1,45 @@
+"""All built-in functions by name, in upper case."""
+
+from __future__ import annotations
+
+from iotdb_cluster.query.functions import aggregates, row_aggregates, sampling, scalar, series, strings
+from iotdb_cluster.query.functions.definitions import AggregateFunction, Function
+from iotdb_cluster.sql.tree.expressions import Call, Expression
+
+FUNCTIONS: dict[str, Function] = {
+    function.name: function
+    for module in (aggregates, row_aggregates, scalar, strings, series, sampling)
+    for function in module.FUNCTIONS
+}
+AGGREGATES = {name: function for name, function in FUNCTIONS.items() if isinstance(function, AggregateFunction)}
+LEGACY_FUNCTIONS: dict[str, Function] = {
+    function.name: function
+    for function in (*FUNCTIONS.values(), *aggregates.LEGACY_VARIANTS, *series.LEGACY_VARIANTS)
+    if function.legacy
+}
+"""The functions of the oldest dialect, where a few of them behave differently."""
+
+
+def function_of(node: Expression) -> Function | None:
+    """Return the function that an expression calls, if it is a call of a known function."""
+    return FUNCTIONS.get(node.name.upper()) if isinstance(node, Call) else None
+
+
+def aggregate_of(node: Expression) -> AggregateFunction | None:
+    return AGGREGATES.get(node.name.upper()) if isinstance(node, Call) else None
+
+
+def list_functions(*, legacy: bool) -> list[tuple[str, ...]]:
+    """Return the rows of SHOW FUNCTIONS: name, function type, class name and, unless `legacy`, state."""
+    package = "org.apache.iotdb.db.query.udf.builtin" if legacy else "org.apache.iotdb.commons.udf.builtin"
+    table_functions, native, scalars = [], [], []
+    for name, function in sorted((LEGACY_FUNCTIONS if legacy else FUNCTIONS).items()):
+        if isinstance(function, AggregateFunction):
+            native.append((name, "native", ""))
+        elif function.built_in_scalar and not legacy:
+            scalars.append((name, "built-in scalar", ""))
+        else:
+            java_class = function.java_class or f"UDTF{name.title().replace('_', '')}"
+            table_functions.append((name, "built-in UDTF", f"{package}.{java_class}"))
+    rows = table_functions + native + scalars
+    return [*sorted(rows)] if legacy else [(*row, "AVAILABLE") for row in rows]

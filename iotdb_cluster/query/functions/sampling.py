@@ -1,0 +1,243 @@
+"""Series functions that downsample: they keep a few points of each bucket or window."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TypeAlias
+
+import numpy as np
+
+from iotdb_cluster.columns import Column, Int64Array, RowBatch
+from iotdb_cluster.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.query.expressions.values import DOUBLE, Kind, doubles, refuse
+from iotdb_cluster.query.functions.definitions import (
+    NUMBER,
+    SAME,
+    Option,
+    ResultType,
+    SeriesFunction,
+    Transform,
+    integer,
+    number,
+    one_of,
+)
+
+Rows: TypeAlias = tuple[Int64Array, Column]
+Array: TypeAlias = np.ndarray[tuple[int], np.dtype[np.float64]]
+Distance: TypeAlias = Callable[[Array, Array, Int64Array], Array]
+"""(times, values, the bucket of each row) -> how much of an outlier each row is."""
+
+ROWS_MAX = 1 << 62  # bucket sizes are clamped to it
+_AS_DOUBLE = ("avg", "variance")
+
+
+def _by_size(size: int, sample: Callable[[Int64Array, Column], Rows]) -> Transform:
+    """Apply `sample` to complete buckets of `size` rows, and to the last bucket."""
+
+    def transform(rows: RowBatch, last: bool) -> tuple[RowBatch, RowBatch | None]:
+        count = len(rows) if last else len(rows) - len(rows) % size
+        if not count:
+            return rows[:0], rows
+        times, column = sample(rows.times[:count], rows.columns[0][:count])
+        return RowBatch(times, [column]), rows[count:] if count < len(rows) else None
+
+    return transform
+
+
+def _bucket_size(rows: int, proportion: float) -> int:
+    return int(min(rows / proportion, ROWS_MAX))
+
+
+def _outliers(proportion: float, method: str, count: int) -> Transform:
+    size = _bucket_size(count, proportion)
+
+    def farthest(times: Int64Array, column: Column) -> Rows:
+        bucket = np.arange(len(times)) // size
+        off = _DISTANCES[method](times.astype(np.float64), doubles(column), bucket)
+        order = np.lexsort((-off, bucket))
+        rank = np.arange(len(times)) - size * bucket  # in its bucket: each but the last has `size` rows
+        chosen = np.sort(order[rank < count])
+        return times[chosen], column[chosen]
+
+    return _by_size(size, farthest)
+
+
+def _from_mean(_: Array, numbers: Array, bucket: Int64Array) -> Array:
+    return np.abs(numbers - (np.bincount(bucket, numbers) / np.bincount(bucket))[bucket])
+
+
+def _from_line(times: Array, numbers: Array, bucket: Int64Array) -> Array:
+    """From the line between the first and the last row of the bucket, in units that are the same within one."""
+    first = np.searchsorted(bucket, bucket, "left")
+    last = np.searchsorted(bucket, bucket, "right") - 1
+    height, length = numbers[last] - numbers[first], times[last] - times[first]
+    return np.abs(height * (times - times[first]) - length * (numbers - numbers[first]))
+
+
+def _between_neighbours(measure: Callable[[Array, Array, Array, Array], Array]) -> Distance:
+    """A measure of the steps to and from a row; the ends of a bucket have none."""
+
+    def distance(times: Array, numbers: Array, bucket: Int64Array) -> Array:
+        found = np.full(len(times), -np.inf)
+        inner = np.flatnonzero((bucket[2:] == bucket[1:-1]) & (bucket[1:-1] == bucket[:-2])) + 1
+        length, height = np.diff(times), np.diff(numbers)
+        with np.errstate(all="ignore"):
+            found[inner] = measure(length[inner - 1], height[inner - 1], length[inner], height[inner])
+        return found
+
+    return distance
+
+
+_DISTANCES: dict[str, Distance] = {
+    "avg": _from_mean,
+    "stendis": _from_line,
+    "cos": _between_neighbours(lambda a, b, c, d: -(a * c + b * d) / (np.hypot(a, b) * np.hypot(c, d))),
+    "prenextdis": _between_neighbours(lambda a, b, c, d: np.abs(a) + np.abs(b) + np.abs(c) + np.abs(d)),
+}
+
+
+def _m4_sample(proportion: float) -> Transform:
+    size = _bucket_size(4, proportion)
+    return _by_size(size, lambda times, column: _m4(times, column, np.arange(len(times)) // size, inner=True))
+
+
+def _first_sample(proportion: float) -> Transform:
+    size = _bucket_size(1, proportion)
+    return _by_size(size, lambda times, column: (times[::size], column[::size]))
+
+
+def _aggregate_sample(proportion: float, aggregation: str) -> Transform:
+    size = _bucket_size(1, proportion)
+    return _by_size(size, lambda times, column: _bucket_values(times, column, size, aggregation))
+
+
+def _aggregate_type(kind: Kind, _proportion: float, aggregation: str) -> Kind:
+    return DOUBLE if aggregation in _AS_DOUBLE else kind
+
+
+def _proportion(text: str) -> float:
+    if not 0 < (proportion := number(text)) <= 1:
+        raise ValueError("greater than 0 and at most 1")
+    return proportion
+
+
+def _positive(text: str) -> int:
+    if (value := integer(text)) <= 0:
+        raise ValueError("greater than 0")
+    return min(value, ROWS_MAX)
+
+
+def _time(text: str) -> int:
+    return max(INT64_MIN, min(integer(text), INT64_MAX))
+
+
+def _m4(times: Int64Array, column: Column, bucket: Int64Array, *, inner: bool = False) -> Rows:
+    """First, last, lowest and highest of each bucket, each once; `inner`: the latter two of what lies between."""
+    numbers = doubles(column)
+    begin = np.flatnonzero(np.concatenate(([True], bucket[1:] != bucket[:-1])))
+    owner = np.cumsum(np.concatenate(([0], bucket[1:] != bucket[:-1])))
+    last = np.append(begin[1:], len(times)) - 1
+    kept = np.zeros(len(times), np.bool_)
+    kept[begin] = kept[last] = True
+    candidates = np.flatnonzero(~kept) if inner else np.arange(len(times))
+    for sign in (1.0, -1.0):
+        order = candidates[np.lexsort((candidates, sign * numbers[candidates], owner[candidates]))]
+        if len(order):
+            kept[order[np.flatnonzero(np.concatenate(([True], owner[order][1:] != owner[order][:-1])))]] = True
+    return times[kept], column[kept]
+
+
+class _M4:
+    """M4 over windows of rows or of time. Of the open window, only the points of its M4 are kept."""
+
+    def __init__(
+        self, rows: int | None, interval: int | None, step: int | None, begin: int | None, end: int | None
+    ) -> None:
+        if (length := rows or interval) is None:
+            raise refuse('M4 requires the attribute "windowSize" or "timeInterval"')
+        self._length, self._step = length, step or length
+        if self._step < length:
+            raise refuse("M4 does not support overlapping windows: slidingStep must be at least the window's length")
+        self._shown = None if rows else (INT64_MIN if begin is None else begin, INT64_MAX if end is None else end)
+        self._origin = None if begin == INT64_MIN else begin
+        self._seen = 0  # rows
+        self._carried = np.zeros(0, np.int64)  # the window of each row kept from the previous batch
+
+    def __call__(self, rows: RowBatch, last: bool) -> tuple[RowBatch, RowBatch | None]:
+        times = rows.times[len(self._carried) :]
+        if self._shown is None:
+            position, inside = self._seen + np.arange(len(times)), np.ones(len(times), np.bool_)
+            self._seen += len(times)
+        else:
+            inside = (times >= self._shown[0]) & (times < self._shown[1])
+            if self._origin is None and inside.any():
+                self._origin = int(times[inside][0])
+            position = times - (self._origin or 0)
+        inside &= position % self._step < self._length
+        windows = np.concatenate([self._carried, position[inside] // self._step])
+        rows = rows[np.concatenate([np.ones(len(self._carried), np.bool_), inside])]
+        if not len(rows):
+            return rows, None
+        kept, _ = _m4(np.arange(len(rows)), rows.columns[0], windows)
+        is_open = (windows[kept] == windows[-1]) & (not last)
+        self._carried = windows[kept[is_open]]
+        return rows[kept[~is_open]], rows[kept[is_open]]
+
+
+def _bucket_values(times: Int64Array, column: Column, size: int, aggregation: str) -> Rows:
+    """One value for each bucket, at the time of its first row."""
+    result_type = DOUBLE.type if aggregation in _AS_DOUBLE else column.type
+    numbers = np.asarray(column.values).astype(result_type.dtype)
+    begin = np.arange(0, len(times), size)
+    counts = np.diff(np.append(begin, len(times)))
+    match aggregation:
+        case "max" | "min":
+            found = (np.maximum if aggregation == "max" else np.minimum).reduceat(numbers, begin)
+        case "extreme":
+            high, low = np.maximum.reduceat(numbers, begin), np.minimum.reduceat(numbers, begin)
+            found = np.where(np.abs(low) > np.abs(high), low, high)
+        case "variance":
+            means = np.add.reduceat(numbers, begin) / counts
+            found = np.add.reduceat((numbers - np.repeat(means, counts)) ** 2, begin) / counts
+        case _:
+            found = np.add.reduceat(numbers, begin, dtype=numbers.dtype)
+            found = found / counts if aggregation == "avg" else found
+    return times[begin], Column(result_type, found)
+
+
+_PROPORTION = Option("proportion", _proportion, 0.1)
+
+# fmt: off
+FUNCTIONS: tuple[SeriesFunction, ...] = (
+    SeriesFunction(
+        "M4", (NUMBER,), SAME,
+        "The first, last, least and greatest point of each window of `windowSize` points or of `timeInterval`. Time "
+        "windows cover `displayWindowBegin` (default: the first point) to `displayWindowEnd`.",
+        "M4(v, 'windowSize'='6') -> 1: 5, 2: 0, 5: 9, 8: 6", _M4,
+        attributes=(
+            Option("windowSize", _positive, None), Option("timeInterval", _positive, None),
+            Option("slidingStep", _positive, None), Option("displayWindowBegin", _time, None),
+            Option("displayWindowEnd", _time, None))),
+    SeriesFunction(
+        "EQUAL_SIZE_BUCKET_M4_SAMPLE", (NUMBER,), SAME,
+        "The first and last point of each bucket of 4 / `proportion` points, and the least and greatest between them.",
+        "EQUAL_SIZE_BUCKET_M4_SAMPLE(v, 'proportion'='0.5') -> 1: 5, 2: 0, 5: 9, 8: 6", _m4_sample,
+        attributes=(_PROPORTION,)),
+    SeriesFunction(
+        "EQUAL_SIZE_BUCKET_RANDOM_SAMPLE", (NUMBER,), SAME,
+        "One point of each bucket of 1 / `proportion` points. It is always the first, so results are repeatable.",
+        "EQUAL_SIZE_BUCKET_RANDOM_SAMPLE(v, 'proportion'='0.5') -> 1: 5, 4: 0, 7: 2", _first_sample,
+        attributes=(_PROPORTION,)),
+    SeriesFunction(
+        "EQUAL_SIZE_BUCKET_AGG_SAMPLE", (NUMBER,), ResultType("DOUBLE for avg and variance, else the type of x",
+        _aggregate_type), "The avg, max, min, sum, extreme or variance of each bucket of 1 / `proportion` points.",
+        "EQUAL_SIZE_BUCKET_AGG_SAMPLE(v, 'proportion'='0.5') -> 1: 2.5, 4: 4.5, 7: 4", _aggregate_sample,
+        attributes=(_PROPORTION, Option("type", one_of("avg", "max", "min", "sum", "extreme", "variance"), "avg"))),
+    SeriesFunction(
+        "EQUAL_SIZE_BUCKET_OUTLIER_SAMPLE", (NUMBER,), SAME,
+        "The `number` outliers of each bucket of `number` / `proportion` points: by distance from the mean (avg), from "
+        "the line through its ends (stendis) or from both neighbors (prenextdis), or by angle (cos).",
+        "EQUAL_SIZE_BUCKET_OUTLIER_SAMPLE(v, 'number'='1') -> 5: 9", _outliers,
+        attributes=(_PROPORTION, Option("type", one_of(*_DISTANCES), "avg"), Option("number", _positive, 3))),
+)
+# fmt: on
