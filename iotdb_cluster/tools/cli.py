@@ -13,8 +13,8 @@ from thriftpy2.thrift import TApplicationException
 
 from iotdb_cluster.dialects import DEFAULT_DIALECT
 from iotdb_cluster.tls import trusting
-from iotdb_cluster.tools.cli_connection import Disconnected, Refused
-from iotdb_cluster.tools.cli_running import FAILED, connector, exit_code_of, read_lines, run_shell
+from iotdb_cluster.tools.cli_connection import Disconnected, Login, Refused
+from iotdb_cluster.tools.cli_running import FAILED, exit_code_of, read_lines, run_shell
 from iotdb_cluster.tools.cli_shell import NOT_THERE, PROMPT, Shell
 from iotdb_cluster.tools.cli_tables import FORMATS, PROGRAM_FORMATS
 from iotdb_cluster.tools.cli_text import split_lines
@@ -157,12 +157,12 @@ def _run(arguments: Arguments, lines: Sequence[str] | None) -> int:
     password = arguments.password
     if password is None:
         password = getpass("please input your password:")
-    connect = connector(
+    login = Login(
         arguments.host, arguments.port, arguments.user, password, machine_zone(), arguments.compact, arguments.tls
     )
     errors = sys.stderr if arguments.style in PROGRAM_FORMATS else sys.stdout
     shell = Shell(
-        connect,
+        login.connect,
         sys.stdout,
         errors,
         dialect=DEFAULT_DIALECT,

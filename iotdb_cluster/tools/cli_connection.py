@@ -13,7 +13,7 @@ import struct
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 import numpy as np
@@ -81,6 +81,29 @@ class ResultPage:
 
     columns: list[PageColumn]
     rows: int
+
+
+@dataclass(frozen=True, slots=True)
+class Login:
+    """Everything that is needed to open a session, except its dialect."""
+
+    host: str
+    port: int
+    user: str
+    password: str = field(repr=False)
+    zone: str
+    compact: bool = False
+    tls: ssl.SSLContext | None = None
+
+    def connect(self, dialect: Dialect) -> Connection:
+        """Open a connection and log in. Raises Disconnected or Refused."""
+        connection = Connection(self.host, self.port, compact=self.compact, tls=self.tls)
+        try:
+            connection.open(self.user, self.password, self.zone, dialect)
+        except BaseException:
+            connection.abandon()
+            raise
+        return connection
 
 
 class Connection:
@@ -177,16 +200,10 @@ class Connection:
 
     def open_another(self, dialect: Dialect) -> Connection:
         """Open a second connection to the same server, logged in as the same user."""
-        other = Connection(self.host, self.port, compact=self._wire is COMPACT, tls=self._tls)
-        try:
-            other.open(*self._login, dialect)
-        except BaseException:
-            other.abandon()
-            raise
-        return other
+        return Login(self.host, self.port, *self._login, self._wire is COMPACT, self._tls).connect(dialect)
 
     def require(self, status: Any) -> None:
-        """Raise Refused unless the status is a success for this session's release."""
+        """Raise Refused unless the status is a success for this session's dialect."""
         bad = first_bad(status, self.dialect)
         if bad is not None:
             raise Refused(bad.code, bad.message or "")

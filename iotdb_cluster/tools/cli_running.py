@@ -1,37 +1,17 @@
-"""What `iotdb sql` and `iotdb cli` share: logging in, reading a script, and running the shell to its end."""
+"""What `iotdb sql` and `iotdb cli` share: reading a script, and running the shell to its end."""
 
 from __future__ import annotations
 
 import os
-import ssl
 import sys
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
-from iotdb_cluster.dialects import Dialect
-from iotdb_cluster.tools.cli_connection import Connection
 from iotdb_cluster.tools.cli_shell import Quit, Shell
 from iotdb_cluster.tools.cli_text import statements
 from iotdb_cluster.tools.exits import DONE, INTERRUPTED
 
 FAILED = 1  # a statement or the login failed
-
-
-def connector(
-    host: str, port: int, user: str, password: str, zone: str, compact: bool, tls: ssl.SSLContext | None
-) -> Callable[[Dialect], Connection]:
-    """Return a function that opens a session in a given dialect; it raises Disconnected or Refused."""
-
-    def connect(dialect: Dialect) -> Connection:
-        connection = Connection(host, port, compact=compact, tls=tls)
-        try:
-            connection.open(user, password, zone, dialect)
-        except BaseException:
-            connection.abandon()
-            raise
-        return connection
-
-    return connect
 
 
 def read_lines(path: Path) -> list[str]:

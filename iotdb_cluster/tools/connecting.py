@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, TypeVar
 
 import click
 
-from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
-from iotdb_cluster.tools.cli_connection import Connection
+from iotdb_cluster.dialects import Dialect
+from iotdb_cluster.tools.cli_connection import Connection, Login
 from iotdb_cluster.tools.tls_options import tls_options, wanted_tls
 
 _Command = TypeVar("_Command", bound=Callable[..., Any])
@@ -37,20 +38,9 @@ def connection_options(command: _Command) -> _Command:
 
 
 def connector(
-    host: str, port: int, user: str, password: str, compact: bool, zone: str, dialect: Dialect = DEFAULT_DIALECT
+    host: str, port: int, user: str, password: str, compact: bool, zone: str, dialect: Dialect
 ) -> Callable[[], Connection]:
-    """Opens connections that are logged in; they raise Disconnected and Refused."""
+    """Prompt for the password if necessary, and return a function that opens a session."""
     if password == _ASK:
         password = click.prompt("please input your password:", hide_input=True, prompt_suffix="")
-    tls = wanted_tls()
-
-    def connect() -> Connection:
-        made = Connection(host, port, compact=compact, tls=tls)
-        try:
-            made.open(user, password, zone, dialect)
-        except BaseException:
-            made.abandon()
-            raise
-        return made
-
-    return connect
+    return partial(Login(host, port, user, password, zone, compact, wanted_tls()).connect, dialect)

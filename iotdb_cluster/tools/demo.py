@@ -16,8 +16,7 @@ from thriftpy2.thrift import TApplicationException
 
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.tools import demo_data
-from iotdb_cluster.tools.cli_connection import Connection, Disconnected, Refused, Results
-from iotdb_cluster.tools.cli_running import connector
+from iotdb_cluster.tools.cli_connection import Connection, Disconnected, Login, Refused, Results
 from iotdb_cluster.tools.cli_shell import PROMPT, Shell
 from iotdb_cluster.tools.exits import REFUSED, TERMINATED, UNREACHABLE, CommandFailed
 from iotdb_cluster.tools.homes import DATA, DEMO_DATA
@@ -127,8 +126,8 @@ def choose_ports(cluster: Loopback, offsets: Sequence[int]) -> None:
 
 
 def _load_and_query(node: Member) -> None:
-    connect = connector("127.0.0.1", node.client_port, "root", "root", machine_zone(), False, None)
-    with closing(Shell(connect, sys.stdout, sys.stderr, dialect=CURRENT_DIALECT, fallback=False)) as shell:
+    login = Login("127.0.0.1", node.client_port, "root", "root", machine_zone())
+    with closing(Shell(login.connect, sys.stdout, sys.stderr, dialect=CURRENT_DIALECT, fallback=False)) as shell:
         connection = shell.connection
         existing = _sample_series(connection)
         for path, statement in demo_data.create_statements():

@@ -12,8 +12,8 @@ from thriftpy2.thrift import TApplicationException
 
 from iotdb_cluster.dialects import DIALECTS_BY_NAME
 from iotdb_cluster.places import place_text, plain_host
-from iotdb_cluster.tools.cli_connection import Disconnected, Refused
-from iotdb_cluster.tools.cli_running import connector, exit_code_of, read_lines, run_shell
+from iotdb_cluster.tools.cli_connection import Disconnected, Login, Refused
+from iotdb_cluster.tools.cli_running import exit_code_of, read_lines, run_shell
 from iotdb_cluster.tools.cli_shell import Shell
 from iotdb_cluster.tools.cli_tables import FORMATS
 from iotdb_cluster.tools.cli_text import split_lines
@@ -92,7 +92,7 @@ def sql(
         password = click.prompt("Password", hide_input=True, err=True)
     interactive = not scripts and sys.stdin.isatty()
     shell = Shell(
-        connector(host, port, user, password, zone or machine_zone(), compact, wanted_tls()),
+        Login(host, port, user, password, zone or machine_zone(), compact, wanted_tls()).connect,
         sys.stdout,
         sys.stderr,
         dialect=DIALECTS_BY_NAME[dialect],
