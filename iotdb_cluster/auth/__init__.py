@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
-from iotdb_cluster.auth.later import LaterPrivilege, later_code, named_privileges, no_later_permission
+from iotdb_cluster.auth.grouped_privileges import (
+    GroupedPrivilege,
+    detailed_code,
+    named_privileges,
+    no_grouped_permission,
+)
 from iotdb_cluster.auth.passwords import SALT_BYTES, VerifiedPasswords, check_password, hash_password, verify_password
 from iotdb_cluster.auth.privileges import (
     OPEN_OPERATIONS,
@@ -19,14 +24,14 @@ __all__ = [
     "OPERATION_PRIVILEGES",
     "SALT_BYTES",
     "AuthState",
-    "LaterPrivilege",
+    "GroupedPrivilege",
     "Privilege",
     "VerifiedPasswords",
     "check_password",
+    "detailed_code",
     "hash_password",
-    "later_code",
     "named_privileges",
-    "no_later_permission",
+    "no_grouped_permission",
     "no_permission",
     "privilege_of",
     "verify_password",

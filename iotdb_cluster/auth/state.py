@@ -7,14 +7,14 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Any
 
-from iotdb_cluster.auth.later import (
+from iotdb_cluster.auth.grouped_privileges import (
     EVERYWHERE,
-    LATER,
+    GROUP_MEMBERS,
+    GROUP_OF,
     OF_PATHS,
-    OLDER,
     OPERATIONS,
-    LaterGrants,
-    LaterPrivilege,
+    GroupedPrivilege,
+    PatternGrants,
 )
 from iotdb_cluster.auth.privileges import ALTERNATIVES, OPERATION_PRIVILEGES, PATH_PRIVILEGES, Privilege
 from iotdb_cluster.errors import CallerError, Status
@@ -36,14 +36,14 @@ class _User:
     password: str
     grants: _Grants = field(default_factory=dict)
     roles: set[str] = field(default_factory=set)
-    later: LaterGrants = field(default_factory=LaterGrants)
+    patterns: PatternGrants = field(default_factory=PatternGrants)
 
 
 _covering = lru_cache(maxsize=4_096)(PathPattern.parse)  # grants are asked at every call
 
 
 def _covers(grant: PathPattern, nodes: Sequence[str]) -> bool:
-    """Whether a 0.12 grant covers all that the pattern matches. `**` can put any name at every later level."""
+    """Whether a 0.12 grant covers all that the pattern matches. `**` can put any name at every deeper level."""
     open_from = nodes.index("**") if "**" in nodes else len(nodes)
     return grant.matches(nodes) and all(node == "*" for node in grant.nodes[open_from:])
 
@@ -56,32 +56,32 @@ def _has(grants: _Grants, privilege: Privilege, path: str) -> bool:
     return privilege in grants.get(_place(privilege, path), ())
 
 
-def _texts(grants: _Grants, path: str | None, later: LaterGrants | None = None) -> list[str]:
+def _texts(grants: _Grants, path: str | None, patterns: PatternGrants | None = None) -> list[str]:
     asked = None if path is None else split_path(path)
     lines = []
     for place, privileges in sorted(grants.items()):
         if asked is None or _covering(place).matches(asked):
             lines.append(f"{place} : {' '.join(privilege.name for privilege in sorted(privileges))}")
     found: dict[str, list[str]] = {}
-    for place, name, _ in later.rows() if later else ():
+    for place, name, _ in patterns.rows() if patterns else ():
         if asked is None or Glob.parse(place).matches(asked):
             found.setdefault(place, []).append(name)
     return lines + [f"{place} : {' '.join(names)}" for place, names in found.items()]
 
 
-def _rows(grants: _Grants, later: LaterGrants | None) -> list[tuple[str, str, bool]]:
-    """Grants of both forms in that of later releases."""
-    rows = dict.fromkeys(later.rows() if later else ())
+def _rows(grants: _Grants, patterns: PatternGrants | None) -> list[tuple[str, str, bool]]:
+    """Return grants of both kinds as grouped privileges."""
+    rows = dict.fromkeys(patterns.rows() if patterns else ())
     for place, granted in sorted(grants.items()):
-        whole = tuple(LaterPrivilege) if place == ROOT else OF_PATHS
-        names = whole if Privilege.ALL in granted else [LATER[privilege] for privilege in sorted(granted)]
+        whole = tuple(GroupedPrivilege) if place == ROOT else OF_PATHS
+        names = whole if Privilege.ALL in granted else [GROUP_OF[privilege] for privilege in sorted(granted)]
         rows |= dict.fromkeys((f"{place}.**", name.value, False) for name in names)
     return list(rows)
 
 
-def _revoke_older(grants: _Grants, privilege: LaterPrivilege, path: str) -> bool:
+def _revoke_single(grants: _Grants, privilege: GroupedPrivilege, path: str) -> bool:
     """Take back what it is in 0.12 on all that the pattern covers; whether there was something."""
-    glob, removed = Glob.parse(path), set(OLDER.get(privilege, ()))
+    glob, removed = Glob.parse(path), set(GROUP_MEMBERS.get(privilege, ()))
     known = False
     for place, granted in grants.items():
         if not glob.matches((*split_path(place), "**")):
@@ -113,7 +113,7 @@ class AuthState:
         self.administrator = administrator  # may do everything; cannot be dropped
         self._users: dict[str, _User] = {administrator: _User("")}
         self._roles: dict[str, _Grants] = {}
-        self._later_roles: dict[str, LaterGrants] = {}  # those that have such grants
+        self._role_patterns: dict[str, PatternGrants] = {}  # those that have such grants
 
     # --- users --------------------------------------------------------------------------------------------------------
 
@@ -158,7 +158,7 @@ class AuthState:
         if name not in self._roles:
             raise _refused(f"Role {name} does not exist")
         del self._roles[name]
-        self._later_roles.pop(name, None)
+        self._role_patterns.pop(name, None)
         for user in self._users.values():
             user.roles.discard(name)
 
@@ -221,24 +221,27 @@ class AuthState:
             for place, granted in grants.items()
         )
 
-    # --- privileges of later releases ---------------------------------------------------------------------------------
+    # --- grouped privileges -------------------------------------------------------------------------------------------
 
-    def _later(self, user: str) -> list[LaterGrants]:
+    def _pattern_grants(self, user: str) -> list[PatternGrants]:
         """The user's own and those of their roles."""
         found = self._users.get(user)
         if found is None:
             return []
-        return [found.later, *(self._later_roles[role] for role in sorted(found.roles & self._later_roles.keys()))]
+        return [
+            found.patterns,
+            *(self._role_patterns[role] for role in sorted(found.roles & self._role_patterns.keys())),
+        ]
 
     def permits(self, user: str, operation: str, path: str = ROOT) -> bool:
         """Whether a privilege of either form allows the user this operation on that path."""
         if self.allowed(user, OPERATION_PRIVILEGES.get(operation), path):
             return True
-        later = OPERATIONS.get(operation)
-        if later is None:
+        needed = OPERATIONS.get(operation)
+        if needed is None:
             return False
-        nodes = split_path(path if later in OF_PATHS else EVERYWHERE)
-        return any(grants.covers(later, nodes) for grants in self._later(user))
+        nodes = split_path(path if needed in OF_PATHS else EVERYWHERE)
+        return any(grants.covers(needed, nodes) for grants in self._pattern_grants(user))
 
     def may_auto_create(self, user: str, operation: str, path: str) -> bool:
         """Whether a write to this series may do `operation` implicitly: create it or its database, extend a template.
@@ -251,13 +254,13 @@ class AuthState:
             or self.permits(user, operation, path)
         )
 
-    def granted_patterns(self, user: str, privilege: LaterPrivilege) -> list[str]:
+    def granted_patterns(self, user: str, privilege: GroupedPrivilege) -> list[str]:
         """Return the paths on which the user or one of their roles has this 1.x privilege."""
-        return sorted({path for grants in self._later(user) for path in grants.patterns(privilege)})
+        return sorted({path for grants in self._pattern_grants(user) for path in grants.patterns(privilege)})
 
-    def may_pass_on(self, user: str, privileges: Iterable[LaterPrivilege], paths: Sequence[str]) -> bool:
+    def may_pass_on(self, user: str, privileges: Iterable[GroupedPrivilege], paths: Sequence[str]) -> bool:
         """Whether the user has all of them on these paths with the grant option."""
-        grants = self._later(user)
+        grants = self._pattern_grants(user)
         return user == self.administrator or all(
             any(one.covers(privilege, split_path(path), to_pass_on=True) for one in grants)
             for privilege in privileges
@@ -268,59 +271,59 @@ class AuthState:
         """Patterns of the tree dialect for the series whose schema, or data, the user may read; None: all of them."""
         if user == self.administrator:
             return None
-        wanted = LaterPrivilege.READ_SCHEMA if schema else LaterPrivilege.READ_DATA
+        wanted = GroupedPrivilege.READ_SCHEMA if schema else GroupedPrivilege.READ_DATA
         found = set(self.granted_patterns(user, wanted))
         known = self._users.get(user)
-        older = PATH_PRIVILEGES if schema else {Privilege.READ_TIMESERIES}
+        single = PATH_PRIVILEGES if schema else {Privilege.READ_TIMESERIES}
         for grants in () if known is None else (known.grants, *(self._roles[role] for role in known.roles)):
             for place, granted in grants.items():
-                if not granted.isdisjoint({*older, Privilege.ALL}):
+                if not granted.isdisjoint({*single, Privilege.ALL}):
                     found |= {place, f"{place}.**"}
         return None if EVERYWHERE in found else tuple(sorted(found))
 
-    def _holder(self, name: str, is_role: bool) -> tuple[_Grants, LaterGrants]:
+    def _holder(self, name: str, is_role: bool) -> tuple[_Grants, PatternGrants]:
         if is_role:
-            return self._role(name), self._later_roles.setdefault(name, LaterGrants())
+            return self._role(name), self._role_patterns.setdefault(name, PatternGrants())
         if name == self.administrator:
             raise _refused("Invalid operation, administrator has all privileges")
         found = self._user(name)
-        return found.grants, found.later
+        return found.grants, found.patterns
 
-    def grant_later(
-        self, name: str, is_role: bool, privileges: Sequence[LaterPrivilege], paths: Sequence[str], option: bool
+    def grant_grouped(
+        self, name: str, is_role: bool, privileges: Sequence[GroupedPrivilege], paths: Sequence[str], option: bool
     ) -> None:
-        _, later = self._holder(name, is_role)
+        _, patterns = self._holder(name, is_role)
         for path in paths:
-            later.grant(privileges, path, option)
+            patterns.grant(privileges, path, option)
 
-    def revoke_later(
-        self, name: str, is_role: bool, privileges: Sequence[LaterPrivilege], paths: Sequence[str]
+    def revoke_grouped(
+        self, name: str, is_role: bool, privileges: Sequence[GroupedPrivilege], paths: Sequence[str]
     ) -> None:
         """On all that the patterns cover, in either form. All of the privileges or none; of ALL those there are."""
-        older, later = self._holder(name, is_role)
-        who, whole = f"{'Role' if is_role else 'User'} {name}", len(privileges) == len(LaterPrivilege)
-        fresh, left = LaterGrants.load(later.dump()), {place: set(granted) for place, granted in older.items()}
+        single, patterns = self._holder(name, is_role)
+        who, whole = f"{'Role' if is_role else 'User'} {name}", len(privileges) == len(GroupedPrivilege)
+        fresh, left = PatternGrants.load(patterns.dump()), {place: set(granted) for place, granted in single.items()}
         for path in paths:
             for privilege in privileges:
-                known = fresh.revoke(privilege, path) | _revoke_older(left, privilege, path)
+                known = fresh.revoke(privilege, path) | _revoke_single(left, privilege, path)
                 if not known and not whole:
                     raise _refused(f"{who} does not have {privilege} on {path}")
-        older.clear()
-        older.update((place, granted) for place, granted in left.items() if granted)
+        single.clear()
+        single.update((place, granted) for place, granted in left.items() if granted)
         if is_role:
-            self._later_roles[name] = fresh
+            self._role_patterns[name] = fresh
         else:
-            self._user(name).later = fresh
+            self._user(name).patterns = fresh
 
-    def later_rows(self, name: str, is_role: bool) -> list[tuple[str, str, str, bool]]:
+    def grouped_rows(self, name: str, is_role: bool) -> list[tuple[str, str, str, bool]]:
         """(role or "", path, privilege, whether it may be passed on) of a user with their roles, or of a role."""
         if is_role:
-            return [(name, *row) for row in _rows(self._listed_role(name), self._later_roles.get(name))]
+            return [(name, *row) for row in _rows(self._listed_role(name), self._role_patterns.get(name))]
         if name == self.administrator:
-            return [("", EVERYWHERE, privilege.value, True) for privilege in LaterPrivilege]
+            return [("", EVERYWHERE, privilege.value, True) for privilege in GroupedPrivilege]
         found = self._listed_user(name)
-        rows = [("", *row) for row in _rows(found.grants, found.later)]
-        return rows + [row for role in sorted(found.roles) for row in self.later_rows(role, True)]
+        rows = [("", *row) for row in _rows(found.grants, found.patterns)]
+        return rows + [row for role in sorted(found.roles) for row in self.grouped_rows(role, True)]
 
     # --- lists --------------------------------------------------------------------------------------------------------
 
@@ -342,14 +345,14 @@ class AuthState:
     def user_privileges(self, user: str, path: str | None = None) -> list[tuple[str, str]]:
         """(role or "", "path : PRIVILEGE ...") a row: own ones first. With a path only what covers it."""
         found = self._listed_user(user)
-        rows = [("", text) for text in _texts(found.grants, path, found.later)]
+        rows = [("", text) for text in _texts(found.grants, path, found.patterns)]
         for role in sorted(found.roles):
             rows += [(role, text) for text in self.role_privileges(role, path)]
         return rows
 
     def role_privileges(self, role: str, path: str | None = None) -> list[str]:
         """ "path : PRIVILEGE ..." a row. With a path only what covers it."""
-        return _texts(self._listed_role(role), path, self._later_roles.get(role))
+        return _texts(self._listed_role(role), path, self._role_patterns.get(role))
 
     def _listed_user(self, name: str) -> _User:
         found = self._users.get(name)
@@ -374,13 +377,13 @@ class AuthState:
             ],
             "roles": [[name, _dump_grants(grants)] for name, grants in sorted(self._roles.items())],
             "administrator": self.administrator,
-            **self._dump_later(),
+            **self._dump_patterns(),
         }
 
-    def _dump_later(self) -> dict[str, Any]:
-        """Nothing where no client of a later release has granted anything: then earlier programs read it too."""
-        users = [[name, user.later.dump()] for name, user in sorted(self._users.items()) if user.later]
-        roles = [[name, grants.dump()] for name, grants in sorted(self._later_roles.items()) if grants]
+    def _dump_patterns(self) -> dict[str, Any]:
+        """Omit the field if there are no such grants, so that release 0.1 can still read the state."""
+        users = [[name, user.patterns.dump()] for name, user in sorted(self._users.items()) if user.patterns]
+        roles = [[name, grants.dump()] for name, grants in sorted(self._role_patterns.items()) if grants]
         return {"later": [users, roles]} if users or roles else {}
 
     @classmethod
@@ -392,8 +395,8 @@ class AuthState:
         state._roles = {name: _load_grants(grants) for name, grants in dumped["roles"]}
         users, roles = dumped.get("later", ((), ()))
         for name, grants in users:
-            state._users[name].later = LaterGrants.load(grants)
-        state._later_roles = {name: LaterGrants.load(grants) for name, grants in roles}
+            state._users[name].patterns = PatternGrants.load(grants)
+        state._role_patterns = {name: PatternGrants.load(grants) for name, grants in roles}
         return state
 
 

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from iotdb_cluster import packing
-from iotdb_cluster.auth import LaterPrivilege, Privilege
+from iotdb_cluster.auth import GroupedPrivilege, Privilege
 from iotdb_cluster.meta.records import NodeAddress
 from iotdb_cluster.requests import NO_REQUEST, RequestId
 
@@ -307,11 +307,11 @@ def revoke_user_privileges(request: RequestId, user: str, privileges: Iterable[P
     return _command("revoke_user_privileges", request, user=user, privileges=list(map(int, privileges)), path=path)
 
 
-def grant_later(
+def grant_grouped(
     request: RequestId,
     name: str,
     is_role: bool,
-    privileges: Iterable[LaterPrivilege],
+    privileges: Iterable[GroupedPrivilege],
     paths: Iterable[str],
     option: bool,
 ) -> bytes:
@@ -327,8 +327,8 @@ def grant_later(
     )
 
 
-def revoke_later(
-    request: RequestId, name: str, is_role: bool, privileges: Iterable[LaterPrivilege], paths: Iterable[str]
+def revoke_grouped(
+    request: RequestId, name: str, is_role: bool, privileges: Iterable[GroupedPrivilege], paths: Iterable[str]
 ) -> bytes:
     """Since level 2."""
     return _command(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from iotdb_cluster.auth import LaterPrivilege, Privilege
+from iotdb_cluster.auth import GroupedPrivilege, Privilege
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.meta.records import NodeAddress
 
@@ -58,9 +58,9 @@ class Fields:
         except ValueError as error:
             raise CallerError(Status.QUERY_PROCESS_ERROR, f"No such privilege {error}") from None
 
-    def later_privileges(self) -> list[LaterPrivilege]:
+    def grouped_privileges(self) -> list[GroupedPrivilege]:
         try:
-            return [LaterPrivilege(name) for name in self.texts("privileges")]
+            return [GroupedPrivilege(name) for name in self.texts("privileges")]
         except ValueError as error:
             raise CallerError(Status.QUERY_PROCESS_ERROR, f"No such privilege {error}") from None
 

@@ -501,15 +501,15 @@ def _place_template(state: MetaState, _: int, fields: Fields) -> Any:
     place(fields.text("name"), fields.text("path"))
 
 
-def _grant_later(state: MetaState, _: int, fields: Fields) -> Any:
+def _grant_grouped(state: MetaState, _: int, fields: Fields) -> Any:
     holder = fields.text("name"), bool(fields.number("is_role"))
     option = bool(fields.number("option"))
-    state.auth.grant_later(*holder, fields.later_privileges(), fields.texts("paths"), option)
+    state.auth.grant_grouped(*holder, fields.grouped_privileges(), fields.texts("paths"), option)
 
 
-def _revoke_later(state: MetaState, _: int, fields: Fields) -> Any:
+def _revoke_grouped(state: MetaState, _: int, fields: Fields) -> Any:
     holder = fields.text("name"), bool(fields.number("is_role"))
-    state.auth.revoke_later(*holder, fields.later_privileges(), fields.texts("paths"))
+    state.auth.revoke_grouped(*holder, fields.grouped_privileges(), fields.texts("paths"))
 
 
 _HANDLERS |= {
@@ -517,8 +517,8 @@ _HANDLERS |= {
     "extend_template": _extend_template,
     "drop_template": _drop_template,
     "place_template": _place_template,
-    "grant_later": _grant_later,
-    "revoke_later": _revoke_later,
+    "grant_later": _grant_grouped,
+    "revoke_later": _revoke_grouped,
     "create_user": _of_auth(AuthState.create_user, "user", "password"),
     "drop_user": _of_auth(AuthState.drop_user, "user"),
     "alter_password": _of_auth(AuthState.set_password, "user", "password"),

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.auth import LaterPrivilege, Privilege
+from iotdb_cluster.auth import GroupedPrivilege, Privilege
 from iotdb_cluster.meta import MetaState, NodeAddress, commands, portable
 from iotdb_cluster.requests import NO_REQUEST
 
@@ -44,7 +44,7 @@ def new_cluster(administrator: str = "root") -> MetaState:
 
 
 def populated() -> MetaState:
-    state, read, write = new_cluster(), LaterPrivilege.READ_DATA, LaterPrivilege.WRITE_DATA
+    state, read, write = new_cluster(), GroupedPrivilege.READ_DATA, GroupedPrivilege.WRITE_DATA
     for command in (
         *(commands.create_storage_group(NO_REQUEST, path) for path in DATABASES),
         commands.set_ttl(NO_REQUEST, "root.plant", 5_000),
@@ -56,9 +56,9 @@ def populated() -> MetaState:
         commands.grant_role_to_user(NO_REQUEST, "watcher", "anna"),
         commands.grant_user_privileges(NO_REQUEST, "anna", [Privilege.INSERT_TIMESERIES], "root.fleet"),
         commands.grant_role_privileges(NO_REQUEST, "watcher", [Privilege.READ_TIMESERIES], "root.plant"),
-        commands.grant_later(NO_REQUEST, "anna", False, [read], ["root.plant.**"], True),
-        commands.grant_later(NO_REQUEST, "anna", False, [write], ["root.plant.**"], False),
-        commands.grant_later(NO_REQUEST, "watcher", True, [write], ["root.fleet.**"], True),
+        commands.grant_grouped(NO_REQUEST, "anna", False, [read], ["root.plant.**"], True),
+        commands.grant_grouped(NO_REQUEST, "anna", False, [write], ["root.plant.**"], False),
+        commands.grant_grouped(NO_REQUEST, "watcher", True, [write], ["root.fleet.**"], True),
         commands.create_template(NO_REQUEST, "pump", True, [("flow", "DOUBLE", "GORILLA", "LZ4")]),
         commands.place_template(NO_REQUEST, "pump", "root.plant.pumps", True),
         commands.create_continuous_query(NO_REQUEST, name="a", user="anna", start_offset=20, end_offset=5, **QUERY),
@@ -133,10 +133,13 @@ def test_every_restored_field_has_its_value_also_after_a_restart() -> None:
         (commands.alter_password(NO_REQUEST, "root", "other"), "administrator account"),
         (commands.revoke_role_from_user(NO_REQUEST, "watcher", "anna"), "user anna"),
         (
-            commands.grant_later(NO_REQUEST, "anna", False, [LaterPrivilege.WRITE_DATA], ["root.plant.**"], True),
+            commands.grant_grouped(NO_REQUEST, "anna", False, [GroupedPrivilege.WRITE_DATA], ["root.plant.**"], True),
             "user anna",
         ),
-        (commands.revoke_later(NO_REQUEST, "watcher", True, [LaterPrivilege.WRITE_DATA], ["root.**"]), "role watcher"),
+        (
+            commands.revoke_grouped(NO_REQUEST, "watcher", True, [GroupedPrivilege.WRITE_DATA], ["root.**"]),
+            "role watcher",
+        ),
         (commands.extend_template(NO_REQUEST, "pump", [("on", "BOOLEAN", "RLE", "LZ4")]), "template pump"),
         (commands.place_template(NO_REQUEST, "pump", "root.plant.pumps", False), "template path root.plant.pumps"),
         (commands.set_ttl(NO_REQUEST, "root.fleet", 1), "database root.fleet"),

@@ -59,7 +59,7 @@ from iotdb_cluster.storage.types import FileInfo
 from iotdb_cluster.world import RealFileSystem
 
 FILES = RealFileSystem()
-READ_DATA = commands.LaterPrivilege.READ_DATA
+READ_DATA = commands.GroupedPrivilege.READ_DATA
 COLUMN = ("s", "INT32", "RLE", "LZ4")
 PINNED = {
     name: literal_eval(value)
@@ -116,7 +116,7 @@ def test_state_of_the_meta_group() -> None:
     state.apply(2, commands.create_continuous_query(NO_REQUEST, **texts, **fields))
     continuous = state.dump()
     state.apply(3, commands.set_path_ttl(NO_REQUEST, "root.sg.**", 5))
-    state.apply(4, commands.grant_later(NO_REQUEST, "alice", False, [READ_DATA], ["root.**"], True))
+    state.apply(4, commands.grant_grouped(NO_REQUEST, "alice", False, [READ_DATA], ["root.**"], True))
     state.apply(5, commands.create_template(NO_REQUEST, "t", True, [COLUMN]))
     state.apply(6, commands.place_template(NO_REQUEST, "t", "root.sg.d", True))
     check("meta-state", {"user": user, "continuous": continuous, "paths": state.dump()})
@@ -245,7 +245,7 @@ def test_commands() -> None:
         "set-ttl": lambda: commands.set_ttl(NO_REQUEST, "root.sg", 5),
         "end-window": lambda: commands.end_window(NO_REQUEST, "c", 5, 70),
         "set-path-ttl": lambda: commands.set_path_ttl(NO_REQUEST, "root.sg.**", None),
-        "grant-later": lambda: commands.grant_later(NO_REQUEST, "u", False, [READ_DATA], ["root.**"], True),
+        "grant-later": lambda: commands.grant_grouped(NO_REQUEST, "u", False, [READ_DATA], ["root.**"], True),
         "create-template": lambda: commands.create_template(NO_REQUEST, "t", True, [COLUMN]),
         "place-template": lambda: commands.place_template(NO_REQUEST, "t", "root.sg.d", True),
         "force": lambda: commands.force_group(NO_REQUEST, 1, 2, [5, 4], True),

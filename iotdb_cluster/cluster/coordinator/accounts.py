@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from iotdb_cluster.auth import SALT_BYTES, check_password, hash_password, later_code, named_privileges, privilege_of
+from iotdb_cluster.auth import SALT_BYTES, check_password, detailed_code, hash_password, named_privileges, privilege_of
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.errors import CallerError, Status
@@ -43,7 +43,7 @@ class Accounts:
             CreateRole: self._create_role,
             DropRole: self._drop_role,
             PrivilegeChange: self._change_privileges,
-            ChangePrivileges: self._change_later_privileges,
+            ChangePrivileges: self._change_grouped_privileges,
             GrantRoleToUser: self._grant_role,
             RevokeRoleFromUser: self._revoke_role,
             GrantWatermark: self._watermark,
@@ -55,7 +55,7 @@ class Accounts:
             await self._node.meta.propose_at(level, command, deadline)
         except CallerError as error:
             if type(error) is CallerError and error.code == Status.QUERY_PROCESS_ERROR:
-                raise CallerError(error.code, error.message, later=later_code(error.message)) from None
+                raise CallerError(error.code, error.message, later=detailed_code(error.message)) from None
             raise
         await self._node.meta.settle(deadline)
 
@@ -94,14 +94,14 @@ class Accounts:
         }[statement.grant, statement.is_role]
         await self._decide(lambda request: command(request, statement.name, privileges, statement.path), deadline)
 
-    async def _change_later_privileges(self, change: ChangePrivileges, deadline: Deadline) -> None:
+    async def _change_grouped_privileges(self, change: ChangePrivileges, deadline: Deadline) -> None:
         privileges = named_privileges(change.privileges, change.paths, change.grant)
 
         def command(request: RequestId) -> bytes:
             holder = (change.name, change.is_role, privileges, change.paths)
             if change.grant:
-                return commands.grant_later(request, *holder, change.option)
-            return commands.revoke_later(request, *holder)
+                return commands.grant_grouped(request, *holder, change.option)
+            return commands.revoke_grouped(request, *holder)
 
         await self._decide(command, deadline, level=2)
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.auth import AuthState, later_code, no_later_permission
+from iotdb_cluster.auth import AuthState, detailed_code, no_grouped_permission
 from iotdb_cluster.cluster.coordinator.ready_result import ReadyResult
 from iotdb_cluster.columns import Column, DataType, RowBatch
 from iotdb_cluster.dialects import Dialect
@@ -77,11 +77,11 @@ def later_list_result(auth: AuthState, user: str, statement: Statement) -> Table
     own = isinstance(statement, ListUserPrivileges | ListRolesOfUser) and statement.user == user
     own |= isinstance(statement, ListRolePrivileges) and statement.role in auth.roles_of(user)
     if not own and not auth.permits(user, operation):
-        raise no_later_permission(operation, "")
+        raise no_grouped_permission(operation, "")
     try:
         if isinstance(statement, ListUserPrivileges | ListRolePrivileges):
             is_role = isinstance(statement, ListRolePrivileges)
-            rows = auth.later_rows(
+            rows = auth.grouped_rows(
                 statement.role if isinstance(statement, ListRolePrivileges) else statement.user, is_role
             )
             types = (DataType.TEXT, DataType.TEXT, DataType.TEXT, DataType.BOOLEAN)
@@ -93,5 +93,5 @@ def later_list_result(auth: AuthState, user: str, statement: Statement) -> Table
             names = auth.roles() if isinstance(statement, ListRoles) else auth.roles_of(statement.user)
             return TableResult(["Role"], [[name] for name in names], operation)
     except CallerError as error:
-        raise CallerError(error.code, error.message, later=later_code(error.message)) from None
+        raise CallerError(error.code, error.message, later=detailed_code(error.message)) from None
     raise CallerError(Status.UNSUPPORTED_OPERATION, f"{operation} is not supported by this server")

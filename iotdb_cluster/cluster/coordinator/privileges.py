@@ -7,7 +7,7 @@ from itertools import compress, repeat
 from operator import not_
 from typing import Any
 
-from iotdb_cluster.auth import OPEN_OPERATIONS, named_privileges, no_later_permission, no_permission
+from iotdb_cluster.auth import OPEN_OPERATIONS, named_privileges, no_grouped_permission, no_permission
 from iotdb_cluster.cluster.replicas import MetaAccess
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.errors import READ_ONLY_MESSAGE, CallerError, CreationDenied, Status
@@ -120,7 +120,7 @@ class Privileges:
         for path in paths or ("root",):
             if not auth.permits(session.user, operation, path):
                 grouped = session.dialect.grouped_privileges
-                raise no_later_permission(operation, path) if grouped else no_permission(operation)
+                raise no_grouped_permission(operation, path) if grouped else no_permission(operation)
 
     def require_insert(self, session: Session, device: str, measurements: Iterable[str]) -> None:
         """As `require_here`, for writing these series."""
@@ -162,7 +162,7 @@ class Privileges:
             return
         for path in paths:
             if not self._meta.state.auth.may_auto_create(user, operation, path):
-                raise CreationDenied(no_later_permission(operation, path).message)
+                raise CreationDenied(no_grouped_permission(operation, path).message)
 
     def require_databases(self, session: Session, paths: Iterable[str]) -> None:
         """Raise 602 if creating these series would create a database that the user may not create."""

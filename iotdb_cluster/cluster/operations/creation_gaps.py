@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from iotdb_cluster.auth import LaterPrivilege
+from iotdb_cluster.auth import GroupedPrivilege
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.schema import Glob, split_path
 
@@ -23,7 +23,7 @@ def creation_gaps(state: MetaState) -> list[dict[str, Any]]:
 
 def _missing_grants(state: MetaState, user: str) -> Iterator[str]:
     auth = state.auth
-    for pattern in auth.granted_patterns(user, LaterPrivilege.WRITE_DATA):
+    for pattern in auth.granted_patterns(user, GroupedPrivilege.WRITE_DATA):
         if not pattern.endswith(".**"):  # a grant on one series has never allowed creating it
             continue
         if not auth.may_auto_create(user, "CREATE_TIMESERIES", pattern):

@@ -1,7 +1,7 @@
-"""Privileges in the form of release 1.3 and later: fewer kinds, on patterns of paths, some to be passed on.
+"""The privileges of Apache IoTDB 1.3 and later, each of which groups several single privileges of 0.12.
 
-They are kept beside those of 0.12. A grant of either form holds for every session: an operation is allowed where one of
-both privileges that serve it is there.
+They are granted on path patterns, optionally with the grant option, and are stored next to the 0.12 grants. Both kinds
+apply to every session: an operation is allowed if either kind allows it.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from iotdb_cluster.schema.paths import split_path
 EVERYWHERE = "root.**"
 
 
-class LaterPrivilege(StrEnum):
+class GroupedPrivilege(StrEnum):
     """In the order in which they are listed; the last four belong to paths, the others stand under `root.**`."""
 
     MANAGE_USER = "MANAGE_USER"
@@ -38,82 +38,82 @@ class LaterPrivilege(StrEnum):
     WRITE_SCHEMA = "WRITE_SCHEMA"
 
 
-_L, _P = LaterPrivilege, Privilege
-OF_PATHS = (_L.READ_DATA, _L.WRITE_DATA, _L.READ_SCHEMA, _L.WRITE_SCHEMA)
+_G, _P = GroupedPrivilege, Privilege
+OF_PATHS = (_G.READ_DATA, _G.WRITE_DATA, _G.READ_SCHEMA, _G.WRITE_SCHEMA)
 # Words of GRANT and REVOKE for several at once.
 TOGETHER = {
-    "READ": (_L.READ_DATA, _L.READ_SCHEMA),
-    "WRITE": (_L.WRITE_DATA, _L.WRITE_SCHEMA),
-    "ALL": tuple(LaterPrivilege),
+    "READ": (_G.READ_DATA, _G.READ_SCHEMA),
+    "WRITE": (_G.WRITE_DATA, _G.WRITE_SCHEMA),
+    "ALL": tuple(GroupedPrivilege),
 }
-# What each is in 0.12: how grants of that form are listed and revoked, and which operations the later one allows.
-OLDER: dict[LaterPrivilege, tuple[Privilege, ...]] = {
-    _L.READ_DATA: (_P.READ_TIMESERIES,),
-    _L.WRITE_DATA: (_P.INSERT_TIMESERIES, _P.UPDATE_TIMESERIES),
-    _L.WRITE_SCHEMA: (_P.CREATE_TIMESERIES, _P.DELETE_TIMESERIES),
-    _L.MANAGE_DATABASE: (_P.SET_STORAGE_GROUP,),
-    _L.MANAGE_USER: (
+# The 0.12 privileges in each group. This decides how they are listed and revoked, and what the group allows.
+GROUP_MEMBERS: dict[GroupedPrivilege, tuple[Privilege, ...]] = {
+    _G.READ_DATA: (_P.READ_TIMESERIES,),
+    _G.WRITE_DATA: (_P.INSERT_TIMESERIES, _P.UPDATE_TIMESERIES),
+    _G.WRITE_SCHEMA: (_P.CREATE_TIMESERIES, _P.DELETE_TIMESERIES),
+    _G.MANAGE_DATABASE: (_P.SET_STORAGE_GROUP,),
+    _G.MANAGE_USER: (
         *(_P.CREATE_USER, _P.DELETE_USER, _P.MODIFY_PASSWORD, _P.LIST_USER),
         *(_P.GRANT_USER_PRIVILEGE, _P.REVOKE_USER_PRIVILEGE),
     ),
-    _L.MANAGE_ROLE: (
+    _G.MANAGE_ROLE: (
         *(_P.CREATE_ROLE, _P.DELETE_ROLE, _P.LIST_ROLE, _P.GRANT_USER_ROLE, _P.REVOKE_USER_ROLE),
         *(_P.GRANT_ROLE_PRIVILEGE, _P.REVOKE_ROLE_PRIVILEGE),
     ),
-    _L.USE_TRIGGER: (_P.CREATE_TRIGGER, _P.DROP_TRIGGER, _P.START_TRIGGER, _P.STOP_TRIGGER),
-    _L.USE_UDF: (_P.CREATE_FUNCTION, _P.DROP_FUNCTION),
+    _G.USE_TRIGGER: (_P.CREATE_TRIGGER, _P.DROP_TRIGGER, _P.START_TRIGGER, _P.STOP_TRIGGER),
+    _G.USE_UDF: (_P.CREATE_FUNCTION, _P.DROP_FUNCTION),
 }
-LATER = {older: later for later, several in OLDER.items() for older in several}
+GROUP_OF = {member: group for group, members in GROUP_MEMBERS.items() for member in members}
 # Who has a privilege with the grant option passes it on; nothing else allows that.
 _PASSING_ON = ("GRANT_USER_PRIVILEGE", "REVOKE_USER_PRIVILEGE", "GRANT_ROLE_PRIVILEGE", "REVOKE_ROLE_PRIVILEGE")
 # What allows an operation, by the name that a refusal shows; what is not here is the administrator's alone.
-OPERATIONS: dict[str, LaterPrivilege] = {
+OPERATIONS: dict[str, GroupedPrivilege] = {
     **{
-        operation: LATER[older]
-        for operation, older in OPERATION_PRIVILEGES.items()
-        if older in LATER and operation not in _PASSING_ON
+        operation: GROUP_OF[single]
+        for operation, single in OPERATION_PRIVILEGES.items()
+        if single in GROUP_OF and operation not in _PASSING_ON
     },
-    "DELETE": _L.WRITE_DATA,
-    "ALTER_TIMESERIES": _L.WRITE_SCHEMA,
-    "CREATE_MULTI_TIMESERIES": _L.WRITE_SCHEMA,
-    "TTL": _L.WRITE_SCHEMA,
-    "DELETE_STORAGE_GROUP": _L.MANAGE_DATABASE,
-    "ALTER_DATABASE": _L.MANAGE_DATABASE,
-    "CREATE_CONTINUOUS_QUERY": _L.USE_CQ,
-    "DROP_CONTINUOUS_QUERY": _L.USE_CQ,
-    "SHOW_CONTINUOUS_QUERIES": _L.USE_CQ,
-    "EXTEND_TEMPLATE": _L.EXTEND_TEMPLATE,
-    "SHOW_TEMPLATES": _L.EXTEND_TEMPLATE,
-    "FLUSH": _L.MAINTAIN,
-    "MERGE": _L.MAINTAIN,
-    "FULL_MERGE": _L.MAINTAIN,
-    "CLEAR_CACHE": _L.MAINTAIN,
-    "KILL": _L.MAINTAIN,
-    "SHOW_NODES": _L.MAINTAIN,
-    "SET_SYSTEM_MODE": _L.MAINTAIN,
-    "LOAD_CONFIGURATION": _L.MAINTAIN,
-    "LIST_USER_ROLES": _L.MANAGE_ROLE,
-    "LIST_ROLE_USERS": _L.MANAGE_USER,
+    "DELETE": _G.WRITE_DATA,
+    "ALTER_TIMESERIES": _G.WRITE_SCHEMA,
+    "CREATE_MULTI_TIMESERIES": _G.WRITE_SCHEMA,
+    "TTL": _G.WRITE_SCHEMA,
+    "DELETE_STORAGE_GROUP": _G.MANAGE_DATABASE,
+    "ALTER_DATABASE": _G.MANAGE_DATABASE,
+    "CREATE_CONTINUOUS_QUERY": _G.USE_CQ,
+    "DROP_CONTINUOUS_QUERY": _G.USE_CQ,
+    "SHOW_CONTINUOUS_QUERIES": _G.USE_CQ,
+    "EXTEND_TEMPLATE": _G.EXTEND_TEMPLATE,
+    "SHOW_TEMPLATES": _G.EXTEND_TEMPLATE,
+    "FLUSH": _G.MAINTAIN,
+    "MERGE": _G.MAINTAIN,
+    "FULL_MERGE": _G.MAINTAIN,
+    "CLEAR_CACHE": _G.MAINTAIN,
+    "KILL": _G.MAINTAIN,
+    "SHOW_NODES": _G.MAINTAIN,
+    "SET_SYSTEM_MODE": _G.MAINTAIN,
+    "LOAD_CONFIGURATION": _G.MAINTAIN,
+    "LIST_USER_ROLES": _G.MANAGE_ROLE,
+    "LIST_ROLE_USERS": _G.MANAGE_USER,
 }
-_SERVED_BY = {_L.READ_DATA: (_L.READ_DATA, _L.WRITE_DATA), _L.READ_SCHEMA: (_L.READ_SCHEMA, _L.WRITE_SCHEMA)}
+_SERVED_BY = {_G.READ_DATA: (_G.READ_DATA, _G.WRITE_DATA), _G.READ_SCHEMA: (_G.READ_SCHEMA, _G.WRITE_SCHEMA)}
 _glob = lru_cache(maxsize=4_096)(Glob.parse)
 
 
-def serving(privilege: LaterPrivilege) -> tuple[LaterPrivilege, ...]:
+def serving(privilege: GroupedPrivilege) -> tuple[GroupedPrivilege, ...]:
     """Those of which one suffices: who may write may read."""
     return _SERVED_BY.get(privilege, (privilege,))
 
 
-class LaterGrants:
+class PatternGrants:
     """Of a user or a role: path -> privileges, each with whether it may be passed on."""
 
     def __init__(self) -> None:
-        self._paths: dict[str, dict[LaterPrivilege, bool]] = {}
+        self._paths: dict[str, dict[GroupedPrivilege, bool]] = {}
 
     def __bool__(self) -> bool:
         return bool(self._paths)
 
-    def covers(self, privilege: LaterPrivilege, nodes: Sequence[str], *, to_pass_on: bool = False) -> bool:
+    def covers(self, privilege: GroupedPrivilege, nodes: Sequence[str], *, to_pass_on: bool = False) -> bool:
         """Whether the path with these nodes, which may be a pattern, is covered."""
         wanted = (privilege,) if to_pass_on else serving(privilege)
         return any(
@@ -121,17 +121,17 @@ class LaterGrants:
             for path, granted in self._paths.items()
         )
 
-    def patterns(self, privilege: LaterPrivilege) -> set[str]:
+    def patterns(self, privilege: GroupedPrivilege) -> set[str]:
         """The paths on which it is granted."""
         wanted = set(serving(privilege))
         return {path for path, granted in self._paths.items() if not wanted.isdisjoint(granted)}
 
-    def grant(self, privileges: Iterable[LaterPrivilege], path: str, option: bool) -> None:
+    def grant(self, privileges: Iterable[GroupedPrivilege], path: str, option: bool) -> None:
         granted = self._paths.setdefault(path, {})
         for privilege in privileges:
             granted[privilege] = option or granted.get(privilege, False)
 
-    def revoke(self, privilege: LaterPrivilege, path: str) -> bool:
+    def revoke(self, privilege: GroupedPrivilege, path: str) -> bool:
         """Take it back on all that the pattern covers; whether there was something."""
         glob = _glob(path)
         found = [one for one, granted in self._paths.items() if privilege in granted and glob.matches(split_path(one))]
@@ -143,7 +143,7 @@ class LaterGrants:
 
     def rows(self) -> list[tuple[str, str, bool]]:
         """(path, privilege, whether it may be passed on)."""
-        order = list(LaterPrivilege)
+        order = list(GroupedPrivilege)
         return [
             (path, privilege.value, option)
             for path, granted in sorted(self._paths.items())
@@ -154,25 +154,25 @@ class LaterGrants:
         return [list(row) for row in self.rows()]
 
     @classmethod
-    def load(cls, dumped: Iterable[Any]) -> LaterGrants:
+    def load(cls, dumped: Iterable[Any]) -> PatternGrants:
         grants = cls()
         for path, privilege, option in dumped:
-            grants.grant([LaterPrivilege(privilege)], path, option)
+            grants.grant([GroupedPrivilege(privilege)], path, option)
         return grants
 
 
-def named_privileges(words: Sequence[str], paths: Sequence[str], grant: bool = True) -> tuple[LaterPrivilege, ...]:
+def named_privileges(words: Sequence[str], paths: Sequence[str], grant: bool = True) -> tuple[GroupedPrivilege, ...]:
     """What the words of GRANT and REVOKE mean; 401 for an unknown one.
 
-    701 and 303 of later releases: what belongs to no path stands under `root.**`, and patterns of grants end with `**`.
+    Global privileges can only be granted on `root.**`, and a granted pattern may only have a wildcard `**` at its end.
     """
     for word in words:
-        if word not in TOGETHER and word not in LaterPrivilege.__members__:
-            known = ", ".join((*TOGETHER, *LaterPrivilege))
+        if word not in TOGETHER and word not in GroupedPrivilege.__members__:
+            known = ", ".join((*TOGETHER, *GroupedPrivilege))
             raise CallerError(Status.SQL_PARSE_ERROR, f"there is no privilege {word}; known are {known}")
-    found: dict[LaterPrivilege, None] = {}
+    found: dict[GroupedPrivilege, None] = {}
     for word in words:
-        some = TOGETHER[word] if word in TOGETHER else (LaterPrivilege(word),)
+        some = TOGETHER[word] if word in TOGETHER else (GroupedPrivilege(word),)
         if any(one not in OF_PATHS for one in some) and any(path != EVERYWHERE for path in paths):
             raise CallerError(Status.QUERY_PROCESS_ERROR, f"[{word}] can only be set on path: {EVERYWHERE}")
         found |= dict.fromkeys(some)
@@ -183,7 +183,7 @@ def named_privileges(words: Sequence[str], paths: Sequence[str], grant: bool = T
     return tuple(found)
 
 
-# The numbers by which clients of 1.0 and later know failures that have one number (411) in 0.12, by their texts.
+# By message, the 1.0+ status codes of errors that share the code 411 in 0.12.
 _CODES = (
     ("No such user", 804),
     ("No such role", 808),
@@ -195,8 +195,8 @@ _CODES = (
 )
 
 
-def no_later_permission(operation: str, path: str) -> CallerError:
-    """602, in the words of later releases."""
+def no_grouped_permission(operation: str, path: str) -> CallerError:
+    """Return the error for a denied operation, naming the grouped privilege that it needs."""
     privilege = OPERATIONS.get(operation)
     if privilege is None:
         return CallerError(Status.NO_PERMISSION, "Only the admin user can perform this operation")
@@ -204,8 +204,8 @@ def no_later_permission(operation: str, path: str) -> CallerError:
     return CallerError(Status.NO_PERMISSION, f"No permissions for this operation, please add privilege {privilege}{on}")
 
 
-def later_code(message: str) -> int:
-    """0 where the message is none of those."""
+def detailed_code(message: str) -> int:
+    """Return the 1.0+ status code for an error about users or roles, or 0 if it has no code of its own."""
     if message.endswith(("already exists", "does not exist")):
         user = message.startswith("User ")
         return (805 if user else 809) if message.endswith("already exists") else (804 if user else 808)

@@ -8,12 +8,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from iotdb_cluster.auth import AuthState, LaterPrivilege, Privilege, later_code, named_privileges
+from iotdb_cluster.auth import AuthState, GroupedPrivilege, Privilege, detailed_code, named_privileges
 from iotdb_cluster.errors import CallerError, Status
 
 SERIES = ["root.a.d.s", "root.a.d.t", "root.a.e.s", "root.b.d.s"]
 PATTERNS = ["root.**", "root.a.**", "root.a.d.**", "root.a.d.s"]
-READ, WRITE = LaterPrivilege.READ_DATA, LaterPrivilege.WRITE_DATA
+READ, WRITE = GroupedPrivilege.READ_DATA, GroupedPrivilege.WRITE_DATA
 CHANGES = st.tuples(st.booleans(), st.sampled_from([READ, WRITE]), st.sampled_from(PATTERNS))
 
 
@@ -23,23 +23,25 @@ def covered(pattern: str) -> set[str]:
 
 
 @given(st.lists(CHANGES, max_size=8))
-def test_what_a_history_of_grants_covers(changes: list[tuple[bool, LaterPrivilege, str]]) -> None:
+def test_what_a_history_of_grants_covers(changes: list[tuple[bool, GroupedPrivilege, str]]) -> None:
     auth = AuthState()
     auth.create_user("user", "hash")
-    held: set[tuple[LaterPrivilege, str]] = set()
+    held: set[tuple[GroupedPrivilege, str]] = set()
     for grant, privilege, pattern in changes:
         inside = {one for one in held if one[0] is privilege and covered(one[1]) <= covered(pattern)}
         if grant:
-            auth.grant_later("user", False, [privilege], [pattern], False)
+            auth.grant_grouped("user", False, [privilege], [pattern], False)
             held.add((privilege, pattern))
         elif inside:
-            auth.revoke_later("user", False, [privilege], [pattern])
+            auth.revoke_grouped("user", False, [privilege], [pattern])
             held -= inside
         else:
             with pytest.raises(CallerError, match="does not have"):
-                auth.revoke_later("user", False, [privilege], [pattern])
+                auth.revoke_grouped("user", False, [privilege], [pattern])
     auth = AuthState.load(auth.dump())
-    assert {(path, name) for _, path, name, _ in auth.later_rows("user", False)} == {(path, one) for one, path in held}
+    assert {(path, name) for _, path, name, _ in auth.grouped_rows("user", False)} == {
+        (path, one) for one, path in held
+    }
     writes = {path for privilege, pattern in held if privilege is WRITE for path in covered(pattern)}
     reads = writes | {path for privilege, pattern in held if privilege is READ for path in covered(pattern)}
     assert {path for path in SERIES if auth.permits("user", "INSERT", path)} == writes
@@ -56,9 +58,9 @@ def test_grants_of_0_12_are_seen_listed_and_revoked_by_later_clients() -> None:
     auth.grant_user("user", [Privilege.READ_TIMESERIES], "root.a")
     auth.grant_user("user", [Privilege.ALL], "root.b")
     assert auth.readable("user", schema=False) == ("root.a", "root.a.**", "root.b", "root.b.**")
-    assert ("", "root.a.**", "READ_DATA", False) in auth.later_rows("user", False)
-    auth.revoke_later("user", False, [READ], ["root.a.**"])
-    auth.revoke_later("user", False, [WRITE], ["root.b.**"])
+    assert ("", "root.a.**", "READ_DATA", False) in auth.grouped_rows("user", False)
+    auth.revoke_grouped("user", False, [READ], ["root.a.**"])
+    auth.revoke_grouped("user", False, [WRITE], ["root.b.**"])
     assert not auth.permits("user", "QUERY", "root.a.d.s")
     assert auth.permits("user", "QUERY", "root.b.d.s")
     assert not auth.permits("user", "INSERT", "root.b.d.s")
@@ -68,13 +70,13 @@ def test_a_grant_of_a_role_ends_with_the_role() -> None:
     auth = AuthState()
     auth.create_user("user", "hash")
     auth.create_role("role")
-    auth.grant_later("role", True, [READ], ["root.a.**"], True)
+    auth.grant_grouped("role", True, [READ], ["root.a.**"], True)
     auth.grant_role("role", "user")
     assert auth.permits("user", "QUERY", "root.a.d.s")
     assert auth.may_pass_on("user", [READ], ["root.a.d.**"])
     assert not auth.may_pass_on("user", [READ], ["root.**"])
-    auth.grant_later("user", False, [LaterPrivilege.WRITE_DATA], ["root.b.**"], True)
-    assert auth.may_pass_on("user", [LaterPrivilege.WRITE_DATA], ["root.b.d"])
+    auth.grant_grouped("user", False, [GroupedPrivilege.WRITE_DATA], ["root.b.**"], True)
+    assert auth.may_pass_on("user", [GroupedPrivilege.WRITE_DATA], ["root.b.d"])
     assert not auth.may_pass_on("user", [READ], ["root.b.d"])  # who may write may read, and no more
     auth.drop_role("role")
     auth.create_role("role")
@@ -83,8 +85,8 @@ def test_a_grant_of_a_role_ends_with_the_role() -> None:
 
 
 def test_words_of_grant() -> None:
-    assert named_privileges(["READ", "READ_DATA"], ["root.a.**"]) == (READ, LaterPrivilege.READ_SCHEMA)
-    assert named_privileges(["ALL"], ["root.**"]) == tuple(LaterPrivilege)
+    assert named_privileges(["READ", "READ_DATA"], ["root.a.**"]) == (READ, GroupedPrivilege.READ_SCHEMA)
+    assert named_privileges(["ALL"], ["root.**"]) == tuple(GroupedPrivilege)
     for words, path, code in (
         (["NOSUCH"], "root.**", Status.SQL_PARSE_ERROR),
         (["ALL"], "root.a.**", Status.QUERY_PROCESS_ERROR),
@@ -93,4 +95,4 @@ def test_words_of_grant() -> None:
         with pytest.raises(CallerError) as caught:
             named_privileges(words, [path])
         assert caught.value.code == code
-    assert (later_code("User x already exists"), later_code("Role x does not exist")) == (805, 808)
+    assert (detailed_code("User x already exists"), detailed_code("Role x does not exist")) == (805, 808)
