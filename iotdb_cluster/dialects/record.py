@@ -52,6 +52,9 @@ class Dialect:
 
     # Results
     grouped_privileges: bool  # errors and LIST name privileges such as READ_DATA instead of READ_TIMESERIES
+    lists_all_functions: bool  # otherwise SHOW FUNCTIONS lists only those that every client can call
+    path_ttls: bool  # SHOW TTL lists the TTLs of devices and paths, not only those of databases
+    show_columns: Mapping[str, str]  # see `show_columns`
     title_case_columns: bool  # SHOW results have columns such as `TemplateName` instead of `template name`
 
     # For `releases.py` only.
@@ -71,6 +74,11 @@ class Dialect:
 
     def __repr__(self) -> str:
         return f"Dialect({self.name})"
+
+    def columns_of(self, table: str) -> list[tuple[str, ClientType]]:
+        """Return the titles and types of a SHOW or COUNT result."""
+        columns = (column.partition(":") for column in self.show_columns[table].split(", "))
+        return [(title, ClientType[kind or "TEXT"]) for title, _, kind in columns]
 
     def default_encoding(self, kind: DataType | ClientType) -> Encoding:
         return self.default_encodings[ClientType(kind).kept]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from iotdb_cluster.columns import ClientType, Compressor, DataType, Encoding
-from iotdb_cluster.dialects import grammar, queries
+from iotdb_cluster.dialects import grammar, queries, show_columns
 from iotdb_cluster.dialects.record import Dialect
 from iotdb_cluster.dialects.status_codes import RENUMBERED_CODES, StatusCodes
 from iotdb_cluster.errors import Status
@@ -43,6 +43,9 @@ V0_12 = Dialect(
     swaps_session_id=False,
     needs_watermark=False,
     grouped_privileges=False,
+    lists_all_functions=False,
+    path_ttls=False,
+    show_columns=show_columns.COLUMNS_0_12,
     title_case_columns=False,
 )
 
@@ -62,6 +65,7 @@ V0_13 = replace(
     typed_literals=True,
     named_templates=True,
     needs_watermark=True,
+    show_columns=show_columns.COLUMNS_0_13,
 )
 
 # 1.x, and 2.x with the tree model.
@@ -93,6 +97,9 @@ V1_0 = replace(
     swaps_session_id=True,
     needs_watermark=False,
     grouped_privileges=True,
+    lists_all_functions=True,
+    path_ttls=True,
+    show_columns=show_columns.COLUMNS_1_0,
     title_case_columns=True,
 )
 

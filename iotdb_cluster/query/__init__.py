@@ -11,7 +11,6 @@ from __future__ import annotations
 from iotdb_cluster.query.devices import prepare_devices
 from iotdb_cluster.query.errors import refuse
 from iotdb_cluster.query.explain import prepare_explain
-from iotdb_cluster.query.later_show import prepare_later_show
 from iotdb_cluster.query.plan import Header, Plan, QueryContext, drive
 from iotdb_cluster.query.requests import Request, SeriesInfo, Steps
 from iotdb_cluster.query.select import prepare_select
@@ -34,8 +33,7 @@ def prepare(statement: Statement, context: QueryContext) -> Steps[Plan]:
         if statement.align_by_device:
             return (yield from prepare_devices(statement, context))
         return (yield from prepare_select(statement, context))
-    steps = prepare_later_show(statement, context) if context.release.exact_patterns else None
-    steps = steps or prepare_show(statement, context)
+    steps = prepare_show(statement, context)
     if steps is None:
         raise refuse(f"{statement.operation} is not a query that is planned here")
     return (yield from steps)

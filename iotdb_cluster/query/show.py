@@ -1,46 +1,40 @@
-"""SHOW and COUNT: results made of what the schema answers."""
+"""Plans SHOW and COUNT statements.
+
+Each statement builds its rows once, and the dialect names the columns. Only the schema lookup depends on the client:
+prefix patterns and exact patterns are separate requests.
+"""
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from datetime import datetime, timedelta
-from typing import Any
+from typing import Any, TypeVar
 
 import numpy as np
 
 from iotdb_cluster.columns import Column, DataType, RowBatch
 from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.limits import INT64_MIN
+from iotdb_cluster.limits import INT64_MIN, QUERY_IDS_PER_NODE
 from iotdb_cluster.precision import from_ms
+from iotdb_cluster.query import requests
 from iotdb_cluster.query.functions.registry import list_functions
 from iotdb_cluster.query.plan import Plan, QueryContext, header_of, in_memory
-from iotdb_cluster.query.requests import (
-    CountNodes,
-    CountSeries,
-    CountSeriesByLevel,
-    FlushTasks,
-    FlushTasksInfo,
-    IsTag,
-    Last,
-    ListQueries,
-    ListStorageGroups,
-    MatchChildren,
-    MatchDevices,
-    MatchSeries,
-    MergeInfo,
-    MergeTasks,
-    Point,
-    SeriesInfo,
-    Steps,
-    StorageGroupInfo,
-)
-from iotdb_cluster.schema import split_path
-from iotdb_cluster.schema.javatext import java_map_json, java_map_order
+from iotdb_cluster.query.requests import ClusterInfo, DeviceInfo, SeriesInfo, Steps, StorageGroupInfo
+from iotdb_cluster.schema import SeriesSpec, java_map_json, split_path
+from iotdb_cluster.schema.javatext import java_map_order
 from iotdb_cluster.sql import show_statements as st
+from iotdb_cluster.sql import tree
 from iotdb_cluster.sql.statements import Statement
 
-TEXT, INT32, INT64, BOOLEAN = DataType.TEXT, DataType.INT32, DataType.INT64, DataType.BOOLEAN
-LAST_SERIES_MAX = 1_000  # series of one request for their newest points
+SERIES_PER_REQUEST = 1_000  # whose points are counted, or whose latest points are read
+
+T = TypeVar("T")
+Rows = list[tuple[Any, ...]]
+Ranges = tuple[tuple[int, int], ...]
+# A series with its declaration, which prefix patterns do not return.
+Described = tuple[SeriesSpec | None, SeriesInfo]
 
 
 def table(
@@ -49,234 +43,408 @@ def table(
     rows: Sequence[Sequence[Any]],
     times: Sequence[int] | None = None,
 ) -> Plan:
-    """A result of these rows; without times they are numbered by 0 and not shown."""
+    """Return a plan for these rows, ignoring surplus cells. Without `times` the result has no time column."""
     header = header_of(columns, statement.operation, ignore_time=times is None)
-    shown = np.zeros(len(rows), np.int64) if times is None else np.array(times, np.int64)
-    cells = [Column.of(kind, [row[at] for row in rows]) for at, (_, kind) in enumerate(columns)]
-    return in_memory(header, RowBatch(shown, cells))
-
-
-def _texts(*names: str) -> list[tuple[str, DataType]]:
-    return [(name, TEXT) for name in names]
+    timestamps = np.zeros(len(rows), np.int64) if times is None else np.array(times, np.int64)
+    cells = [Column.of(kind, [row[index] for row in rows]) for index, (_, kind) in enumerate(columns)]
+    return in_memory(header, RowBatch(timestamps, cells))
 
 
 def prepare_show(statement: Statement, context: QueryContext) -> Steps[Plan] | None:
-    """The steps of a SHOW or COUNT statement, None where it is none of these."""
-    if isinstance(statement, st.ShowVersion):
-        return _at_once(table(statement, _texts("        version"), [[context.release.version]]))
-    if isinstance(statement, st.ShowQueryProcesslist):
-        return _show_queries(statement, context.precision)
-    make: Callable[[Any], Steps[Plan]] | None = _STATEMENTS.get(type(statement))
-    return None if make is None else make(statement)
+    """Return the steps of a SHOW or COUNT statement, or None for any other statement."""
+    prepare = _STATEMENTS.get(type(statement))
+    return None if prepare is None else prepare(statement, context)
 
 
-def _at_once(plan: Plan) -> Steps[Plan]:
-    yield from ()
+def _result(
+    statement: Statement, context: QueryContext, name: str, rows: Rows, times: Sequence[int] | None = None
+) -> Plan:
+    columns = context.release.columns_of(name)
+    plan = table(statement, [(title, kind.kept) for title, kind in columns], rows, times)
+    if any(kind.name != kind.kept.name for _, kind in columns):
+        plan.header = replace(plan.header, type_names=tuple(kind.name for _, kind in columns))
     return plan
 
 
-def _nothing(*columns: tuple[str, DataType]) -> Callable[[Statement], Steps[Plan]]:
-    """A statement that never has rows."""
-    return lambda statement: _at_once(table(statement, columns, []))
+def _shown(context: QueryContext, path: str) -> str:
+    return tree.shown_path(path) if context.release.backquoted_names else path
+
+
+def _end(statement: st.ShowTimeseries | st.ShowDevices | st.ShowChildPaths) -> int | None:
+    return None if statement.limit is None else statement.offset + statement.limit
+
+
+def _page(items: list[T], statement: st.ShowTimeseries | st.ShowDevices | st.ShowChildPaths) -> list[T]:
+    return items[statement.offset : _end(statement)]
 
 
 # --- series -----------------------------------------------------------------------------------------------------------
-def _show_timeseries(statement: st.ShowTimeseries) -> Steps[Plan]:
-    limit = None
-    if statement.limit is not None and statement.tag is None and not statement.latest:
-        limit = statement.offset + statement.limit
-    (found,) = yield MatchSeries((statement.path,), limit)
-    series: list[SeriesInfo] = list(found)
+def _show_timeseries(statement: st.ShowTimeseries, context: QueryContext) -> Steps[Plan]:
+    needs_all = statement.latest or statement.times is not None or statement.tag is not None
+    limit = None if needs_all else _end(statement)
+    series: list[Described]
+    if context.release.exact_patterns:
+        series = yield requests.DescribeSeries(statement.path, statement.choice, limit)
+    else:
+        (matches,) = yield requests.MatchSeries((statement.path,), limit)
+        series = [(None, info) for info in matches]
     if statement.tag is not None:
-        series = yield from _by_tag(series, *statement.tag, statement.contains)
+        series = yield from _with_tag(series, *statement.tag, statement.contains)
+    if statement.times is not None:
+        series = yield from _with_points(series, statement.times)
     if statement.latest:
-        series = yield from latest_first(series)
-    end = None if statement.limit is None else statement.offset + statement.limit
-    columns = _texts(
-        "timeseries", "alias", "storage group", "dataType", "encoding", "compression", "tags", "attributes"
-    )
-    rows = [
-        (
-            one.path,
-            one.alias,
-            one.storage_group,
-            one.type.name,
-            one.encoding.name,
-            one.compressor.name,
-            java_map_json(dict(one.tags)),
-            java_map_json(dict(one.attributes)),
-        )
-        for one in series[statement.offset : end]
-    ]
-    return table(statement, columns, rows)
+        series = yield from _latest_first(series)
+    rows = [_series_row(spec, info, context) for spec, info in _page(series, statement)]
+    return _result(statement, context, "timeseries", rows)
 
 
-def _by_tag(series: list[SeriesInfo], key: str, value: str, contains: bool) -> Steps[list[SeriesInfo]]:
-    if not any(name == key for one in series for name, _ in one.tags):
-        known = yield IsTag(key)
-        if not known:
-            raise CallerError(Status.METADATA_ERROR, f"The key {key} is not a tag.")
-    return [
-        one
-        for one in series
-        if any(name == key and (value in text if contains else value == text) for name, text in one.tags)
-    ]
+def _with_tag(series: list[Described], key: str, value: str, contains: bool) -> Steps[list[Described]]:
+    tagged = [(item, text) for item in series for name, text in item[1].tags if name == key]
+    if not tagged and not (yield requests.IsTag(key)):
+        raise CallerError(Status.METADATA_ERROR, f"The key {key} is not a tag.")
+    return [item for item, text in tagged if (value in text if contains else value == text)]
 
 
-def latest_first(series: list[SeriesInfo]) -> Steps[list[SeriesInfo]]:
+def _with_points(series: list[Described], times: Ranges) -> Steps[list[Described]]:
+    """Return the series that have a point in one of these ranges."""
+    if not times:
+        return []
+    starts, ends = (np.array(bounds, np.int64) for bounds in zip(*times, strict=True))
+    active: list[Described] = []
+    for first in range(0, len(series), SERIES_PER_REQUEST):
+        chunk = series[first : first + SERIES_PER_REQUEST]
+        infos = tuple(info for _, info in chunk)
+        counts = yield requests.Aggregate(infos, (requests.Needs.COUNT,) * len(infos), starts, ends)
+        active += [item for item, partials in zip(chunk, counts, strict=True) if partials.count.any()]
+    return active
+
+
+def _latest_first(series: list[Described]) -> Steps[list[Described]]:
     times: list[int] = []
-    for begin in range(0, len(series), LAST_SERIES_MAX):
-        points: list[Point | None] = yield Last(tuple(series[begin : begin + LAST_SERIES_MAX]), INT64_MIN)
+    for first in range(0, len(series), SERIES_PER_REQUEST):
+        points = yield requests.Last(tuple(info for _, info in series[first : first + SERIES_PER_REQUEST]), INT64_MIN)
         times += [INT64_MIN if point is None else point.time for point in points]
-    order = sorted(range(len(series)), key=lambda at: -times[at])
-    return [series[at] for at in order]
+    return [series[index] for index in sorted(range(len(series)), key=lambda index: -times[index])]
 
 
-def _count_timeseries(statement: st.CountTimeseries) -> Steps[Plan]:
-    if statement.level is not None:
-        counts = yield CountSeriesByLevel(statement.path, statement.level)
-        return table(statement, [("column", TEXT), ("count", INT32)], counts)
-    count = yield CountSeries(statement.path)
+def _series_row(spec: SeriesSpec | None, info: SeriesInfo, context: QueryContext) -> tuple[Any, ...]:
+    spec = spec or SeriesSpec(info.path, info.type, info.encoding, info.compressor)
+    deadband = spec.properties.get("loss")
+    parameters = (f"{key}={value}" for key, value in spec.properties.items() if key.startswith("comp"))
+    return (
+        _shown(context, info.path),
+        info.alias,
+        _shown(context, info.storage_group),
+        spec.declared_type,
+        spec.declared_encoding,
+        spec.declared_compressor,
+        java_map_json(dict(info.tags)),
+        java_map_json(dict(info.attributes)),
+        None if deadband is None else deadband.upper(),
+        None if deadband is None else "{" + ", ".join(parameters) + "}",
+        "BASE",
+    )
+
+
+def _count_timeseries(statement: st.CountTimeseries, context: QueryContext) -> Steps[Plan]:
+    counts = yield from _series_counts(statement, context)
+    if statement.level is None:
+        return _result(statement, context, "count timeseries", [(counts.get("", 0),)])
+    rows = [(_shown(context, path), count) for path, count in counts.items()]
+    return _result(statement, context, "count by level", rows)
+
+
+def _series_counts(statement: st.CountTimeseries, context: QueryContext) -> Steps[dict[str, int]]:
+    """Count series by their ancestor at the statement's level, or all under the key "" if it has no level."""
+    path, level = statement.path, statement.level
+    if statement.times is not None:
+        active = yield from _with_points((yield requests.DescribeSeries(path, statement.choice)), statement.times)
+        if level is None:
+            return {"": len(active)}
+        paths = (split_path(info.path) for _, info in active)
+        return Counter(".".join(nodes[: level + 1]) for nodes in paths if len(nodes) > level)
+    if context.release.exact_patterns:
+        return dict((yield requests.CountSelected(path, statement.choice, level)))
+    if level is not None:
+        return dict((yield requests.CountSeriesByLevel(path, level)))
+    count = yield requests.CountSeries(path)
     if count is None:
-        raise CallerError(Status.TIMESERIES_NOT_EXIST, f"Path [{statement.path}] does not exist")
-    return table(statement, [("count", INT32)], [[count]])
+        raise CallerError(Status.TIMESERIES_NOT_EXIST, f"Path [{path}] does not exist")
+    return {"": count}
 
 
-def _count_nodes(statement: st.CountNodes) -> Steps[Plan]:
-    count = yield CountNodes(statement.path, statement.level)
+# --- devices and nodes ------------------------------------------------------------------------------------------------
+def _active_devices(path: str, times: Ranges) -> Steps[set[str]]:
+    """Return the devices that have a point in one of these ranges."""
+    active = yield from _with_points((yield requests.DescribeSeries(f"{path}.*")), times)
+    return {info.device for _, info in active}
+
+
+def _show_devices(statement: st.ShowDevices, context: QueryContext) -> Steps[Plan]:
+    limit = _end(statement) if statement.times is None and statement.template is None else None
+    devices: list[DeviceInfo]
+    if context.release.exact_patterns:
+        devices = yield requests.SelectDevices(statement.path, statement.named, limit)
+    else:
+        devices = yield requests.MatchDevices(statement.path, limit)
+    if statement.times is not None:
+        active = yield from _active_devices(statement.path, statement.times)
+        devices = [device for device in devices if device.path in active]
+    if statement.template is not None:
+        devices = [device for device in devices if _has_template(device, statement.template)]
+    rows: Rows = []
+    for device in _page(devices, statement):
+        database = (_shown(context, device.storage_group),) if statement.with_storage_group else ()
+        aligned = str(device.aligned).lower()
+        rows.append((_shown(context, device.path), *database, aligned, device.template, _ttl_text(device.ttl_ms)))
+    return _result(statement, context, "devices with database" if statement.with_storage_group else "devices", rows)
+
+
+def _has_template(device: DeviceInfo, wanted: str) -> bool:
+    """`wanted` is a name, "!name" for any other template, "" for none, or "!" for any."""
+    if wanted.startswith("!"):
+        return device.template is not None and device.template != wanted[1:]
+    return (device.template or "") == wanted
+
+
+def _count_devices(statement: st.CountDevices, context: QueryContext) -> Steps[Plan]:
+    if statement.times is not None:
+        count = len((yield from _active_devices(statement.path, statement.times)))
+    elif context.release.exact_patterns:
+        count = yield requests.CountSelectedDevices(statement.path)
+    elif any(len(node) > 1 and node.endswith("*") for node in split_path(statement.path)):
+        count = 0  # in a prefix pattern of COUNT, `d*` is not a wildcard
+    else:
+        count = len((yield requests.MatchDevices(statement.path)))
+    return _result(statement, context, "count devices", [(count,)])
+
+
+def _children(path: str, context: QueryContext, limit: int | None = None) -> Steps[list[tuple[str, str]]]:
+    """Return the sorted paths of the child nodes, each with its kind if the dialect shows that."""
+    if context.release.exact_patterns:
+        return list((yield requests.SelectNodes(f"{path}.*", limit)))
+    return [(child, "") for child in (yield requests.MatchChildren(path))]
+
+
+def _show_child_paths(statement: st.ShowChildPaths, context: QueryContext) -> Steps[Plan]:
+    children = yield from _children(statement.path, context, _end(statement))
+    rows = [(_shown(context, path), kind) for path, kind in _page(children, statement)]
+    return _result(statement, context, "child paths", rows)
+
+
+def _show_child_nodes(statement: st.ShowChildNodes, context: QueryContext) -> Steps[Plan]:
+    names = [split_path(path)[-1] for path, _ in (yield from _children(statement.path, context))]
+    if not context.release.exact_patterns:
+        names = sorted(set(names))
+    return _result(statement, context, "child nodes", [(_shown(context, name),) for name in names])
+
+
+def _count_nodes(statement: st.CountNodes, context: QueryContext) -> Steps[Plan]:
+    request = requests.CountSelectedNodes if context.release.exact_patterns else requests.CountNodes
+    count = yield request(statement.path, statement.level)
     if count < 0:
-        nodes = split_path(statement.path)
-        raise refuse_missing(nodes)
-    return table(statement, [("count", INT32)], [[count]])
+        *parent, child = split_path(statement.path)
+        raise CallerError(Status.METADATA_ERROR, f"{'.'.join(parent) or child} does not have the child node {child}")
+    return _result(statement, context, "count nodes", [(count,)])
 
 
-def refuse_missing(nodes: Sequence[str]) -> CallerError:
-    parent = ".".join(nodes[:-1]) or nodes[0]
-    return CallerError(Status.METADATA_ERROR, f"{parent} does not have the child node {nodes[-1]}")
+# --- databases --------------------------------------------------------------------------------------------------------
+def _databases(path: str, context: QueryContext) -> Steps[list[str]]:
+    if context.release.exact_patterns:
+        return list((yield requests.ListDatabases(path)))
+    return [database.path for database in (yield requests.ListStorageGroups(path))]
 
 
-# --- devices, storage groups, children --------------------------------------------------------------------------------
-def _show_devices(statement: st.ShowDevices) -> Steps[Plan]:
-    end = None if statement.limit is None else statement.offset + statement.limit
-    found = yield MatchDevices(statement.path, end)
-    names = ["devices", "storage group"] if statement.with_storage_group else ["devices"]
-    rows = [(one.path, one.storage_group)[: len(names)] for one in found[statement.offset : end]]
-    return table(statement, _texts(*names), rows)
+def _show_databases(statement: st.ShowStorageGroups, context: QueryContext) -> Steps[Plan]:
+    paths = yield from _databases(statement.path, context)
+    name = "database details" if statement.details else "databases"
+    settings: tuple[int, ...] = ()
+    if len(context.release.columns_of(name)) > 1:  # describing the cluster contacts every node
+        cluster: ClusterInfo = yield requests.DescribeCluster()
+        settings = (cluster.replication, cluster.replication, 0, cluster.interval, *[len(cluster.groups)] * 6)
+    return _result(statement, context, name, [(_shown(context, path), *settings) for path in paths])
 
 
-def _count_devices(statement: st.CountDevices) -> Steps[Plan]:
-    if _has_prefix_star(statement.path):
-        return table(statement, [("devices", INT32)], [[0]])
-    found = yield MatchDevices(statement.path)
-    return table(statement, [("devices", INT32)], [[len(found)]])
+def _count_databases(statement: st.CountStorageGroups, context: QueryContext) -> Steps[Plan]:
+    paths = yield from _databases(statement.path, context)
+    return _result(statement, context, "count databases", [(len(paths),)])
 
 
-def _has_prefix_star(path: str) -> bool:
-    """Whether a node is of the form `d*`, which is no wildcard to the statements that count."""
-    return any(len(node) > 1 and node.endswith("*") for node in split_path(path))
+def _ttl_text(ttl_ms: int | None) -> str:
+    return "INF" if ttl_ms is None else str(ttl_ms)
 
 
-def _show_storage_groups(statement: st.ShowStorageGroups) -> Steps[Plan]:
-    found = yield ListStorageGroups(statement.path)
-    return table(statement, _texts("storage group"), [[one.path] for one in found])
-
-
-def _count_storage_groups(statement: st.CountStorageGroups) -> Steps[Plan]:
-    found = yield ListStorageGroups(statement.path)
-    return table(statement, [("storage group", INT32)], [[len(found)]])
-
-
-def _show_ttl(statement: st.ShowTtl) -> Steps[Plan]:
-    rows: dict[str, int | None] = {}
-    groups: list[StorageGroupInfo] = []
+def _show_ttl(statement: st.ShowTtl, context: QueryContext) -> Steps[Plan]:
+    if context.release.path_ttls:
+        ttls = yield requests.ListTtls(statement.paths or ())
+        return _result(statement, context, "ttl", [(_shown(context, path), _ttl_text(ttl)) for path, ttl in ttls])
+    databases: list[StorageGroupInfo] = []
     for path in statement.paths or ("root",):
-        found: list[StorageGroupInfo] = yield ListStorageGroups(path)
-        rows.update((one.path, one.ttl_ms) for one in found)
-        groups += found
-    if statement.paths is None:
-        rows = {path: rows[path] for path in _level_order(groups)}
-    return table(statement, [("storage group", TEXT), ("ttl", INT64)], list(rows.items()))
+        databases += yield requests.ListStorageGroups(path)
+    by_path = {database.path: database.ttl_ms for database in databases}
+    paths = _level_order(databases) if statement.paths is None else by_path
+    return _result(statement, context, "ttl", [(path, by_path[path]) for path in paths])
 
 
-def _level_order(groups: list[StorageGroupInfo]) -> list[str]:
-    """The paths in the order in which the original walks them: level by level, each node's children as a hash map."""
+def _level_order(databases: list[StorageGroupInfo]) -> list[str]:
+    """Order the paths as Apache IoTDB 0.12 does: level by level, and each node's children as in a Java hash map."""
     children: dict[tuple[str, ...], dict[str, None]] = {}
-    ends = {split_path(one.path) for one in groups}
-    for one in sorted(groups, key=lambda one: one.id):
-        nodes = split_path(one.path)
+    leaves = {split_path(database.path) for database in databases}
+    for database in sorted(databases, key=lambda database: database.id):
+        nodes = split_path(database.path)
         for depth in range(1, len(nodes)):
             children.setdefault(nodes[:depth], {})[nodes[depth]] = None
-    walked: list[tuple[str, ...]] = [("root",)]
-    for nodes in walked:
-        # The list grows while it is walked.
-        walked += [(*nodes, name) for name in java_map_order(children.get(nodes, ()))]
-    return [".".join(nodes) for nodes in walked if nodes in ends]
+    queue: list[tuple[str, ...]] = [("root",)]
+    for nodes in queue:
+        queue += [(*nodes, name) for name in java_map_order(children.get(nodes, ()))]
+    return [".".join(nodes) for nodes in queue if nodes in leaves]
 
 
-def _show_child_paths(statement: st.ShowChildPaths) -> Steps[Plan]:
-    paths = yield MatchChildren(statement.path)
-    return table(statement, _texts("child paths"), [[path] for path in paths])
+# --- the server -------------------------------------------------------------------------------------------------------
+def _show_system(statement: Statement, context: QueryContext) -> Steps[Plan]:
+    name = statement.what if isinstance(statement, tree.ShowSystem) else _SYSTEM_TABLES[type(statement)]
+    if name not in context.release.show_columns:
+        name = _SYNONYMS[name]
+    rows: Rows = []
+    match name:
+        case "queries" | "query processlist":
+            return (yield from _show_queries(statement, context, name))
+        case "version":
+            rows = [(context.release.server_version, context.release.build_info)]
+        case "current_timestamp":
+            rows = [(from_ms(context.now_ms, context.precision),)]
+        case "current_user":
+            rows = [(context.user,)]
+        case "functions" if not (isinstance(statement, st.ShowFunctions) and statement.temporary):
+            rows = list_functions(legacy=not context.release.lists_all_functions)
+        case "flush tasks":
+            tasks = yield requests.FlushTasks()
+            rows = [
+                ("total number of flush tasks", str(tasks.total)),
+                ("number of working flush tasks", str(tasks.working)),
+                ("number of waiting flush tasks", str(tasks.waiting)),
+            ]
+        case "merges":
+            merges = yield requests.MergeTasks()
+            rows = [(job.storage_group, job.task, _utc(job.created_ms), job.progress, False, False) for job in merges]
+        case _ if name in _CLUSTER_TABLES:
+            rows = _CLUSTER_TABLES[name]((yield requests.DescribeCluster()), context)
+    return _result(statement, context, name, rows)
 
 
-def _show_child_nodes(statement: st.ShowChildNodes) -> Steps[Plan]:
-    paths = yield MatchChildren(statement.path)
-    names = sorted({split_path(path)[-1] for path in paths})
-    return table(statement, _texts("child nodes"), [[name] for name in names])
-
-
-# --- the node ---------------------------------------------------------------------------------------------------------
-def _show_flush_tasks(statement: st.ShowFlushTaskInfo) -> Steps[Plan]:
-    tasks: FlushTasksInfo = yield FlushTasks()
-    rows = [
-        ("total number of flush tasks", str(tasks.total)),
-        ("number of working flush tasks", str(tasks.working)),
-        ("number of waiting flush tasks", str(tasks.waiting)),
-    ]
-    return table(statement, _texts("                             item", "value"), rows)
-
-
-def _show_merges(statement: st.ShowMerge) -> Steps[Plan]:
-    tasks: list[MergeInfo] = yield MergeTasks()
-    columns = [
-        *_texts("storage group", "task name", "created time", "progress"),
-        ("cancelled", BOOLEAN),
-        ("done", BOOLEAN),
-    ]
-    rows = [(one.storage_group, one.task, _moment(one.created_ms), one.progress, False, False) for one in tasks]
-    return table(statement, columns, rows)
-
-
-def _moment(wall_ms: int) -> str:
-    """A moment as text, in UTC."""
+def _utc(wall_ms: int) -> str:
     return (datetime(1970, 1, 1) + timedelta(milliseconds=wall_ms)).isoformat(timespec="milliseconds") + "Z"
 
 
-def _show_queries(statement: st.ShowQueryProcesslist, precision: str) -> Steps[Plan]:
-    running = yield ListQueries()
-    rows = [(one.id, one.statement) for one in running]
-    times = [from_ms(one.start_ms, precision) for one in running]
-    return table(statement, [("queryId", INT64), ("statement", TEXT)], rows, times)
+def _show_queries(statement: Statement, context: QueryContext, name: str) -> Steps[Plan]:
+    running = yield requests.ListQueries()
+    rows: Rows = [
+        (str(query.id), query.id // QUERY_IDS_PER_NODE, (context.now_ms - query.start_ms) / 1000, query.statement)
+        if name == "queries"
+        else (query.id, query.statement)
+        for query in running
+    ]
+    return _result(statement, context, name, rows, [from_ms(query.start_ms, context.precision) for query in running])
 
 
-def _show_functions(statement: st.ShowFunctions) -> Steps[Plan]:
-    shown = [] if statement.temporary else list_functions(legacy=True)
-    return _at_once(table(statement, _texts("function name", "function type", "class name (UDF)"), shown))
+def _status(alive: bool) -> str:
+    return "Running" if alive else "Unknown"
 
 
-_STATEMENTS: dict[type[Statement], Callable[[Any], Steps[Plan]]] = {
+def _variables(cluster: ClusterInfo, context: QueryContext) -> Rows:
+    return [
+        ("ClusterName", cluster.name),
+        ("DataReplicationFactor", str(cluster.replication)),
+        ("SchemaReplicationFactor", str(cluster.replication)),
+        ("TimePartitionOrigin", "0"),
+        ("TimePartitionInterval", str(cluster.interval)),
+        ("ReadConsistencyLevel", cluster.consistency),
+        ("TimestampPrecision", context.precision),
+    ]
+
+
+def _members(cluster: ClusterInfo, context: QueryContext) -> Rows:
+    """List each node twice, because it is both a ConfigNode and a DataNode."""
+    dialect = context.release
+    return [
+        (node.id, kind, _status(node.alive), node.host, port, dialect.server_version, dialect.build_info)
+        for kind in ("ConfigNode", "DataNode")
+        for node in cluster.members
+        for port in (node.meta_port if kind == "ConfigNode" else node.data_port,)
+    ]
+
+
+def _member_details(cluster: ClusterInfo, context: QueryContext) -> Rows:
+    rows: Rows = []
+    for identifier, kind, status, host, port, version, build in _members(cluster, context):
+        member = next(node for node in cluster.members if node.id == identifier)
+        data = str(member.data_port)
+        if kind == "ConfigNode":
+            ports: tuple[str, ...] = (str(port), "", "", "", "", "")
+        else:
+            ports = ("", host, str(member.client_port), data, data, data)
+        rows.append((identifier, kind, status, host, port, *ports, version, build))
+    return rows
+
+
+def _data_nodes(cluster: ClusterInfo, _: QueryContext) -> Rows:
+    counts = {node.id: sum(node.id in group.members for group in cluster.groups) for node in cluster.members}
+    return [
+        (node.id, _status(node.alive), node.host, node.client_port, counts[node.id], counts[node.id])
+        for node in cluster.members
+    ]
+
+
+def _config_nodes(cluster: ClusterInfo, _: QueryContext) -> Rows:
+    return [
+        (node.id, _status(node.alive), node.host, node.meta_port, "Leader" if node.leads_meta else "Follower")
+        for node in cluster.members
+    ]
+
+
+def _regions(cluster: ClusterInfo, _: QueryContext) -> Rows:
+    """List the replicas of the data groups, each of which holds parts of all databases."""
+    nodes = {node.id: node for node in cluster.members}
+    rows: Rows = []
+    for group in cluster.groups:
+        for node in (nodes[member] for member in group.members if member in nodes):
+            role = "Leader" if node.id == group.leader else "Follower"
+            address = (node.id, node.host, node.client_port, node.host)
+            rows.append(
+                (group.id, "DataRegion", _status(node.alive), "root.**", group.slots, 0, *address, role, "", "")
+            )
+    return rows
+
+
+_CLUSTER_TABLES: dict[str, Callable[[ClusterInfo, QueryContext], Rows]] = {
+    "variables": _variables,
+    "clusterid": lambda cluster, _: [(cluster.name,)],
+    "cluster": _members,
+    "cluster details": _member_details,
+    "datanodes": _data_nodes,
+    "confignodes": _config_nodes,
+    "regions": _regions,
+}
+_SYNONYMS = {"data regions": "regions", "schema regions": "regions", "query processlist": "queries"}
+_SYSTEM_TABLES: dict[type[Statement], str] = {
+    st.ShowVersion: "version",
+    st.ShowFunctions: "functions",
+    st.ShowQueryProcesslist: "query processlist",
+    st.ShowFlushTaskInfo: "flush tasks",
+    st.ShowMerge: "merges",
+    st.ShowLockInfo: "locks",
+    st.ShowTriggers: "triggers",
+}
+_STATEMENTS: dict[type[Statement], Callable[[Any, QueryContext], Steps[Plan]]] = {
     st.ShowTimeseries: _show_timeseries,
     st.CountTimeseries: _count_timeseries,
-    st.CountNodes: _count_nodes,
     st.ShowDevices: _show_devices,
     st.CountDevices: _count_devices,
-    st.ShowStorageGroups: _show_storage_groups,
-    st.CountStorageGroups: _count_storage_groups,
-    st.ShowTtl: _show_ttl,
     st.ShowChildPaths: _show_child_paths,
     st.ShowChildNodes: _show_child_nodes,
-    st.ShowFlushTaskInfo: _show_flush_tasks,
-    st.ShowFunctions: _show_functions,
-    st.ShowLockInfo: _nothing(("storage group", TEXT), ("lock holder", TEXT)),
-    st.ShowMerge: _show_merges,
-    st.ShowTriggers: _nothing(*_texts("trigger name", "status", "event", "path", "class name", "attributes")),
+    st.CountNodes: _count_nodes,
+    st.ShowStorageGroups: _show_databases,
+    st.CountStorageGroups: _count_databases,
+    st.ShowTtl: _show_ttl,
+    **dict.fromkeys((tree.ShowSystem, *_SYSTEM_TABLES), _show_system),
 }

@@ -21,10 +21,6 @@ from iotdb_cluster.sql import tree
 from iotdb_cluster.sql.statements import CreateTimeseries, Statement
 
 _NO_DATABASE, _ILLEGAL, _NOT_SET, _NOT_ACTIVE, _TAKEN = 500, 510, 513, 524, 527  # for clients of 1.0 and later
-# The columns of the tables, of 0.13 and of later releases.
-_NAMES = (("template name",), ("TemplateName",))
-_NODES = (("child nodes", "dataType", "encoding", "compression"), ("ChildNodes", "DataType", "Encoding", "Compression"))
-_PATHS = (("child paths",), ("Paths",))
 
 
 class Templates:
@@ -159,19 +155,24 @@ class Templates:
 
     async def show(self, statement: tree.ShowTemplates, dialect: Dialect, deadline: Deadline) -> TableResult:
         await self._node.meta.barrier(deadline)
-        known, titled = self._node.meta.state.templates, dialect.title_case_columns
+        known = self._node.meta.state.templates
+        rows: list[tuple[str, ...]]
         if not statement.name:
-            return TableResult(_NAMES[titled], [(name,) for name in known.names()], "SHOW")
-        if statement.what == "nodes":
-            columns = [(tree.shown_path(name), *rest) for name, *rest in known.get(statement.name).columns]
-            return TableResult(_NODES[titled], columns, "SHOW")
+            table, rows = "templates", [(name,) for name in known.names()]
+        elif statement.what == "nodes":
+            table = "template nodes"
+            rows = [(tree.shown_path(name), *rest) for name, *rest in known.get(statement.name).columns]
+        else:
+            table = "template paths"
+            rows = [(tree.shown_path(path),) for path in await self._paths(statement, deadline)]
+        return TableResult([title for title, _ in dialect.columns_of(table)], rows, "SHOW")
+
+    async def _paths(self, statement: tree.ShowTemplates, deadline: Deadline) -> list[str]:
+        known = self._node.meta.state.templates
         if statement.what == "set":
             known.get(statement.name)
-            paths = [path for path, name in sorted(known.paths.items()) if name == statement.name]
-        else:
-            exists = statement.name in known.names()
-            paths = await self._using(statement.name, "root.**", deadline) if exists else []
-        return TableResult(_PATHS[titled], [(tree.shown_path(path),) for path in paths], "SHOW")
+            return [path for path, name in sorted(known.paths.items()) if name == statement.name]
+        return await self._using(statement.name, "root.**", deadline) if statement.name in known.names() else []
 
 
 def _code(code: Any) -> str:
