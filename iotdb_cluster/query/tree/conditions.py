@@ -9,8 +9,9 @@ from msgspec import structs
 
 from iotdb_cluster.columns import Column
 from iotdb_cluster.query.expressions import arithmetic
-from iotdb_cluster.query.expressions.compiler import Compiler, Find, SequenceCall
+from iotdb_cluster.query.expressions.compiler import Compiler, Find
 from iotdb_cluster.query.expressions.values import BOOLEAN, EXECUTE_ERROR, SEMANTIC_ERROR, Frame, Value, refuse
+from iotdb_cluster.query.functions.series import SeriesCall
 from iotdb_cluster.query.tree.absent import settled
 from iotdb_cluster.query.tree.sources import Condition, times_of
 from iotdb_cluster.sql.tree.expressions import Binary, Call, Constant, ConstantKind, Expression, children_of
@@ -41,7 +42,7 @@ def condition_of(written: Expression | None, find: Find) -> Condition:
                 "The output type of the expression in WHERE clause should be BOOLEAN, actual data type: "
                 f"{value.kind.name}."
             )
-        if call := next((leaf for leaf in value.leaves if isinstance(leaf, SequenceCall)), None):
+        if call := next((leaf for leaf in value.leaves if isinstance(leaf, SeriesCall)), None):
             raise refuse(f"{call.name} is computed over a whole series and cannot be used in WHERE; DIFF can")
         if not value.leaves and not value.reads_time:
             raise refuse("Constant column is not supported.")

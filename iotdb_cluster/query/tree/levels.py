@@ -20,12 +20,11 @@ from iotdb_cluster.query.device_sets import Fleet
 from iotdb_cluster.query.device_states import dense, state_kind
 from iotdb_cluster.query.expressions.compiler import SUBSTITUTES_MAX, Named, is_aggregate, too_many_substitutes
 from iotdb_cluster.query.filters import EVER
-from iotdb_cluster.query.functions.accumulators import OF_ROWS
+from iotdb_cluster.query.functions.registry import AGGREGATES
 from iotdb_cluster.query.operators import Operator, Stage
 from iotdb_cluster.query.partials import Partials
 from iotdb_cluster.query.plan import Plan, QueryContext
 from iotdb_cluster.query.requests import Aggregate, Needs, SeriesInfo, Steps
-from iotdb_cluster.query.tree.device_plans import OF_TIMES
 from iotdb_cluster.query.tree.matching import Matched
 from iotdb_cluster.query.tree.merged_states import Member, Merging
 from iotdb_cluster.query.tree.planner import expressions_of, patterns_of, plan_series
@@ -55,14 +54,14 @@ def is_reducible(query: Query) -> bool:
     if not (query.grouping is None or isinstance(query.grouping, GroupByTime)):
         return False
     return (query.where is None or times_of(query.where)[1]) and all(
-        call.name.lower() not in OF_ROWS and len(call.arguments) == 1 and isinstance(call.arguments[0], Path)
+        AGGREGATES[call.name.upper()].is_partial and len(call.arguments) == 1 and isinstance(call.arguments[0], Path)
         for call in aggregate_calls(query)
     )
 
 
 def compares_strings(query: Query, matched: Matched) -> bool:
-    """Return whether MIN_VALUE or MAX_VALUE meets a string series."""
-    compared = [call.arguments[0] for call in aggregate_calls(query) if call.name.lower() in ("min_value", "max_value")]
+    """Return whether a string series meets an aggregation that needs rows for strings."""
+    compared = [call.arguments[0] for call in aggregate_calls(query) if AGGREGATES[call.name.upper()].fold]
     groups = {number for number, path in enumerate(matched.paths) if Path(path) in compared}
     return any(
         members.measurements[position].type is DataType.TEXT
@@ -78,7 +77,7 @@ class MergedSeries:
 
     def __init__(self, query: Query, fleet: Fleet, groups: Int64Array) -> None:
         """`groups` numbers each device's group within its set."""
-        with_times = any(call.name.lower() in OF_TIMES for call in aggregate_calls(query))
+        with_times = any(AGGREGATES[call.name.upper()].needs_times for call in aggregate_calls(query))
         self._merging = Merging(fleet, groups, {}, with_times)
         self._numbers: dict[object, int] = {}
         self._members: list[tuple[int, int, int, Int64Array]] = []  # set, path, measurement, merged series by group

@@ -7,8 +7,8 @@ from collections.abc import Sequence
 import numpy as np
 
 from iotdb_cluster.columns import BoolArray, RowBatch
-from iotdb_cluster.query.expressions.compiler import SequenceCall
 from iotdb_cluster.query.expressions.values import Leaf, Value, compute_all
+from iotdb_cluster.query.functions.series import SeriesCall
 from iotdb_cluster.query.operators import Operator, SlicedStage, rows_for_width
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.query.tree.sources import frame_of
@@ -54,4 +54,4 @@ class Calculate(SlicedStage):
 
 
 def _has_sequence(value: Value) -> bool:
-    return any(isinstance(leaf, SequenceCall) for leaf in value.leaves)
+    return any(isinstance(leaf, SeriesCall) for leaf in value.leaves)

@@ -8,7 +8,8 @@ from operator import is_
 from typing import Any
 
 from iotdb_cluster.limits import MATCHED_REMEMBERED_MAX, SELECTIONS_REMEMBERED
-from iotdb_cluster.query.expressions.compiler import aggregates_in, is_aggregate
+from iotdb_cluster.query.expressions.compiler import aggregates_in
+from iotdb_cluster.query.functions.registry import aggregate_of
 from iotdb_cluster.query.requests import SeriesInfo
 from iotdb_cluster.sql.statements import GroupByTime, is_full_path
 from iotdb_cluster.sql.tree.expressions import Call, Expression, Path
@@ -66,7 +67,8 @@ def _read(query: Query) -> Plain | None:
 def _path_of(node: Expression) -> str | None:
     """The path of a series, or the one that an aggregation has; None for everything else."""
     if isinstance(node, Call):
-        if len(node.arguments) != 1 or node.name.lower() == "count_time" or not is_aggregate(node):
+        function = aggregate_of(node)
+        if len(node.arguments) != 1 or function is None or function.counts_rows:
             return None
         (node,) = node.arguments
     return node.text if isinstance(node, Path) else None

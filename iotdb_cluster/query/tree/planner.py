@@ -31,6 +31,7 @@ from iotdb_cluster.query.expressions.values import (
 )
 from iotdb_cluster.query.filters import intersect
 from iotdb_cluster.query.functions.aggregates import AggregateCall
+from iotdb_cluster.query.functions.registry import aggregate_of
 from iotdb_cluster.query.operators import Limit, Operator, Pick, Stage, WithoutNull
 from iotdb_cluster.query.plan import Header, Plan, QueryContext, header_of, in_memory
 from iotdb_cluster.query.requests import MatchSeries, SeriesInfo, Steps
@@ -177,16 +178,13 @@ def _check_order(query: Query, aggregation: bool) -> None:
 
 
 def _counts_times(node: Expression) -> bool:
-    return isinstance(node, Call) and node.name.lower() == "count_time"
-
-
-_NOT_SLIDING = ("time_duration", "mode", "count_if", "count_time")
+    return (function := aggregate_of(node)) is not None and function.counts_rows
 
 
 def _check_sliding(node: Expression) -> None:
     """Raises CallerError for aggregations that, as in the original, have no windows that overlap."""
-    if isinstance(node, Call) and node.name.lower() in _NOT_SLIDING:
-        raise refuse(f"{node.name.upper()} with slidingWindow is not supported now")
+    if (function := aggregate_of(node)) and not function.sliding:
+        raise refuse(f"{function.name} with slidingWindow is not supported now")
     for child in children_of(node):
         _check_sliding(child)
 

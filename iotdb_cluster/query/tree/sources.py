@@ -9,9 +9,9 @@ import numpy as np
 
 from iotdb_cluster.columns import BoolArray, RowBatch
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.query.expressions.compiler import SequenceCall
 from iotdb_cluster.query.expressions.values import Frame, Leaf, Value
 from iotdb_cluster.query.filters import EVER, Intervals, complement, intersect, times_within, unite
+from iotdb_cluster.query.functions.series import SeriesCall
 from iotdb_cluster.query.operators import (
     BATCH_ROWS_MIN,
     Chain,
@@ -194,7 +194,7 @@ def leaf_rows(
 ) -> tuple[tuple[Leaf, ...], Operator]:
     """(the leaves in the order of the columns, the rows): of series, and of functions over whole series."""
     series = [leaf for leaf in leaves if isinstance(leaf, SeriesInfo)]
-    calls = [leaf for leaf in leaves if isinstance(leaf, SequenceCall)]
+    calls = [leaf for leaf in leaves if isinstance(leaf, SeriesCall)]
     if not calls:
         return tuple(series), series_rows(series, condition, descending=descending, rows=rows, within=within)
     operators: list[Operator] = []
@@ -203,6 +203,6 @@ def leaf_rows(
         operators.append(series_rows(series, condition, descending=descending, rows=rows, within=within))
     for call in calls:
         inner, source = leaf_rows(call.argument.leaves, condition, descending=descending, rows=rows, within=within)
-        operators.append(call.function.over(_Argument(source, inner, call.argument)))
+        operators.append(call.over(_Argument(source, inner, call.argument), descending=descending))
     joined = operators[0] if len(operators) == 1 else Union(operators, ascending=not descending)
     return (*series, *calls), joined
