@@ -16,9 +16,9 @@ from iotdb_cluster.query.requests import Request, SeriesInfo, Steps
 from iotdb_cluster.query.select import prepare_select
 from iotdb_cluster.query.show import prepare_show
 from iotdb_cluster.query.tree import prepare_query
+from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.statements import Select, Statement
 from iotdb_cluster.sql.tree import Explain
-from iotdb_cluster.sql.tree.statements import Query
 
 __all__ = ["Header", "Plan", "QueryContext", "Request", "SeriesInfo", "Steps", "drive", "is_planned", "prepare"]
 

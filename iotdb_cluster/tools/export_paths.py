@@ -8,8 +8,8 @@ from collections.abc import Callable
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.errors import CallerError
 from iotdb_cluster.sql import ParseContext, tree
-from iotdb_cluster.sql.tree.expressions import paths_of
-from iotdb_cluster.sql.tree.statements import Query
+from iotdb_cluster.sql.ast.expressions import paths_of
+from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.tools.cli_connection import Connection, Refused, Results
 from iotdb_cluster.tools.export_types import parsed_select, quoted_path
 

@@ -150,7 +150,7 @@ def statement_classes() -> set[str]:
         for one in waiting.pop().__subclasses__():
             found[one.__name__] = one
             waiting.append(one)
-    found = {name: one for name, one in found.items() if one.__module__ != "iotdb_cluster.sql.tree.statements"}
+    found = {name: one for name, one in found.items() if one.__module__ != "iotdb_cluster.sql.ast.queries"}
     return {name for name, one in found.items() if not name.startswith("_") and not one.__subclasses__()}
 
 

@@ -5,6 +5,7 @@ import pytest
 from iotdb_cluster.errors import CallerError
 from iotdb_cluster.releases import Release, code_of
 from iotdb_cluster.sql import ParseContext
+from iotdb_cluster.sql.ast.queries import Query, Target
 from iotdb_cluster.sql.statements import CreateFunction, CreateTrigger, Duration, GroupByTime
 from iotdb_cluster.sql.tree import (
     CreateContinuousQuery,
@@ -13,7 +14,6 @@ from iotdb_cluster.sql.tree import (
     parse,
     parse_window,
 )
-from iotdb_cluster.sql.tree.statements import Query, Target
 
 CONTEXT = ParseContext(now_ms=1_000_005_000)
 BODY = "SELECT avg(v) INTO root.o(m) FROM root.d GROUP BY(10s)"

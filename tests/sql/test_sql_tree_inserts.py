@@ -8,10 +8,10 @@ from hypothesis import strategies as st
 
 from iotdb_cluster.errors import CallerError
 from iotdb_cluster.sql import ParseContext, tree
+from iotdb_cluster.sql.ast.queries import InsertRows
 from iotdb_cluster.sql.statements import Statement
 from iotdb_cluster.sql.tree.inserts import scan_rows
 from iotdb_cluster.sql.tree.parser import parse_by_grammar
-from iotdb_cluster.sql.tree.statements import InsertRows
 
 CONTEXT = ParseContext(now_ms=1_622_505_600_000)
 tree.parse("SELECT s FROM root.sg", CONTEXT)  # builds the parser's tables

@@ -24,8 +24,8 @@ from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.query import Plan, QueryContext, Steps, prepare
 from iotdb_cluster.query.budget import Account
 from iotdb_cluster.query.requests import Request
+from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.statements import Select, Statement
-from iotdb_cluster.sql.tree.statements import Query
 
 PLANS_MAX = 3  # of one statement, while schemas change
 CONFIRM_MS_MAX = 500  # for the answers of leaders; the long way looks for others

@@ -37,8 +37,8 @@ from iotdb_cluster.releases import Release
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.sql import ParseContext
+from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.tree import CreateContinuousQuery, DropContinuousQuery, parse_window
-from iotdb_cluster.sql.tree.statements import Query
 from iotdb_cluster.tasks import completes
 
 logger = logging.getLogger(__name__)

@@ -19,8 +19,8 @@ from iotdb_cluster.query.requests import (
     Request,
     ScanDevices,
 )
+from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.statements import Select, Statement
-from iotdb_cluster.sql.tree.statements import Query
 
 
 class QueryPrivileges:

@@ -34,6 +34,7 @@ from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.schema import EVERYTHING, Alter, SeriesSpec, split_path
 from iotdb_cluster.schema.globs import is_glob_node
 from iotdb_cluster.sql import ParseContext, parse, tree
+from iotdb_cluster.sql.ast.queries import InsertRows, Query
 from iotdb_cluster.sql.statements import (
     AlterAddAttributes,
     AlterAddTags,
@@ -59,7 +60,6 @@ from iotdb_cluster.sql.statements import (
     UnsetTtl,
     Unsupported,
 )
-from iotdb_cluster.sql.tree.statements import InsertRows, Query
 from iotdb_cluster.world import Pool
 
 BATCH_ROWS_MAX = 1_000  # INSERTs of a batch that are written in one call

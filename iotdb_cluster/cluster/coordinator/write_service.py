@@ -35,6 +35,7 @@ from iotdb_cluster.query.requests import Write
 from iotdb_cluster.rpc.handler import Session, TextRow
 from iotdb_cluster.rpc.values import NOTHING_NAMED
 from iotdb_cluster.schema import split_path
+from iotdb_cluster.sql.ast.queries import InsertRows
 from iotdb_cluster.sql.statements import Insert
 from iotdb_cluster.sql.times import semantic_error
 from iotdb_cluster.sql.tree.request_names import (
@@ -42,7 +43,6 @@ from iotdb_cluster.sql.tree.request_names import (
     parse_measurements,
     quoting_before_1_0,
 )
-from iotdb_cluster.sql.tree.statements import InsertRows
 
 ROW_COLUMNS_MAX = 65_535  # a log entry counts the columns of a row in 16 bits
 Errors = list[CallerError | None]

@@ -48,7 +48,7 @@ from iotdb_cluster.query.functions.registry import FUNCTIONS, aggregate_of
 from iotdb_cluster.query.functions.series import SeriesCall
 from iotdb_cluster.query.patterns import compile_regex, like_pattern
 from iotdb_cluster.query.requests import SeriesInfo
-from iotdb_cluster.sql.tree.expressions import (
+from iotdb_cluster.sql.ast.expressions import (
     Between,
     Binary,
     Call,

@@ -22,8 +22,8 @@ from iotdb_cluster.query.expressions.values import (
     refuse,
 )
 from iotdb_cluster.schema import read_binary, read_date
+from iotdb_cluster.sql.ast.expressions import Constant, ConstantKind
 from iotdb_cluster.sql.times import integer_of
-from iotdb_cluster.sql.tree.expressions import Constant, ConstantKind
 
 
 def constant_value(node: Constant) -> Value:

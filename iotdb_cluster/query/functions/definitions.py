@@ -12,8 +12,8 @@ from iotdb_cluster.errors import InvariantViolation
 from iotdb_cluster.query.expressions.values import NUMBERS, SEMANTIC_ERROR, Kind, Value, refuse
 from iotdb_cluster.query.partials import Partials
 from iotdb_cluster.query.requests import Needs
+from iotdb_cluster.sql.ast.expressions import Call, Constant, Expression
 from iotdb_cluster.sql.times import integer_of
-from iotdb_cluster.sql.tree.expressions import Call, Constant, Expression
 
 Options: TypeAlias = tuple[Any, ...]
 """The values of a call's constant arguments, then of its attributes, in the order of the definition."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from iotdb_cluster.query.functions import aggregates, row_aggregates, sampling, scalar, series, strings
 from iotdb_cluster.query.functions.definitions import AggregateFunction, Function
-from iotdb_cluster.sql.tree.expressions import Call, Expression
+from iotdb_cluster.sql.ast.expressions import Call, Expression
 
 FUNCTIONS: dict[str, Function] = {
     function.name: function

@@ -28,8 +28,8 @@ from iotdb_cluster.query.budget import Reservation, column_bytes, repeated
 from iotdb_cluster.query.expressions.arithmetic import RELATIONS, compare
 from iotdb_cluster.query.expressions.values import DOUBLE, EXECUTE_ERROR, INT64, NUMBERS, doubles, text_ranks
 from iotdb_cluster.query.functions.definitions import ANY, SAME, AggregateFunction, Input, Option, default_label, flag
+from iotdb_cluster.sql.ast.expressions import Binary, Call, Constant, Expression, Path
 from iotdb_cluster.sql.times import integer_of
-from iotdb_cluster.sql.tree.expressions import Binary, Call, Constant, Expression, Path
 
 MODE_ENTRY_BYTES = 80  # working memory to group one value
 ORDERED = (*NUMBERS, "STRING", "DATE", "TIMESTAMP")

@@ -27,9 +27,9 @@ from iotdb_cluster.query.functions.definitions import (
     number,
 )
 from iotdb_cluster.sql import ParseContext
+from iotdb_cluster.sql.ast.expressions import Call, Constant, Expression
+from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.tree import parse
-from iotdb_cluster.sql.tree.expressions import Call, Constant, Expression
-from iotdb_cluster.sql.tree.statements import Query
 
 PLACES_MAX = 308  # a larger power of ten is not a DOUBLE
 _LAMBDA = re.compile(r"\s*\(?([\w\s,]*?)\)?\s*->\s*\{(.*)\}\s*", re.DOTALL)

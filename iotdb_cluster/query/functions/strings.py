@@ -14,7 +14,7 @@ from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.expressions.values import BOOLEAN, INT32, TEXT, Kind, both, texts
 from iotdb_cluster.query.functions.definitions import STRING, Function, Option, ScalarFunction, flag, integer, literal
 from iotdb_cluster.query.patterns import compile_regex
-from iotdb_cluster.sql.tree.expressions import Call, Expression
+from iotdb_cluster.sql.ast.expressions import Call, Expression
 
 
 def _map(column: Column, change: Callable[[str], str], growth: Callable[[str], int] | None = None) -> Column:

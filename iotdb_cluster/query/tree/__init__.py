@@ -8,7 +8,7 @@ from iotdb_cluster.query.tree.into import prepare_into
 from iotdb_cluster.query.tree.last import prepare_last
 from iotdb_cluster.query.tree.planner import check_query
 from iotdb_cluster.query.tree.tags import prepare_by_tags
-from iotdb_cluster.sql.tree.statements import Query
+from iotdb_cluster.sql.ast.queries import Query
 
 __all__ = ["prepare_query"]
 

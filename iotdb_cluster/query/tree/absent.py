@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from iotdb_cluster.sql.tree.expressions import Binary, Constant, ConstantKind, Expression, IsNull, Unary, paths_of
+from iotdb_cluster.sql.ast.expressions import Binary, Constant, ConstantKind, Expression, IsNull, Unary, paths_of
 
 ALWAYS = Constant(ConstantKind.BOOLEAN, "true")
 

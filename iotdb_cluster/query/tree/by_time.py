@@ -14,8 +14,8 @@ from iotdb_cluster.query.tree.plain import plain_of
 from iotdb_cluster.query.tree.planner import expressions_of, match_all, plan_by_time
 from iotdb_cluster.query.tree.wide import is_plain_aggregation, plan_wide
 from iotdb_cluster.schema import split_path
-from iotdb_cluster.sql.tree.expressions import paths_of
-from iotdb_cluster.sql.tree.statements import Query
+from iotdb_cluster.sql.ast.expressions import paths_of
+from iotdb_cluster.sql.ast.queries import Query
 
 WIDE_SERIES_MIN = 250  # a plain aggregation with a pattern that matches so many series is planned by set
 

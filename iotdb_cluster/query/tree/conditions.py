@@ -14,7 +14,7 @@ from iotdb_cluster.query.expressions.values import BOOLEAN, EXECUTE_ERROR, SEMAN
 from iotdb_cluster.query.functions.series import SeriesCall
 from iotdb_cluster.query.tree.absent import settled
 from iotdb_cluster.query.tree.sources import Condition, times_of
-from iotdb_cluster.sql.tree.expressions import Binary, Call, Constant, ConstantKind, Expression, children_of
+from iotdb_cluster.sql.ast.expressions import Binary, Call, Constant, ConstantKind, Expression, children_of
 
 _NODES = {kind.__name__: kind for kind in get_args(Expression)}
 

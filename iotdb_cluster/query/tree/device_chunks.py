@@ -34,9 +34,9 @@ from iotdb_cluster.query.tree.parts import Chained, Layout, rows_of_part
 from iotdb_cluster.query.tree.plain import is_aggregation
 from iotdb_cluster.query.tree.sources import frame_of, times_of
 from iotdb_cluster.query.windows import Bounds, WholeWindow, Windows, windows_of
+from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.statements import GroupByTime
 from iotdb_cluster.sql.tree.names import shown_path
-from iotdb_cluster.sql.tree.statements import Query
 
 GROWTH = 4  # of a chunk, and of the response for a LIMIT, from one request to the next
 FIRST_BYTES = 32 * KIB  # of the first response for a small LIMIT

@@ -38,10 +38,10 @@ from iotdb_cluster.query.tree.plain import is_aggregation
 from iotdb_cluster.query.tree.planner import END, columns_of, expressions_of, having_of, key_value
 from iotdb_cluster.query.tree.sources import frame_of, times_of
 from iotdb_cluster.query.windows import Bounds
+from iotdb_cluster.sql.ast.expressions import Expression, Path, TimeOperand, children_of, paths_of
+from iotdb_cluster.sql.ast.queries import OrderKey, Query
 from iotdb_cluster.sql.statements import GroupByTime
-from iotdb_cluster.sql.tree.expressions import Expression, Path, TimeOperand, children_of, paths_of
 from iotdb_cluster.sql.tree.names import shown_node, shown_path
-from iotdb_cluster.sql.tree.statements import OrderKey, Query
 from iotdb_cluster.storage import DeviceRows
 
 OF_TIMES = {name.lower() for name, function in AGGREGATES.items() if function.needs_times}

@@ -30,8 +30,8 @@ from iotdb_cluster.query.tree.planner import (
 from iotdb_cluster.query.tree.sorting import Sort, SortKey
 from iotdb_cluster.releases import Release
 from iotdb_cluster.schema import split_path
-from iotdb_cluster.sql.tree.expressions import Expression, TimeOperand, paths_of
-from iotdb_cluster.sql.tree.statements import OrderKey, Query
+from iotdb_cluster.sql.ast.expressions import Expression, TimeOperand, paths_of
+from iotdb_cluster.sql.ast.queries import OrderKey, Query
 
 
 def prepare_by_device(query: Query, context: QueryContext) -> Steps[Plan]:

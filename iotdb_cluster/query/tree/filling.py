@@ -16,9 +16,9 @@ from iotdb_cluster.query.expressions.values import Kind, doubles, full
 from iotdb_cluster.query.joining import concat_rows
 from iotdb_cluster.query.operators import Limit, Operator, Pick, SlicedStage, Stage, rows_for_width
 from iotdb_cluster.query.requests import Steps
+from iotdb_cluster.sql.ast.expressions import Constant, ConstantKind
+from iotdb_cluster.sql.ast.queries import Fill
 from iotdb_cluster.sql.times import integer_of
-from iotdb_cluster.sql.tree.expressions import Constant, ConstantKind
-from iotdb_cluster.sql.tree.statements import Fill
 
 BUFFERED_BYTES_MAX = 32 * MIB  # rows that wait for the end of a gap; a longer gap is measured by a second read
 

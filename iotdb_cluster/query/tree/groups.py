@@ -20,7 +20,7 @@ from iotdb_cluster.query.operators import Operator
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.query.tree.sorting import gathered
 from iotdb_cluster.query.tree.sources import Condition, frame_of, leaf_rows
-from iotdb_cluster.sql.tree.statements import ByCondition, ByCount, BySession, ByVariation
+from iotdb_cluster.sql.ast.queries import ByCondition, ByCount, BySession, ByVariation
 
 Array: TypeAlias = npt.NDArray[Any]
 DROPPED = -1

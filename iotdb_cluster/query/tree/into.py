@@ -22,10 +22,10 @@ from iotdb_cluster.query.tree.matching import match_sets
 from iotdb_cluster.query.tree.planner import ResultColumn, columns_of, finder, match_all
 from iotdb_cluster.releases import Release
 from iotdb_cluster.schema import join_path, split_device, split_path, takes
+from iotdb_cluster.sql.ast.queries import Query, Target
 from iotdb_cluster.sql.times import integer_of
 from iotdb_cluster.sql.tree.names import node_of, shown_path
 from iotdb_cluster.sql.tree.request_names import parse_path
-from iotdb_cluster.sql.tree.statements import Query, Target
 
 COPY = "::"  # the same nodes as the source, from this place on
 _NO_PAIRS = (

@@ -21,8 +21,8 @@ from iotdb_cluster.query.tree.sorting import Sort, SortKey
 from iotdb_cluster.query.tree.sources import times_of
 from iotdb_cluster.releases import Release
 from iotdb_cluster.schema import java_text
-from iotdb_cluster.sql.tree.expressions import Path, TimeOperand
-from iotdb_cluster.sql.tree.statements import OrderKey, Query
+from iotdb_cluster.sql.ast.expressions import Path, TimeOperand
+from iotdb_cluster.sql.ast.queries import OrderKey, Query
 
 COLUMNS = ("Timeseries", "Value", "DataType")
 COLUMNS_0_13 = ("timeseries", "value", "dataType")

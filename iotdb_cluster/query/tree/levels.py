@@ -31,9 +31,9 @@ from iotdb_cluster.query.tree.planner import expressions_of, patterns_of, plan_s
 from iotdb_cluster.query.tree.sources import times_of
 from iotdb_cluster.releases import Release
 from iotdb_cluster.schema import split_path
+from iotdb_cluster.sql.ast.expressions import Call, Expression, Path, children_of
+from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.statements import GroupByTime
-from iotdb_cluster.sql.tree.expressions import Call, Expression, Path, children_of
-from iotdb_cluster.sql.tree.statements import Query
 
 NAMES_AT_ONCE = 16_384  # devices that one call of a C function processes
 

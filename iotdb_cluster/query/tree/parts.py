@@ -34,9 +34,9 @@ from iotdb_cluster.query.tree.sorting import Sort, SortKey
 from iotdb_cluster.query.tree.sources import times_of
 from iotdb_cluster.query.tree.windows import WindowRows, is_direct
 from iotdb_cluster.query.windows import WholeWindow, Windows, windows_of
+from iotdb_cluster.sql.ast.expressions import Path
+from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.statements import GroupByTime
-from iotdb_cluster.sql.tree.expressions import Path
-from iotdb_cluster.sql.tree.statements import Query
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,9 +11,9 @@ from iotdb_cluster.limits import MATCHED_REMEMBERED_MAX, SELECTIONS_REMEMBERED
 from iotdb_cluster.query.expressions.compiler import aggregates_in
 from iotdb_cluster.query.functions.registry import aggregate_of
 from iotdb_cluster.query.requests import SeriesInfo
+from iotdb_cluster.sql.ast.expressions import Call, Expression, Path
+from iotdb_cluster.sql.ast.queries import Item, Query
 from iotdb_cluster.sql.statements import GroupByTime, is_full_path
-from iotdb_cluster.sql.tree.expressions import Call, Expression, Path
-from iotdb_cluster.sql.tree.statements import Item, Query
 
 END_TIME = "__endTime"
 

@@ -46,8 +46,7 @@ from iotdb_cluster.query.tree.windows import WindowRows
 from iotdb_cluster.query.windows import WholeWindow, windows_of
 from iotdb_cluster.releases import Release
 from iotdb_cluster.schema import join_path, split_path
-from iotdb_cluster.sql.statements import GroupByTime, is_full_path
-from iotdb_cluster.sql.tree.expressions import (
+from iotdb_cluster.sql.ast.expressions import (
     Call,
     Constant,
     Expression,
@@ -56,8 +55,9 @@ from iotdb_cluster.sql.tree.expressions import (
     children_of,
     paths_of,
 )
+from iotdb_cluster.sql.ast.queries import ByCondition, ByCount, ByVariation, OrderKey, Query
+from iotdb_cluster.sql.statements import GroupByTime, is_full_path
 from iotdb_cluster.sql.tree.names import shown_node, shown_path
-from iotdb_cluster.sql.tree.statements import ByCondition, ByCount, ByVariation, OrderKey, Query
 
 _ENDS = Path(END_TIME)
 COLUMN_BYTES = 600  # one compiled column

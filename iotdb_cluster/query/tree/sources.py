@@ -24,8 +24,7 @@ from iotdb_cluster.query.operators import (
 )
 from iotdb_cluster.query.requests import SeriesInfo, Steps
 from iotdb_cluster.query.scans import SCANS_MAX
-from iotdb_cluster.sql.times import integer_of
-from iotdb_cluster.sql.tree.expressions import (
+from iotdb_cluster.sql.ast.expressions import (
     Between,
     Binary,
     Constant,
@@ -34,6 +33,7 @@ from iotdb_cluster.sql.tree.expressions import (
     Member,
     TimeOperand,
 )
+from iotdb_cluster.sql.times import integer_of
 
 _REVERSED = {"<": ">", "<=": ">=", ">": "<", ">=": "<=", "=": "=", "!=": "!="}
 

@@ -29,8 +29,8 @@ from iotdb_cluster.query.tree.planner import (
 )
 from iotdb_cluster.query.tree.sorting import Sort, SortKey
 from iotdb_cluster.schema import split_path
+from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.tree.names import shown_node
-from iotdb_cluster.sql.tree.statements import Query
 
 TAGGED_SERIES_MAX = 200_000  # tags belong to single series, so the planner holds an object for each
 MERGED_SERIES_MIN = 8  # fewer series are aggregated faster one by one

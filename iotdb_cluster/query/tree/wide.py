@@ -32,10 +32,10 @@ from iotdb_cluster.query.tree.planner import by_alias, check_columns, descending
 from iotdb_cluster.query.tree.sources import times_of
 from iotdb_cluster.query.windows import WholeWindow, WindowRuns, Windows, windows_of
 from iotdb_cluster.releases import Release
+from iotdb_cluster.sql.ast.expressions import TimeOperand, paths_of
+from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.statements import GroupByTime
-from iotdb_cluster.sql.tree.expressions import TimeOperand, paths_of
 from iotdb_cluster.sql.tree.names import shown_node
-from iotdb_cluster.sql.tree.statements import Query
 
 COLUMN_BYTES = 500  # the name, header entries and arrays of one column
 

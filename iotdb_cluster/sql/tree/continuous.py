@@ -16,12 +16,12 @@ from iotdb_cluster.limits import CONTINUOUS_CHARS_MAX, CONTINUOUS_EVERY_MS_MIN, 
 from iotdb_cluster.precision import from_ms
 from iotdb_cluster.releases import Release
 from iotdb_cluster.sql import statements as st
+from iotdb_cluster.sql.ast.expressions import Binary, Constant, ConstantKind, Expression, TimeOperand, children_of
+from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.lexer import syntax_error
 from iotdb_cluster.sql.times import ParseContext, duration_of, int64_of, semantic_error
-from iotdb_cluster.sql.tree.expressions import Binary, Constant, ConstantKind, Expression, TimeOperand, children_of
 from iotdb_cluster.sql.tree.names import unquoted
 from iotdb_cluster.sql.tree.parser import parse_by_grammar
-from iotdb_cluster.sql.tree.statements import Query
 from iotdb_cluster.sql.tree.times import moment_of
 
 

@@ -12,8 +12,8 @@ from functools import lru_cache
 from iotdb_cluster.errors import CallerError
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.schema import Cell
+from iotdb_cluster.sql.ast.queries import InsertRows
 from iotdb_cluster.sql.times import ParseContext
-from iotdb_cluster.sql.tree.statements import InsertRows
 from iotdb_cluster.sql.tree.times import moment_of
 
 _BLANK = r"[ \t\r\n]*+"

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from msgspec import structs
 
+from iotdb_cluster.sql.ast.expressions import Binary, Call, Constant, ConstantKind, Expression, Path, TimeOperand
+from iotdb_cluster.sql.ast.queries import Item, Query
 from iotdb_cluster.sql.moments import Fixed, Take, number_with, path_with, window_with
 from iotdb_cluster.sql.statements import GroupByTime, Statement
-from iotdb_cluster.sql.tree.expressions import Binary, Call, Constant, ConstantKind, Expression, Path, TimeOperand
-from iotdb_cluster.sql.tree.statements import Item, Query
 
 
 def _condition_with(node: Expression, take: Take) -> Expression:

@@ -14,6 +14,7 @@ from lark.exceptions import UnexpectedToken
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import STATEMENT_CHARS_MAX
 from iotdb_cluster.releases import Release
+from iotdb_cluster.sql.ast.queries import InsertRows, Query
 from iotdb_cluster.sql.cache import ANY, LONG, Shape, StatementCache
 from iotdb_cluster.sql.grammars import grammar_of, soft, statement_by
 from iotdb_cluster.sql.lexer import shown, syntax_error
@@ -30,7 +31,6 @@ from iotdb_cluster.sql.tree.schema_rules import SchemaRules
 from iotdb_cluster.sql.tree.schema_statements import Explain
 from iotdb_cluster.sql.tree.show_rules import ShowRules
 from iotdb_cluster.sql.tree.show_times import with_times
-from iotdb_cluster.sql.tree.statements import InsertRows, Query
 from iotdb_cluster.sql.tree.system_rules import AccountRules, SystemRules
 from iotdb_cluster.sql.tree.template_rules import TemplateRules
 

@@ -8,11 +8,7 @@ from collections.abc import Callable
 from msgspec import structs
 
 from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.sql.lexer import syntax_error
-from iotdb_cluster.sql.parser import parse as parse_0_12
-from iotdb_cluster.sql.statements import RawItem, Select, Statement, Udtf
-from iotdb_cluster.sql.times import ParseContext, semantic_error
-from iotdb_cluster.sql.tree.expressions import (
+from iotdb_cluster.sql.ast.expressions import (
     Binary,
     Call,
     Cast,
@@ -24,7 +20,11 @@ from iotdb_cluster.sql.tree.expressions import (
     children_of,
     paths_of,
 )
-from iotdb_cluster.sql.tree.statements import Fill, Query
+from iotdb_cluster.sql.ast.queries import Fill, Query
+from iotdb_cluster.sql.lexer import syntax_error
+from iotdb_cluster.sql.parser import parse as parse_0_12
+from iotdb_cluster.sql.statements import RawItem, Select, Statement, Udtf
+from iotdb_cluster.sql.times import ParseContext, semantic_error
 
 Parse = Callable[[str, ParseContext], Statement]
 _FILL = re.compile(

@@ -13,10 +13,7 @@ from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.releases import Release
 from iotdb_cluster.schema import Cell
-from iotdb_cluster.sql.lexer import Source, syntax_error
-from iotdb_cluster.sql.statements import Delete, Duration, GroupByTime
-from iotdb_cluster.sql.times import int64_of, semantic_error
-from iotdb_cluster.sql.tree.expressions import (
+from iotdb_cluster.sql.ast.expressions import (
     Between,
     Binary,
     Call,
@@ -32,9 +29,8 @@ from iotdb_cluster.sql.tree.expressions import (
     TimeOperand,
     Unary,
 )
-from iotdb_cluster.sql.tree.names import IDENTIFIER, check_plain, node_of, unquoted
-from iotdb_cluster.sql.tree.nesting import chained, check_nesting
-from iotdb_cluster.sql.tree.statements import (
+from iotdb_cluster.sql.ast.nesting import chained, check_nesting
+from iotdb_cluster.sql.ast.queries import (
     ByCondition,
     ByCount,
     BySession,
@@ -46,6 +42,10 @@ from iotdb_cluster.sql.tree.statements import (
     Query,
     Target,
 )
+from iotdb_cluster.sql.lexer import Source, syntax_error
+from iotdb_cluster.sql.statements import Delete, Duration, GroupByTime
+from iotdb_cluster.sql.times import int64_of, semantic_error
+from iotdb_cluster.sql.tree.names import IDENTIFIER, check_plain, node_of, unquoted
 from iotdb_cluster.sql.tree.times import maybe_duration, moment_of
 
 Clause = dict[str, Any]

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import ClassVar
 
+from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.statements import CreateTimeseries, Statement
-from iotdb_cluster.sql.tree.statements import Query
 
 
 class CreateSeries(Statement, frozen=True):

@@ -13,10 +13,7 @@ from msgspec import structs
 
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.sql.show_statements import CountDevices, CountTimeseries, ShowDevices, ShowTimeseries
-from iotdb_cluster.sql.statements import Statement
-from iotdb_cluster.sql.times import int64_of, semantic_error
-from iotdb_cluster.sql.tree.expressions import (
+from iotdb_cluster.sql.ast.expressions import (
     Between,
     Binary,
     Constant,
@@ -26,7 +23,10 @@ from iotdb_cluster.sql.tree.expressions import (
     TimeOperand,
     Unary,
 )
-from iotdb_cluster.sql.tree.statements import Query
+from iotdb_cluster.sql.ast.queries import Query
+from iotdb_cluster.sql.show_statements import CountDevices, CountTimeseries, ShowDevices, ShowTimeseries
+from iotdb_cluster.sql.statements import Statement
+from iotdb_cluster.sql.times import int64_of, semantic_error
 
 Ranges: TypeAlias = tuple[tuple[int, int], ...]  # ascending and apart; both ends belong to each
 

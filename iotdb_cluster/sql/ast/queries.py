@@ -7,8 +7,8 @@ from typing import ClassVar, TypeAlias
 import msgspec
 
 from iotdb_cluster.schema import Cell
+from iotdb_cluster.sql.ast.expressions import Constant, Expression
 from iotdb_cluster.sql.statements import Duration, GroupByTime, Statement
-from iotdb_cluster.sql.tree.expressions import Constant, Expression
 
 
 class Item(msgspec.Struct, frozen=True):

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from iotdb_cluster.limits import EXPRESSION_DEPTH_MAX, STATEMENT_TOKENS_MAX
+from iotdb_cluster.sql.ast.expressions import Binary, Expression, children_of
 from iotdb_cluster.sql.times import semantic_error, too_deep
-from iotdb_cluster.sql.tree.expressions import Binary, Expression, children_of
 
 LINEAR_TERMS_MAX = 16  # a longer chain of AND or of OR is balanced
 NODES_MAX = 2 * STATEMENT_TOKENS_MAX  # only `CASE x WHEN` repeats a subtree, and nesting it is exponential
