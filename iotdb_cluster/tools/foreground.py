@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import gc
 import os
 from collections.abc import Sequence
 
@@ -36,8 +37,11 @@ def node(words: Sequence[str]) -> int:
     if "MALLOC_ARENA_MAX" not in os.environ:
         with contextlib.suppress(AttributeError):  # another library than glibc
             ctypes.CDLL(None).mallopt(M_ARENA_MAX, 2)  # threads use what others have freed
+    gc.disable()  # imports create little garbage, and each collection would scan all earlier modules
     from iotdb_cluster.tools.node import main
 
+    gc.freeze()
+    gc.enable()
     return main(words)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Callable, Sequence
 from importlib import import_module
@@ -121,6 +122,7 @@ def completion(shell: str) -> None:
 
 def main(words: Sequence[str] | None = None) -> int:
     """The exit code. `words`: the name of a command and its arguments."""
+    os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # nothing uses the thread per core that numpy would start
     given = list(sys.argv[1:] if words is None else words)
     called = called_as()
     script = called.rpartition("/")[2] != COMMAND
