@@ -118,7 +118,8 @@ def newest_python(scratch: Path) -> Path:
     """The interpreter of a new environment with the newest Python client."""
     venv.create(scratch / "env", with_pip=True)
     python = scratch / "env" / "bin" / "python"
-    build([str(python), "-m", "pip", "install", "-q", "-r", "newest-client.txt"], HERE.parents[1] / "requirements")
+    install = [str(python), "-m", "pip", "install", "-q", "--no-compile"]  # most of pandas is never imported
+    build([*install, "-r", "newest-client.txt"], HERE.parents[1] / "requirements")
     return python
 
 

@@ -62,8 +62,8 @@ def test_the_installed_package_does_its_job(tmp_path: Path, processes: ModuleTyp
     assert kept <= set(zipfile.ZipFile(wheel).namelist())  # what is no Python: grammars, declarations, pages
     venv.create(tmp_path / "env", with_pip=True)
     python, iotdb = tmp_path / "env" / "bin" / "python", tmp_path / "env" / "bin" / "iotdb"
-    run(python, "-m", "pip", "install", "-q", wheel)
-    run(python, "-m", "pip", "install", "-q", "-r", ROOT / "requirements" / "newest-client.txt")
+    run(python, "-m", "pip", "install", "-q", "--no-compile", wheel)
+    run(python, "-m", "pip", "install", "-q", "--no-compile", "-r", ROOT / "requirements" / "newest-client.txt")
 
     (away / "numpy.py").write_text("raise SystemExit('of the current directory')\n")
     began, offset = time.monotonic(), processes.free_offset()
