@@ -1,6 +1,7 @@
 # One command for each intent; `make help` lists them. Each works from a fresh clone.
 SHELL := /bin/bash
 PY := .venv/bin/python
+PYTEST := $(PY) -m pytest --dist loadfile --no-loadscope-reorder --fork-nodes
 SEED ?= 1
 TRIALS ?= 100
 PAUSE ?= 60
@@ -15,7 +16,7 @@ PRECISION ?= ms
 export PYTHONPATH := $(CURDIR)
 unexport PYTHONDONTWRITEBYTECODE  # tests start hundreds of processes: none is to compile the program anew
 
-.PHONY: help env test test-times package test-clients check ci format docs sim sim-membership soak soak-fleet soak-membership raft-oracle failover mutants catch-up bench bench-fleet bench-peers bench-restart curves bench-storage storage-model powercut bitflips fuzz agree conformance
+.PHONY: help env test test-slow test-times package test-clients lint check ci format docs sim sim-membership soak soak-fleet soak-membership raft-oracle failover mutants catch-up bench bench-fleet bench-peers bench-restart curves bench-storage storage-model powercut bitflips fuzz agree conformance
 
 help:            ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*##/\t/' | expand -t 18
@@ -23,11 +24,14 @@ help:            ## this list
 env:             ## the isolated environment with everything that tests need
 	@sbin/env.sh --dev
 
-test: env        ## all tests
-	$(PY) -m pytest -n 2 --dist loadfile --no-loadscope-reorder
+test: env        ## the quick tests of every package, with a real three-node cluster: about five minutes on 2 cores
+	$(PYTEST) -n 2 -m "not slow"
 
-test-times: env  ## all tests, then the seconds that those of each directory took
-	$(PY) -m pytest -n 2 --dist loadfile --no-loadscope-reorder --times
+test-slow: env   ## all other tests; three workers, because many of these tests wait for timeouts
+	$(PYTEST) -n 3 -m slow
+
+test-times: env  ## all tests, then the seconds that each directory and each test of 3 s or more took
+	$(PYTEST) -n 2 --times --durations 0 --durations-min 3
 
 package: env     ## build the package, install it into an environment of its own, use it with the stock client
 	$(PY) -m pytest -q -s tests/tools/test_tools_installed.py
@@ -35,19 +39,17 @@ package: env     ## build the package, install it into an environment of its own
 test-clients: env ## the stock Java, Go and Python clients against a cluster (builds what is installed)
 	$(PY) tests/clients/run.py
 
-define LINT
-$(PY) -m ruff format --check .
-$(PY) -m ruff check .
-$(PY) -m mypy
-endef
+lint: env        ## formatting, lint and types
+	$(PY) -m ruff format --check .
+	$(PY) -m ruff check .
+	$(PY) -m mypy
 
-check: env       ## formatting, lint, types, import rules, generated documents, mutant patches that still apply
-	$(LINT)
+check: lint      ## lint, import rules, generated documents, mutant patches that still apply
 	$(PY) -m pytest -q tests/repo tests/mutants
 
-ci: env          ## what CI runs: the linters of `check`, then all tests, which include those of `check`
-	$(LINT)
-	$(MAKE) test
+ci: env          ## what CI runs: lint beside `make test`, then `make test-slow`
+	$(MAKE) -j 2 lint test
+	$(MAKE) test-slow
 
 format: env      ## format the code
 	$(PY) -m ruff format .

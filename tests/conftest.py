@@ -1,11 +1,13 @@
 """Fixtures that several rooms' tests share: clusters of real processes, and modules of the tests by their path."""
 
+import gc
 import importlib.util
 import itertools
 import signal
 import sys
 from collections import Counter
 from collections.abc import Callable, Generator, Iterator
+from contextlib import closing
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -13,11 +15,19 @@ from typing import Any
 import pytest
 
 TESTS = Path(__file__).parent
+GC_THRESHOLDS = (50_000, 20, 20)  # those of a node
+
+
+def read_slow_tests() -> dict[str, int]:
+    """Return the seconds of each entry of `slow_tests.txt`, by FILE or FILE::FUNCTION."""
+    lines = (TESTS / "slow_tests.txt").read_text().splitlines()
+    return {name: int(seconds) for seconds, name in (line.split() for line in lines if not line.startswith("#"))}
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--histories", type=int, default=300, help="random histories of membership (tests/partition)")
     parser.addoption("--histories-from", type=int, default=1, help="the seed of the first one")
+    parser.addoption("--fork-nodes", action="store_true", help="start nodes faster (tests/cluster/fork_server.py)")
     parser.addoption("--times", action="store_true", help="print how long the tests of each directory take")
 
 
@@ -27,14 +37,27 @@ def pytest_configure() -> None:
         signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
+@pytest.hookimpl(tryfirst=True)  # before `-m` selects by marker
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Run the files with the fewest tests first. They hold the longest tests, which would leave a worker idle last."""
-    counts = Counter(item.path for item in items)
-    items.sort(key=lambda item: counts[item.path])
+    """Mark the slow tests, and start with the longest files so that all workers finish together."""
+    slow, seconds = read_slow_tests(), Counter[str]()
+    for name, duration in slow.items():
+        seconds[name.partition("::")[0]] += duration
+    for item in items:
+        if item.path.name in slow or f"{item.path.name}::{item.name.partition('[')[0]}" in slow:
+            item.add_marker(pytest.mark.slow)
+    counts = Counter(item.path for item in items)  # of the other files, those with few tests tend to take longest
+    items.sort(key=lambda item: (-seconds[item.path.name], counts[item.path]))
+
+
+def pytest_collection_finish() -> None:
+    """Keep the garbage collector from scanning thousands of test items and modules again and again."""
+    gc.freeze()
+    gc.set_threshold(*GC_THRESHOLDS)
 
 
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
-    """`--times`: the table of docs/testing.md, from all phases of all tests, whichever process ran them."""
+    """`--times`: print the seconds per directory, summed over all phases and workers."""
     if not config.getoption("times"):
         return
     seconds: dict[str, float] = {}
@@ -62,6 +85,23 @@ def load(path: str) -> ModuleType:
         module = sys.modules[name] = importlib.util.module_from_spec(spec)
         spec.loader.exec_module(module)
     return sys.modules[name]
+
+
+@pytest.fixture(scope="session")
+def fork_servers() -> Iterator[Any]:
+    from iotdb_cluster.tools.loopback import spawn
+
+    with closing(load("cluster/fork_server.py").ForkServers(spawn)) as servers:
+        yield servers
+
+
+@pytest.fixture(scope="module", autouse=True)
+def fork_nodes(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Apply `--fork-nodes`, except to modules marked `never_fork`."""
+    with pytest.MonkeyPatch.context() as patch:
+        if request.config.getoption("fork_nodes") and not request.node.get_closest_marker("never_fork"):
+            patch.setattr("iotdb_cluster.tools.loopback.spawn", request.getfixturevalue("fork_servers").spawn)
+        yield
 
 
 @pytest.fixture(scope="session")

@@ -19,7 +19,7 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import IO, Any
 
 import click
 
@@ -391,14 +391,11 @@ class Loopback:
         command = [sys.executable, "-P", "-m", "iotdb_cluster", "node", "-c", str(member.conf)]
         with (member.directory / "logs" / "console.log").open("ab") as console, _signals_wait():
             self._said_before[member.number] = console.tell()
-            self._children[member.number] = subprocess.Popen(
+            self._children[member.number] = spawn(
                 [*command, "-home", str(member.directory), *(["-a"] if joins else [])],
-                cwd=member.directory,
-                env={**os.environ, **({"PYTHONPATH": str(CHECKOUT)} if CHECKOUT else {})},
-                stdin=subprocess.DEVNULL,
-                stdout=console,
-                stderr=console,
-                start_new_session=True,
+                member.directory,
+                {**os.environ, **({"PYTHONPATH": str(CHECKOUT)} if CHECKOUT else {})},
+                console,
             )
 
     def _keys_of_others(self, new: Member) -> dict[str, str]:
@@ -460,6 +457,21 @@ class Loopback:
                 console.seek(self._said_before[member.number])
                 return f"serves clients on port {member.client_port}".encode() in console.read()
         return member.pid is not None and port_taken(member.client_port)
+
+
+def spawn(
+    command: Sequence[str], directory: Path, environment: Mapping[str, str], console: IO[bytes]
+) -> subprocess.Popen[bytes]:
+    """Start a process in its own session, with its output appended to `console`."""
+    return subprocess.Popen(
+        command,
+        cwd=directory,
+        env=environment,
+        stdin=subprocess.DEVNULL,
+        stdout=console,
+        stderr=console,
+        start_new_session=True,
+    )
 
 
 def _property_files(member: Member) -> list[PropertyFile]:

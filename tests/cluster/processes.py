@@ -44,6 +44,7 @@ def free_offset() -> int:
     worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0")[2:])
     offsets = list(OFFSETS)[worker % 8 :: 8]
     random.Random(f"{os.getpid()} {time.monotonic_ns()}").shuffle(offsets)
+    offsets.sort(key=_recently_used)
     offsets.sort(key=_held.__contains__)  # another cluster of this process may not have started yet
     end = time.monotonic() + PORTS_S_MAX
     while time.monotonic() < end:
@@ -52,6 +53,16 @@ def free_offset() -> int:
                 return offset
         time.sleep(1)  # closed connections of an earlier test keep their ports for a minute
     raise RuntimeError(f"no offset of {offsets} had all its ports free within {PORTS_S_MAX} s")
+
+
+def _recently_used(offset: int) -> bool:
+    """Whether a closed connection lingers on the first client port, so that only a listener can bind it."""
+    with socket.socket() as probe:
+        try:
+            probe.bind(("127.0.0.1", ELSEWHERE[-1] + offset))
+        except OSError:
+            return True
+    return False
 
 
 def hold(offset: int) -> bool:

@@ -19,6 +19,7 @@ from iotdb_cluster.tools.main import main
 from iotdb_cluster.tools.ports import port_taken
 
 ROOT = Path(__file__).parents[2]
+pytestmark = pytest.mark.never_fork
 
 
 def script(name: str, *words: object, timeout_s: float = 90) -> subprocess.CompletedProcess[str]:
