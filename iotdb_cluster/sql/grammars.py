@@ -1,27 +1,71 @@
-"""What the parsers of both dialects share: grammars whose rules are functions, and the statements that they make."""
+"""Runs a lark grammar whose rules are methods. Both grammars use this."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from typing import Any
+from collections.abc import Callable, Iterable, Mapping
+from contextvars import ContextVar
+from typing import Any, TypeAlias, TypeVar
 
 from lark import Lark
 from lark.exceptions import UnexpectedToken
 from lark.lexer import Lexer
 
 from iotdb_cluster.common.parser_tables import lalr_parser
-from iotdb_cluster.errors import CallerError, check
-from iotdb_cluster.sql.lexer import Source, syntax_error
-from iotdb_cluster.sql.statements import Statement
+from iotdb_cluster.errors import CallerError, InvariantViolation, check
+from iotdb_cluster.limits import STATEMENT_CHARS_MAX
+from iotdb_cluster.sql.lexer import Source, shown, syntax_error
 from iotdb_cluster.sql.times import too_deep
 
+T = TypeVar("T")
+Rule: TypeAlias = Callable[..., Any]
+SOURCE: ContextVar[Source] = ContextVar("the text being parsed")
 
-def soft(rule: Callable[..., Any]) -> Callable[[list[Any]], Any]:
-    """The rule as lark calls it. An error of meaning becomes the rule's value and thus the statement's.
+_EXPECTED_SHOWN_MAX = 16
+_TERMINAL_NAMES = {
+    "_COMMA": "','",
+    "_DOT": "'.'",
+    "_LPAR": "'('",
+    "_RPAR": "')'",
+    "_LSQUARE": "'['",
+    "_RSQUARE": "']'",
+    "_SEMICOLON": "';'",
+    "STAR": "'*'",
+    "MINUS": "'-'",
+    "PLUS": "'+'",
+    "EQ": "OPERATOR_EQ",
+    "GT": "'>'",
+    "GE": "'>='",
+    "LT": "'<'",
+    "LE": "'<='",
+    "NE": "OPERATOR_NEQ",
+    "_AND": "OPERATOR_AND",
+    "_OR": "OPERATOR_OR",
+    "_NOT": "OPERATOR_NOT",
+    "_IN": "OPERATOR_IN",
+    "_CONTAINS": "OPERATOR_CONTAINS",
+    "_LAST_AS_NAME": "LAST",
+    "NAN": "NaN",
+    "SINGLE_QUOTED": "SINGLE_QUOTE_STRING_LITERAL",
+    "DOUBLE_QUOTED": "DOUBLE_QUOTE_STRING_LITERAL",
+    "$END": "<EOF>",
+}
 
-    A text that is both wrong in meaning and, further on, in syntax is answered with the error of syntax: so what is
-    found while the parser is still reading waits until it has read all.
-    """
+
+class Builder:
+    """Has an attribute for each grammar rule, which lark calls with the rule's children."""
+
+    def __init__(self, defaults: Mapping[str, Rule], *groups: object) -> None:
+        rules: dict[str, Rule] = {"start": lambda statement: statement}
+        for group in groups:
+            methods = {name: getattr(group, name) for name in dir(group) if not name.startswith("_")}
+            check(not rules.keys() & methods.keys(), "duplicate rules: %s", rules.keys() & methods.keys())
+            rules |= methods
+        for name, rule in {**defaults, **rules}.items():
+            setattr(self, name, _deferring_errors(rule))
+
+
+def _deferring_errors(rule: Rule) -> Callable[[list[Any]], Any]:
+    """Make a semantic error the value of its rule, so that a syntax error later in the text takes precedence."""
 
     def call(children: list[Any]) -> Any:
         for child in children:
@@ -35,25 +79,34 @@ def soft(rule: Callable[..., Any]) -> Callable[[list[Any]], Any]:
     return call
 
 
-def grammar_of(text: str, terminals: Iterable[str], lexer: type[Lexer], builder: Any) -> Lark:
-    """The grammar; `builder` has a method for each of its rules, which is called at the rule's end."""
-    declared = f"\n%declare {' '.join(sorted(terminals))}\n"
-    return lalr_parser(text + declared, lexer, builder)
+def grammar_of(text: str, terminals: Iterable[str], lexer: type[Lexer], builder: Builder) -> Lark:
+    return lalr_parser(f"{text}\n%declare {' '.join(sorted(terminals))}\n", lexer, builder)
 
 
-def statement_by(grammar: Lark, source: Source, complaint: Callable[[UnexpectedToken], str]) -> Statement:
-    """The statement that a grammar makes of the text; raises CallerError (401 with the `complaint`, 303)."""
+def _mismatch(source: Source, error: UnexpectedToken) -> CallerError:
+    at_end = error.token.type == "$END"
+    expected = sorted({_TERMINAL_NAMES.get(name, name.lstrip("_")) for name in error.expected if "_ONLY_" not in name})
+    listed = ", ".join(expected[:_EXPECTED_SHOWN_MAX]) + (", ..." if len(expected) > _EXPECTED_SHOWN_MAX else "")
+    wanted = listed if len(expected) == 1 else f"{{{listed}}}"
+    complaint = f"mismatched input '{'<EOF>' if at_end else shown(str(error.token))}' expecting {wanted}"
+    return syntax_error(source.text, len(source.text) if at_end else (error.token.start_pos or 0), complaint)
+
+
+def run_parser(parser: Lark, source: Source, kind: type[T]) -> T:
+    """Parse the source into a value of that kind. Raises CallerError."""
+    if len(source.text) > STATEMENT_CHARS_MAX:
+        raise syntax_error("", 0, f"the statement has {len(source.text)} characters, more than {STATEMENT_CHARS_MAX}")
+    token = SOURCE.set(source)
     try:
-        # lark takes any object where the lexer is one's own.
-        statement: Any = grammar.parse(source)
+        result: object = parser.parse(source)  # a custom lexer may take any object
     except UnexpectedToken as error:
-        at_end = error.token.type == "$END"
-        position = len(source.text) if at_end else (error.token.start_pos or 0)
-        raise syntax_error(source.text, position, complaint(error)) from None
+        raise _mismatch(source, error) from None
     except RecursionError:
         raise too_deep() from None
-    if isinstance(statement, CallerError):
-        raise statement
-    check(isinstance(statement, Statement), "the grammar made a %s", type(statement).__name__)
-    result: Statement = statement
+    finally:
+        SOURCE.reset(token)
+    if isinstance(result, CallerError):
+        raise result
+    if not isinstance(result, kind):
+        raise InvariantViolation(f"the grammar produced a {type(result).__name__}")
     return result

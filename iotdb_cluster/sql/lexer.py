@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from lark.common import LexerConf
 from lark.lexer import Lexer, Token
 
+from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import STATEMENT_DEPTH_MAX, STATEMENT_TOKENS_MAX
 from iotdb_cluster.sql.times import ParseContext
@@ -88,13 +89,30 @@ _SHOWN_CHARS_MAX = 100
 
 
 class Source:
-    """One text to be parsed, with what its meaning depends on, and notes of what it did depend on."""
+    """A text being parsed, the inputs that its meaning depends on, and what the parser has noted about it."""
 
-    __slots__ = ("context", "text", "used_now", "used_zone")
+    __slots__ = (
+        "clauses",
+        "context",
+        "dialect",
+        "grammar",
+        "interval",
+        "start",
+        "text",
+        "used_now",
+        "used_zone",
+        "window",
+    )
 
-    def __init__(self, text: str, context: ParseContext) -> None:
+    def __init__(self, text: str, context: ParseContext, dialect: Dialect = DEFAULT_DIALECT, start: str = "") -> None:
         self.text = text
         self.context = context
+        self.dialect = dialect
+        self.grammar = dialect.grammar
+        self.start = start  # a pseudo-token that selects another start rule than a statement
+        self.window: tuple[int, int] | None = None  # the time range, within a continuous query
+        self.interval = ""  # of its GROUP BY, as typed
+        self.clauses: dict[str, int] = {}  # the position of each clause keyword
         self.used_now = False
         self.used_zone = False
 

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import re
 from functools import cache
-from importlib.resources import files
 
 from iotdb_cluster.columns import ClientType, Compressor, Encoding
 from iotdb_cluster.dialects import Dialect
@@ -13,8 +11,7 @@ from iotdb_cluster.sql.tree import lexer
 
 # Words that the current dialect recognizes by their position, so that its grammars do not list them.
 _CONTEXTUAL = """
-ANALYZE BEGIN BLOCKED BOUNDARY CASE CAST COMPRESSOR CONDITION CONTINUOUS CQ CQS DATATYPE DISCARD ENCODING EVERY EXPLAIN
-KEEP LINEAR POLICY PREVIOUS RANGE RESAMPLE SESSION TIME TIMEOUT VARIATION
+COMPRESSOR CONDITION DATATYPE ENCODING KEEP LINEAR PREVIOUS SESSION VARIATION
 READ READ_DATA READ_SCHEMA WRITE WRITE_DATA WRITE_SCHEMA MAINTAIN MANAGE_DATABASE MANAGE_ROLE MANAGE_USER USE_CQ
 AVG COUNT_IF COUNT_TIME EXTREME FIRST_VALUE LAST_VALUE MAX_BY MAX_TIME MAX_VALUE MIN_BY MIN_TIME MIN_VALUE MODE STDDEV
 SUM TIME_DURATION VARIANCE
@@ -24,9 +21,7 @@ SUM TIME_DURATION VARIANCE
 @cache
 def keywords(dialect: Dialect) -> list[str]:
     """Return the sorted keywords of a dialect. 0.12 also gets the current ones, which its fallback accepts."""
-    grammar = files("iotdb_cluster.sql.tree").joinpath("schema.lark").read_text(encoding="utf-8")
-    terminals = set(re.findall(r"\b_[A-Z_]+\b", grammar)) - lexer.WORDLESS - {"_WORD"}
-    words = {terminal[1:] for terminal in terminals} | lexer.KEYWORDS | set(_CONTEXTUAL.split())
+    words = {*lexer.KEYWORDS, *_CONTEXTUAL.split()}
     words.update(ClientType.__members__, Encoding.__members__, Compressor.__members__)
     if dialect.grammar.legacy_keywords:
         words.update(old_lexer.KEYWORDS)

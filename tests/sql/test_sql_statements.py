@@ -16,7 +16,7 @@ from iotdb_cluster.columns import Compressor, DataType, Encoding
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.sql import ParseContext, StatementCache, parse, parse_by_grammar
-from iotdb_cluster.sql.parser import Builder
+from iotdb_cluster.sql.parser import _lark
 from iotdb_cluster.sql.show_statements import CountNodes, CountTimeseries, ShowDevices, ShowTimeseries, ShowTtl
 from iotdb_cluster.sql.statements import (
     TIME,
@@ -125,7 +125,7 @@ def test_keywords_in_any_case(statements_ok: list[str], context: ParseContext) -
 
 def test_every_rule_of_the_grammar_has_its_method() -> None:
     grammar = files("iotdb_cluster.sql").joinpath("grammar.lark").read_text(encoding="utf-8")
-    builder = Builder()
+    builder = _lark().options.transformer
     rules = re.findall(r"^([!?]*)([a-z]\w*):", grammar, re.MULTILINE)
     aliases = re.findall(r"-> (\w+)", grammar)
     for name in [name for marks, name in rules if "?" not in marks] + aliases:

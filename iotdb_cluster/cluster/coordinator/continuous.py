@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import re
 from collections.abc import Callable
 from dataclasses import asdict
 from typing import Any
@@ -21,6 +20,7 @@ from iotdb_cluster.cluster.coordinator.scans import Interrupted
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.columns import DataType
+from iotdb_cluster.dialects import CURRENT_DIALECT, Dialect
 from iotdb_cluster.errors import CallerError, InvariantViolation, Status
 from iotdb_cluster.limits import (
     CONTINUOUS_QUERIES_MAX,
@@ -29,16 +29,15 @@ from iotdb_cluster.limits import (
     CONTINUOUS_TRIES,
     FETCH_ROWS_DEFAULT,
 )
-from iotdb_cluster.meta import ContinuousQuery, commands
+from iotdb_cluster.meta import FLEET_LEVEL, ContinuousQuery, commands
 from iotdb_cluster.outcomes import Outcome, outcome_of
 from iotdb_cluster.precision import PER_MS, PER_SECOND, from_ms
 from iotdb_cluster.query.budget import is_over_budget
-from iotdb_cluster.releases import Release
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.sql import ParseContext
 from iotdb_cluster.sql.ast.queries import Query
-from iotdb_cluster.sql.tree import CreateContinuousQuery, DropContinuousQuery, parse_window
+from iotdb_cluster.sql.tree import CreateContinuousQuery, DropContinuousQuery, outline, parse_window, shown_path
 from iotdb_cluster.tasks import completes
 
 logger = logging.getLogger(__name__)
@@ -97,7 +96,8 @@ class Continuous:
             raise CallerError(Status.CONTINUOUS_QUERY_ERROR, text)
         fields = {**asdict(query), "skips": int(query.skips)}
         del fields["id"]
-        await meta.propose_at(2, lambda request: commands.create_continuous_query(request, **fields), deadline)
+        level = FLEET_LEVEL if session.dialect.grammar.into_paths else 2  # older nodes cannot run that form of INTO
+        await meta.propose_at(level, lambda request: commands.create_continuous_query(request, **fields), deadline)
 
     async def _check(self, query: ContinuousQuery) -> None:
         """Refuse a SELECT that could never be carried out with the series that there are: ask it for no rows."""
@@ -116,13 +116,13 @@ class Continuous:
             raise CallerError(Status.CONTINUOUS_QUERY_ERROR, text, later=_MISSING)
         await self._node.meta.propose(lambda request: commands.drop_continuous_query(request, statement.name), deadline)
 
-    async def show(self, release: Release, deadline: Deadline) -> TableResult:
+    async def show(self, dialect: Dialect, deadline: Deadline) -> TableResult:
         """The table of SHOW CQS, as that release has it."""
         await self._node.meta.barrier(deadline)
         queries = self._node.meta.state.continuous.all()
-        if release is Release.V0_13:
-            rows = [_row_of_0_13(query, self._node.settings.timestamp_precision) for query in queries]
-            return TableResult(tuple(_COLUMNS_OF_0_13), rows, "SHOW", tuple(_COLUMNS_OF_0_13.values()))
+        if not dialect.title_case_columns:
+            rows = [_legacy_row(query, self._node.settings.timestamp_precision) for query in queries]
+            return TableResult(tuple(_LEGACY_COLUMNS), rows, "SHOW", tuple(_LEGACY_COLUMNS.values()))
         rows = [(query.name, query.statement, "ACTIVE") for query in queries]
         return TableResult(("CQId", "Query", "State"), rows, "SHOW")
 
@@ -218,7 +218,7 @@ class Continuous:
 
     async def _execute(self, query: ContinuousQuery, select: Query) -> None:
         """As the query's user, with the privileges that they have by now."""
-        session = Session(0, query.user, query.zone, f"continuous query {query.name}", Release.V1_0)
+        session = Session(0, query.user, query.zone, f"continuous query {query.name}", CURRENT_DIALECT)
         timeout_ms, query_id = self._node.settings.query_timeout_ms, self._next_query_id()
         call = StatementCall(session, query.select, zone_info(query.zone), FETCH_ROWS_DEFAULT, timeout_ms, query_id)
         result = await self._queries.execute(call, select)
@@ -229,9 +229,9 @@ class Continuous:
             await result.close()
 
 
-# --- as 0.13 shows them -----------------------------------------------------------------------------------------------
+# --- SHOW CQS before 1.0 ----------------------------------------------------------------------------------------------
 
-_COLUMNS_OF_0_13 = {
+_LEGACY_COLUMNS = {
     "cq name": DataType.TEXT,
     "every interval": DataType.INT64,
     "for interval": DataType.INT64,
@@ -239,20 +239,15 @@ _COLUMNS_OF_0_13 = {
     "query sql": DataType.TEXT,
     "target path": DataType.TEXT,
 }
-_PARTS = re.compile(
-    r"select\s+(?P<items>.*?)\s+into\s+(?P<device>\S+?)\s*\((?P<name>[^)]*)\)\s+from\s+(?P<prefix>\S+)"
-    r"(?:\s+group\s+by\s*\((?P<length>\w+)\))?.*",
-    re.IGNORECASE | re.DOTALL,
-)
 
 
-def _row_of_0_13(query: ContinuousQuery, precision: str) -> tuple[Any, ...]:
-    """The SELECT with its range of time and without INTO, which has a column of its own."""
-    parts, select, target = _PARTS.fullmatch(query.select), query.select, ""
-    if parts is not None:
-        past = f"{query.start_offset // PER_SECOND[precision]}s"
-        select = f"select {parts['items']} from {parts['prefix']}"
-        select += f" group by ([now() - {past}, now()), {parts['length']})" if parts["length"] else ""
-        source = ".".join(f"${{{level}}}" for level in range(1, parts["prefix"].count(".") + 1))
-        target = f"{parts['device'].replace('::', source)}.{parts['name']}"
-    return query.name, query.every, query.start_offset, query.boundary, select, target
+def _legacy_row(query: ContinuousQuery, precision: str) -> tuple[Any, ...]:
+    """Show the SELECT with its time range and without INTO, which has a column of its own."""
+    parsed, items, interval = outline(query.select, ParseContext(precision=precision))
+    prefix, target = parsed.from_[0], parsed.into[0]
+    select = f"select {items} from {', '.join(map(shown_path, parsed.from_))}"
+    if interval:
+        select += f" group by ([now() - {query.start_offset // PER_SECOND[precision]}s, now()), {interval})"
+    levels = ".".join(f"${{{level}}}" for level in range(1, prefix.count(".") + 1))
+    path = f"{target.device.replace('::', levels)}.{', '.join(target.names)}"
+    return query.name, query.every, query.start_offset, query.boundary, select, path

@@ -23,12 +23,12 @@ from iotdb_cluster.cluster.coordinator.templates import Templates
 from iotdb_cluster.cluster.coordinator.write_service import WriteService
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN, STATEMENT_CACHE_CHARS_MAX
 from iotdb_cluster.outcomes import most_severe
 from iotdb_cluster.partition import partition_bounds
 from iotdb_cluster.query import is_planned
-from iotdb_cluster.releases import Release
 from iotdb_cluster.rpc.handler import Done, ResultSet, Session, StatementKind
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.schema import EVERYTHING, Alter, SeriesSpec, split_path
@@ -118,8 +118,8 @@ class Statements:
 
     async def execute(self, call: StatementCall, kind: StatementKind) -> ResultSet | Done | None:
         """Execute a statement, which must be of that kind."""
-        statement = await self._parse(call.text, call.zone, call.session.release)
-        if isinstance(statement, Query) and statement.into and call.session.release is Release.V0_13:
+        statement = await self._parse(call.text, call.zone, call.session.dialect)
+        if isinstance(statement, Query) and statement.into and call.session.dialect.grammar.into_paths:
             await self._copy(call, statement, kind)
             return None
         if kind == "query" and not statement.is_query:
@@ -135,16 +135,16 @@ class Statements:
         if isinstance(statement, tree.ShowSystem) and statement.needs_maintain:
             await self._privileges.require(call.session, "SHOW_NODES", deadline=self._deadline())
         if isinstance(statement, tree.ShowContinuousQueries):
-            return await self._continuous.show(call.session.release, self._deadline())
+            return await self._continuous.show(call.session.dialect, self._deadline())
         if isinstance(statement, tree.ShowTemplates):
-            return await self._templates.show(statement, call.session.release, self._deadline())
+            return await self._templates.show(statement, call.session.dialect, self._deadline())
         if is_planned(statement):
             return await self._queries.execute(call, statement)
         await self._node.meta.barrier(self._deadline())
-        auth, user, release = self._node.meta.state.auth, call.session.user, call.session.release
-        if release >= Release.V1_0:
+        auth, user, dialect = self._node.meta.state.auth, call.session.user, call.session.dialect
+        if dialect.grouped_privileges:
             return later_list_result(auth, user, statement)
-        return list_result(auth, user, statement, release)
+        return list_result(auth, user, statement, dialect)
 
     async def _copy(self, call: StatementCall, statement: Query, kind: StatementKind) -> None:
         """SELECT INTO of release 0.13, where it is no query: nothing says how much was written."""
@@ -153,14 +153,14 @@ class Statements:
         result = await self._queries.execute(call, statement)
         await result.close()
 
-    async def _parse(self, text: str, zone: tzinfo, release: Release) -> Statement:
+    async def _parse(self, text: str, zone: tzinfo, dialect: Dialect) -> Statement:
         now_ms, beyond_ns = divmod(self._node.world.clock.wall_ns(), 1_000_000)
         context = ParseContext(zone, now_ms, self._node.settings.timestamp_precision, beyond_ns)
-        if release >= Release.V0_13 and not tree.is_ready(text):
-            return await self._node.world.workers.run(_read, text, context, release)
+        if not dialect.grammar.legacy_parser and not tree.is_ready():
+            await self._node.world.workers.run(tree.warm_up)
         if len(text) <= PARSE_INLINE_CHARS:
-            return _read(text, context, release)
-        return await self._node.world.workers.run(_read, text, context, release, pool=Pool.SHORT)
+            return _read(text, context, dialect)
+        return await self._node.world.workers.run(_read, text, context, dialect, pool=Pool.SHORT)
 
     async def batch(self, session: Session, texts: Sequence[str]) -> list[CallerError | None]:
         """Execute the statements in order; queries are refused, consecutive INSERTs are written together."""
@@ -169,7 +169,7 @@ class Statements:
         inserts: dict[int, Insert | InsertRows] = {}
         for place, text in enumerate(texts):
             try:
-                statement = await self._parse(text, zone, session.release)
+                statement = await self._parse(text, zone, session.dialect)
                 if statement.is_query:
                     raise CallerError(
                         Status.QUERY_NOT_ALLOWED,
@@ -216,7 +216,7 @@ class Statements:
             if error is not None:
                 raise error
             return None
-        if isinstance(statement, OfPatterns) and session.release.exact_patterns:
+        if isinstance(statement, OfPatterns) and session.dialect.exact_patterns:
             statement = structs.replace(statement, exact=True)
         elif isinstance(statement, Delete | DeleteTimeseries) and self._privileges.is_restricted(session.user):
             statement = await self._within_grants(session.user, statement, deadline)
@@ -332,8 +332,8 @@ def _spec(series: CreateTimeseries) -> SeriesSpec:
     return statement_spec(structs.replace(series, alias=None) if own else series)
 
 
-def _read(text: str, context: ParseContext, release: Release) -> Statement:
-    return parse(text, context) if release < Release.V0_13 else tree.parse(text, context, release)
+def _read(text: str, context: ParseContext, dialect: Dialect) -> Statement:
+    return parse(text, context) if dialect.grammar.legacy_parser else tree.parse(text, context, dialect)
 
 
 def _alteration(change: AlterChange) -> Alter:

@@ -3,27 +3,23 @@
 `parse(text, context, release)` gives a statement of `statements`, as `sql.parse` does for the dialect of 0.12.
 """
 
-from iotdb_cluster.sql.tree.continuous import (
-    CreateContinuousQuery,
-    DropContinuousQuery,
-    ShowContinuousQueries,
-    parse_window,
-)
-from iotdb_cluster.sql.tree.dialect import parse
 from iotdb_cluster.sql.tree.names import shown_path
-from iotdb_cluster.sql.tree.parser import is_ready
+from iotdb_cluster.sql.tree.parser import is_ready, outline, parse, parse_expression, parse_window, warm_up
 from iotdb_cluster.sql.tree.schema_statements import (
     ActivateTemplate,
     AlterDatabase,
     ChangePrivileges,
+    CreateContinuousQuery,
     CreateSeries,
     CreateTemplate,
     DeactivateTemplate,
+    DropContinuousQuery,
     DropTemplate,
     Explain,
     ExtendTemplate,
     SetPathTtl,
     SetTemplate,
+    ShowContinuousQueries,
     ShowSystem,
     ShowTemplates,
     UnsetPathTtl,
@@ -50,7 +46,10 @@ __all__ = [
     "UnsetPathTtl",
     "UnsetTemplate",
     "is_ready",
+    "outline",
     "parse",
+    "parse_expression",
     "parse_window",
     "shown_path",
+    "warm_up",
 ]

@@ -10,10 +10,11 @@ import re
 from functools import lru_cache
 
 from iotdb_cluster.errors import CallerError
-from iotdb_cluster.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.limits import INT64_MAX, INT64_MIN, STATEMENT_CHARS_MAX
 from iotdb_cluster.schema import Cell
 from iotdb_cluster.sql.ast.queries import InsertRows
 from iotdb_cluster.sql.times import ParseContext
+from iotdb_cluster.sql.tree.lexer import DATE
 from iotdb_cluster.sql.tree.times import moment_of
 
 _BLANK = r"[ \t\r\n]*+"
@@ -24,16 +25,12 @@ _HEAD = re.compile(
     rf"\(({_BLANK}{_NAME}{_BLANK}(?:,{_BLANK}{_NAME}{_BLANK})*+)\){_BLANK}((?i:aligned){_SPACE})?(?i:values){_BLANK}"
 )
 _NAMES = re.compile(_NAME)
-_DATE = (
-    r"[0-9]++(?:-[0-9]++-|/[0-9]++/|\.[0-9]++\.)[0-9]++"
-    rf"(?:(?:[tT]|{_SPACE})[0-9]++:[0-9]++:[0-9]++(?:\.[0-9]++)?(?:[+-][0-9]++:[0-9]++)?)?"
-)
-_TIME = rf"(?:{_DATE}|-?[0-9]++)"
+_TIME = rf"(?:{DATE}|-?[0-9]++)"
 _VALUE = (
     r"(?:[+-]?[0-9]++(?:\.(?:[0-9]++(?:[eE][+-]?[0-9]++)?)?|[eE][+-]?[0-9]++)?"
     r"|'[^']*+'|\"[^\"]*+\"|true|TRUE|false|FALSE|NaN|null|NULL)"
 )
-_CELLS = re.compile(rf"{_DATE}|{_VALUE}")
+_CELLS = re.compile(rf"{DATE}|{_VALUE}")
 _NULLS = ("null", "NULL")
 _TIME_NAMES = ("TIME", "TIMESTAMP")
 _NO_NAMES = frozenset(("ROOT", "TRUE", "FALSE", "NULL", "NOT", "CASE", "CAST", "SELECT", "NAN"))
@@ -50,7 +47,7 @@ def _rows(width: int, time: int) -> re.Pattern[str]:
 def scan_rows(text: str, context: ParseContext) -> InsertRows | None:
     """The statement if the text is an INSERT of the plain form and right, else None."""
     head = _HEAD.match(text)
-    if head is None:
+    if head is None or len(text) > STATEMENT_CHARS_MAX:
         return None
     device, listed, aligned = head.groups()
     names: list[str] = _NAMES.findall(listed)

@@ -1,30 +1,26 @@
-"""Text of the tree dialect (clients from release 0.13 on) to tokens.
+"""The lexer for 0.13 and later.
 
-Every keyword may be the name of a series. Which of both a word is follows from where it stands: where an operand is
-due it is a name, but for the few words that begin an operand; behind an operand it is a keyword. In the same way a star
-is a wildcard or a multiplication.
+No word is reserved. The lexer asks the parser which terminals it accepts next, so a word is a keyword only where the
+grammar expects that keyword. The grammar therefore declares a keyword just by using it (`_DATABASE`).
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
-from typing import Any, ClassVar, TypeAlias
+from collections.abc import Container, Iterator
+from importlib.resources import files
+from typing import Any, ClassVar
 
 from lark.common import LexerConf
 from lark.lexer import Lexer, Token
 
 from iotdb_cluster.limits import STATEMENT_DEPTH_MAX, STATEMENT_TOKENS_MAX
-from iotdb_cluster.releases import Release
 from iotdb_cluster.sql.lexer import Source, syntax_error
-from iotdb_cluster.sql.times import ParseContext
 
-_KEYWORD_TEXT = """
-SELECT LAST INTO FROM WHERE GROUP ORDER BY HAVING FILL LIMIT OFFSET SLIMIT SOFFSET ALIGN AS AND OR NOT IN CONTAINS IS
-NULL BETWEEN LIKE REGEXP WHEN THEN ELSE END ASC DESC NULLS FIRST FOR ALIGNED VALUES INSERT DELETE
-"""
-KEYWORDS = frozenset(_KEYWORD_TEXT.split())
-_SYMBOLS = {
+# Read at import: the first statement may be parsed on an event loop, which must not open files.
+GRAMMAR = files("iotdb_cluster.sql.tree").joinpath("grammar.lark").read_text(encoding="utf-8")
+TERMINALS = frozenset(re.findall(r"\b_?[A-Z][A-Z_]*\b", re.sub("//.*", "", GRAMMAR)))
+SYMBOLS = {
     ",": "_COMMA",
     ".": "_DOT",
     "(": "_LPAR",
@@ -50,203 +46,148 @@ _SYMBOLS = {
     "|": "OR",
     "||": "OR",
 }
-_KINDS = {"date": "DATETIME", "real": "REAL", "binary": "BINARY", "string": "STRING", "quoted": "ID"}
-_LITERALS = "ROOT TIME TRUE FALSE INT REAL STRING BINARY DATETIME ID PATTERN STAR CASE CAST"
-_KEPT = ("AND", "OR", "NULL", "ASC", "DESC")  # the grammar drops the tokens whose name begins with an underscore
-_TYPES = {word: word if word in _KEPT else f"_{word}" for word in KEYWORDS}
-WORDLESS = frozenset((*_SYMBOLS.values(), *_LITERALS.split()))  # terminals that are no keywords
-TERMINALS = frozenset((*_TYPES.values(), *WORDLESS, "_PREFIX_NOT", "_BEHIND"))
-KindOfWord: TypeAlias = Callable[[str, str, str, int], str]  # (word, type of the token before, text, its end) -> type
+_LITERALS = {"date": "DATETIME", "real": "REAL", "binary": "BINARY", "string": "STRING", "quoted": "ID"}
+_OTHERS = ("INT", "PATTERN", "STAR", "KEY", "REST", "_ONLY_SELECT", "_ONLY_EXPRESSION")
+_WORD_TYPES: dict[str, str] = {
+    name.lstrip("_"): name for name in TERMINALS - {*SYMBOLS.values(), *_LITERALS.values(), *_OTHERS}
+}
+_WORD_TYPES |= {"AND": "AND", "OR": "OR", "TIMESTAMP": "TIME"}
+KEYWORDS = frozenset(_WORD_TYPES)
+
+_CLAUSES = frozenset(("_SELECT", "_INSERT", "_INTO", "_FROM", "_WHERE", "_GROUP", "_HAVING", "_FILL", "_ORDER", "_END"))
+_PATH_CLAUSES = ("", "_INSERT", "_INTO", "_FROM")  # in these a star is never a multiplication
+_NODES = ("ROOT", "ID", "PATTERN")
+# These words are assumed not to start an operand, where that decides what the preceding word or star is.
+_AFTER_OPERAND_WORDS = """
+SELECT LAST INTO FROM WHERE GROUP ORDER BY HAVING FILL LIMIT OFFSET SLIMIT SOFFSET ALIGN AS AND OR IN CONTAINS IS
+BETWEEN LIKE REGEXP WHEN THEN ELSE END ASC DESC NULLS FIRST FOR ALIGNED VALUES INSERT DELETE
+"""
+_AFTER_OPERAND = frozenset(_AFTER_OPERAND_WORDS.split())
 
 _NAME = "[A-Za-z0-9_:@#${}\u2e80-\u9fff]"
 _BLANK = r"[ \t\r\n]*+"
-_TOKEN = re.compile(
-    rf"{_BLANK}(?:(?P<date>[0-9]++([-/.])[0-9]++\2[0-9]++(?:(?:[tT]|[ \t\r\n]++)[0-9]++:[0-9]++:[0-9]++(?:\.[0-9]++)?"
-    r"(?:[+-][0-9]++:[0-9]++)?)?)"
-    r"|(?P<binary>X'[^']*+')"
-    r"|(?P<real>[0-9]++\.(?:[0-9]++(?:[eE][+-]?[0-9]++)?)?|\.[0-9]++(?:[eE][+-]?[0-9]++)?|[0-9]++[eE][+-]?[0-9]++)"
-    rf"|(?P<word>{_NAME}++)"
-    r"|(?P<star>\*\*?)|(?P<symbol>[,.()\[\];+/%-]|==?|>=?|<[=>]?|!=?|&&?|\|\|?)"
-    r"|(?P<string>'(?:''|[^'])*+'|\"(?:\"\"|[^\"])*+\")|(?P<quoted>`(?:``|[^`])++`)|(?P<other>.))",
-    re.DOTALL,
+DATE = (
+    r"[0-9]++(?:-[0-9]++-|/[0-9]++/|\.[0-9]++\.)[0-9]++"
+    r"(?:(?:[tT]|[ \t\r\n]++)[0-9]++:[0-9]++:[0-9]++(?:\.[0-9]++)?(?:[+-][0-9]++:[0-9]++)?)?"
 )
-_WORD = re.compile(rf"{_BLANK}({_NAME}++|`(?:``|[^`])++`)")
+_ANY = (
+    rf"(?P<date>{DATE})|(?P<binary>X'[^']*+')"
+    r"|(?P<real>[0-9]++\.(?:[0-9]++(?:[eE][+-]?[0-9]++)?)?|\.[0-9]++(?:[eE][+-]?[0-9]++)?"
+    rf"|[0-9]++[eE][+-]?[0-9]++(?!{_NAME}))"
+    rf"|(?P<word>{_NAME}++)|(?P<star>\*\*?)|(?P<symbol>[,.()\[\];+/%-]|==?|>=?|<[=>]?|!=?|&&?|\|\|?)"
+    r"|(?P<string>'(?:''|[^'])*+'|\"(?:\"\"|[^\"])*+\")|(?P<quoted>`(?:``|[^`])++`)|(?P<other>.)"
+)
+_TOKEN = re.compile(rf"{_BLANK}(?:{_ANY})", re.DOTALL)
+# Within a path, a dot followed by digits is not a number: root.mill.2nd_floor.
+_AFTER_NODE = re.compile(rf"{_BLANK}(?:(?P<dot>\.)|{_ANY})", re.DOTALL)
+_AFTER_DOT = re.compile(rf"{_BLANK}(?:(?P<node>{_NAME}++)|{_ANY})", re.DOTALL)
+_WORD = re.compile(rf"{_NAME}++")
 _STARS = re.compile(rf"{_BLANK}(\*\*?)")
-_NEXT = re.compile(rf"{_BLANK}(?:({_NAME}++)|(.))", re.DOTALL)
-_INT = re.compile(r"[0-9]++")
-_BEFORE_OPERAND_TEXT = """
-_SELECT _LAST _COMMA _DOT _LPAR _LSQUARE PLUS MINUS DIV MOD STAR EQ GT GE LT LE NE _BANG _PREFIX_NOT AND OR _WHERE
-_HAVING _BETWEEN _BY CASE _WHEN _THEN _ELSE _AS _FROM _INTO
-"""
-_BEFORE_OPERAND = frozenset(_BEFORE_OPERAND_TEXT.split())
-_OPERAND_WORDS = {"TIME": "TIME", "TIMESTAMP": "TIME", "TRUE": "TRUE", "FALSE": "FALSE", "NULL": "NULL", "ROOT": "ROOT"}
-
-
-class TreeSource(Source):
-    """A text of the tree dialect, and the release whose client says it.
-
-    `window`: the range of time of a SELECT that is run for one, a continuous query's.
-    """
-
-    __slots__ = ("release", "window")
-
-    def __init__(
-        self,
-        text: str,
-        context: ParseContext,
-        release: Release = Release.V1_0,
-        window: tuple[int, int] | None = None,
-    ) -> None:
-        super().__init__(text, context)
-        self.release = release
-        self.window = window
-
-
-def _opens_operand(text: str, position: int) -> bool:
-    """Whether what follows may begin an operand, so that the word or star before it is none itself."""
-    found = _NEXT.match(text, position)
-    if found is None:
-        return False
-    if found[1]:
-        return found[1].upper() not in KEYWORDS or found[1].upper() in ("NOT", "NULL")
-    return found[2] in "'\"`(!"
-
-
-def _as_operand(word: str, text: str, end: int) -> str:
-    """The type of a word that stands where an operand is due."""
-    upper = word.upper()
-    if upper in _OPERAND_WORDS:
-        return _OPERAND_WORDS[upper]
-    if upper == "NOT" and (_opens_operand(text, end) or _STARS.match(text, end)):
-        return "_PREFIX_NOT"
-    if upper == "CASE" and (_opens_operand(text, end) or (next_word(text, end) == "WHEN")):
-        return "CASE"
-    if upper == "CAST" and _follows(text, end, "("):
-        return "CAST"
-    if upper == "SELECT" and _opens_operand(text, end):
-        return "_SELECT"
-    return "INT" if _INT.fullmatch(word) else "ID"
-
-
-def next_word(text: str, position: int) -> str:
-    """The next word in upper case, "" where something else follows."""
-    found = _NEXT.match(text, position)
-    return (found[1] or "").upper() if found else ""
-
-
-def _follows(text: str, position: int, symbol: str) -> bool:
-    found = _NEXT.match(text, position)
-    return found is not None and found[2] == symbol
-
-
-def _word(word: str, before: str, text: str, end: int) -> str:
-    upper = word.upper()
-    if before == "_DOT":
-        return "ROOT" if upper == "ROOT" else "ID"
-    if before == "_SELECT" and upper == "LAST" and (_opens_operand(text, end) or _STARS.match(text, end)):
-        return "_LAST"
-    if (before, upper) in (("CASE", "WHEN"), ("_INTO", "ALIGNED")):
-        return f"_{upper}"
-    if (before, upper) == ("_NULLS", "LAST"):  # other than behind SELECT no operand is due next
-        return "_BEHIND"
-    if before in _BEFORE_OPERAND:
-        return _as_operand(word, text, end)
-    if upper in _TYPES:
-        return _TYPES[upper]
-    return "ROOT" if upper == "ROOT" else "INT" if _INT.fullmatch(word) else "ID"
-
-
-def scan(text: str, kind_of: KindOfWord = _word, *, products: bool = True) -> Iterator[tuple[str, str, int]]:
-    """Yield (type, text, position) of each token; a node with wildcards is one PATTERN.
-
-    `kind_of` tells keywords from names. Without `products` every star is a wildcard.
-    """
-    position, before = 0, ""
-    while (match := _TOKEN.match(text, position)) is not None:
-        group = match.lastgroup or ""
-        value = match[group]
-        start, position = match.start(group), match.end()
-        if group == "real" and value[0] == "." and not products and before in _NODES:  # .111 is one more node
-            value, position, group = ".", start + 1, "symbol"
-        if before == "_DOT" and group in ("date", "real"):
-            found = _WORD.match(text, start)
-            value, position, group = (found[1], found.end(), "word") if found else (value, position, group)
-        kind = {"date": "DATETIME", "real": "REAL", "binary": "BINARY", "string": "STRING", "quoted": "ID"}.get(
-            group, ""
-        )
-        if group == "symbol":
-            kind = _SYMBOLS[value]
-        elif group == "word":
-            kind = kind_of(value, before, text, position)
-        elif group == "other":
-            raise syntax_error(text, start, f"token recognition error at: '{value}'")
-        elif group == "star":
-            if products and value == "*" and before not in _BEFORE_OPERAND and before:
-                kind = "STAR"
-            else:  # a wildcard, which a name may follow at once: *1, **.s
-                kind = "PATTERN"
-                named = re.compile(_NAME + "++").match(text, position)
-                if named is not None:
-                    value, position = value + named[0], named.end()
-        if kind in ("ID", "PATTERN") and group != "star":
-            stars = _STARS.match(text, position)
-            if (
-                stars is not None
-                and (stars[1] == "**" or not products or not _opens_operand(text, stars.end()))
-                and not (products and _NUMBER_NEXT.match(text, stars.end()))
-            ):
-                value, position, kind = value + stars[1], stars.end(), "PATTERN"
-        yield kind, value, start
-        before = kind
-
-
-_NODES = ("ROOT", "ID", "INT", "PATTERN")
+_NEXT = re.compile(rf"{_BLANK}({_NAME}++|.|\Z)", re.DOTALL)
 _NUMBER_NEXT = re.compile(rf"{_BLANK}\.?[0-9]")
 
 
-def _tokens(text: str, found: Iterator[tuple[str, str, int]]) -> Iterator[Token]:
-    """For lark; raises CallerError (401) at what is no token, and where nesting or length pass the bounds."""
-    depth = 0
-    for count, (kind, value, start) in enumerate(found):
-        depth += (kind == "_LPAR") - (kind == "_RPAR")
-        if depth > STATEMENT_DEPTH_MAX:
-            raise syntax_error(text, start, f"more than {STATEMENT_DEPTH_MAX} nested parentheses")
-        if count >= STATEMENT_TOKENS_MAX:
-            raise syntax_error(text, start, f"more than {STATEMENT_TOKENS_MAX} words and symbols")
-        yield Token(kind, value, start)
+def _next(text: str, position: int) -> str:
+    """Return the next word in upper case, or else the next character; "" at the end."""
+    match = _NEXT.match(text, position)
+    return match[1].upper() if match else ""
 
 
-class TreeLexer(Lexer):
-    """The lexer that lark drives; what it lexes is a `TreeSource`."""
-
-    def __init__(self, _configuration: LexerConf) -> None:
-        pass
-
-    def lex(self, source: TreeSource) -> Iterator[Token]:  # type: ignore[override]
-        """Yield the tokens; raises CallerError (401)."""
-        return _tokens(source.text, scan(source.text))
+def _starts_operand(text: str, position: int) -> bool:
+    following = _next(text, position)
+    return following not in _AFTER_OPERAND if _WORD.match(following) else following in ("'", '"', "`", "(", "!")
 
 
-class SchemaLexer(Lexer):
-    """As `TreeLexer`, for statements without expressions: a word is a keyword where the grammar expects that one."""
+def _is_keyword(kind: str, text: str, end: int) -> bool:
+    """Decide between a keyword and a name where the grammar accepts both."""
+    if kind in ("_NOT", "_LAST"):
+        return _starts_operand(text, end) or _next(text, end) == "*"
+    if kind == "CASE":
+        return _starts_operand(text, end) or _next(text, end) == "WHEN"
+    return kind != "CAST" or _next(text, end) == "("
 
-    __future_interface__: ClassVar = 2  # so lark hands over the state of the parser
+
+def _word_type(word: str, expected: Container[str], source: Source, end: int) -> str:
+    kind = _WORD_TYPES.get(word.upper())
+    if kind is not None and kind in expected and ("ID" not in expected or _is_keyword(kind, source.text, end)):
+        return kind
+    if kind in ("ROOT", "TIME") and ("_SELECT" in source.clauses or "_INSERT" in source.clauses):
+        return kind  # not valid as an alias or a measurement
+    if word.isdecimal():
+        return "INT"
+    return "KEY" if "KEY" in expected and _next(source.text, end) in ("=", "CONTAINS") else "ID"
+
+
+def _trailing_wildcard(text: str, end: int, clause: str) -> re.Match[str] | None:
+    """Match the stars after a name, unless they are a multiplication."""
+    stars = _STARS.match(text, end)
+    if stars is None or clause in _PATH_CLAUSES:
+        return stars
+    if _NUMBER_NEXT.match(text, stars.end()) or (stars[1] == "*" and _starts_operand(text, stars.end())):
+        return None
+    return stars
+
+
+def _read(source: Source, match: re.Match[str], expected: Container[str], clause: str) -> tuple[str, str, int]:
+    """Return the type, text and end of the token that starts with this match."""
+    text, group, end = source.text, match.lastgroup or "", match.end()
+    value = match[group]
+    if group in ("symbol", "dot"):
+        return SYMBOLS[value], value, end
+    if group == "word":
+        kind = _word_type(value, expected, source, end)
+    elif group == "node":
+        kind = "ROOT" if value.upper() == "ROOT" else "ID"
+    elif group == "star":
+        if value == "*" and "STAR" in expected:
+            return "STAR", value, end
+        name = _WORD.match(text, end)
+        if name is None:
+            return "PATTERN", value, end
+        kind, value, end = "PATTERN", value + name[0], name.end()
+    elif group == "other":
+        raise syntax_error(text, end - 1, f"token recognition error at: '{value}'")
+    else:
+        return _LITERALS[group], value, end
+    stars = _trailing_wildcard(text, end, clause) if kind in ("ID", "PATTERN") else None
+    return (kind, value, end) if stars is None else ("PATTERN", value + stars[1], stars.end())
+
+
+class ContextualLexer(Lexer):
+    """Lark's lexer interface; the input is a `Source`."""
+
+    __future_interface__: ClassVar = 2  # makes lark pass the parser's state
 
     def __init__(self, _configuration: LexerConf) -> None:
         pass
 
     def lex(self, lexer_state: Any, parser_state: Any) -> Iterator[Token]:
-        """Yield the tokens; raises CallerError (401)."""
-        expected = parser_state.parse_conf.states
-
-        def kind_of(word: str, before: str, _text: str, _end: int) -> str:
-            upper = word.upper()
-            if f"_{upper}" in expected[parser_state.position]:
-                return f"_{upper}"
-            kind = _OPERAND_WORDS.get(upper, "")
-            if kind in ("ROOT", "TIME") and (before == "_DOT" or kind in expected[parser_state.position]):
-                return kind  # behind a dot no name
-            return "INT" if _INT.fullmatch(word) else "ID"
-
-        source: TreeSource = lexer_state.text
-        return _tokens(source.text, scan(source.text, kind_of, products=False))
+        """Yield the tokens. Raises CallerError at an invalid character or if a size limit is exceeded."""
+        source: Source = lexer_state.text
+        text, states, stack = source.text, parser_state.parse_conf.states, parser_state.state_stack
+        if source.start:
+            yield Token(source.start, "", 0)
+        position, depth, kind, clause = 0, 0, "", "_SELECT" if source.start else ""
+        for count in range(STATEMENT_TOKENS_MAX + 1):
+            expected = states[stack[-1]]
+            if "REST" in expected:
+                yield Token("REST", "", position)
+                return
+            pattern = _AFTER_DOT if kind == "_DOT" else _AFTER_NODE if kind in _NODES else _TOKEN
+            match = pattern.match(text, position)
+            if match is None:
+                return
+            start = match.start(match.lastgroup or 0)
+            kind, value, position = _read(source, match, expected, clause)
+            if kind in ("_LPAR", "_LSQUARE"):  # a time range mixes them: [0, 10)
+                depth += 1
+                if depth > STATEMENT_DEPTH_MAX:
+                    raise syntax_error(text, start, f"more than {STATEMENT_DEPTH_MAX} nested parentheses")
+            elif kind in ("_RPAR", "_RSQUARE"):
+                depth -= 1
+            elif kind in _CLAUSES and depth == 0:
+                source.clauses[kind] = start
+                clause = clause if kind == "_END" else kind  # END also closes a CASE
+            if count == STATEMENT_TOKENS_MAX:
+                raise syntax_error(text, start, f"more than {STATEMENT_TOKENS_MAX} words and symbols")
+            yield Token(kind, value, start)

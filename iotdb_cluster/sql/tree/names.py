@@ -6,6 +6,8 @@ Inside, a node is text as in `schema.paths`: one that holds dots or stars stands
 from __future__ import annotations
 
 import re
+from collections import Counter
+from collections.abc import Iterable
 
 from iotdb_cluster.schema import join_path, split_path
 from iotdb_cluster.sql.times import semantic_error
@@ -16,7 +18,8 @@ IDENTIFIER = "identifier not enclosed with backticks"
 _SIGNS = re.compile(r"[:@#${}]")  # that names without quotes may hold in 0.13
 _INTO_PLACES = re.compile(r"\$\{[0-9]+\}|::")  # in a target of SELECT INTO: nodes, and the name, of the source
 _DIGITS = re.compile(r"[0-9]+")
-_WORDS = ("time", "timestamp", "root")
+_NUMBER = re.compile(r"[0-9]+(?:[eE][0-9]+)?")
+RESERVED_NAMES = ("time", "timestamp", "root")
 
 
 def unquoted(text: str) -> str:
@@ -27,9 +30,11 @@ def unquoted(text: str) -> str:
 
 def node_of(text: str) -> str:
     """A node of a path as the statement writes it, in the form in which it is kept."""
-    if not text.startswith("`"):
-        return str(text)
-    name = unquoted(text)
+    return node_named(unquoted(text)) if text.startswith("`") else str(text)
+
+
+def node_named(name: str) -> str:
+    """Return the internal form of the node with exactly this name."""
     if _PLAIN_INSIDE.fullmatch(name):
         return name
     return '"' + name.replace("\\", "\\\\").replace('"', '\\"') + '"'
@@ -44,9 +49,13 @@ def check_plain(*names: str, what: str = "unquoted node name") -> None:
             )
 
 
+def first_duplicate(names: Iterable[str]) -> str | None:
+    return next((name for name, count in Counter(names).items() if count > 1), None)
+
+
 def needs_backquotes(name: str) -> bool:
     """Whether a typed call of a 1.0+ client must put this measurement name in backquotes."""
-    return not _PLAIN_SHOWN.fullmatch(name) or bool(_DIGITS.fullmatch(name)) or name.lower() in _WORDS
+    return not _PLAIN_SHOWN.fullmatch(name) or bool(_DIGITS.fullmatch(name)) or name.lower() in RESERVED_NAMES
 
 
 def shown_node(node: str) -> str:
@@ -54,7 +63,7 @@ def shown_node(node: str) -> str:
     if "*" in node and not node.startswith('"'):
         return node
     name = re.sub(r"\\(.)", r"\1", node[1:-1]) if node.startswith('"') else node
-    if _PLAIN_SHOWN.fullmatch(name) and not _DIGITS.fullmatch(name):
+    if _PLAIN_SHOWN.fullmatch(name) and not _NUMBER.fullmatch(name):
         return name
     return "`" + name.replace("`", "``") + "`"
 

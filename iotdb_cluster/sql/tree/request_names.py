@@ -9,13 +9,13 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from enum import Enum, auto
-from functools import lru_cache
 
 from iotdb_cluster.columns import Shape, shape_of
+from iotdb_cluster.common.cache import cached
+from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.releases import Release
 from iotdb_cluster.sql.times import semantic_error
-from iotdb_cluster.sql.tree.names import needs_backquotes, node_of
+from iotdb_cluster.sql.tree.names import first_duplicate, needs_backquotes, node_of
 
 SHAPES_CACHED_MAX = 65_536
 _BACKQUOTED = r"`(?:``|[^`])+`"
@@ -47,10 +47,10 @@ def quoting_before_1_0(device: str) -> Quoting:
     return Quoting.OPTIONAL if quotes else Quoting.LEGACY
 
 
-def parse_series_path(text: str, release: Release) -> str:
+def parse_series_path(text: str, dialect: Dialect) -> str:
     """As `parse_path`, but name the series that an insert of the same client with the same spelling writes."""
     path = parse_path(text)
-    if release >= Release.V1_0 or not text.endswith("`"):
+    if dialect.backquoted_names or not text.endswith("`"):
         return path
     name = _NODE.findall(text)[-1]
     device = text[: -len(name)]
@@ -72,11 +72,10 @@ def _parse_measurement(name: str, quoting: Quoting) -> str:
     return f'"{name}"' if "." in name and '"' not in name else name
 
 
-@lru_cache(maxsize=SHAPES_CACHED_MAX)
+@cached("measurement_names", SHAPES_CACHED_MAX)
 def parse_shape(shape: Shape, quoting: Quoting) -> Shape:
     """Return the shape with its names in internal form. If quoting is REQUIRED, a duplicate name is an error."""
     names = parse_measurements(shape.measurements, quoting)
     if quoting is Quoting.REQUIRED and len(set(names)) < len(names):
-        duplicate = next(name for index, name in enumerate(names) if name in names[:index])
-        raise semantic_error(f"Insertion contains duplicated measurement: {duplicate}")
+        raise semantic_error(f"Insertion contains duplicated measurement: {first_duplicate(names)}")
     return shape if names == shape.measurements else shape_of(names, shape.types, shape.declared)

@@ -1,18 +1,14 @@
-"""What the rules of query.lark mean. A method has the name of its rule and takes the rule's children."""
+"""The grammar rules of expressions and SELECT. A method has the name of its rule and takes the rule's children."""
 
 from __future__ import annotations
 
-import re
-from collections.abc import Sequence
-from contextvars import ContextVar
+from collections.abc import Iterable, Sequence
 from typing import Any, NoReturn
 
 from lark.lexer import Token
+from msgspec import structs
 
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.releases import Release
-from iotdb_cluster.schema import Cell
+from iotdb_cluster.schema import split_path
 from iotdb_cluster.sql.ast.expressions import (
     Between,
     Binary,
@@ -36,31 +32,23 @@ from iotdb_cluster.sql.ast.queries import (
     BySession,
     ByVariation,
     Fill,
-    InsertRows,
     Item,
     OrderKey,
     Query,
     Target,
 )
-from iotdb_cluster.sql.lexer import Source, syntax_error
-from iotdb_cluster.sql.statements import Delete, Duration, GroupByTime
+from iotdb_cluster.sql.grammars import SOURCE
+from iotdb_cluster.sql.lexer import syntax_error
+from iotdb_cluster.sql.statements import Duration, GroupByTime
 from iotdb_cluster.sql.times import int64_of, semantic_error
 from iotdb_cluster.sql.tree.names import IDENTIFIER, check_plain, node_of, unquoted
+from iotdb_cluster.sql.tree.schema_statements import Explain
 from iotdb_cluster.sql.tree.times import maybe_duration, moment_of
 
 Clause = dict[str, Any]
-SOURCE: ContextVar[Source] = ContextVar("the text that is being parsed")
 
-_WHOLE = re.compile(r"[+-]?[0-9]+")
 _KEYS = {"EQ": "=", "NE": "!=", "LT": "<", "LE": "<=", "GT": ">", "GE": ">=", "AND": "&", "OR": "|"}
 _KEYS |= {"PLUS": "+", "MINUS": "-", "STAR": "*", "DIV": "/", "MOD": "%"}
-_DELETE_ATOMS = (
-    "For delete statement, where clause can only contain atomic expressions like : time > XXX, time <= XXX, or two "
-    "atomic expressions connected by 'AND'"
-)
-_DELETE_TIMES = (
-    "For delete statement, where clause can only contain time expressions, value filter is not currently supported."
-)
 
 
 def no_syntax(at: Any = None) -> NoReturn:
@@ -70,9 +58,22 @@ def no_syntax(at: Any = None) -> NoReturn:
     raise syntax_error(text, position, f"no viable alternative at input '{text[position : position + 40]}'")
 
 
-def _is_later() -> bool:
-    """Whether a client of 1.0 or later says it."""
-    return getattr(SOURCE.get(), "release", Release.V1_0) >= Release.V1_0
+def check_names(*names: Token, what: str = "unquoted node name") -> None:
+    """Raise CallerError for a name that needs backquotes in this dialect."""
+    if SOURCE.get().grammar.strict_names:
+        for name in names:
+            if name.isdecimal():
+                no_syntax(name)
+        check_plain(*names, what=what)
+
+
+def fields_of(parts: Iterable[Any]) -> Clause:
+    """Merge the clauses among a rule's children."""
+    fields: Clause = {}
+    for part in parts:
+        if isinstance(part, dict):
+            fields |= part
+    return fields
 
 
 def _duration(word: Any) -> Duration:
@@ -120,8 +121,7 @@ class ExpressionRules:
         return TimeOperand()
 
     def path(self, *nodes: Token) -> str:
-        if _is_later():
-            check_plain(*nodes)
+        check_names(*nodes)
         return ".".join(map(node_of, nodes))
 
     def operand(self, path: str) -> Expression:
@@ -144,7 +144,7 @@ class ExpressionRules:
                 return Constant(ConstantKind.TIME, str(int64_of(str(moment))))
         return chained(op, left, right) if op in "&|" else Binary(op, left, right)
 
-    def not_(self, _: Token) -> bool:
+    def not_(self) -> bool:
         return True
 
     def member(self, child: Expression, *rest: Any) -> Member:
@@ -160,7 +160,9 @@ class ExpressionRules:
         return Between(child, low, high, negated)
 
     def like(self, child: Expression, *rest: Any) -> Match:
-        return Match(child, unquoted(rest[-1]), like=True, negated=rest[0] is True)
+        negated = rest[0] is True
+        pattern, *escape = map(unquoted, rest[negated:])
+        return Match(child, pattern, True, negated, *escape)
 
     def regexp(self, child: Expression, *rest: Any) -> Match:
         return Match(child, unquoted(rest[-1]), like=False, negated=rest[0] is True)
@@ -217,7 +219,7 @@ class GroupRules:
         return _duration(token)
 
     def _windows(self, left_open: bool, start: Expression, end: Expression, *lengths: Duration) -> Clause:
-        low, high = _moment(start), _moment(end)
+        low, high = timestamp_of(start), timestamp_of(end)
         self._require_lengths(lengths)
         if low >= high:
             raise semantic_error("Start time should be smaller than endTime in GroupBy")
@@ -235,17 +237,16 @@ class GroupRules:
     def open_closed(self, *parts: Any) -> Clause:
         return self._windows(True, *parts)
 
-    def unbounded(self, *lengths: Duration) -> Clause:
-        """GROUP BY(10s): a continuous query has a range of its own each time that it runs."""
-        window = getattr(SOURCE.get(), "window", None)
-        if window is None:
+    def unbounded(self, *words: Token) -> Clause:
+        """GROUP BY(10s): each run of a continuous query supplies the range."""
+        source, lengths = SOURCE.get(), [_duration(word) for word in words]
+        if source.window is None:
             raise semantic_error("The query time range should be specified in the GROUP BY TIME clause.")
         self._require_lengths(lengths)
-        return {"grouping": GroupByTime(window[0], window[1], lengths[0], lengths[-1], False)}
+        source.interval = str(words[0])
+        return {"grouping": GroupByTime(*source.window, lengths[0], lengths[-1], False)}
 
-    def levels(self, word: Token, _equals: Token, level: Token) -> Clause:
-        if word.upper() != "LEVEL":
-            no_syntax(word)
+    def levels(self, _equals: Token, level: Token) -> Clause:
         return {"levels": (int64_of(level),)}
 
     def level(self, token: Token) -> int:
@@ -254,6 +255,8 @@ class GroupRules:
     def group_by(self, *groups: Any) -> Clause:
         fields: Clause = {}
         for group in groups:
+            if isinstance(group, Token):  # the optional word TIME
+                continue
             if isinstance(group, int):
                 if "levels" not in fields:
                     no_syntax()
@@ -299,7 +302,7 @@ class GroupRules:
         no_syntax()
 
 
-def _moment(expression: Expression) -> int:
+def timestamp_of(expression: Expression) -> int:
     """A time as a whole number or a date."""
     if not isinstance(expression, Constant) or expression.kind not in (ConstantKind.NUMBER, ConstantKind.TIME):
         no_syntax()
@@ -312,17 +315,17 @@ def _moment(expression: Expression) -> int:
 class SelectRules:
     """Every clause gives a dict of fields, `select` joins them."""
 
-    def last(self, _: Token) -> Clause:
+    def last(self) -> Clause:
         return {"last": True}
 
     def item(self, expression: Expression, alias: Token | None = None) -> Item:
-        if alias is not None and alias.type == "ID" and _is_later():
-            check_plain(alias, what=IDENTIFIER)
+        if alias is not None and alias.type == "ID":
+            check_names(alias, what=IDENTIFIER)
         return Item(expression, None if alias is None else str(unquoted(alias)))
 
     def from_clause(self, *paths: str) -> Clause:
         for path in paths:
-            _require_root(path)
+            require_root(path)
         return {"from_": paths}
 
     def where(self, condition: Expression) -> Clause:
@@ -374,142 +377,57 @@ class SelectRules:
     def soffset(self, number: Token) -> Clause:
         return {"soffset": int64_of(number)}
 
-    def align(self, what: Token) -> Clause:
-        if what.upper() not in ("DEVICE", "TIME"):
-            no_syntax(what)
-        return {"by_device": what.upper() == "DEVICE"}
+    def align(self, *words: Token) -> Clause:
+        return {"by_device": words[-1].type == "_DEVICE"}
 
-    def aligned(self, _: Token) -> bool:
+    def aligned(self) -> bool:
         return True
 
     def target(self, *parts: Any) -> Target:
         aligned = parts[0] is True
         device, *names = parts[aligned:]
-        _require_root(device)
-        if "*" in device:
+        if "*" in device or not (names or SOURCE.get().grammar.into_paths):
             no_syntax()
+        if names:
+            require_root(device)
         return Target(device, tuple(map(node_of, names)), aligned)
 
     def into(self, *targets: Target) -> Clause:
         return {"into": targets}
 
     def select(self, *parts: Item | Clause) -> Query:
-        fields: Clause = {"items": tuple(part for part in parts if isinstance(part, Item))}
-        for part in parts:
-            if isinstance(part, dict):
-                fields |= part
-        query = Query(**fields)
+        items = tuple(part for part in parts if isinstance(part, Item))
+        query = Query(items, **{"from_": (), **fields_of(parts)})
+        if not all(target.names for target in query.into):
+            query = _with_series_targets(query)
         keys = [getattr(query.grouping, name, None) for name in ("key", "condition")]
         clauses = [query.where, query.having, *keys, *(key.expression for key in query.order)]
         check_nesting([*(item.expression for item in query.items), *(node for node in clauses if node is not None)])
         return query
 
+    def analyze(self) -> bool:
+        return True
 
-class DataRules:
-    """INSERT and DELETE."""
-
-    def column(self, token: Token) -> Token:
-        return token
-
-    def row(self, *cells: Expression) -> tuple[Constant, ...]:
-        return tuple(map(self._constant, cells))
-
-    @staticmethod
-    def _constant(cell: Expression) -> Constant:
-        if isinstance(cell, Constant):
-            return cell
-        if isinstance(cell, Path) and cell.text.upper() == "NAN":  # other than as NaN it is a text
-            return Constant(ConstantKind.NUMBER, cell.text)
-        no_syntax()
-
-    def insert(self, device: str, *parts: Any) -> InsertRows:
-        _require_root(device)
-        columns = [part for part in parts if isinstance(part, Token)]
-        rows = [part for part in parts if isinstance(part, tuple)]
-        if _is_later():
-            check_plain(*columns)
-        times = [at for at, column in enumerate(columns) if column.type == "TIME"]
-        names = [node_of(str(column)) for column in columns if column.type != "TIME"]
-        if len(times) > 1:
-            raise semantic_error("One row should only have one time value")
-        if not names:
-            raise semantic_error("InsertStatement should contain at least one measurement")
-        if not times and len(rows) > 1:
-            raise semantic_error("need timestamps when insert multi rows")
-        twice = next((name for at, name in enumerate(names) if name in names[:at]), None)
-        if twice is not None:
-            raise semantic_error(f"Insertion contains duplicated measurement: {twice}")
-        moments, values = [], []
-        for row in rows:
-            if len(row) != len(columns):
-                raise semantic_error(
-                    f"the measurementList's size {len(names)} is not consistent with the valueList's size "
-                    f"{len(row) - len(times)}"
-                )
-            moments.append(self._time(row[times[0]]) if times else self._now())
-            values.append([_cell(cell) for at, cell in enumerate(row) if at not in times])
-        aligned = any(part is True for part in parts)
-        return InsertRows(device, tuple(names), tuple(moments), tuple(zip(*values, strict=True)), aligned)
-
-    @staticmethod
-    def _now() -> int:
-        source = SOURCE.get()
-        source.used_now = True
-        return source.context.now
-
-    @staticmethod
-    def _time(cell: Constant) -> int:
-        if cell.kind is ConstantKind.TIME or (cell.kind is ConstantKind.NUMBER and _WHOLE.fullmatch(cell.text)):
-            return int64_of(cell.text)
-        raise semantic_error(f"Can not parse {cell.text} to time")
-
-    def delete(self, *parts: Any) -> Delete:
-        paths = tuple(part for part in parts if isinstance(part, str))
-        for path in paths:
-            _require_root(path)
-        clause = next((part for part in parts if isinstance(part, dict)), None)
-        return Delete(paths, *_range_of(clause["where"] if clause else None), exact=True)
+    def explain(self, *parts: Any) -> Explain:
+        if SOURCE.get().grammar.legacy_keywords:
+            no_syntax()
+        return Explain(parts[-1], analyze=len(parts) > 1)
 
 
-def _cell(constant: Constant) -> Cell:
-    match constant.kind:
-        case ConstantKind.NULL if constant.text != "NaN":
-            return None
-        case ConstantKind.TIME:
-            return int(constant.text)
-        case ConstantKind.STRING:
-            return f"'{constant.text}'"
-    return constant.text
+def _with_series_targets(query: Query) -> Query:
+    """Resolve the INTO of a continuous query that lists series paths. A bare name is below each source device."""
+    targets, by_device = [], query.by_device
+    for target in query.into:
+        if target.names:
+            no_syntax()
+        *nodes, name = split_path(target.device)
+        device = ".".join(nodes) or "root.::"
+        require_root(device)
+        by_device = by_device or not nodes
+        targets.append(Target(device, (name,), query.into[0].aligned))
+    return structs.replace(query, into=tuple(targets), by_device=by_device)
 
 
-def _require_root(path: str) -> None:
+def require_root(path: str) -> None:
     if path != "root" and not path.startswith("root."):
         no_syntax()
-
-
-def _atoms(condition: Expression) -> list[Expression]:
-    if isinstance(condition, Binary) and condition.op == "&":
-        return _atoms(condition.left) + _atoms(condition.right)
-    return [condition]
-
-
-def _range_of(condition: Expression | None) -> tuple[int, int]:
-    """The inclusive range of times that a DELETE names."""
-    if condition is None:
-        return INT64_MIN, INT64_MAX
-    check_nesting([condition])
-    low, high = INT64_MIN, INT64_MAX
-    atoms = _atoms(condition)
-    for atom in atoms:
-        if not isinstance(atom, Binary) or atom.op not in ("=", "<", "<=", ">", ">="):
-            raise semantic_error(_DELETE_TIMES if isinstance(atom, Unary) else _DELETE_ATOMS)
-        if not isinstance(atom.left, TimeOperand):
-            raise semantic_error(_DELETE_TIMES)
-        time = _moment(atom.right)
-        low = max(low, time + (atom.op == ">") if atom.op in ("=", ">", ">=") else low)
-        high = min(high, time - (atom.op == "<") if atom.op in ("=", "<", "<=") else high)
-    if len(atoms) > 2:
-        raise semantic_error(_DELETE_ATOMS)
-    if low > high:
-        raise CallerError(Status.METADATA_ERROR, f"Invalid delete range: [{low}, {high}]", later=305)
-    return low, high

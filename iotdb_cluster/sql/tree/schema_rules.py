@@ -1,4 +1,4 @@
-"""What the rules of schema.lark mean. A method has the name of its rule and takes the rule's children."""
+"""The grammar rules of databases, series and TTLs."""
 
 from __future__ import annotations
 
@@ -9,27 +9,20 @@ from lark.lexer import Token
 
 from iotdb_cluster.columns import ClientType, Compressor, Encoding
 from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.releases import Release
-from iotdb_cluster.schema import default_compressor, default_encoding, split_path
+from iotdb_cluster.schema import split_path
 from iotdb_cluster.schema.globs import is_glob_node
 from iotdb_cluster.sql import statements as st
+from iotdb_cluster.sql.grammars import SOURCE
 from iotdb_cluster.sql.show_statements import ShowTtl
 from iotdb_cluster.sql.times import int64_of, semantic_error
-from iotdb_cluster.sql.tree.lexer import TreeSource
-from iotdb_cluster.sql.tree.names import check_plain, node_of, unquoted
-from iotdb_cluster.sql.tree.rules import SOURCE, Clause, no_syntax
+from iotdb_cluster.sql.tree.names import RESERVED_NAMES, first_duplicate, node_named, node_of, unquoted
+from iotdb_cluster.sql.tree.rules import Clause, check_names, fields_of, no_syntax
 from iotdb_cluster.sql.tree.schema_statements import AlterDatabase, CreateSeries, SetPathTtl, UnsetPathTtl
 
 Code = TypeVar("Code", bound=IntEnum)
 _FORMER = ("PLAIN_DICTIONARY", "LZO", "SDT", "PAA", "PLA")  # names that 1.0 dropped
 _COMPRESSOR_KEYS = ("compressor", "compression")
 _PROPERTIES = ("loss", "compdev", "compmintime", "compmaxtime", "max_point_number")
-
-
-def release() -> Release:
-    """Of the client whose statement is parsed."""
-    source = SOURCE.get()
-    return source.release if isinstance(source, TreeSource) else Release.V1_0
 
 
 def plain(path: str) -> str:
@@ -39,17 +32,9 @@ def plain(path: str) -> str:
     return path
 
 
-def fields_of(parts: tuple[Any, ...]) -> Clause:
-    """The fields that the parts of a rule set."""
-    fields: Clause = {}
-    for part in parts:
-        fields |= part if isinstance(part, dict) else {}
-    return fields
-
-
 def _coded(codes: type[Code], what: str, name: str) -> Code:
     found = codes.__members__.get(name.upper())
-    if found is None or (release() >= Release.V1_0 and name.upper() in _FORMER):
+    if found is None or (name.upper() in _FORMER and not SOURCE.get().grammar.legacy_keywords):
         raise semantic_error(f"Unsupported {what}: {name.upper()}")
     return found
 
@@ -66,7 +51,8 @@ def _declared(parts: tuple[Any, ...]) -> Clause:
     if name is None:
         raise semantic_error("Expecting datatype")
     kind = _coded(ClientType, "datatype", name)
-    encoding, compressor = default_encoding(kind, release()), default_compressor(release())
+    dialect = SOURCE.get().dialect
+    encoding, compressor = dialect.default_encoding(kind), dialect.default_compressor
     if "encoding" in pairs:
         encoding = _coded(Encoding, "encoding", pairs.pop("encoding"))
     for key in _COMPRESSOR_KEYS:
@@ -86,16 +72,15 @@ def _declared(parts: tuple[Any, ...]) -> Clause:
 class SchemaRules:
     """Databases and series."""
 
-    def path(self, root: Token, *nodes: Token) -> str:
+    def rooted(self, root: Token, *nodes: Token) -> str:
+        dots_allowed = SOURCE.get().grammar.dots_in_backquotes
         for node in nodes:
-            # From 1.0 on a name of digits alone needs back quotes; in 0.13 even these may hold no dot.
-            if node.type == "INT" if release() >= Release.V1_0 else node.startswith("`") and "." in node:
+            if node.lower() in RESERVED_NAMES or ("." in node and not dots_allowed):
                 no_syntax(node)
-        if release() >= Release.V1_0:
-            check_plain(*nodes)
+        check_names(*nodes)
         return ".".join((str(root), *map(node_of, nodes)))
 
-    def value(self, *tokens: Token) -> str:
+    def text(self, *tokens: Token) -> str:
         return "".join(map(unquoted, tokens))
 
     # --- databases ----------------------------------------------------------------------------------------------------
@@ -154,8 +139,7 @@ class SchemaRules:
         return key, value
 
     def _once(self, pairs: tuple[tuple[str, str], ...]) -> st.Pairs:
-        keys = [key for key, _ in pairs]
-        twice = next((key for at, key in enumerate(keys) if key in keys[:at]), None)
+        twice = first_duplicate(key for key, _ in pairs)
         if twice is not None:
             raise semantic_error(f"There's duplicate [{twice}] in tag or attribute clause.")
         return pairs
@@ -169,7 +153,7 @@ class SchemaRules:
     def create_timeseries(self, path: str, *parts: Any) -> CreateSeries:
         return CreateSeries((st.CreateTimeseries(path=plain(path), **_declared(parts)),))
 
-    def column(self, name: Token, *parts: Any) -> tuple[str, Clause]:
+    def series(self, name: Token, *parts: Any) -> tuple[str, Clause]:
         return str(node_of(name)), _declared(parts)
 
     def create_aligned(self, device: str, *columns: tuple[str, Clause]) -> CreateSeries:
@@ -179,8 +163,10 @@ class SchemaRules:
         series = [st.CreateTimeseries(path=f"{device}.{name}", aligned=True, **fields) for name, fields in columns]
         return CreateSeries(tuple(series))
 
-    def new_alias(self, _equals: Token, name: Token) -> Clause:
-        return {"alias": str(node_of(name))}
+    def new_alias(self, _equals: Token, name: str) -> Clause:
+        if not name:
+            raise semantic_error("An alias must not be empty.")
+        return {"alias": node_named(name)}
 
     def alter_rename(self, before: str, after: str) -> st.AlterRename:
         return st.AlterRename(before, after)

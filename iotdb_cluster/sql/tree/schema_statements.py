@@ -136,3 +136,31 @@ class Explain(Statement, frozen=True):
     OPERATION: ClassVar = "SHOW"
     query: Query
     analyze: bool = False
+
+
+class CreateContinuousQuery(Statement, frozen=True):
+    """Every `every` the SELECT runs over [now - start_offset, now - end_offset), in units of the timestamps.
+
+    `statement` is the whole text and `select` the part between BEGIN and END. `boundary` is one of its run times.
+    With `skips`, only the last of several overdue windows runs.
+    """
+
+    OPERATION: ClassVar = "CREATE_CONTINUOUS_QUERY"
+    name: str
+    statement: str
+    select: str
+    every: int
+    boundary: int
+    start_offset: int
+    end_offset: int
+    skips: bool
+
+
+class DropContinuousQuery(Statement, frozen=True):
+    OPERATION: ClassVar = "DROP_CONTINUOUS_QUERY"
+    name: str
+
+
+class ShowContinuousQueries(Statement, frozen=True):
+    is_query: ClassVar = True
+    OPERATION: ClassVar = "SHOW_CONTINUOUS_QUERIES"

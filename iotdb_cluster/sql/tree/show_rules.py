@@ -1,4 +1,4 @@
-"""What the rules of schema.lark for SHOW and COUNT mean."""
+"""The grammar rules of SHOW and COUNT."""
 
 from __future__ import annotations
 
@@ -7,14 +7,15 @@ from typing import Any
 from lark.lexer import Token
 
 from iotdb_cluster.columns import ClientType
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.releases import Release
 from iotdb_cluster.schema import Choice
 from iotdb_cluster.sql import show_statements as show
+from iotdb_cluster.sql.ast.expressions import Expression
+from iotdb_cluster.sql.ast.nesting import check_nesting
+from iotdb_cluster.sql.grammars import SOURCE
 from iotdb_cluster.sql.times import int64_of, semantic_error
-from iotdb_cluster.sql.tree.rules import Clause
-from iotdb_cluster.sql.tree.schema_rules import fields_of, release
+from iotdb_cluster.sql.tree.rules import Clause, fields_of
 from iotdb_cluster.sql.tree.schema_statements import ShowSystem
+from iotdb_cluster.sql.tree.show_times import time_ranges
 
 ANYWHERE = "root.**"
 
@@ -22,7 +23,12 @@ ANYWHERE = "root.**"
 def _below(parts: tuple[Any, ...]) -> Clause:
     """The fields that the parts set; a path is one too, and means everything where there is none."""
     paths = [part for part in parts if isinstance(part, str)]
-    return {"path": paths[0] if paths else ANYWHERE} | fields_of(parts)
+    fields = fields_of(parts)
+    if "times" in fields and not fields.keys().isdisjoint(("choice", "named", "template")):
+        raise semantic_error("TIMESERIES condition and TIME condition cannot be used at the same time.")
+    if "times" in fields and "level" in fields:
+        raise semantic_error("TIME condition and GROUP BY LEVEL cannot be used at the same time.")
+    return {"path": paths[0] if paths else ANYWHERE} | fields
 
 
 class ShowRules:
@@ -37,15 +43,7 @@ class ShowRules:
     def with_database(self, *_: Token) -> Clause:
         return {"with_storage_group": True}
 
-    def limit(self, number: Token) -> Clause:
-        if int64_of(number) <= 0:
-            raise semantic_error("LIMIT <N>: N should be greater than 0.")
-        return {"limit": int64_of(number)}
-
-    def offset(self, number: Token) -> Clause:
-        return {"offset": int64_of(number)}
-
-    def level(self, _: Token, number: Token) -> Clause:
+    def count_level(self, _: Token, number: Token) -> Clause:
         return {"level": int64_of(number)}
 
     # --- conditions ---------------------------------------------------------------------------------------------------
@@ -65,25 +63,27 @@ class ShowRules:
     def device_named(self, value: str) -> Clause:
         return {"named": value}
 
-    def by_template(self, relation: Any, value: str = "") -> Clause:
-        if relation is True or (isinstance(relation, Token) and relation.type == "EQ"):
-            return {"template": value}
-        return {"template": f"!{value}"}
+    def by_template(self, relation: Token, value: str) -> Clause:
+        return {"template": value if relation.type == "EQ" else f"!{value}"}
 
-    def is_null(self, *_: Token) -> bool:
-        return True
+    def has_template(self, *parts: Any) -> Clause:
+        return {"template": "!" if parts[0] is True else ""}
 
-    def is_not_null(self, *_: Token) -> bool:
-        return False
+    def time_filter(self, condition: Expression) -> Clause:
+        check_nesting([condition])
+        ranges = time_ranges(condition)
+        if ranges is None:
+            raise semantic_error(
+                "Value Filter can't exist in the condition of SHOW/COUNT clause, only time condition supported"
+            )
+        return {"times": ranges}
 
     def column_is(self, name: Token, relation: Any, value: str) -> Clause:
         if name.upper() == "DATATYPE" and relation is not True:
             if value.upper() not in ClientType.__members__:
                 raise semantic_error(f"unsupported datatype: {value}")
             return {"choice": Choice(type=value.upper())}
-        if release() >= Release.V1_0:
-            if name.lower() == "time":  # what follows is a condition on time: see show_times.py
-                raise CallerError(Status.SQL_PARSE_ERROR, "TIME is compared with a time")
+        if not SOURCE.get().grammar.legacy_keywords:
             raise semantic_error("unexpected filter key")
         return self.with_tag(str(name), relation, value)
 

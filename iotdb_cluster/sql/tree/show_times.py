@@ -1,17 +1,10 @@
-"""Conditions on time in SHOW and COUNT: which series and devices have points then.
-
-The condition is read as that of a SELECT; what remains of the statement by the grammar of schema.lark.
-"""
+"""Converts a condition on time, as in SHOW and COUNT, to time ranges."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
-from typing import Any, TypeAlias
+from typing import TypeAlias
 
-from msgspec import structs
-
-from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.sql.ast.expressions import (
     Between,
@@ -23,47 +16,11 @@ from iotdb_cluster.sql.ast.expressions import (
     TimeOperand,
     Unary,
 )
-from iotdb_cluster.sql.ast.queries import Query
-from iotdb_cluster.sql.show_statements import CountDevices, CountTimeseries, ShowDevices, ShowTimeseries
-from iotdb_cluster.sql.statements import Statement
-from iotdb_cluster.sql.times import int64_of, semantic_error
+from iotdb_cluster.sql.times import int64_of
 
 Ranges: TypeAlias = tuple[tuple[int, int], ...]  # ascending and apart; both ends belong to each
 
-_START = re.compile(r"\s*(?:show|count)\s+(?:latest\s+)?(?:timeseries|devices)\b", re.IGNORECASE)
-_WHERE = re.compile(r"\bwhere\b", re.IGNORECASE)
 _MIRRORED = {"<": ">", "<=": ">=", ">": "<", ">=": "<="}
-
-
-def with_times(text: str, read: Callable[[str], Statement], read_query: Callable[[str], Statement]) -> Statement | None:
-    """The statement, if its WHERE clause is a condition on time; None where it has none.
-
-    Raises CallerError (303) for a condition on values, and 401 for what is no condition.
-    """
-    where = _WHERE.search(text) if _START.match(text) else None
-    if where is None:
-        return None
-    statement = read(text[: where.start()])
-    if not isinstance(statement, ShowTimeseries | ShowDevices | CountTimeseries | CountDevices):
-        return None
-    if _WHERE.search(text, where.end()):
-        raise semantic_error("TIMESERIES condition and TIME condition cannot be used at the same time.")
-    query = read_query(f"SELECT count(a) FROM root {text[where.start() :]}")
-    if not isinstance(query, Query) or query.where is None:
-        return None
-    ranges = _ranges(query.where)
-    if ranges is None:
-        raise semantic_error(
-            "Value Filter can't exist in the condition of SHOW/COUNT clause, only time condition supported"
-        )
-    if query.levels:
-        raise semantic_error("TIME condition and GROUP BY LEVEL cannot be used at the same time.")
-    behind: dict[str, Any] = {}
-    if query.limit is not None or query.offset:
-        behind |= {"limit": query.limit, "offset": query.offset}
-    if not behind.keys() <= set(statement.__struct_fields__):
-        raise CallerError(Status.SQL_PARSE_ERROR, f"{', '.join(behind)}: not in this statement")
-    return structs.replace(statement, times=ranges, **behind)
 
 
 def _joined(ranges: list[tuple[int, int]]) -> Ranges:
@@ -83,11 +40,11 @@ def _moment(expression: Expression) -> int | None:
     return None
 
 
-def _ranges(condition: Expression) -> Ranges | None:
+def time_ranges(condition: Expression) -> Ranges | None:
     """The times for which it holds; None where it asks for anything but the time."""
     match condition:
         case Binary("&" | "|" as op, left, right):
-            some, others = _ranges(left), _ranges(right)
+            some, others = time_ranges(left), time_ranges(right)
             if some is None or others is None:
                 return None
             if op == "|":
@@ -98,7 +55,7 @@ def _ranges(condition: Expression) -> Ranges | None:
         case Binary(op, value, TimeOperand()):
             return _compared(_MIRRORED.get(op, op), _moment(value))
         case Unary("!", child):
-            return _but(_ranges(child))
+            return _but(time_ranges(child))
         case Between(TimeOperand(), low, high, negated):
             first, last = _moment(low), _moment(high)
             found = None if first is None or last is None else _joined([(first, last)])

@@ -1,4 +1,4 @@
-"""What the rules of schema.lark for users, roles, privileges and the working of the servers mean."""
+"""The grammar rules of users, roles, privileges, administration and unsupported statements."""
 
 from __future__ import annotations
 
@@ -7,15 +7,32 @@ from typing import Any
 from lark.lexer import Token
 
 from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.releases import Release
 from iotdb_cluster.sql import statements as st
-from iotdb_cluster.sql.tree.names import IDENTIFIER, check_plain, unquoted
-from iotdb_cluster.sql.tree.rules import no_syntax
-from iotdb_cluster.sql.tree.schema_rules import release
+from iotdb_cluster.sql.grammars import SOURCE
+from iotdb_cluster.sql.tree.names import IDENTIFIER, unquoted
+from iotdb_cluster.sql.tree.rules import check_names, no_syntax
 from iotdb_cluster.sql.tree.schema_statements import ChangePrivileges, ShowSystem
 
 NAME_CHARS_MIN = 4
 _ID_DIGITS_MAX = 20  # a longer number is not the id of a query
+_JAVA_STATEMENTS = {
+    "CREATE FUNCTION": st.CreateFunction(),
+    "DROP FUNCTION": st.DropFunction(""),
+    "CREATE TRIGGER": st.CreateTrigger(),
+    "DROP TRIGGER": st.DropTrigger(),
+    "START TRIGGER": st.StartTrigger(),
+    "STOP TRIGGER": st.StopTrigger(),
+}
+# The operation, the last keyword of its statements, and what to do instead.
+_UNSUPPORTED = (
+    ("PIPE", "PIPE PIPEPLUGIN", "export the data, or copy it with a client"),
+    ("TOPIC", "TOPIC SUBSCRIPTION", "poll for new points with a query"),
+    ("MODEL", "MODEL INFERENCE", "run models in a client"),
+    ("REGION", "REGION DATANODE CONFIGNODE AINODE", "use nodetool to manage nodes and their data"),
+    ("REPAIR_DATA", "DATA", "corrupt data is repaired automatically"),
+    ("SET_CONFIGURATION", "CONFIGURATION", "change the property file, then LOAD CONFIGURATION"),
+    ("QUOTA", "QUOTA", "this server has no quotas"),
+)
 
 
 def _new(word: Token) -> str:
@@ -31,16 +48,11 @@ def _new(word: Token) -> str:
     return text
 
 
-def _check_name(name: Token) -> None:
-    if release() >= Release.V1_0:
-        check_plain(name, what=IDENTIFIER)
-
-
 class AccountRules:
     """Users, roles, privileges."""
 
     def create_user(self, name: Token, password: Token) -> st.CreateUser:
-        _check_name(name)
+        check_names(name, what=IDENTIFIER)
         return st.CreateUser(_new(name), _new(password))
 
     def drop_user(self, name: Token) -> st.DropUser:
@@ -50,7 +62,7 @@ class AccountRules:
         return st.AlterUser(unquoted(name), _new(password))
 
     def create_role(self, name: Token) -> st.CreateRole:
-        _check_name(name)
+        check_names(name, what=IDENTIFIER)
         return st.CreateRole(_new(name))
 
     def drop_role(self, name: Token) -> st.DropRole:
@@ -79,7 +91,7 @@ class AccountRules:
     @staticmethod
     def _older_path(path: str) -> str:
         """Grants of 0.12 and 0.13 cover a path and all below; 0.13 says `root.a.**`."""
-        if release() >= Release.V1_0:
+        if not SOURCE.get().grammar.legacy_keywords:
             no_syntax()
         return path.removesuffix(".**")
 
@@ -101,7 +113,7 @@ class AccountRules:
     @staticmethod
     def _check_holder(user: str) -> None:
         """To the administrator nothing can be granted: `root` is no name there."""
-        if user == "root" and release() >= Release.V1_0:
+        if user == "root" and not SOURCE.get().grammar.legacy_keywords:
             no_syntax()
 
     def grant_role(self, role: Token, user: Token) -> st.GrantRoleToUser:
@@ -124,17 +136,11 @@ class AccountRules:
 
 
 class SystemRules:
-    """The working of the servers; functions, triggers and views, which this server does not have."""
+    """Administration, and the features that this server does not have."""
 
-    def true(self, _: Token) -> bool:
-        return True
-
-    def false(self, _: Token) -> bool:
-        return False
-
-    def flush(self, *parts: str | bool) -> st.Flush:
-        order = next((part for part in parts if isinstance(part, bool)), None)
-        return st.Flush(tuple(part for part in parts if isinstance(part, str)), order)
+    def flush(self, *parts: str) -> st.Flush:
+        sequence = next((part.type == "TRUE" for part in parts if isinstance(part, Token)), None)
+        return st.Flush(tuple(part for part in parts if not isinstance(part, Token)), sequence)
 
     def clear_cache(self) -> st.ClearCache:
         return st.ClearCache()
@@ -160,14 +166,20 @@ class SystemRules:
     def load_configuration(self, here: bool = False) -> st.LoadConfiguration:
         return st.LoadConfiguration(cluster_wide=not here)
 
-    def create_function(self, *_: Token) -> st.CreateFunction:
-        return st.CreateFunction()
+    def load_files(self, *_: Token) -> st.LoadFiles:
+        return st.LoadFiles()
 
-    def drop_function(self, name: Token) -> st.DropFunction:
-        return st.DropFunction(unquoted(name))
+    def java_statement(self, *words: Token) -> st.Statement:
+        return _JAVA_STATEMENTS[f"{words[0]} {words[-2]}".upper()]
 
-    def drop_trigger(self, _: Token) -> st.DropTrigger:
-        return st.DropTrigger()
+    def unsupported(self, *words: Token) -> st.Unsupported:
+        subject = words[-2].upper()
+        if subject == "VIEW":
+            text = "View is not supported: name the series itself"
+            return st.Unsupported("CREATE_VIEW", Status.INTERNAL_SERVER_ERROR, text)
+        name, advice = next((name, advice) for name, subjects, advice in _UNSUPPORTED if subject in subjects.split())
+        text = f"{name.replace('_', ' ')} is not supported: {advice}"
+        return st.Unsupported(name, Status.UNSUPPORTED_OPERATION, text)
 
     def drop_view(self, *paths: str) -> st.Unsupported:
         return st.Unsupported("DROP_VIEW", Status.TIMESERIES_NOT_EXIST, f"View [{', '.join(paths)}] does not exist")

@@ -1,4 +1,4 @@
-"""What the rules of schema.lark for device templates mean."""
+"""The grammar rules of device templates."""
 
 from __future__ import annotations
 
@@ -9,13 +9,12 @@ from lark.lexer import Token
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.sql import statements as st
 from iotdb_cluster.sql.tree import schema_statements as schema
-from iotdb_cluster.sql.tree.names import unquoted
+from iotdb_cluster.sql.tree.names import first_duplicate, unquoted
 from iotdb_cluster.sql.tree.schema_rules import plain
 
 
 def _series(columns: tuple[tuple[str, dict[str, Any]], ...]) -> tuple[st.CreateTimeseries, ...]:
-    names = [name for name, _ in columns]
-    twice = next((name for at, name in enumerate(names) if name in names[:at]), None)
+    twice = first_duplicate(name for name, _ in columns)
     if twice is not None:
         raise CallerError(Status.PATH_ILLEGAL, f"Path duplicated: {twice} is not a legal path")
     return tuple(st.CreateTimeseries(path=name, **fields) for name, fields in columns)
@@ -23,9 +22,6 @@ def _series(columns: tuple[tuple[str, dict[str, Any]], ...]) -> tuple[st.CreateT
 
 class TemplateRules:
     """0.13 says SCHEMA TEMPLATE, later releases DEVICE TEMPLATE too."""
-
-    def aligned(self, _: Token) -> bool:
-        return True
 
     def create_template(self, name: Token, *parts: Any) -> schema.CreateTemplate:
         aligned = bool(parts) and parts[0] is True

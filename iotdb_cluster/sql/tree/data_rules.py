@@ -1,0 +1,136 @@
+"""The grammar rules of INSERT and DELETE."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+from lark.lexer import Token
+
+from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.schema import Cell
+from iotdb_cluster.sql.ast.expressions import Binary, Constant, ConstantKind, Expression, Path, TimeOperand, Unary
+from iotdb_cluster.sql.ast.nesting import check_nesting
+from iotdb_cluster.sql.ast.queries import InsertRows
+from iotdb_cluster.sql.grammars import SOURCE
+from iotdb_cluster.sql.lexer import syntax_error
+from iotdb_cluster.sql.statements import Delete
+from iotdb_cluster.sql.times import int64_of, semantic_error
+from iotdb_cluster.sql.tree.names import first_duplicate, node_of, unquoted
+from iotdb_cluster.sql.tree.rules import check_names, no_syntax, require_root, timestamp_of
+
+_WHOLE = re.compile(r"[+-]?[0-9]+")
+_DELETE_ATOMS = (
+    "For delete statement, where clause can only contain atomic expressions like : time > XXX, time <= XXX, or two "
+    "atomic expressions connected by 'AND'"
+)
+_DELETE_TIMES = (
+    "For delete statement, where clause can only contain time expressions, value filter is not currently supported."
+)
+
+
+class DataRules:
+    """INSERT and DELETE."""
+
+    def column(self, token: Token) -> Token:
+        return token
+
+    def row(self, *cells: Expression) -> tuple[Constant, ...]:
+        return tuple(map(self._constant, cells))
+
+    @staticmethod
+    def _constant(cell: Expression) -> Constant:
+        if isinstance(cell, Constant):
+            return cell
+        if not isinstance(cell, Path) or cell.text.upper() != "NAN":
+            no_syntax()
+        return Constant(ConstantKind.NUMBER, cell.text)  # any other spelling than NaN is stored as text
+
+    def insert(self, device: str, *parts: Any) -> InsertRows:
+        require_root(device)
+        columns = [part for part in parts if isinstance(part, Token)]
+        rows = [part for part in parts if isinstance(part, tuple)]
+        check_names(*columns)
+        times = [at for at, column in enumerate(columns) if unquoted(column).lower() in ("time", "timestamp")]
+        names = [node_of(column) for at, column in enumerate(columns) if at not in times]
+        if not SOURCE.get().grammar.dots_in_backquotes and any('"' in name for name in names):
+            raise syntax_error(SOURCE.get().text, 0, "a name in backquotes must not contain a dot")
+        if len(times) > 1:
+            raise semantic_error("One row should only have one time value")
+        if not names:
+            raise semantic_error("InsertStatement should contain at least one measurement")
+        if not times and len(rows) > 1:
+            raise semantic_error("need timestamps when insert multi rows")
+        twice = first_duplicate(names)
+        if twice is not None:
+            raise semantic_error(f"Insertion contains duplicated measurement: {twice}")
+        moments, values = [], []
+        for row in rows:
+            if len(row) != len(columns):
+                raise semantic_error(
+                    f"the measurementList's size {len(names)} is not consistent with the valueList's size "
+                    f"{len(row) - len(times)}"
+                )
+            moments.append(self._time(row[times[0]]) if times else self._now())
+            values.append([_cell(cell) for at, cell in enumerate(row) if at not in times])
+        aligned = any(part is True for part in parts)
+        return InsertRows(device, tuple(names), tuple(moments), tuple(zip(*values, strict=True)), aligned)
+
+    @staticmethod
+    def _now() -> int:
+        source = SOURCE.get()
+        source.used_now = True
+        return source.context.now
+
+    @staticmethod
+    def _time(cell: Constant) -> int:
+        if cell.kind is ConstantKind.TIME or (cell.kind is ConstantKind.NUMBER and _WHOLE.fullmatch(cell.text)):
+            return int64_of(cell.text)
+        raise semantic_error(f"Can not parse {cell.text} to time")
+
+    def delete(self, *parts: Any) -> Delete:
+        paths = tuple(part for part in parts if isinstance(part, str))
+        for path in paths:
+            require_root(path)
+        clause = next((part for part in parts if isinstance(part, dict)), None)
+        return Delete(paths, *_range_of(clause["where"] if clause else None), exact=True)
+
+
+def _cell(constant: Constant) -> Cell:
+    match constant.kind:
+        case ConstantKind.NULL if constant.text != "NaN":
+            return None
+        case ConstantKind.TIME:
+            return int(constant.text)
+        case ConstantKind.STRING:
+            return f"'{constant.text}'"
+    return constant.text
+
+
+def _atoms(condition: Expression) -> list[Expression]:
+    if isinstance(condition, Binary) and condition.op == "&":
+        return _atoms(condition.left) + _atoms(condition.right)
+    return [condition]
+
+
+def _range_of(condition: Expression | None) -> tuple[int, int]:
+    """The inclusive range of times that a DELETE names."""
+    if condition is None:
+        return INT64_MIN, INT64_MAX
+    check_nesting([condition])
+    low, high = INT64_MIN, INT64_MAX
+    atoms = _atoms(condition)
+    for atom in atoms:
+        if not isinstance(atom, Binary) or atom.op not in ("=", "<", "<=", ">", ">="):
+            raise semantic_error(_DELETE_TIMES if isinstance(atom, Unary) else _DELETE_ATOMS)
+        if not isinstance(atom.left, TimeOperand):
+            raise semantic_error(_DELETE_TIMES)
+        time = timestamp_of(atom.right)
+        low = max(low, time + (atom.op == ">") if atom.op in ("=", ">", ">=") else low)
+        high = min(high, time - (atom.op == "<") if atom.op in ("=", "<", "<=") else high)
+    if len(atoms) > 2:
+        raise semantic_error(_DELETE_ATOMS)
+    if low > high:
+        raise CallerError(Status.METADATA_ERROR, f"Invalid delete range: [{low}, {high}]", later=305)
+    return low, high
