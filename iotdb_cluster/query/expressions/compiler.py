@@ -73,7 +73,6 @@ Merge: TypeAlias = Callable[[SeriesInfo, str], str]
 
 _RANKS = {"|": 20, "&": 30, "+": 70, "-": 70, "*": 80, "/": 80, "%": 80} | dict.fromkeys(arithmetic.RELATIONS, 60)
 _TEST, _PREFIX = 50, 90  # how tightly IN, BETWEEN, LIKE and IS NULL bind, and a sign
-SequenceCall = SeriesCall
 SUBSTITUTES_MAX = 10_000  # values that the wildcards of one expression may become
 LONG_NAME_CHARS = 1_000  # longer names of columns count against the memory budget
 

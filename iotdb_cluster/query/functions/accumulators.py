@@ -10,9 +10,7 @@ import numpy as np
 from iotdb_cluster.columns import Column, Int64Array
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.functions.aggregates import AggregateCall
-from iotdb_cluster.query.functions.registry import AGGREGATES
 
-OF_ROWS = {name.lower() for name, function in AGGREGATES.items() if not function.is_partial}
 PIECE_BYTES = 1_000  # the Python objects of one piece
 PIECES_UNCOMPACTED = 32  # small pieces that are collected before they are reduced
 

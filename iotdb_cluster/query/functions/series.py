@@ -39,18 +39,14 @@ class SeriesCall:
     name: str
     leaves: tuple[Leaf, ...]
     argument: Value = field(compare=False)
-    definition: SeriesFunction = field(compare=False)
+    function: SeriesFunction = field(compare=False)
     kind: Kind = field(compare=False)
     options: Options = field(compare=False)
 
-    @property
-    def function(self) -> SeriesCall:
-        return self
-
-    def over(self, source: Operator, *, descending: bool = False) -> Operator:
+    def over(self, source: Operator, *, descending: bool) -> Operator:
         """Return the function's rows. `source` has the points of the argument, without nulls."""
-        start = self.definition.start
-        if descending and self.definition.chronological:
+        start = self.function.start
+        if descending and self.function.chronological:
             start = partial(start, reverse=True)
         return _Transformed(source, self, start(*self.options))
 
@@ -58,7 +54,7 @@ class SeriesCall:
 class _Transformed(Stage):
     def __init__(self, source: Operator, call: SeriesCall, transform: Transform) -> None:
         super().__init__(source, [call.kind.type])
-        self._transform, self._name = transform, call.definition.name
+        self._transform, self._name = transform, call.function.name
         self._carried: RowBatch | None = None
         self._reservation = Reservation(self._name)
         self._done = False

@@ -26,7 +26,7 @@ from iotdb_cluster.query.device_states import (
 from iotdb_cluster.query.expressions.compiler import Compiler, Find, Named
 from iotdb_cluster.query.expressions.values import Leaf, compute_all
 from iotdb_cluster.query.functions.aggregates import AggregateCall
-from iotdb_cluster.query.functions.registry import AGGREGATES, function_of
+from iotdb_cluster.query.functions.registry import function_of
 from iotdb_cluster.query.functions.series import SeriesCall
 from iotdb_cluster.query.panes import Panes
 from iotdb_cluster.query.plan import QueryContext
@@ -43,8 +43,6 @@ from iotdb_cluster.sql.ast.queries import OrderKey, Query
 from iotdb_cluster.sql.statements import GroupByTime
 from iotdb_cluster.sql.tree.names import shown_node, shown_path
 from iotdb_cluster.storage import DeviceRows
-
-OF_TIMES = {name.lower() for name, function in AGGREGATES.items() if function.needs_times}
 
 
 class Method(IntEnum):
