@@ -91,7 +91,8 @@ def test_order_by_device_with_a_limit(naive: Any, order: str) -> None:
 
 
 def m4(points: Rows) -> Rows:
-    return sorted({points[0], points[-1], min(points, key=lambda p: p[1]), max(points, key=lambda p: p[1])})
+    extremes = min(points, key=lambda p: p[1]), max(points, key=lambda p: p[1])
+    return sorted({points[0], points[-1], *(point for point in extremes if point[1] != points[-1][1])})
 
 
 @pytest.mark.parametrize("batch_rows", [1, 4, 1000])

@@ -106,20 +106,12 @@ def matching(column: Column, pattern: TextPattern) -> Column:
     return Column(DataType.BOOLEAN, found, column.valid)
 
 
-def chosen(branches: Sequence[tuple[Column, Column]], otherwise: Column) -> Column:
-    """CASE: the value of the first branch whose condition is true. All values are of one type."""
-    taken = np.zeros(len(otherwise), np.bool_)
-    parts = []
-    for condition, value in branches:
-        here = condition.mask() & np.asarray(condition.values) & ~taken
-        taken |= here
-        parts.append((here, value))
-    parts.append((~taken, otherwise))
-    valid = np.zeros(len(taken), np.bool_)
-    for here, value in parts:
-        valid |= here & value.mask()
-    count, choice = len(taken), np.zeros(len(taken), np.int64)
-    for at, (here, _) in enumerate(parts):
-        choice[here] = at
-    cells = concat_values([value.values for _, value in parts])
-    return Column(otherwise.type, cells[choice * count + np.arange(count)], valid)
+def chosen(branches: Sequence[tuple[BoolArray, Column]]) -> Column:
+    """Combine columns of one type, each for a disjoint set of rows. Other rows are null."""
+    count = len(branches[0][0])
+    choice, valid = np.zeros(count, np.int64), np.zeros(count, np.bool_)
+    for index, (rows, column) in enumerate(branches):
+        choice[rows] = index
+        valid |= rows & column.mask()
+    cells = concat_values([column.values for _, column in branches])
+    return Column(branches[0][1].type, cells[choice * count + np.arange(count)], valid)

@@ -12,7 +12,18 @@ from iotdb_cluster.columns import Column, DataType, TextColumn, bytes_of_text, t
 from iotdb_cluster.errors import CallerError
 from iotdb_cluster.precision import PER_MS
 from iotdb_cluster.query.budget import Reservation
-from iotdb_cluster.query.expressions.values import BLOB, DATE, EXECUTE_ERROR, TEXT, TIMESTAMP, Kind, refuse, texts
+from iotdb_cluster.query.expressions.values import (
+    BLOB,
+    DATE,
+    DOUBLE,
+    EXECUTE_ERROR,
+    FLOAT,
+    TEXT,
+    TIMESTAMP,
+    Kind,
+    refuse,
+    texts,
+)
 from iotdb_cluster.schema import java_texts, read_date
 from iotdb_cluster.sql import ParseContext
 from iotdb_cluster.sql.tree.times import moment_of
@@ -22,13 +33,24 @@ _LIMITS = {DataType.INT32: 31, DataType.INT64: 63}
 
 
 def cast(column: Column, source: Kind, target: Kind, precision: str) -> Column:
-    """Raises CallerError (701, 301) where a value does not fit. Times and dates are those of UTC."""
+    """Raises CallerError (701, 301) if a value does not fit, including one that is infinite as a FLOAT or DOUBLE."""
+    result = cast_with_overflow(column, source, target, precision)
+    if target in (FLOAT, DOUBLE) and source not in (target, FLOAT):
+        rows = np.flatnonzero(result.mask() & np.isinf(np.asarray(result.values)))
+        if len(rows):
+            (text,) = texts(cast(column[rows[:1]], source, TEXT, precision))
+            raise refuse(f"{text.decode('utf-8', 'replace')[:100]} is out of range of {target.name}")
+    return result
+
+
+def cast_with_overflow(column: Column, source: Kind, target: Kind, precision: str) -> Column:
+    """As `cast`, but numbers that are too large for a FLOAT or DOUBLE become infinite. Times and dates are in UTC."""
     if source == target or (source.is_text and target.is_text):
         return column
     if source == BLOB:
         with Reservation("CAST", RECODING_BYTES * column.values.nbytes):
             cells = [cell.decode("utf-8", "replace").encode() for cell in bytes_of_text(_texts(column)).tolist()]
-        return cast(Column(DataType.TEXT, TextColumn.of(cells), column.valid), TEXT, target, precision)
+        return cast_with_overflow(Column(DataType.TEXT, TextColumn.of(cells), column.valid), TEXT, target, precision)
     if target == BLOB:
         with Reservation("CAST", RECODING_BYTES * column.values.nbytes):
             return Column(DataType.TEXT, text_of_bytes(_bytes(column)), column.valid)
@@ -54,7 +76,7 @@ def cast_0_13(column: Column, source: Kind, target: Kind, precision: str) -> Col
         return _from_texts(column, target, precision, strict=False)
     if target.type in _LIMITS and source.name in ("FLOAT", "DOUBLE"):
         column = Column(column.type, np.trunc(np.asarray(column.values)), column.valid)
-    return cast(column, source, target, precision)
+    return cast_with_overflow(column, source, target, precision)
 
 
 def _texts(column: Column) -> TextColumn:
@@ -108,12 +130,16 @@ def _clock(ns: int) -> str:
 
 def _whole(values: Any, column: Column, target: Kind) -> Any:
     """Rounded half up, as `Math.round` does."""
+    limit = 2 ** _LIMITS[target.type]
     if values.dtype.kind == "f":
         with np.errstate(invalid="ignore"):
-            values = np.floor(values.astype(np.float64) + 0.5)
-    limit = 2.0 ** _LIMITS[target.type]
-    beyond = column.mask() & ~((values >= -limit) & (values < limit))
-    if values.dtype.kind != "b" and beyond.any():
+            floors = np.floor(values.astype(np.float64))
+            values = floors + (values - floors >= 0.5)  # adding 0.5 first would round twice
+        beyond = column.mask() & ~((values >= -float(limit)) & (values < float(limit)))
+    else:
+        wide = values.astype(np.int64)
+        beyond = column.mask() & ((wide < -limit) | (wide > limit - 1))
+    if beyond.any():
         value = values[np.flatnonzero(beyond)[0]]
         raise refuse(f"{value} is out of range of {target.name}")
     with np.errstate(invalid="ignore"):
@@ -144,7 +170,8 @@ def _from_texts(column: Column, target: Kind, precision: str, *, strict: bool = 
             shown = text.decode("utf-8", "replace")
             raise refuse(f"Cannot cast {shown} to {target.name} type", **later) from None
     try:
-        return Column(target.type, np.array(cells, target.type.dtype), valid)
+        with np.errstate(over="ignore"):
+            return Column(target.type, np.array(cells, target.type.dtype), valid)
     except OverflowError:
         raise refuse(f"a text is out of range of {target.name}") from None
 

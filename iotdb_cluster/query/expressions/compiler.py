@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import product
 from typing import Any, TypeAlias
 
-from iotdb_cluster.columns import Column, DataType
+import numpy as np
+
+from iotdb_cluster.columns import BoolArray, Column, DataType
 from iotdb_cluster.errors import CallerError
-from iotdb_cluster.interruption import interruption_point
-from iotdb_cluster.query.budget import Reservation
+from iotdb_cluster.interruption import interruptible, interruption_point
+from iotdb_cluster.query.budget import Reservation, column_bytes
 from iotdb_cluster.query.expressions import arithmetic
-from iotdb_cluster.query.expressions.casts import cast, cast_0_13
+from iotdb_cluster.query.expressions.casts import cast, cast_0_13, cast_with_overflow
 from iotdb_cluster.query.expressions.constants import as_kind, constant_value, date_of, single
 from iotdb_cluster.query.expressions.values import (
+    BLOB,
     BOOLEAN,
     DATE,
     DOUBLE,
@@ -44,7 +48,7 @@ from iotdb_cluster.query.functions.definitions import (
     SeriesFunction,
     default_label,
 )
-from iotdb_cluster.query.functions.registry import FUNCTIONS, aggregate_of
+from iotdb_cluster.query.functions.registry import FUNCTIONS, aggregate_of, function_of
 from iotdb_cluster.query.functions.series import SeriesCall
 from iotdb_cluster.query.patterns import compile_regex, like_pattern
 from iotdb_cluster.query.requests import SeriesInfo
@@ -93,6 +97,26 @@ def aggregates_in(node: Expression) -> bool:
     return is_aggregate(node) or any(map(aggregates_in, children_of(node)))
 
 
+def keeps_state(node: Expression) -> bool:
+    """Return whether a row's value can depend on earlier rows."""
+    function = function_of(node)
+    return (function is not None and function.stateful) or any(map(keeps_state, children_of(node)))
+
+
+def input_paths(node: Expression) -> list[str]:
+    """Return the paths that refer to series, unlike `keep` in COUNT_IF(x, keep > 1)."""
+    if isinstance(node, Path):
+        return [node.text]
+    function = function_of(node)
+    children = function.operands(node) if function and isinstance(node, Call) else children_of(node)
+    return [path for child in children for path in input_paths(child)]
+
+
+def _can_fail(node: Expression) -> bool:
+    """Return whether some values make the evaluation fail."""
+    return isinstance(node, Cast) or any(map(_can_fail, children_of(node)))
+
+
 def kind_of_series(series: SeriesInfo) -> Kind:
     return Kind(series.type, series.declared_type)
 
@@ -104,6 +128,7 @@ class Compiler:
     the series that they are compared with, as WHERE does it. `merge`: aggregations of series that it gives one name
     are one, over the points of all (GROUP BY LEVEL and TAGS). `bound`: paths that stand for values. `casts`: the code
     for a constant of IN that has another type than what it is compared with. `functions`: the dialect's functions.
+    `stored`: for a stored continuous query, which must not fail a check that is newer than it.
     """
 
     def __init__(
@@ -117,6 +142,7 @@ class Compiler:
         precision: str = "ms",
         casts: int = SEMANTIC_ERROR,
         functions: Mapping[str, Function] = FUNCTIONS,
+        stored: bool = False,
     ) -> None:
         self._find = find
         self._precision = precision
@@ -126,6 +152,7 @@ class Compiler:
         self._bound = bound or {}
         self._casts = casts
         self._functions = functions
+        self._stored = stored
 
     def values(self, node: Expression) -> list[Value]:
         """One value for each combination of the series that its paths stand for; none where a path has none.
@@ -176,9 +203,9 @@ class Compiler:
             case IsNull(child, negated):
                 for value in self.values(child):
                     yield _null_test(value, negated)
-            case Match(child, pattern, like, negated):
+            case Match(child):
                 for value in self.values(child):
-                    yield _match(value, pattern, like, negated)
+                    yield _match(value, node)
             case Case(branches, otherwise):
                 yield from self._cases(branches, otherwise)
             case Cast(child, type_name, word):
@@ -189,7 +216,8 @@ class Compiler:
                     name = f"{word or 'CAST'}({value.name} AS {type_name})"
                     if self._nested:
                         name = f'{word}({value.name}, "type"="{type_name}")'
-                    yield _cast(value, name, target, self._precision, cast_0_13 if self._nested else cast)
+                    how = cast_0_13 if self._nested else cast_with_overflow if self._stored else cast
+                    yield _cast(value, name, target, self._precision, how)
 
     # --- operators ----------------------------------------------------------------------------------------------------
 
@@ -273,10 +301,9 @@ class Compiler:
         self, branches: Sequence[tuple[Expression, Expression]], otherwise: Expression | None
     ) -> Iterator[Value]:
         nodes = [node for branch in branches for node in branch] + ([] if otherwise is None else [otherwise])
+        lazy = [_can_fail(node) and not keeps_state(node) for node in nodes]
         for values in product(*map(self.values, nodes)):
-            pairs = 2 * len(branches)
-            last = None if otherwise is None else values[pairs]
-            yield _case(values[:pairs:2], values[1:pairs:2], last)
+            yield _case(values, lazy)
 
     # --- calls --------------------------------------------------------------------------------------------------------
 
@@ -296,6 +323,8 @@ class Compiler:
         name = default_label(node, names) if self._nested else function.column_name(node, names)
         if not function.constants and not any(argument.leaves or argument.reads_time for argument in arguments):
             raise refuse(f"Invalid function expression, all the arguments are constant operands: {name}")
+        if function.conflict is not None and not self._stored and (reason := function.conflict(*options)):
+            raise refuse(f"{function.name}: {reason}")
         if isinstance(function, ScalarFunction):
             yield _derived(name, kind, arguments, function.evaluator(options))
         elif isinstance(function, SeriesFunction):
@@ -317,7 +346,8 @@ class Compiler:
             if node.arguments != (Path("*"),):
                 raise refuse(f"The parameter of {function.name.lower()} aggregation can only be '*'.")
             if every := self.values(node.arguments[0]):
-                yield _aggregate(f"{node.name}(*)", AggregateCall.of(function, every, *function.bind(node, every[:1])))
+                call = AggregateCall.of(function, every, *function.bind(node, every[:1]))
+                yield _aggregate(f"{function.name.lower()}(*)", call)
         elif self._merge is not None:
             yield from self._merged_aggregates(function, node, self._merge)
         else:
@@ -331,6 +361,7 @@ class Compiler:
             lambda path: [(series, merge(series, path)) for series, _ in self._find(path)],
             nested=self._nested,
             precision=self._precision,
+            stored=self._stored,
         )
         groups: dict[str, dict[tuple[Leaf, ...], tuple[Value, ...]]] = {}  # by leaves: a series may match twice
         types: dict[str, tuple[Kind, Options]] = {}
@@ -378,17 +409,33 @@ def _null_test(value: Value, negated: bool) -> Value:
     return _derived(name, BOOLEAN, (value,), lambda columns: arithmetic.is_null(columns[0], negated), _TEST)
 
 
-def _match(value: Value, pattern: str, like: bool, negated: bool) -> Value:
+def _with_backslashes(pattern: str, escape: str) -> str:
+    """Return a LIKE pattern with the default escape character in place of `escape`."""
+    if len(escape) != 1:
+        raise refuse("the ESCAPE string must be a single character")
+
+    def translate(match: re.Match[str]) -> str:
+        if match[1] is not None and match[1] not in ("%", "_", escape):
+            raise refuse(f"in a LIKE pattern, the escape character {escape} must be followed by %, _ or itself")
+        return "\\" + (match[1] or "\\")
+
+    return re.sub(rf"{re.escape(escape)}(.?)|\\", translate, pattern, flags=re.DOTALL)
+
+
+def _match(value: Value, node: Match) -> Value:
     if not value.kind.is_text:
         raise wrong_type(value, "TEXT", "STRING")
-    compiled = compile_regex(like_pattern(pattern) if like else pattern)
-    word = f"{'NOT ' if negated else ''}{'LIKE pattern =' if like else 'REGEXP'}"
+    pattern, negated = node.pattern, node.negated
+    name = f"{value.name} {'NOT ' if negated else ''}{'LIKE pattern =' if node.like else 'REGEXP'} '{pattern}'"
+    if node.escape is not None:
+        name, pattern = f"{name} escape = '{node.escape}'", _with_backslashes(pattern, node.escape)
+    compiled = compile_regex(like_pattern(pattern) if node.like else pattern)
 
     def compute(columns: Sequence[Column]) -> Column:
         held = arithmetic.matching(columns[0], compiled)
         return arithmetic.opposite(held) if negated else held
 
-    return _derived(f"{value.name} {word} '{pattern}'", BOOLEAN, (value,), compute, _TEST)
+    return _derived(name, BOOLEAN, (value,), compute, _TEST)
 
 
 def _cast(value: Value, name: str, target: Kind, precision: str, how: Callable[..., Column]) -> Value:
@@ -400,26 +447,52 @@ def _cast(value: Value, name: str, target: Kind, precision: str, how: Callable[.
     return _derived(name, target, (value,), compute)
 
 
-def _case(conditions: Sequence[Value], results: Sequence[Value], otherwise: Value | None) -> Value:
+def _case_type(results: Sequence[Value]) -> Kind:
+    kinds = {TEXT if result.kind.is_text else result.kind for result in results}
+    for kind in (TEXT, BOOLEAN, BLOB):
+        if kind in kinds:
+            if len(kinds) > 1:
+                raise refuse(f"CASE expression: {kind.name} and other types cannot exist at the same time")
+            return kind
+    return DOUBLE
+
+
+def _case(values: Sequence[Value], lazy: Sequence[bool]) -> Value:
+    """`values`: each condition and its result, then perhaps ELSE. The `lazy` ones only see the rows that reach them."""
+    pairs = len(values) // 2 * 2
+    conditions, results = values[:pairs:2], [*values[1:pairs:2], *values[pairs:]]
     for condition in conditions:
         if condition.kind != BOOLEAN:
             raise refuse(
                 f"The expression in the WHEN clause must return BOOLEAN. expression: {condition.name}, "
                 f"actual data type: {condition.kind.name}."
             )
-    given = [*results, *(() if otherwise is None else (otherwise,))]
-    for kind in (TEXT, BOOLEAN):
-        if any(one.kind == kind for one in given) and any(one.kind != kind for one in given):
-            raise refuse(f"CASE expression: {kind.name} and other types cannot exist at the same time")
-    kind = given[0].kind if given[0].kind in (TEXT, BOOLEAN) else DOUBLE
-    shown = "".join(f" WHEN {a.name} THEN {b.name}" for a, b in zip(conditions, results, strict=True))
-    name = f"CASE{shown}{'' if otherwise is None else f' ELSE {otherwise.name}'} END"
+    kind = _case_type(results)
+    words = [
+        f"WHEN {condition.name} THEN {result.name}" for condition, result in zip(conditions, results, strict=False)
+    ]
+    name = " ".join(["CASE", *words, *(f"ELSE {value.name}" for value in values[pairs:]), "END"])
 
-    def compute(columns: Sequence[Column]) -> Column:
-        cells = [Column(DataType.DOUBLE, doubles(one), one.valid) if kind == DOUBLE else one for one in columns]
-        count = len(conditions)
-        last = cells[2 * count] if len(cells) > 2 * count else Column.nulls(kind.type, len(columns[0]))
-        return arithmetic.chosen([(columns[2 * at], cells[2 * at + 1]) for at in range(count)], last)
+    def evaluate(index: int, frame: Frame, rows: BoolArray) -> Column:
+        value = values[index]
+        if lazy[index]:
+            inputs = ((leaf, frame.columns[leaf]) for leaf in value.leaves)
+            frame = Frame(frame.times, {leaf: replace(cells, valid=cells.mask() & rows) for leaf, cells in inputs})
+        return value.compute(frame)
 
-    pairs = [one for pair in zip(conditions, results, strict=True) for one in pair]
-    return _derived(name, kind, [*pairs, *(() if otherwise is None else (otherwise,))], compute)
+    def compute(frame: Frame) -> Column:
+        branches, undecided = [], np.ones(len(frame), np.bool_)
+        with Reservation("computed columns") as reservation:
+            for index in interruptible(range(0, len(values), 2)):
+                rows = undecided
+                if index < pairs:
+                    test = evaluate(index, frame, undecided)
+                    rows = undecided & test.mask() & np.asarray(test.values)
+                result = evaluate(index + (index < pairs), frame, rows)
+                branches.append((rows, Column(kind.type, doubles(result), result.valid) if kind == DOUBLE else result))
+                reservation.add(column_bytes(branches[-1][1]))
+                undecided = undecided & ~rows
+            return arithmetic.chosen(branches)
+
+    leaves = tuple(dict.fromkeys(leaf for value in values for leaf in value.leaves))
+    return Value(name, kind, compute, leaves, reads_time=any(value.reads_time for value in values))

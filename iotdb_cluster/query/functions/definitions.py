@@ -9,6 +9,7 @@ from typing import Any, NamedTuple, Protocol, TypeAlias
 
 from iotdb_cluster.columns import Column, Int64Array, RowBatch
 from iotdb_cluster.errors import InvariantViolation
+from iotdb_cluster.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.query.expressions.values import NUMBERS, SEMANTIC_ERROR, Kind, Value, refuse
 from iotdb_cluster.query.partials import Partials
 from iotdb_cluster.query.requests import Needs
@@ -67,6 +68,7 @@ class Function:
     attributes: tuple[Option, ...] = ()
     variadic: bool = False  # the last input can be repeated
     stateful: bool = False  # a row's result can depend on earlier rows
+    conflict: Callable[..., str | None] | None = None  # given the options, why they contradict each other
     label: Callable[[Call, Sequence[str]], str] | None = None  # the column name, from the names of the inputs
     legacy: bool = False  # part of the function set of the oldest dialect
     java_class: str = ""  # for SHOW FUNCTIONS, if it is not derived from the name
@@ -211,6 +213,10 @@ def integer(text: str) -> int:
     if value is None:
         raise ValueError(f'an integer, not "{text[:100]}"')
     return value
+
+
+def int64(text: str) -> int:
+    return max(INT64_MIN, min(integer(text), INT64_MAX))
 
 
 def flag(text: str) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 import numpy as np
 
@@ -17,6 +17,7 @@ from iotdb_cluster.query.functions.definitions import (
     ResultType,
     SeriesFunction,
     Transform,
+    int64,
     integer,
     number,
     one_of,
@@ -45,7 +46,8 @@ def _by_size(size: int, sample: Callable[[Int64Array, Column], Rows]) -> Transfo
 
 
 def _bucket_size(rows: int, proportion: float) -> int:
-    return int(min(rows / proportion, ROWS_MAX))
+    """Return the size of a bucket of which so many rows are kept."""
+    return min(rows * int(min(1 / proportion, ROWS_MAX)), ROWS_MAX)
 
 
 def _outliers(proportion: float, method: str, count: int) -> Transform:
@@ -98,7 +100,17 @@ _DISTANCES: dict[str, Distance] = {
 
 def _m4_sample(proportion: float) -> Transform:
     size = _bucket_size(4, proportion)
-    return _by_size(size, lambda times, column: _m4(times, column, np.arange(len(times)) // size, inner=True))
+
+    def sample(times: Int64Array, column: Column) -> Rows:
+        values, bucket = np.asarray(column.values), np.arange(len(times)) // size
+        first, last = _edges(bucket)
+        inner = np.setdiff1d(np.arange(len(times)), [first, last])
+        least, greatest = inner[_extremes(values[inner], bucket[inner])]
+        greatest = np.where(least == greatest, last[bucket[least]] - 1, greatest)  # equal values still give two points
+        kept = np.unique(np.concatenate([first, last, least, greatest]))
+        return times[kept], column[kept]
+
+    return _by_size(size, sample)
 
 
 def _first_sample(proportion: float) -> Transform:
@@ -127,24 +139,18 @@ def _positive(text: str) -> int:
     return min(value, ROWS_MAX)
 
 
-def _time(text: str) -> int:
-    return max(INT64_MIN, min(integer(text), INT64_MAX))
+def _edges(bucket: Int64Array) -> tuple[Int64Array, Int64Array]:
+    """Return the first and the last row of each bucket."""
+    first = np.flatnonzero(np.concatenate(([True], bucket[1:] != bucket[:-1])))
+    return first, np.append(first[1:], len(bucket)) - 1
 
 
-def _m4(times: Int64Array, column: Column, bucket: Int64Array, *, inner: bool = False) -> Rows:
-    """First, last, lowest and highest of each bucket, each once; `inner`: the latter two of what lies between."""
-    numbers = doubles(column)
-    begin = np.flatnonzero(np.concatenate(([True], bucket[1:] != bucket[:-1])))
-    owner = np.cumsum(np.concatenate(([0], bucket[1:] != bucket[:-1])))
-    last = np.append(begin[1:], len(times)) - 1
-    kept = np.zeros(len(times), np.bool_)
-    kept[begin] = kept[last] = True
-    candidates = np.flatnonzero(~kept) if inner else np.arange(len(times))
-    for sign in (1.0, -1.0):
-        order = candidates[np.lexsort((candidates, sign * numbers[candidates], owner[candidates]))]
-        if len(order):
-            kept[order[np.flatnonzero(np.concatenate(([True], owner[order][1:] != owner[order][:-1])))]] = True
-    return times[kept], column[kept]
+def _extremes(values: np.ndarray[Any, Any], bucket: Int64Array) -> Int64Array:
+    """Return int64[2, buckets]: the first row with the least value of each bucket, and with the greatest."""
+    if not len(values):
+        return np.zeros((2, 0), np.int64)
+    descending = -values if values.dtype.kind == "f" else ~values
+    return np.stack([np.lexsort((keys, bucket))[_edges(bucket)[0]] for keys in (values, descending)])
 
 
 class _M4:
@@ -178,10 +184,13 @@ class _M4:
         rows = rows[np.concatenate([np.ones(len(self._carried), np.bool_), inside])]
         if not len(rows):
             return rows, None
-        kept, _ = _m4(np.arange(len(rows)), rows.columns[0], windows)
-        is_open = (windows[kept] == windows[-1]) & (not last)
-        self._carried = windows[kept[is_open]]
-        return rows[kept[~is_open]], rows[kept[is_open]]
+        values, (first, final) = np.asarray(rows.columns[0].values), _edges(windows)
+        candidates = np.vstack([first, final, _extremes(values, windows)])  # a column for each window
+        carried = np.unique(candidates[:, -1:] if not last else candidates[:, :0])
+        self._carried = windows[carried]
+        # As in Apache IoTDB, the last point also stands for an extreme with the same value.
+        candidates[2:] = np.where(values[candidates[2:]] == values[final], final, candidates[2:])
+        return rows[np.unique(candidates if last else candidates[:, :-1])], rows[carried]
 
 
 def _bucket_values(times: Int64Array, column: Column, size: int, aggregation: str) -> Rows:
@@ -216,8 +225,9 @@ FUNCTIONS: tuple[SeriesFunction, ...] = (
         "M4(v, 'windowSize'='6') -> 1: 5, 2: 0, 5: 9, 8: 6", _M4,
         attributes=(
             Option("windowSize", _positive, None), Option("timeInterval", _positive, None),
-            Option("slidingStep", _positive, None), Option("displayWindowBegin", _time, None),
-            Option("displayWindowEnd", _time, None))),
+            Option("slidingStep", _positive, None), Option("displayWindowBegin", int64, None),
+            Option("displayWindowEnd", int64, None)),
+        conflict=lambda rows, interval, *_: "use either windowSize or timeInterval" if rows and interval else None),
     SeriesFunction(
         "EQUAL_SIZE_BUCKET_M4_SAMPLE", (NUMBER,), SAME,
         "The first and last point of each bucket of 4 / `proportion` points, and the least and greatest between them.",

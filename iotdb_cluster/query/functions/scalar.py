@@ -10,7 +10,8 @@ from typing import Any
 import numpy as np
 
 from iotdb_cluster.columns import Column, DataType
-from iotdb_cluster.query.expressions.values import BOOLEAN, DOUBLE, KINDS, Kind, doubles, full, refuse
+from iotdb_cluster.errors import CallerError
+from iotdb_cluster.query.expressions.values import BLOB, BOOLEAN, DATE, DOUBLE, KINDS, Kind, doubles, full, refuse
 from iotdb_cluster.query.functions.definitions import (
     ANY,
     NUMBER,
@@ -26,6 +27,7 @@ from iotdb_cluster.query.functions.definitions import (
     literal,
     number,
 )
+from iotdb_cluster.schema import read_binary, read_date
 from iotdb_cluster.sql import ParseContext
 from iotdb_cluster.sql.ast.expressions import Call, Constant, Expression
 from iotdb_cluster.sql.ast.queries import Query
@@ -70,22 +72,28 @@ def _type(text: str) -> Kind:
     return KINDS[text.upper()]
 
 
-def _constant(column: Column, text: str, kind: Kind) -> Column:
-    """Raises CallerError if the text is not a value of the type."""
-    cell: Any = text.encode()
-    if kind is BOOLEAN:
-        cell = flag(text)
-    elif kind.type is not DataType.TEXT:
-        try:
-            with np.errstate(over="ignore"):
-                cell = kind.type.dtype.type(int(text) if kind.name.startswith("INT") else float(text))
-        except (OverflowError, ValueError):
-            raise refuse(f'attribute "value" of CONST must be a valid {kind.name}, not "{text[:100]}"') from None
-    return Column(kind.type, full(kind, cell, len(column)).values, column.valid)
+def _cell(text: str, kind: Kind) -> Any:
+    """Return the value of CONST. Raises CallerError if the text is not a value of the type."""
+    if kind == BLOB:
+        return read_binary(f"X'{text.encode().hex()}'")
+    if kind.is_text or kind == BOOLEAN:
+        return text.encode() if kind.is_text else flag(text)
+    try:
+        if kind == DATE and not text.isdecimal():
+            return read_date(text)
+        with np.errstate(over="ignore"):
+            return kind.type.dtype.type(float(text) if kind.type.dtype.kind == "f" else int(text))
+    except (OverflowError, ValueError, CallerError):
+        raise refuse(f'attribute "value" of CONST must be a valid {kind.name}, not "{text[:100]}"') from None
+
+
+def _constant(columns: Sequence[Column], text: str, kind: Kind) -> Column:
+    present = np.logical_or.reduce([column.mask() for column in columns])
+    return Column(kind.type, full(kind, _cell(text, kind), len(present)).values, None if present.all() else present)
 
 
 def _constant_type(_: Kind, text: str, kind: Kind) -> Kind:
-    _constant(Column.nulls(kind.type, 0), text, kind)  # fail before any row is read
+    _cell(text, kind)  # fail before any row is read
     return kind
 
 
@@ -141,11 +149,11 @@ FUNCTIONS: tuple[Function, ...] = (
     _math("LOG10", np.log10, "Base 10 logarithm.", "LOG10(n) -> 0.602, 0.602, 1", legacy=True),
     _math("SQRT", np.sqrt, "Square root.", "SQRT(n) -> 2, 2, 3.162", legacy=True),
     ScalarFunction(
-        "PI", (ANY,), DOUBLE, "The number pi in each row that has an x.", "PI(x) -> 3.142, 3.142, 3.142",
-        lambda column: _constant(column, str(math.pi), DOUBLE), java_class="UDTFConstPi"),
+        "PI", (ANY,), DOUBLE, "The number pi in each row that has any argument.", "PI(x) -> 3.142, 3.142, 3.142",
+        lambda columns: _constant(columns, str(math.pi), DOUBLE), variadic=True, java_class="UDTFConstPi"),
     ScalarFunction(
-        "E", (ANY,), DOUBLE, "The number e in each row that has an x.", "E(x) -> 2.718, 2.718, 2.718",
-        lambda column: _constant(column, str(math.e), DOUBLE), java_class="UDTFConstE"),
+        "E", (ANY,), DOUBLE, "The number e in each row that has any argument.", "E(x) -> 2.718, 2.718, 2.718",
+        lambda columns: _constant(columns, str(math.e), DOUBLE), variadic=True, java_class="UDTFConstE"),
     ScalarFunction("ABS", (NUMBER,), SAME, "Absolute value.", "ABS(x) -> 0.5, 0, 1", _abs, legacy=True),
     ScalarFunction(
         "ROUND", (NUMBER,), DOUBLE, "Rounds to a number of decimal places; halves go to the even neighbor.",
@@ -157,14 +165,15 @@ FUNCTIONS: tuple[Function, ...] = (
     ScalarFunction(
         "IN_RANGE", (NUMBER,), BOOLEAN, "Whether x is between the bounds, inclusive.",
         "IN_RANGE(x, 'lower'='-1', 'upper'='0') -> true, true, false", _in_range,
-        attributes=(Option("lower", number), Option("upper", number))),
+        attributes=(Option("lower", number), Option("upper", number)),
+        conflict=lambda lower, upper: "Upper can not be smaller than lower." if upper < lower else None),
     ScalarFunction(
         "DIFF", (NUMBER,), DOUBLE, "x minus the previous x. With `ignoreNull`, rows without x are skipped.",
         "DIFF(n) -> null, 0, 6", _Diff, attributes=(Option("ignoreNull", flag, True),), stateful=True,
         built_in_scalar=True),
     ScalarFunction(
-        "CONST", (ANY,), ResultType("`type`", _constant_type), "A constant in each row that has an x.",
-        "CONST(x, 'value'='7', 'type'='INT32') -> 7, 7, 7", _constant,
+        "CONST", (ANY,), ResultType("`type`", _constant_type), "A constant in each row that has any argument.",
+        "CONST(x, 'value'='7', 'type'='INT32') -> 7, 7, 7", _constant, variadic=True,
         attributes=(Option("value"), Option("type", _type))),
     LambdaFunction(
         "JEXL", (ANY,), ResultType("the expression's type", SAME.of),

@@ -11,6 +11,7 @@ from typing import Any
 import numpy as np
 
 from iotdb_cluster.columns import Array, Column, DataType, Int64Array, RowBatch, TextColumn
+from iotdb_cluster.limits import INT64_MAX
 from iotdb_cluster.query.budget import Reservation, batch_bytes
 from iotdb_cluster.query.expressions.values import DOUBLE, INT64, NUMBERS, Kind, Leaf, Value, refuse
 from iotdb_cluster.query.functions.definitions import (
@@ -22,6 +23,7 @@ from iotdb_cluster.query.functions.definitions import (
     Options,
     SeriesFunction,
     Transform,
+    int64,
 )
 from iotdb_cluster.query.joining import concat_rows
 from iotdb_cluster.query.operators import Operator, Stage
@@ -143,8 +145,9 @@ class _ChangePoints:
 class _Runs:
     """The length or the duration of each run of zeros (or of other values), at the time of its first row."""
 
-    def __init__(self, *, zero: bool, count: bool) -> None:
+    def __init__(self, least: int | None, most: int | None, *, zero: bool, count: bool) -> None:
         self._zero, self._count = zero, count
+        self._least, self._most = least or 0, INT64_MAX if most is None else most
         self._omitted = 0  # rows between the first and the last one of the open run
 
     def __call__(self, rows: RowBatch, last: bool) -> tuple[RowBatch, RowBatch | None]:
@@ -158,11 +161,26 @@ class _Runs:
         wanted = is_zero[begin] == self._zero
         wanted[-1] &= last
         values = lengths if self._count else np.abs(rows.times[end - 1] - rows.times[begin])
+        wanted &= (values >= self._least) & (values <= self._most)
         return RowBatch(rows.times[begin], [Column(DataType.INT64, values)])[wanted], rows[edges]
 
 
+def _runs(name: str, description: str, result: str, *, zero: bool, count: bool) -> SeriesFunction:
+    return SeriesFunction(
+        name,
+        (Input("x", (*NUMBERS, "BOOLEAN")),),
+        INT64,
+        f"{description}, at its first point, if that is between `min` and `max`.",
+        f"{name}(v) -> {result}",
+        partial(_Runs, zero=zero, count=count),
+        attributes=(Option("min", int64, None), Option("max", int64, None)),
+        conflict=lambda least, most: (
+            "max must not be less than min" if most is not None and most < (least or 0) else None
+        ),
+    )
+
+
 _SORTABLE = Input("x", (*NUMBERS, "TEXT", "STRING", "DATE", "TIMESTAMP"))
-_SWITCH = Input("x", (*NUMBERS, "BOOLEAN"))
 
 # fmt: off
 FUNCTIONS: tuple[SeriesFunction, ...] = (
@@ -195,18 +213,10 @@ FUNCTIONS: tuple[SeriesFunction, ...] = (
     SeriesFunction(
         "CHANGE_POINTS", (ANY,), SAME, "The points whose value differs from the previous one.",
         "CHANGE_POINTS(v) -> 1: 5, 2: 0, 5: 9, 7: 2, 8: 6", _ChangePoints),
-    SeriesFunction(
-        "ZERO_COUNT", (_SWITCH,), INT64, "Number of points in each run of zeros (or false), at its first point.",
-        "ZERO_COUNT(v) -> 2: 2", partial(_Runs, zero=True, count=True)),
-    SeriesFunction(
-        "NON_ZERO_COUNT", (_SWITCH,), INT64, "Number of points in each run of other values.",
-        "NON_ZERO_COUNT(v) -> 1: 1, 5: 3", partial(_Runs, zero=False, count=True)),
-    SeriesFunction(
-        "ZERO_DURATION", (_SWITCH,), INT64, "Time from the first to the last point of each run of zeros (or false).",
-        "ZERO_DURATION(v) -> 2: 2", partial(_Runs, zero=True, count=False)),
-    SeriesFunction(
-        "NON_ZERO_DURATION", (_SWITCH,), INT64, "Time from the first to the last point of each run of other values.",
-        "NON_ZERO_DURATION(v) -> 1: 0, 5: 3", partial(_Runs, zero=False, count=False)),
+    _runs("ZERO_COUNT", "Number of points in each run of zeros (or false)", "2: 2", zero=True, count=True),
+    _runs("NON_ZERO_COUNT", "Number of points in each run without a zero", "1: 1, 5: 3", zero=False, count=True),
+    _runs("ZERO_DURATION", "Duration of each run of zeros (or false)", "2: 2", zero=True, count=False),
+    _runs("NON_ZERO_DURATION", "Duration of each run without a zero", "1: 0, 5: 3", zero=False, count=False),
 )
 # fmt: on
 LEGACY_VARIANTS = [replace(function, chronological=True) for function in FUNCTIONS if function.legacy]

@@ -11,7 +11,7 @@ import numpy as np
 from iotdb_cluster.columns import Column, DataType, TextColumn
 from iotdb_cluster.interruption import interruptible
 from iotdb_cluster.query.budget import Reservation
-from iotdb_cluster.query.expressions.values import BOOLEAN, INT32, TEXT, Kind, both, texts
+from iotdb_cluster.query.expressions.values import BOOLEAN, INT32, TEXT, Kind, both, refuse, texts
 from iotdb_cluster.query.functions.definitions import STRING, Function, Option, ScalarFunction, flag, integer, literal
 from iotdb_cluster.query.patterns import compile_regex
 from iotdb_cluster.sql.ast.expressions import Call, Expression
@@ -52,7 +52,9 @@ def _substring(text: str, start: int, length: int | None) -> str:
 
 def _not_negative(node: Expression) -> int:
     if (value := integer(literal(node))) < 0:
-        raise ValueError("0 or greater")
+        raise refuse(
+            "Argument exception,the scalar function [SUBSTRING] beginPosition and length must be greater than 0"
+        )
     return value
 
 

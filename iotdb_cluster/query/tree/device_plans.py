@@ -23,10 +23,9 @@ from iotdb_cluster.query.device_states import (
     state_kind,
     states_of,
 )
-from iotdb_cluster.query.expressions.compiler import Compiler, Find, Named
+from iotdb_cluster.query.expressions.compiler import Compiler, Find, Named, keeps_state
 from iotdb_cluster.query.expressions.values import Leaf, compute_all
 from iotdb_cluster.query.functions.aggregates import AggregateCall
-from iotdb_cluster.query.functions.registry import function_of
 from iotdb_cluster.query.functions.series import SeriesCall
 from iotdb_cluster.query.panes import Panes
 from iotdb_cluster.query.plan import QueryContext
@@ -38,7 +37,7 @@ from iotdb_cluster.query.tree.plain import is_aggregation
 from iotdb_cluster.query.tree.planner import END, columns_of, expressions_of, having_of, key_value
 from iotdb_cluster.query.tree.sources import frame_of, times_of
 from iotdb_cluster.query.windows import Bounds
-from iotdb_cluster.sql.ast.expressions import Expression, Path, TimeOperand, children_of, paths_of
+from iotdb_cluster.sql.ast.expressions import Expression, Path, TimeOperand, paths_of
 from iotdb_cluster.sql.ast.queries import OrderKey, Query
 from iotdb_cluster.sql.statements import GroupByTime
 from iotdb_cluster.sql.tree.names import shown_node, shown_path
@@ -70,7 +69,7 @@ def part_of(query: Query, context: QueryContext, paths: Sequence[str], members: 
         matched = [series[position] for position in positions.get(path, ())]
         return [(one, shown_node(path if path == one.alias else one.measurement)) for one in matched]
 
-    compiler = Compiler(find, precision=context.precision)
+    compiler = Compiler(find, precision=context.precision, stored=query.stored)
     columns = columns_of(structs.replace(query, slimit=None, soffset=0), compiler)  # these count over all devices
     sorts = bool(columns) and (query.where is None or settled_where(query, find) is not None)
     keys = tuple(key_value(key, compiler, "") for key in query.order if sorts and not is_time_or_device(key))
@@ -84,11 +83,6 @@ def settled_where(query: Query, find: Find) -> Expression | None:
 
 def is_stateful(query: Query) -> bool:
     """Return whether compiled expressions keep state, so that each device needs its own."""
-
-    def keeps_state(node: Expression) -> bool:
-        function = function_of(node)
-        return (function is not None and function.stateful) or any(map(keeps_state, children_of(node)))
-
     return any(map(keeps_state, expressions_of(query)))
 
 

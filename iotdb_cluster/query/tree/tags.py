@@ -29,7 +29,8 @@ from iotdb_cluster.query.tree.planner import (
 )
 from iotdb_cluster.query.tree.sorting import Sort, SortKey
 from iotdb_cluster.schema import split_path
-from iotdb_cluster.sql.ast.queries import Query
+from iotdb_cluster.sql.ast.expressions import Call
+from iotdb_cluster.sql.ast.queries import Item, Query
 from iotdb_cluster.sql.tree.names import shown_node
 
 TAGGED_SERIES_MAX = 200_000  # tags belong to single series, so the planner holds an object for each
@@ -42,6 +43,7 @@ Groups: TypeAlias = dict[tuple[str, ...], dict[str, list[SeriesInfo]]]
 
 def prepare_by_tags(query: Query, context: QueryContext) -> Steps[Plan]:
     """Raises CallerError."""
+    query = structs.replace(query, items=tuple(map(_in_lower_case, query.items)))
     known = yield from match_all(query, TAGGED_SERIES_MAX + 1)
     if (count := sum(map(len, known.values()))) > TAGGED_SERIES_MAX:
         raise refuse(
@@ -67,6 +69,8 @@ def prepare_by_tags(query: Query, context: QueryContext) -> Steps[Plan]:
     columns = held_columns(common_columns(query, parts))
     if not columns:
         return in_memory(header_of([], query.operation), None)
+    if clashes := [name for _, name in columns if name in query.tags]:
+        raise refuse(f"Output column is duplicated with the tag key: {clashes[0]}")
     named = [*((tag, TEXT) for tag in query.tags), *((name, kind) for (_, name), kind in columns.items())]
     places = list(range(len(named)))
     if ENDS in columns:  # is shown before the tags
@@ -83,6 +87,14 @@ def prepare_by_tags(query: Query, context: QueryContext) -> Steps[Plan]:
     kinds = [*(TEXT for _ in query.tags), *columns.values()]
     source = filled(source, query.fill, kinds)
     return Plan(header, Limit(source, query.limit, query.offset))
+
+
+def _in_lower_case(item: Item) -> Item:
+    """GROUP BY TAGS names its columns with the function in lower case."""
+    call = item.expression
+    if not isinstance(call, Call):
+        return item
+    return structs.replace(item, expression=structs.replace(call, name=call.name.lower()))
 
 
 def _merge(series: SeriesInfo, written: str) -> str:
