@@ -9,6 +9,7 @@ COPY requirements/server.lock /source/requirements/
 RUN pip install --no-cache-dir --require-hashes --requirement /source/requirements/server.lock
 
 COPY pyproject.toml setup.py README.md LICENSE /source/
+COPY thrift /source/thrift
 COPY iotdb_cluster /source/iotdb_cluster
 RUN pip install --no-cache-dir --no-deps /source \
  && pip check \

@@ -1,4 +1,4 @@
-"""The IDL files beside this module, loaded: `client()` and `node()` are modules with a class per struct.
+"""Loads the IDL files of `thrift/`: `client()` and `node()` return modules with a class per struct.
 
 `client.thrift` is the service that stock clients talk to, `node.thrift` the one between nodes. Nothing is generated
 from them.
@@ -12,7 +12,9 @@ from types import ModuleType
 
 import thriftpy2
 
-DIRECTORY = Path(__file__).parent
+_PACKAGE = Path(__file__).parents[1]
+# A wheel has the directory inside the package (see setup.py); a checkout has it at the top level.
+DIRECTORY = _PACKAGE / "thrift" if (_PACKAGE / "thrift").is_dir() else _PACKAGE.parent / "thrift"
 
 
 @cache

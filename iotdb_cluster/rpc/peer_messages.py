@@ -1,4 +1,4 @@
-"""Messages between nodes, in the encoding of `rpc/node.thrift` with the strict binary protocol.
+"""Messages between nodes, in the encoding of `thrift/node.thrift` with the strict binary protocol.
 
 They are encoded and decoded by hand, so that large bodies remain views on their frame and are not copied.
 """

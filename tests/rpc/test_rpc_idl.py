@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from typing import Any
 
 import pytest
@@ -12,6 +14,11 @@ from iotdb_cluster.rpc import idl
 def test_where_it_lies() -> None:
     assert sorted(path.name for path in idl.DIRECTORY.glob("*.thrift")) == ["client.thrift", "node.thrift"]
     assert idl.node().Answer.thrift_spec[3] == (18, "body", False)
+
+
+def test_the_idl_directory_does_not_hide_the_thrift_package() -> None:
+    program = "import thrift.protocol.TBinaryProtocol"
+    subprocess.run([sys.executable, "-c", program], cwd=idl.DIRECTORY.parent, check=True)
 
 
 def shape(kind: int, inner: Any) -> Any:

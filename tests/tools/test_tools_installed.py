@@ -15,7 +15,7 @@ import pytest
 import iotdb_cluster
 
 ROOT = Path(__file__).parents[2]
-SOURCE = ("pyproject.toml", "setup.py", "README.md", "LICENSE", "iotdb_cluster")
+SOURCE = ("pyproject.toml", "setup.py", "README.md", "LICENSE", "iotdb_cluster", "thrift")
 CLIENT = """
 import sys
 from iotdb.Session import Session
@@ -57,8 +57,9 @@ def test_the_installed_package_does_its_job(tmp_path: Path, processes: ModuleTyp
     kept = {
         path.relative_to(ROOT).as_posix()
         for path in (ROOT / "iotdb_cluster").rglob("*.[!p]*")
-        if path.suffix != ".pyc" and path.is_file()
+        if path.parent.name != "__pycache__" and path.is_file()
     }
+    kept |= {f"iotdb_cluster/thrift/{path.name}" for path in (ROOT / "thrift").glob("*.thrift")}
     assert kept <= set(zipfile.ZipFile(wheel).namelist())  # what is no Python: grammars, declarations, pages
     venv.create(tmp_path / "env", with_pip=True)
     python, iotdb = tmp_path / "env" / "bin" / "python", tmp_path / "env" / "bin" / "iotdb"
