@@ -27,7 +27,6 @@ from iotdb_cluster.limits import (
     TABLET_COLUMNS_MAX,
     TABLET_ROWS_MAX,
 )
-from iotdb_cluster.rpc import short_lz4
 from iotdb_cluster.rpc.decompression import inflate, unzstd
 from iotdb_cluster.rpc.tsfile_columns import decoded, is_compiled
 from iotdb_cluster.rpc.wire import Buffer, Extent
@@ -41,8 +40,8 @@ _ENCODINGS = {  # beside PLAIN
     DataType.FLOAT: (Encoding.GORILLA,),
     DataType.DOUBLE: (Encoding.GORILLA,),
 }
-_EXPAND: dict[int, Callable[[memoryview, int], short_lz4.Block]] = {
-    Compressor.LZ4: short_lz4.expanded,
+_EXPAND: dict[int, Callable[[memoryview, int], bytes]] = {
+    Compressor.LZ4: lz4.block.decompress,
     Compressor.GZIP: inflate,
     Compressor.ZSTD: unzstd,
 }
@@ -63,7 +62,7 @@ def _claimed(frame: Buffer, extent: Extent, compressor: int) -> int:
     return int(_U32(frame, stop - 4)[0])
 
 
-def _expanded(frame: Buffer, extent: Extent, compressor: int) -> short_lz4.Block:
+def _expanded(frame: Buffer, extent: Extent, compressor: int) -> bytes:
     """The block at that extent."""
     start, stop = extent
     if compressor == Compressor.UNCOMPRESSED:

@@ -1,4 +1,4 @@
-"""The door to `tsfile_columns.wat`, a WebAssembly module that decodes the columns of packed tablets.
+"""Runs `tsfile_columns.wat`, a WebAssembly module that decodes the columns of packed tablets.
 
 Each process compiles it before its first packed tablet: with wasmtime's import that takes 50 ms, and 18 MB of memory.
 An instance works on one tablet at a time and is kept for the next one, so there are as many as threads that decode.
@@ -7,9 +7,7 @@ An instance works on one tablet at a time and is kept for the next one, so there
 from __future__ import annotations
 
 import atexit
-import ctypes
 import struct
-from collections.abc import Callable
 from functools import cache
 from importlib import resources
 from typing import Any
@@ -17,8 +15,7 @@ from typing import Any
 import numpy as np
 
 from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.limits import COLUMN_DECODER_BYTES_MAX, DECODE_INLINE_BYTES_MAX
-from iotdb_cluster.rpc.short_lz4 import Block
+from iotdb_cluster.limits import COLUMN_DECODER_BYTES_MAX
 
 _ASKED = struct.Struct("<5i")  # rows, columns, begin and end of the input, begin of the output
 _FOUND = struct.Struct("<4i")  # behind them: reason of a failure, column, end of the first column, end of the output
@@ -59,34 +56,6 @@ def is_compiled() -> bool:
     return _compiled.cache_info().currsize > 0
 
 
-def _short_call(wasmtime: Any, store: Any, function: Any) -> Callable[[], bool]:
-    """Calls a function that takes and returns nothing; whether it came to its end.
-
-    By one call of the C interface, which keeps the interpreter's lock: for what takes 0.1 ms. The package's own way
-    lets go of it a dozen times, and each time a busy thread may keep it for a millisecond. AttributeError where another
-    release of the package has other inner names. `function` must outlive the result.
-    """
-    library = ctypes.PyDLL(wasmtime._ffi.dll._name)
-    call = library.wasmtime_func_call
-    pointer, number = ctypes.c_void_p, ctypes.c_size_t
-    call.restype, call.argtypes = pointer, [pointer, pointer, pointer, number, pointer, number, pointer]
-    context, target = ctypes.cast(store._context(), pointer).value, ctypes.addressof(function._func)
-    trap = pointer()
-
-    def run() -> bool:
-        error = call(context, target, None, 0, None, 0, ctypes.addressof(trap))
-        if not (error or trap):
-            return True
-        if error:
-            library.wasmtime_error_delete(pointer(error))
-        if trap:
-            library.wasm_trap_delete(trap)
-            trap.value = None
-        return False
-
-    return run
-
-
 class Decoder:
     """An instance of the module; one thread at a time may use it."""
 
@@ -99,10 +68,6 @@ class Decoder:
             raise _unable(error) from None
         self._memory, self._decode = exports["memory"], exports["decode"]
         self._trap = wasmtime.Trap
-        try:
-            self._decode_shortly = _short_call(wasmtime, self._store, self._decode)
-        except AttributeError:
-            self._decode_shortly = self._decode_long
         self._look()
 
     def _look(self) -> None:
@@ -118,7 +83,7 @@ class Decoder:
                 raise _unable(error) from None
             self._look()
 
-    def decoded(self, rows: int, columns: bytes, times: Block, values: Block, size: int) -> bytes:
+    def decoded(self, rows: int, columns: bytes, times: bytes, values: bytes, size: int) -> bytes:
         start = _COLUMNS_AT + len(columns)
         middle = start + len(times)
         end = middle + len(values)
@@ -128,22 +93,16 @@ class Decoder:
         memory[start:middle] = times
         memory[middle:end] = values
         _ASKED.pack_into(memory, 0, rows, len(columns) // 2, start, end, end + _PADDING)
-        if not (self._decode_shortly() if size <= DECODE_INLINE_BYTES_MAX else self._decode_long()):
+        try:
+            self._decode(self._store)
+        except self._trap:
             reason, column, *_ = _FOUND.unpack_from(memory, _ASKED.size)
             what = f"column {column}" if column else "the times"
-            raise damaged(f"{what}: {_REASONS[reason]}")
+            raise damaged(f"{what}: {_REASONS[reason]}") from None
         _, _, first_end, stop = _FOUND.unpack_from(memory, _ASKED.size)
         if first_end != middle:
             raise damaged(f"the times take {first_end - start} bytes of {len(times)}")
         return bytes(memory[end + _PADDING : stop])
-
-    def _decode_long(self) -> bool:
-        """Whether it came to its end. Other threads run meanwhile."""
-        try:
-            self._decode(self._store)
-        except self._trap:
-            return False
-        return True
 
 
 idle: list[Decoder] = []  # kept for the next tablets
@@ -160,7 +119,7 @@ def damaged(message: str) -> CallerError:
     return CallerError(Status.ILLEGAL_PARAMETER, f"the packed values of a tablet are damaged: {message}")
 
 
-def decoded(rows: int, columns: bytes, times: Block, values: Block, size: int) -> bytes:
+def decoded(rows: int, columns: bytes, times: bytes, values: bytes, size: int) -> bytes:
     """The cells of all columns, one after another, then what stands behind the columns; raises CallerError.
 
     `columns`: for the times and each column in `values` two bytes, those of a cell (0: texts) and its encoding. `size`:

@@ -298,16 +298,6 @@ def test_threads_do_not_share_a_decoder() -> None:
         assert all(pool.map(decode, range(4)))
 
 
-def test_another_release_of_wasmtime_may_have_other_inner_names(monkeypatch: pytest.MonkeyPatch) -> None:
-    def renamed(*_: Any) -> Any:
-        raise AttributeError("_ffi")
-
-    monkeypatch.setattr(tsfile_columns, "_short_call", renamed)
-    monkeypatch.setattr(tsfile_columns, "idle", [])
-    assert refusal(GOOD_TIMES, GOOD_VALUES) == ""
-    assert "damaged" in refusal(GOOD_TIMES[:-1], GOOD_VALUES)
-
-
 def test_a_platform_without_wasmtime(monkeypatch: pytest.MonkeyPatch) -> None:
     """It is named in the refusal; everything else works."""
     monkeypatch.setitem(sys.modules, "wasmtime", None)
