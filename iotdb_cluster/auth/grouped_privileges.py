@@ -8,11 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from enum import StrEnum
-from functools import lru_cache
 from typing import Any
 
 from iotdb_cluster.auth.privileges import OPERATION_PRIVILEGES, Privilege
+from iotdb_cluster.common.cache import cached
 from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.schema.choice import GRANTS_CACHED_MAX
 from iotdb_cluster.schema.globs import Glob
 from iotdb_cluster.schema.paths import split_path
 
@@ -96,7 +97,7 @@ OPERATIONS: dict[str, GroupedPrivilege] = {
     "LIST_ROLE_USERS": _G.MANAGE_USER,
 }
 _SERVED_BY = {_G.READ_DATA: (_G.READ_DATA, _G.WRITE_DATA), _G.READ_SCHEMA: (_G.READ_SCHEMA, _G.WRITE_SCHEMA)}
-_glob = lru_cache(maxsize=4_096)(Glob.parse)
+_glob = cached("granted_patterns", GRANTS_CACHED_MAX)(Glob.parse)
 
 
 def serving(privilege: GroupedPrivilege) -> tuple[GroupedPrivilege, ...]:

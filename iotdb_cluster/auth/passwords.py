@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import hmac
 
+from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import VERIFIED_PASSWORDS_MAX
 
@@ -43,21 +44,21 @@ def verify_password(password: str, hashed: str) -> bool:
 
 
 class VerifiedPasswords:
-    """Verifies passwords, and slowly each but once: many clients log in again when a node was down.
+    """Caches successful verifications, because all clients log in again after a node restarts.
 
-    What it remembers is a hash with a key that this process alone has.
+    The cache holds only hashes with a key that is private to this process.
     """
 
     def __init__(self, key: bytes) -> None:
         self._key = key
-        self._known: dict[bytes, None] = {}
+        self._known = Cache[bytes, bool]("verified_passwords", entries_max=VERIFIED_PASSWORDS_MAX)
 
     def _mark(self, password: str, hashed: str) -> bytes:
         return hmac.digest(self._key, f"{hashed} {password}".encode("utf-8", "surrogatepass"), "sha256")
 
     def knows(self, password: str, hashed: str) -> bool:
         """Whether it was verified before."""
-        return len(password) <= PASSWORD_CHARS_MAX and self._mark(password, hashed) in self._known
+        return len(password) <= PASSWORD_CHARS_MAX and bool(self._known.get(self._mark(password, hashed)))
 
     def verify(self, password: str, hashed: str) -> bool:
         """As `verify_password`."""
@@ -65,9 +66,7 @@ class VerifiedPasswords:
             return True
         if not verify_password(password, hashed):
             return False
-        if len(self._known) >= VERIFIED_PASSWORDS_MAX:
-            self._known.clear()
-        self._known[self._mark(password, hashed)] = None
+        self._known.put(self._mark(password, hashed), True)
         return True
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
-from functools import lru_cache
 from typing import Any
 
 from iotdb_cluster.auth.grouped_privileges import (
@@ -17,7 +16,9 @@ from iotdb_cluster.auth.grouped_privileges import (
     PatternGrants,
 )
 from iotdb_cluster.auth.privileges import ALTERNATIVES, OPERATION_PRIVILEGES, PATH_PRIVILEGES, Privilege
+from iotdb_cluster.common.cache import cached
 from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.schema.choice import GRANTS_CACHED_MAX
 from iotdb_cluster.schema.globs import Glob
 from iotdb_cluster.schema.paths import ROOT, PathPattern, split_path
 
@@ -39,7 +40,7 @@ class _User:
     patterns: PatternGrants = field(default_factory=PatternGrants)
 
 
-_covering = lru_cache(maxsize=4_096)(PathPattern.parse)  # grants are asked at every call
+_covering = cached("granted_patterns", GRANTS_CACHED_MAX)(PathPattern.parse)
 
 
 def _covers(grant: PathPattern, nodes: Sequence[str]) -> bool:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from functools import lru_cache
 from typing import Any
 
 from thriftpy2.thrift import TApplicationException
 
+from iotdb_cluster.common.cache import cached
 from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.outcomes import Outcome, is_transient, outcome_of
@@ -20,6 +20,8 @@ from iotdb_cluster.rpc.wire import Message, MessageKind, Wire
 UNKNOWN_METHOD, INTERNAL_ERROR, PROTOCOL_ERROR = 1, 6, 7  # TApplicationException types
 EXECUTED = "Execute successfully"
 NOT_LOGGED_IN = "Log in failed. Either you are not authorized or the session has timed out."
+
+STATUS_REPLIES_CACHED_MAX = 1_024
 
 
 def status(
@@ -88,7 +90,7 @@ def reply(wire: Wire, message: Message, success: Any) -> bytes:
     return wire.head(MessageKind.REPLY, message.name, message.seqid) + encode(wire, result)
 
 
-@lru_cache(maxsize=1_024)
+@cached("status_replies", STATUS_REPLIES_CACHED_MAX)
 def _status_result(wire: Wire, code: int, message: str | None, redirect: Redirect | None, with_part: bool) -> bytes:
     parts = [status(Status.SUCCESS)] if with_part else None
     result = client().TSIService.insertRecord_result(status(code, message, parts, redirect))

@@ -8,7 +8,6 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from functools import lru_cache
 from itertools import accumulate, pairwise
 from typing import Any
 
@@ -30,6 +29,7 @@ from iotdb_cluster.columns import (
     text_of_bytes,
     type_bytes,
 )
+from iotdb_cluster.common.cache import cached
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import RPC_PLANS_MAX, TABLET_COLUMNS_MAX, TABLET_ROWS_MAX
 from iotdb_cluster.rpc.handler import InsertKind, TextRow
@@ -75,14 +75,10 @@ class Insert:
 
 # --- tablets ----------------------------------------------------------------------------------------------------------
 
-_shapes: dict[tuple[tuple[str, ...], tuple[int, ...]], Shape] = {}
 
-
+@cached("tablet_shapes", RPC_PLANS_MAX)
 def tablet_shape(measurements: tuple[str, ...], codes: tuple[int, ...]) -> Shape:
     """Return the shape of these names and type codes. Raises CallerError if they are invalid."""
-    shape = _shapes.get((measurements, codes))
-    if shape is not None:
-        return shape
     if len(measurements) != len(codes):
         raise _refused(f"a tablet has {len(measurements)} measurements and {len(codes)} types")
     if not measurements:
@@ -92,11 +88,7 @@ def tablet_shape(measurements: tuple[str, ...], codes: tuple[int, ...]) -> Shape
     unknown = [code for code in codes if code not in _CODES]
     if unknown:
         raise _refused(f"unknown data type {unknown[0]}")
-    shape = client_shape(measurements, tuple([_CODES[code] for code in codes]))
-    if len(_shapes) >= RPC_PLANS_MAX:
-        _shapes.clear()
-    _shapes[measurements, codes] = shape
-    return shape
+    return client_shape(measurements, tuple([_CODES[code] for code in codes]))
 
 
 def read_tablet(
@@ -239,7 +231,7 @@ class Plan:
     shape: Shape
 
 
-@lru_cache(maxsize=RPC_PLANS_MAX)
+@cached("record_plans", RPC_PLANS_MAX)
 def plan_of(shape: Shape) -> Plan:
     """Return the encoding of records of a shape without texts."""
     widths = [kind.width for kind in shape.types]

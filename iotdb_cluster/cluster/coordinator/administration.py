@@ -17,7 +17,7 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, Method, Question, messages
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.meta import commands
-from iotdb_cluster.query.udtf import BUILT_IN_CLASSES
+from iotdb_cluster.query.functions.registry import FUNCTIONS
 from iotdb_cluster.rpc.handler import Done
 from iotdb_cluster.sql.statements import (
     CreateFunction,
@@ -119,7 +119,7 @@ async def _refuse(statement: Statement, deadline: Deadline) -> None:
     """703 with the reason; 411 for dropping a built-in function."""
     del deadline
     name = statement.operation.replace("_", " ")
-    if isinstance(statement, DropFunction) and statement.name.upper() in BUILT_IN_CLASSES:
+    if isinstance(statement, DropFunction) and statement.name.upper() in FUNCTIONS:
         raise CallerError(
             Status.QUERY_PROCESS_ERROR, f"Built-in function {statement.name.upper()} can not be deregistered."
         )
