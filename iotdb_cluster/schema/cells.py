@@ -38,9 +38,12 @@ _FLOAT_MIN = 2.0**-126  # smaller ones have fewer digits
 _QUOTES = b"'\""
 
 
-def rules_for(dialect: Dialect, configured: InferenceRules) -> InferenceRules:
-    """Return the rules for a client. For numbers, the configured default FLOAT means the client's own default."""
-    number = dialect.inferred_number_type
+def rules_for(dialect: Dialect, configured: InferenceRules, exact: bool = False) -> InferenceRules:
+    """Return the rules for a client. Unless `exact`, FLOAT for numbers means the default of the client's version.
+
+    Existing property files all say FLOAT, so applying it literally would reduce the precision of new series.
+    """
+    number = DataType.FLOAT if exact else dialect.inferred_number_type
     return replace(
         configured,
         integer=number if configured.integer is DataType.FLOAT else configured.integer,

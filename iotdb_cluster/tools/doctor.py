@@ -133,7 +133,9 @@ def _of_differences(rows: list[dict[str, Any]]) -> Iterator[Finding]:
         yield Finding(False, "", f"releases differ: {_told(versions)}", do)
     keys = sorted({key for row in rows for key in row["report"]["settings"]})
     for key in keys:
-        values = _by_value({row["node"]: row["report"]["settings"].get(key, "unknown") for row in rows})
+        # During an upgrade, older nodes do not report new keys.
+        reporting = [row for row in rows if key in row["report"]["settings"]]
+        values = _by_value({row["node"]: row["report"]["settings"][key] for row in reporting})
         if len(values) > 1:
             do = "use the same property files everywhere; LOAD CONFIGURATION or a restart applies them"
             yield Finding(False, "", f"{key} differs: {_told(values)}", do)

@@ -22,6 +22,7 @@ RELOADED = frozenset(
         "connections_max",
         "consistency",
         "default_dialect",
+        "exact_infer_types",
         "frame_bytes_max",
         "internal_security_optional",
         "infer_boolean",
@@ -413,12 +414,15 @@ _ENGINE: list[Key] = [
        "name of a storage group that an insert creates", common=True),
     _e("boolean_string_infer_type", "BOOLEAN", "infer_boolean", "type", "type inferred for true and false",
        common=True),
-    _e("integer_string_infer_type", "FLOAT", "infer_integer", "type", "type inferred for an integer", common=True),
+    _e("integer_string_infer_type", "FLOAT", "infer_integer", "type", "type inferred for an integer; for 1.0+ "
+       "clients FLOAT means DOUBLE unless exact_infer_types is set", common=True),
     _e("long_string_infer_type", "DOUBLE", "infer_long", "type", "type inferred for an integer above 2^25",
        common=True),
     _e("floating_string_infer_type", "FLOAT", "infer_floating", "type", "type inferred for a number with a decimal "
-       "point", common=True),
+       "point; for 1.0+ clients FLOAT means DOUBLE unless exact_infer_types is set", common=True),
     _e("nan_string_infer_type", "DOUBLE", "infer_nan", "type", "type inferred for NaN", common=True),
+    _e("exact_infer_types", "false", "exact_infer_types", "bool", "if true, FLOAT in integer_string_infer_type and "
+       "floating_string_infer_type also applies to 1.0+ clients, REST and MQTT", common=True),
     _e("float_precision", "2", "float_precision", "count", "decimals returned for FLOAT and DOUBLE series with "
        "encoding RLE or TS_2DIFF"),
     _e("admin_name", "root", "admin_name", "user", "name of the administrator; first start only", common=True),

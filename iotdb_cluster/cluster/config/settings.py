@@ -91,6 +91,7 @@ class Settings:
     auto_create_schema: bool = True
     storage_group_level: int = 1
     inference: InferenceRules = field(default_factory=InferenceRules)
+    exact_infer_types: bool = False
     connections_max: int = limits.CONNECTIONS_MAX
     frame_bytes_max: int = limits.FRAME_BYTES_MAX
     query_series_max: int = limits.QUERY_SERIES_MAX

@@ -164,7 +164,8 @@ class RowsWriter:
 
         The earliest value of the first insert that has one decides the type.
         """
-        infer, rules = _literals(options).infer, rules_for(options.dialect, self._node.settings.inference)
+        infer, settings = _literals(options).infer, self._node.settings
+        rules = rules_for(options.dialect, settings.inference, settings.exact_infer_types)
         devices: dict[str, dict[str, ClientType | None]] = {}
         untypable: dict[str, dict[str, CallerError]] = {}
         for insert in inserts:
