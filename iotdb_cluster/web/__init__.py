@@ -1,4 +1,4 @@
-"""What a node answers over HTTP, as the original's REST service does: from a body of JSON to an answer.
+"""What a node answers over HTTP, like the REST service of Apache IoTDB: from a body of JSON to an answer.
 
 Nothing here listens (`tools.web` does), and nothing is executed here: every call goes through the `ClientHandler` of
 the client port, as a session of release 1.0. A `Call` has three steps, because reading and writing JSON takes time that

@@ -12,7 +12,7 @@ from iotdb_cluster.limits import MIB, WEB_DECODED_BYTES_MAX
 from iotdb_cluster.web.json_size import BYTES_PER_CHARACTER_MAX, decoded_size
 
 T = TypeVar("T")
-NO_VALUE = 305  # of 1.0 and later: the original's number for a field that is missing, or of another type
+NO_VALUE = 305  # Apache IoTDB's status code for a field that is missing or has the wrong type
 _NULL = msgspec.Raw(b"null")
 _OTHER_IN_V1 = {"device": "deviceId"}
 

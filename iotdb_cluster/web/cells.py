@@ -37,7 +37,7 @@ _TAKEN: dict[DataType, frozenset[type]] = {
 }
 _NOTHING: Any = None
 _TRUTH: Any = bool
-_REFUSED = 606  # of 1.0 and later: the original's number for a value of another type
+_REFUSED = 606  # Apache IoTDB's status code for a value of the wrong type
 
 
 def read_column(named: ClientType, cells: Sequence[Any], what: str) -> Column:
