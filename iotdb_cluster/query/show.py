@@ -27,6 +27,7 @@ from iotdb_cluster.schema.javatext import java_map_order
 from iotdb_cluster.sql import show_statements as st
 from iotdb_cluster.sql import tree
 from iotdb_cluster.sql.statements import Statement
+from iotdb_cluster.sql.tree.names import shown_node
 
 SERIES_PER_REQUEST = 1_000  # whose points are counted, or whose latest points are read
 
@@ -133,7 +134,7 @@ def _series_row(spec: SeriesSpec | None, info: SeriesInfo, context: QueryContext
     parameters = (f"{key}={value}" for key, value in spec.properties.items() if key.startswith("comp"))
     return (
         _shown(context, info.path),
-        info.alias,
+        shown_node(info.alias) if info.alias and context.release.backquoted_names else info.alias,
         _shown(context, info.storage_group),
         spec.declared_type,
         spec.declared_encoding,

@@ -16,6 +16,7 @@ from iotdb_cluster.limits import SESSIONS_PER_CONNECTION_MAX
 from iotdb_cluster.rpc.cursors import Login
 from iotdb_cluster.rpc.handler import (
     ClientHandler,
+    Done,
     SeriesRequest,
     Session,
     TemplateRequest,
@@ -106,8 +107,8 @@ def login_of(caller: Caller, session_id: int) -> Login:
     return login
 
 
-def done() -> Any:
-    return status(Status.SUCCESS, EXECUTED)
+def done(result: Done | None = None) -> Any:
+    return status(Status.SUCCESS, EXECUTED if result is None else result.message)
 
 
 async def in_time(timeout_ms: int, call: Awaitable[T]) -> T:
@@ -262,8 +263,7 @@ async def create_timeseries(caller: Caller, req: Any) -> Any:
         req.attributes,
         req.measurementAlias,
     )
-    await caller.handler.create_timeseries(session, [spec], multi=False)
-    return done()
+    return done(await caller.handler.create_timeseries(session, [spec], multi=False))
 
 
 def require_equal(what: str, *lists: Sequence[Any] | None) -> None:
@@ -285,8 +285,7 @@ async def create_multi_timeseries(caller: Caller, req: Any) -> Any:
         props, tags, attributes, alias = (None if values is None else values[i] for values in optional)
         codes = (req.dataTypes[i], req.encodings[i], req.compressors[i])
         specs.append(SeriesRequest(path, *codes, props, tags, attributes, alias))
-    await caller.handler.create_timeseries(session, specs, multi=True)
-    return done()
+    return done(await caller.handler.create_timeseries(session, specs, multi=True))
 
 
 async def create_aligned_timeseries(caller: Caller, req: Any) -> Any:
@@ -304,8 +303,7 @@ async def create_aligned_timeseries(caller: Caller, req: Any) -> Any:
         tags, attributes, alias = (None if values is None else values[i] for values in optional)
         codes = (req.dataTypes[i], req.encodings[i], req.compressors[i])
         specs.append(SeriesRequest(req.prefixPath, *codes, None, tags, attributes, alias, True, name))
-    await caller.handler.create_timeseries(session, specs, multi=False)
-    return done()
+    return done(await caller.handler.create_timeseries(session, specs, multi=False))
 
 
 async def create_template(caller: Caller, req: Any) -> Any:

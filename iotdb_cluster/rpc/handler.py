@@ -272,7 +272,7 @@ class ClientHandler(Protocol):
         """Query the raw points of these paths with start <= time < end_exclusive."""
         ...
 
-    async def create_timeseries(self, session: Session, specs: Sequence[SeriesRequest], multi: bool) -> None:
+    async def create_timeseries(self, session: Session, specs: Sequence[SeriesRequest], multi: bool) -> Done | None:
         """Create series; with `multi`, a CallerError may have `parts`, one per series."""
         ...
 

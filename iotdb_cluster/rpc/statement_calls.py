@@ -88,10 +88,8 @@ async def _execute(caller: Caller, login: Login, req: Any, text: str, kind: Stat
         result = await caller.handler.execute(
             login.session, text, kind, fetch_rows=rows, timeout_ms=timeout_ms, query_id=query_id
         )
-        if result is None:
-            return client().TSExecuteStatementResp(status=done(), queryId=query_id)
-        if isinstance(result, Done):
-            return client().TSExecuteStatementResp(status(Status.SUCCESS, result.message), query_id)
+        if result is None or isinstance(result, Done):
+            return client().TSExecuteStatementResp(done(result), query_id)
         answer = _answer_query(caller, login, query_id, req.statementId, result, rows, blocks)
         return await (answer if kind == "query" else in_time(timeout_ms, answer))
 
@@ -100,7 +98,7 @@ async def _execute(caller: Caller, login: Login, req: Any, text: str, kind: Stat
 
 
 def typed_query(text_of: Callable[[Any, str], str], *, blocks: bool = False) -> Run:
-    """A call of later clients that stands for a query."""
+    """Return the handler of a 0.13+ call that is equivalent to a query."""
 
     async def execute(caller: Caller, req: Any) -> Any:
         login = _login(caller, req.sessionId, blocks)

@@ -62,7 +62,8 @@ def create_statement(data: bytes) -> str:
             columns.append(f"{column} {kind} ENCODING={encoding} COMPRESSOR={compressor}")
     except (struct.error, IndexError, ValueError) as error:
         raise CallerError(Status.ILLEGAL_PARAMETER, f"the template cannot be read: {error}") from None
-    return f"CREATE DEVICE TEMPLATE {_quoted(name)}{' ALIGNED' * aligned} ({', '.join(columns)})"
+    head = f"CREATE DEVICE TEMPLATE {_quoted(name)}{' ALIGNED' if aligned else ''}"
+    return f"{head} ({', '.join(columns)})" if columns else head
 
 
 async def _run(caller: Caller, session: Session, text: str) -> ResultSet | Done | None:

@@ -195,7 +195,7 @@ def _checked(texts: TextColumn) -> TextColumn:
     """Refuse texts that are not UTF-8."""
     fault = texts.utf8_fault()
     if fault:
-        raise _refused(f"a text value is not UTF-8: {fault}")
+        raise _refused(f"a text value is not UTF-8: {fault}; use BLOB for binary data")
     return texts
 
 
@@ -356,7 +356,7 @@ def _text(cells: Buffer, start: int, stop: int) -> str:
     try:
         return cells[start:stop].decode()
     except UnicodeDecodeError as error:
-        raise _refused(f"a text value is not UTF-8: {error.reason}") from None
+        raise _refused(f"a text value is not UTF-8: {error.reason}; use BLOB for binary data") from None
 
 
 def _text_row(

@@ -22,7 +22,9 @@ from iotdb_cluster.cluster.coordinator.known import (
     misaligned,
 )
 from iotdb_cluster.cluster.coordinator.privileges import Privileges
+from iotdb_cluster.cluster.coordinator.schema_changes import SchemaChanges
 from iotdb_cluster.cluster.coordinator.set_requests import Creation
+from iotdb_cluster.cluster.coordinator.templates import propagate_template
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.columns import ClientType, Shape
@@ -333,6 +335,7 @@ class AutoCreation:
                 if all(existing.name != name for existing in meta.state.templates.get(template).columns):
                     raise  # unless another client has added the same column
         await meta.settle(deadline)
+        await propagate_template(self._node, SchemaChanges(self._node, self._catalog), template, deadline)
 
 
 _NO_COLUMNS: Columns = {}

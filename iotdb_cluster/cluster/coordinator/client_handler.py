@@ -12,7 +12,7 @@ from iotdb_cluster.cluster.coordinator.parts import Failure
 from iotdb_cluster.cluster.coordinator.privileges import Privileges
 from iotdb_cluster.cluster.coordinator.queries import Queries, StatementCall
 from iotdb_cluster.cluster.coordinator.schema_changes import SchemaChanges
-from iotdb_cluster.cluster.coordinator.series_specs import parse_request, series_spec
+from iotdb_cluster.cluster.coordinator.series_specs import lossless_notice, parse_request, series_spec
 from iotdb_cluster.cluster.coordinator.statements import Statements
 from iotdb_cluster.cluster.coordinator.write.names import parse_blocks
 from iotdb_cluster.cluster.coordinator.write_service import WriteService
@@ -180,7 +180,7 @@ class ClientCalls:
 
     # --- schema -------------------------------------------------------------------------------------------------------
 
-    async def create_timeseries(self, session: Session, specs: Sequence[SeriesRequest], multi: bool) -> None:
+    async def create_timeseries(self, session: Session, specs: Sequence[SeriesRequest], multi: bool) -> Done | None:
         deadline = self._deadline()
         specs = [parse_request(spec, session.dialect) for spec in specs]
         operation = "CREATE_MULTI_TIMESERIES" if multi else "CREATE_TIMESERIES"
@@ -194,10 +194,11 @@ class ClientCalls:
                 wanted.append(series_spec(spec, session.dialect))
             except CallerError as error:
                 wanted.append(error)
+        notice = lossless_notice(spec.props.items() for spec in specs if spec.props)
         if session.dialect.aligned_series:
             if not multi:
                 await self._create_together(specs, wanted, deadline)
-                return
+                return notice
             wanted = await self._changes.aligned_alike(wanted, deadline)
         outcomes = await self._changes.create_series(wanted, deadline)
         failed = [outcome for outcome in outcomes if outcome is not None]
@@ -205,6 +206,7 @@ class ClientCalls:
             raise failed[0]
         if failed:
             raise CallerError(Status.MULTIPLE_ERROR, "some timeseries were not created", outcomes)
+        return notice
 
     async def _create_together(
         self, requests: Sequence[SeriesRequest], specs: Sequence[SeriesSpec | CallerError], deadline: Deadline

@@ -260,6 +260,9 @@ class SchemaChanges:
         found = self._node.meta.state.storage_group_of(path)
         if found is None:
             raise path_does_not_exist(path)
+        if self._node.meta.state.templates.path_of(path) and await self.select(path, Choice(template="*"), deadline):
+            text = f"{path} comes from a device template, so it cannot have tags, attributes or an alias"
+            raise CallerError(Status.METADATA_ERROR, text, later=TEMPLATE_SET)
         await self._catalog.at_schema_slot(reference(found), AlterSeries(path, change), deadline)
 
     async def delete_series(self, paths: Sequence[str], deadline: Deadline) -> list[CallerError | None]:

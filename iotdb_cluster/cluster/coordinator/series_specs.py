@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import replace
 from enum import IntEnum
@@ -11,7 +12,7 @@ from typing import Any, TypeVar
 from iotdb_cluster.columns import ClientType, Compressor, Encoding
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
 from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.rpc.handler import SeriesRequest
+from iotdb_cluster.rpc.handler import Done, SeriesRequest
 from iotdb_cluster.schema import SeriesSpec, check_spec, check_tags, declared
 from iotdb_cluster.sql.statements import CreateTimeseries
 from iotdb_cluster.sql.tree.request_names import (
@@ -86,3 +87,10 @@ def statement_spec(statement: CreateTimeseries) -> SeriesSpec:
     )
     check_spec(spec)
     return spec
+
+
+def lossless_notice(properties: Iterable[Iterable[tuple[str, str]]]) -> Done | None:
+    """Return a notice for the client if the properties of a new series ask for lossy compression."""
+    if any(key.lower() == "loss" for pairs in properties for key, _ in pairs):
+        return Done("Created. Lossy compression (LOSS) is not supported and has no effect: every point is stored.")
+    return None

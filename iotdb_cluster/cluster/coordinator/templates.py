@@ -7,6 +7,7 @@ points.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from itertools import takewhile
 from typing import Any
 
 from iotdb_cluster.cluster.coordinator.list_tables import TableResult
@@ -16,11 +17,26 @@ from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.meta import commands
-from iotdb_cluster.schema import EVERYTHING, Choice, Glob, split_path, template_facts, template_series
+from iotdb_cluster.schema import EVERYTHING, Choice, Glob, join_path, split_path, template_facts, template_series
 from iotdb_cluster.sql import tree
 from iotdb_cluster.sql.statements import CreateTimeseries, Statement
 
 _NO_DATABASE, _ILLEGAL, _NOT_SET, _NOT_ACTIVE, _TAKEN = 500, 510, 513, 524, 527  # for clients of 1.0 and later
+ALL_TEMPLATES = "*"  # as the name in a list of paths
+
+
+async def propagate_template(node: NodeContext, changes: SchemaChanges, name: str, deadline: Deadline) -> None:
+    """Create the series that the devices of an extended template lack."""
+    templates = node.meta.state.templates
+    paths = [split_path(path) for path, owner in templates.paths.items() if owner == name]
+    if not paths:
+        return
+    levels = takewhile(lambda nodes: len(set(nodes)) == 1, zip(*paths, strict=False))
+    ancestor = join_path([nodes[0] for nodes in levels])
+    devices = [*await changes.devices(ancestor, deadline), *await changes.devices(f"{ancestor}.**", deadline)]
+    template = templates.get(name)
+    measurements = template_facts(name, template.aligned, template.columns)
+    await changes.ensure_measurements([path for path, _, owner in devices if owner == name], measurements, deadline)
 
 
 class Templates:
@@ -69,10 +85,7 @@ class Templates:
             2, lambda request: commands.extend_template(request, statement.name, columns), deadline
         )
         await self._node.meta.settle(deadline)
-        devices = await self._using(statement.name, "root.**", deadline)
-        template = self._node.meta.state.templates.get(statement.name)
-        measurements = template_facts(template.name, template.aligned, template.columns)
-        await self._changes.ensure_measurements(devices, measurements, deadline)
+        await propagate_template(self._node, self._changes, statement.name, deadline)
 
     async def _drop(self, statement: tree.DropTemplate, deadline: Deadline) -> None:
         await self._node.meta.propose_at(2, lambda request: commands.drop_template(request, statement.name), deadline)
@@ -169,10 +182,12 @@ class Templates:
 
     async def _paths(self, statement: tree.ShowTemplates, deadline: Deadline) -> list[str]:
         known = self._node.meta.state.templates
-        if statement.what == "set":
-            known.get(statement.name)
-            return [path for path, name in sorted(known.paths.items()) if name == statement.name]
-        return await self._using(statement.name, "root.**", deadline) if statement.name in known.names() else []
+        name = None if statement.name == ALL_TEMPLATES else statement.name
+        if statement.what != "set":
+            return await self._using(name, "root.**", deadline) if name in (None, *known.names()) else []
+        if name is not None:
+            known.get(name)
+        return [path for path, owner in sorted(known.paths.items()) if name in (None, owner)]
 
 
 def _code(code: Any) -> str:
