@@ -8,16 +8,14 @@ answers over the wire.
 
 from __future__ import annotations
 
-from iotdb_cluster.query.devices import prepare_devices
 from iotdb_cluster.query.errors import refuse
 from iotdb_cluster.query.explain import prepare_explain
 from iotdb_cluster.query.plan import Header, Plan, QueryContext, drive
 from iotdb_cluster.query.requests import Request, SeriesInfo, Steps
-from iotdb_cluster.query.select import prepare_select
 from iotdb_cluster.query.show import prepare_show
 from iotdb_cluster.query.tree import prepare_query
 from iotdb_cluster.sql.ast.queries import Query
-from iotdb_cluster.sql.statements import Select, Statement
+from iotdb_cluster.sql.statements import Statement
 from iotdb_cluster.sql.tree import Explain
 
 __all__ = ["Header", "Plan", "QueryContext", "Request", "SeriesInfo", "Steps", "drive", "is_planned", "prepare"]
@@ -29,10 +27,6 @@ def prepare(statement: Statement, context: QueryContext) -> Steps[Plan]:
         return (yield from prepare_explain(statement, context))
     if isinstance(statement, Query):
         return (yield from prepare_query(statement, context))
-    if isinstance(statement, Select):
-        if statement.align_by_device:
-            return (yield from prepare_devices(statement, context))
-        return (yield from prepare_select(statement, context))
     steps = prepare_show(statement, context)
     if steps is None:
         raise refuse(f"{statement.operation} is not a query that is planned here")
@@ -41,4 +35,4 @@ def prepare(statement: Statement, context: QueryContext) -> Steps[Plan]:
 
 def is_planned(statement: Statement) -> bool:
     """Whether `prepare` takes it: SELECT, and SHOW and COUNT of all kinds; LIST of users and roles is not here."""
-    return isinstance(statement, Select | Query | Explain) or statement.operation in ("SHOW", "SHOW_MERGE_STATUS")
+    return isinstance(statement, Query | Explain) or statement.operation in ("SHOW", "SHOW_MERGE_STATUS")

@@ -13,7 +13,6 @@ import numpy as np
 from iotdb_cluster.columns import Column, DataType, RowBatch
 from iotdb_cluster.limits import SCAN_BATCH_ROWS
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
-from iotdb_cluster.query.filters import Filter, evaluate
 from iotdb_cluster.query.joining import Source, drop_empty_rows, next_rows
 from iotdb_cluster.query.requests import CloseScan, OpenScan, Pull, SeriesInfo, Steps
 
@@ -215,25 +214,6 @@ class SlicedStage(Stage):
     def close(self) -> Steps[None]:
         self._slices.close()
         return self._source.close()
-
-
-class Where(Stage):
-    """The rows in which a condition holds and one of the first `keep` columns, which alone it gives, has a value."""
-
-    def __init__(self, source: Operator, series: Sequence[SeriesInfo], node: Filter, keep: int) -> None:
-        super().__init__(source, source.types[:keep])
-        self._series, self._node, self._keep = tuple(series), node, keep
-
-    def pull(self) -> Steps[RowBatch | None]:
-        while True:
-            rows = yield from self._source.pull()
-            if rows is None:
-                return None
-            held = evaluate(self._node, rows.times, dict(zip(self._series, rows.columns, strict=True)))
-            rows = RowBatch(rows.times, rows.columns[: self._keep])
-            rows = drop_empty_rows(rows if held.all() else rows[held])
-            if len(rows):
-                return rows
 
 
 class WithoutNull(Stage):

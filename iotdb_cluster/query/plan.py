@@ -10,12 +10,12 @@ from typing import Any, TypeVar
 import numpy as np
 
 from iotdb_cluster.columns import Column, DataType, RowBatch
+from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
 from iotdb_cluster.limits import QUERY_SERIES_MAX, RESPONSE_BYTES_MAX, RESULT_COLUMNS_MAX, SCAN_BATCH_ROWS
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
 from iotdb_cluster.query.joining import concat_rows
 from iotdb_cluster.query.operators import Memory, Operator
 from iotdb_cluster.query.requests import Request, Steps
-from iotdb_cluster.releases import Release
 
 PARTS_JOINED_MAX = 64  # batches of a fetch that become one at a time
 
@@ -27,7 +27,7 @@ class QueryContext:
     """What a statement's answer depends on beside the data: nothing else is asked.
 
     `zone`: of the session, for calendar months. `precision`: the unit of the timestamps. `batch_rows`: rows of a batch.
-    `release`: of the client. `now_ms`: when the statement of `user` came. `device_requests`: all nodes know the
+    `dialect`: of the client. `now_ms`: when the statement of `user` came. `device_requests`: all nodes know the
     requests for many devices.
     """
 
@@ -35,14 +35,14 @@ class QueryContext:
     precision: str = "ms"
     batch_rows: int = SCAN_BATCH_ROWS
     series_max: int = QUERY_SERIES_MAX
-    release: Release = Release.V0_12
+    dialect: Dialect = DEFAULT_DIALECT
     now_ms: int = 0
     user: str = ""
     device_requests: bool = False
 
     @property
     def columns_max(self) -> int:
-        """The columns of a result in the tree dialect. Released configuration files set the default explicitly."""
+        """The columns of a result. Released configuration files set the default explicitly."""
         return RESULT_COLUMNS_MAX if self.series_max == QUERY_SERIES_MAX else self.series_max
 
 
@@ -80,21 +80,13 @@ class Header:
         return tuple(kinds[place] for place in sorted(kinds))
 
 
-def header_of(
-    columns: Sequence[tuple[str, DataType]],
-    operation: str,
-    *,
-    ignore_time: bool = False,
-    mapped: bool = False,
-    non_align: bool = False,
-) -> Header:
-    """`mapped`: with the map of names. Columns of one name show one physical column, the first, and have its type."""
+def header_of(columns: Sequence[tuple[str, DataType]], operation: str, *, ignore_time: bool = False) -> Header:
+    """Columns of one name show one physical column, the first, and have its type."""
     kinds: dict[str, DataType] = {}
     for name, kind in columns:
         kinds.setdefault(name, kind)
     names = tuple(name for name, _ in columns)
-    index = {name: place for place, name in enumerate(kinds)} if mapped else None
-    return Header(names, tuple(kinds[name] for name in names), ignore_time, operation, index, non_align)
+    return Header(names, tuple(kinds[name] for name in names), ignore_time, operation)
 
 
 class Plan:

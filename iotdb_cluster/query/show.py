@@ -60,7 +60,7 @@ def prepare_show(statement: Statement, context: QueryContext) -> Steps[Plan] | N
 def _result(
     statement: Statement, context: QueryContext, name: str, rows: Rows, times: Sequence[int] | None = None
 ) -> Plan:
-    columns = context.release.columns_of(name)
+    columns = context.dialect.columns_of(name)
     plan = table(statement, [(title, kind.kept) for title, kind in columns], rows, times)
     if any(kind.name != kind.kept.name for _, kind in columns):
         plan.header = replace(plan.header, type_names=tuple(kind.name for _, kind in columns))
@@ -68,7 +68,7 @@ def _result(
 
 
 def _shown(context: QueryContext, path: str) -> str:
-    return tree.shown_path(path) if context.release.backquoted_names else path
+    return tree.shown_path(path) if context.dialect.backquoted_names else path
 
 
 def _end(statement: st.ShowTimeseries | st.ShowDevices | st.ShowChildPaths) -> int | None:
@@ -84,7 +84,7 @@ def _show_timeseries(statement: st.ShowTimeseries, context: QueryContext) -> Ste
     needs_all = statement.latest or statement.times is not None or statement.tag is not None
     limit = None if needs_all else _end(statement)
     series: list[Described]
-    if context.release.exact_patterns:
+    if context.dialect.exact_patterns:
         series = yield requests.DescribeSeries(statement.path, statement.choice, limit)
     else:
         (matches,) = yield requests.MatchSeries((statement.path,), limit)
@@ -164,7 +164,7 @@ def _series_counts(statement: st.CountTimeseries, context: QueryContext) -> Step
             return {"": len(active)}
         paths = (split_path(info.path) for _, info in active)
         return Counter(".".join(nodes[: level + 1]) for nodes in paths if len(nodes) > level)
-    if context.release.exact_patterns:
+    if context.dialect.exact_patterns:
         return dict((yield requests.CountSelected(path, statement.choice, level)))
     if level is not None:
         return dict((yield requests.CountSeriesByLevel(path, level)))
@@ -184,7 +184,7 @@ def _active_devices(path: str, times: Ranges) -> Steps[set[str]]:
 def _show_devices(statement: st.ShowDevices, context: QueryContext) -> Steps[Plan]:
     limit = _end(statement) if statement.times is None and statement.template is None else None
     devices: list[DeviceInfo]
-    if context.release.exact_patterns:
+    if context.dialect.exact_patterns:
         devices = yield requests.SelectDevices(statement.path, statement.named, limit)
     else:
         devices = yield requests.MatchDevices(statement.path, limit)
@@ -211,7 +211,7 @@ def _has_template(device: DeviceInfo, wanted: str) -> bool:
 def _count_devices(statement: st.CountDevices, context: QueryContext) -> Steps[Plan]:
     if statement.times is not None:
         count = len((yield from _active_devices(statement.path, statement.times)))
-    elif context.release.exact_patterns:
+    elif context.dialect.exact_patterns:
         count = yield requests.CountSelectedDevices(statement.path)
     elif any(len(node) > 1 and node.endswith("*") for node in split_path(statement.path)):
         count = 0  # in a prefix pattern of COUNT, `d*` is not a wildcard
@@ -222,7 +222,7 @@ def _count_devices(statement: st.CountDevices, context: QueryContext) -> Steps[P
 
 def _children(path: str, context: QueryContext, limit: int | None = None) -> Steps[list[tuple[str, str]]]:
     """Return the sorted paths of the child nodes, each with its kind if the dialect shows that."""
-    if context.release.exact_patterns:
+    if context.dialect.exact_patterns:
         return list((yield requests.SelectNodes(f"{path}.*", limit)))
     return [(child, "") for child in (yield requests.MatchChildren(path))]
 
@@ -235,13 +235,13 @@ def _show_child_paths(statement: st.ShowChildPaths, context: QueryContext) -> St
 
 def _show_child_nodes(statement: st.ShowChildNodes, context: QueryContext) -> Steps[Plan]:
     names = [split_path(path)[-1] for path, _ in (yield from _children(statement.path, context))]
-    if not context.release.exact_patterns:
+    if not context.dialect.exact_patterns:
         names = sorted(set(names))
     return _result(statement, context, "child nodes", [(_shown(context, name),) for name in names])
 
 
 def _count_nodes(statement: st.CountNodes, context: QueryContext) -> Steps[Plan]:
-    request = requests.CountSelectedNodes if context.release.exact_patterns else requests.CountNodes
+    request = requests.CountSelectedNodes if context.dialect.exact_patterns else requests.CountNodes
     count = yield request(statement.path, statement.level)
     if count < 0:
         *parent, child = split_path(statement.path)
@@ -251,7 +251,7 @@ def _count_nodes(statement: st.CountNodes, context: QueryContext) -> Steps[Plan]
 
 # --- databases --------------------------------------------------------------------------------------------------------
 def _databases(path: str, context: QueryContext) -> Steps[list[str]]:
-    if context.release.exact_patterns:
+    if context.dialect.exact_patterns:
         return list((yield requests.ListDatabases(path)))
     return [database.path for database in (yield requests.ListStorageGroups(path))]
 
@@ -260,7 +260,7 @@ def _show_databases(statement: st.ShowStorageGroups, context: QueryContext) -> S
     paths = yield from _databases(statement.path, context)
     name = "database details" if statement.details else "databases"
     settings: tuple[int, ...] = ()
-    if len(context.release.columns_of(name)) > 1:  # describing the cluster contacts every node
+    if len(context.dialect.columns_of(name)) > 1:  # describing the cluster contacts every node
         cluster: ClusterInfo = yield requests.DescribeCluster()
         settings = (cluster.replication, cluster.replication, 0, cluster.interval, *[len(cluster.groups)] * 6)
     return _result(statement, context, name, [(_shown(context, path), *settings) for path in paths])
@@ -276,7 +276,7 @@ def _ttl_text(ttl_ms: int | None) -> str:
 
 
 def _show_ttl(statement: st.ShowTtl, context: QueryContext) -> Steps[Plan]:
-    if context.release.path_ttls:
+    if context.dialect.path_ttls:
         ttls = yield requests.ListTtls(statement.paths or ())
         return _result(statement, context, "ttl", [(_shown(context, path), _ttl_text(ttl)) for path, ttl in ttls])
     databases: list[StorageGroupInfo] = []
@@ -304,20 +304,20 @@ def _level_order(databases: list[StorageGroupInfo]) -> list[str]:
 # --- the server -------------------------------------------------------------------------------------------------------
 def _show_system(statement: Statement, context: QueryContext) -> Steps[Plan]:
     name = statement.what if isinstance(statement, tree.ShowSystem) else _SYSTEM_TABLES[type(statement)]
-    if name not in context.release.show_columns:
+    if name not in context.dialect.show_columns:
         name = _SYNONYMS[name]
     rows: Rows = []
     match name:
         case "queries" | "query processlist":
             return (yield from _show_queries(statement, context, name))
         case "version":
-            rows = [(context.release.server_version, context.release.build_info)]
+            rows = [(context.dialect.server_version, context.dialect.build_info)]
         case "current_timestamp":
             rows = [(from_ms(context.now_ms, context.precision),)]
         case "current_user":
             rows = [(context.user,)]
         case "functions" if not (isinstance(statement, st.ShowFunctions) and statement.temporary):
-            rows = list_functions(legacy=not context.release.lists_all_functions)
+            rows = list_functions(legacy=not context.dialect.lists_all_functions)
         case "flush tasks":
             tasks = yield requests.FlushTasks()
             rows = [
@@ -366,7 +366,7 @@ def _variables(cluster: ClusterInfo, context: QueryContext) -> Rows:
 
 def _members(cluster: ClusterInfo, context: QueryContext) -> Rows:
     """List each node twice, because it is both a ConfigNode and a DataNode."""
-    dialect = context.release
+    dialect = context.dialect
     return [
         (node.id, kind, _status(node.alive), node.host, port, dialect.server_version, dialect.build_info)
         for kind in ("ConfigNode", "DataNode")

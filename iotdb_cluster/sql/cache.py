@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from iotdb_cluster.limits import INT64_MAX, STATEMENT_CACHE_CHARS_MAX, STATEMENT_CACHE_ENTRIES_MAX
 from iotdb_cluster.sql.lexer import Source
-from iotdb_cluster.sql.moments import LONG_DIGITS, NUMBERED, Fixed, Take, named_select_with, select_with
+from iotdb_cluster.sql.moments import LONG_DIGITS, NUMBERED, Fixed, Take, named_query_with, query_with
 from iotdb_cluster.sql.statements import Statement
 from iotdb_cluster.sql.times import ParseContext
 
@@ -24,7 +24,7 @@ class Shape(NamedTuple):
     rebuilt: Callable[[Statement, Take], Statement]
 
 
-SELECTS = (Shape(ANY, named_select_with), Shape(LONG, select_with))
+SELECTS = (Shape(ANY, named_query_with), Shape(LONG, query_with))
 
 
 class _Entry(NamedTuple):

@@ -8,19 +8,9 @@ from typing import TypeAlias
 
 from msgspec import structs
 
-from iotdb_cluster.sql.statements import (
-    Aggregate,
-    And,
-    Comparison,
-    Condition,
-    GroupByTime,
-    Literal,
-    LiteralKind,
-    RawItem,
-    Select,
-    SelectItem,
-    Statement,
-)
+from iotdb_cluster.sql.ast.expressions import Binary, Call, Constant, ConstantKind, Expression, Path, TimeOperand
+from iotdb_cluster.sql.ast.queries import Item, Query
+from iotdb_cluster.sql.statements import GroupByTime, Statement
 
 Take: TypeAlias = Callable[[str], str]  # a number of the statement -> what stands there from now on
 LONG_DIGITS = 10  # times have so many, and more
@@ -44,44 +34,48 @@ def window_with(group: GroupByTime, take: Take) -> GroupByTime:
     return GroupByTime(start, end, group.interval, group.step, group.left_open)
 
 
-def _condition_with(node: Condition, take: Take) -> Condition:
-    if isinstance(node, And):
-        return And(tuple([_condition_with(child, take) for child in node.children]))
-    if isinstance(node, Comparison) and node.literal.kind is LiteralKind.INT:
-        return Comparison(node.target, node.op, Literal(LiteralKind.INT, number_with(node.literal.text, take)))
-    raise Fixed
-
-
-def select_with(statement: Statement, take: Take) -> Statement:
-    """The SELECT with the numbers that `take` gives for those of WHERE and GROUP BY, in their order; raises Fixed."""
-    if not isinstance(statement, Select):
-        raise Fixed
-    where, group = statement.where, statement.group_by
-    return structs.replace(
-        statement,
-        where=None if where is None else _condition_with(where, take),
-        group_by=None if group is None else window_with(group, take),
-    )
-
-
 def path_with(path: str, take: Take) -> str:
     """The path with other numbers within its names."""
     return NUMBERED.sub(lambda found: take(found[0]), path)
 
 
-def _item_with(item: SelectItem, take: Take) -> SelectItem:
-    form = item.form
-    if item.alias is None and isinstance(form, RawItem):
-        return SelectItem(RawItem(path_with(form.path, take)))
-    if item.alias is None and isinstance(form, Aggregate):
-        return SelectItem(Aggregate(form.function, form.text, path_with(form.path, take)))
+def _condition_with(node: Expression, take: Take) -> Expression:
+    if isinstance(node, Binary):
+        return Binary(node.op, _condition_with(node.left, take), _condition_with(node.right, take))
+    if isinstance(node, Constant) and node.kind is ConstantKind.NUMBER:
+        return Constant(ConstantKind.NUMBER, number_with(node.text, take))
+    if isinstance(node, TimeOperand | Path):
+        return node
     raise Fixed
 
 
-def named_select_with(statement: Statement, take: Take) -> Statement:
-    """As `select_with`, with other numbers within the names of series and devices too."""
-    if not isinstance(statement, Select):
+def query_with(statement: Statement, take: Take) -> Statement:
+    """Return the SELECT with the numbers that `take` gives for those of WHERE and GROUP BY; raises Fixed."""
+    if not isinstance(statement, Query):
+        raise Fixed
+    where, group = statement.where, statement.grouping
+    return structs.replace(
+        statement,
+        where=None if where is None else _condition_with(where, take),
+        grouping=window_with(group, take) if isinstance(group, GroupByTime) else group,
+    )
+
+
+def _item_with(item: Item, take: Take) -> Item:
+    node = item.expression
+    if item.alias is None and isinstance(node, Path):
+        return Item(Path(path_with(node.text, take)))
+    if item.alias is None and isinstance(node, Call) and not node.attributes and not node.words:
+        (path,) = node.arguments if len(node.arguments) == 1 else (None,)
+        if isinstance(path, Path):
+            return Item(Call(node.name, (Path(path_with(path.text, take)),)))
+    raise Fixed
+
+
+def named_query_with(statement: Statement, take: Take) -> Statement:
+    """As `query_with`, with other numbers within the names of series and devices too."""
+    if not isinstance(statement, Query):
         raise Fixed
     items = tuple([_item_with(item, take) for item in statement.items])
     from_ = tuple([path_with(path, take) for path in statement.from_])
-    return select_with(structs.replace(statement, items=items, from_=from_), take)
+    return query_with(structs.replace(statement, items=items, from_=from_), take)

@@ -5,41 +5,32 @@ from __future__ import annotations
 from typing import Any
 
 from lark.lexer import Token
+from msgspec import structs
 
-from iotdb_cluster.columns import DataType
 from iotdb_cluster.errors import Status
-from iotdb_cluster.sql.rules_values import IndexPredicate
-from iotdb_cluster.sql.statements import (
-    TIME,
-    Aggregate,
-    CompareOp,
-    Comparison,
-    Condition,
+from iotdb_cluster.sql.ast.expressions import (
+    Binary,
+    Call,
     Constant,
-    Duration,
-    FillMethod,
-    GroupByTime,
-    Literal,
-    RawItem,
-    Select,
-    SelectItem,
-    Statement,
-    TypeFill,
-    Udtf,
-    Unsupported,
+    ConstantKind,
+    Expression,
+    Path,
+    TimeOperand,
+    children_of,
 )
-from iotdb_cluster.sql.times import semantic_error
+from iotdb_cluster.sql.ast.nesting import check_nesting
+from iotdb_cluster.sql.ast.queries import Fill, Item, OrderKey, Query
+from iotdb_cluster.sql.rules_values import IndexPredicate, Literal, plain_string, plan_error_text
+from iotdb_cluster.sql.statements import Duration, GroupByTime, Statement, Unsupported
+from iotdb_cluster.sql.times import integer_of, semantic_error
 
 # A clause is the fields of the statement that it sets.
 Clause = dict[str, Any]
 
 _INT32_MAX = (1 << 31) - 1
-_NO_LINEAR = (DataType.TEXT, DataType.BOOLEAN)
-
-
-def plan_error_text(text: str) -> str:
-    """The form in which errors of planning are told."""
-    return f"Error occurred in query process: {text}"
+_AGGREGATES = (  # the keywords of the rule `function`
+    "MIN_TIME", "MAX_TIME", "MIN_VALUE", "MAX_VALUE", "COUNT", "AVG", "FIRST_VALUE", "SUM", "LAST_VALUE", "EXTREME",
+)  # fmt: skip
 
 
 def int32_of(text: str, complaint: str) -> int:
@@ -65,40 +56,37 @@ class SelectRules:
     """SELECT: every clause gives a dict of fields, `select` joins them."""
 
     # --- columns
-    def raw(self, path: str) -> SelectItem:
-        return SelectItem(RawItem(path))
+    def raw(self, path: str, alias: Token | None = None) -> Item:
+        return Item(Path(path), alias and str(alias))
 
-    def raw_as(self, path: str, alias: Token) -> SelectItem:
-        return SelectItem(RawItem(path), str(alias))
+    def aggregate(self, function: Token, path: str, alias: Token | None = None) -> Item:
+        return Item(Call(str(function), (Path(path),)), alias and str(alias))
 
-    def aggregate(self, function: Token, path: str, alias: Token | None = None) -> SelectItem:
-        form = Aggregate(function.lower(), str(function), path)
-        return SelectItem(form, None if alias is None else str(alias))
+    raw_as, aggregate_as = raw, aggregate
 
-    aggregate_as = aggregate
+    def udtf(self, name: Token, *arguments: Any) -> Item:
+        paths = tuple(Path(argument) for argument in arguments if isinstance(argument, str))
+        return Item(Call(str(name), paths, tuple(arguments[len(paths) :])))
 
-    def udtf(self, name: Token, *arguments: Any) -> SelectItem:
-        paths = tuple(argument for argument in arguments if isinstance(argument, str))
-        return SelectItem(Udtf(str(name), paths, tuple(arguments[len(paths) :])))
+    def quoted(self, token: Token) -> Item:
+        return Item(Constant(ConstantKind.STRING, plain_string(token)))
 
-    def quoted(self, token: Token) -> SelectItem:
-        return SelectItem(Constant(str(token)))
-
-    def elements(self, *items: SelectItem) -> Clause:
+    def elements(self, *items: Item) -> Clause:
         return {"items": items}
 
-    def last_elements(self, *items: SelectItem) -> Clause:
+    def last_elements(self, *items: Item) -> Clause:
         return {"items": items, "last": True}
 
     def from_clause(self, *paths: str) -> Clause:
         return {"from_": paths}
 
     def top(self, count: Token) -> Clause:
-        return {"top": _positive(count, "TOP", "N")}
+        _positive(count, "TOP", "N")
+        return {}  # it has no effect
 
     # --- order, limits, layout
     def order(self, direction: str = "asc") -> Clause:
-        return {"ordered": True, "descending": direction == "desc"}
+        return {"order": (OrderKey(TimeOperand(), direction == "desc"),)}
 
     def direction(self, token: Token) -> str:
         return token.lower()
@@ -121,7 +109,7 @@ class SelectRules:
         return {"without_null": scope.lower()}
 
     def align_by_device(self) -> Clause:
-        return {"align_by_device": True}
+        return {"by_device": True}
 
     def disable_align(self) -> Clause:
         return {"disable_align": True}
@@ -149,34 +137,28 @@ class SelectRules:
             )
         if start >= end:
             raise semantic_error("start time should be smaller than endTime in GroupBy")
-        return {"group_by": GroupByTime(start, end, interval, step, left_open)}
+        return {"grouping": GroupByTime(start, end, interval, step, left_open)}
 
     # --- fill
-    def fill_linear(self, before: Duration | None = None, after: Duration | None = None) -> Clause:
-        clause: Clause = {"method": FillMethod.LINEAR}
-        return clause if before is None or after is None else clause | {"before": before.total, "after": after.total}
+    def fill_linear(self, before: Duration | None = None, after: Duration | None = None) -> Fill:
+        return Fill("linear", bound=before, after=after)
 
-    def fill_previous(self, before: Duration | None = None) -> Clause:
-        clause: Clause = {"method": FillMethod.PREVIOUS}
-        return clause if before is None else clause | {"before": before.total}
+    def fill_previous(self, before: Duration | None = None) -> Fill:
+        return Fill("previous", bound=before)
 
-    def fill_until_last(self, before: Duration | None = None) -> Clause:
-        return self.fill_previous(before) | {"method": FillMethod.PREVIOUSUNTILLAST}
+    def fill_until_last(self, before: Duration | None = None) -> Fill:
+        return Fill("until_last", bound=before)
 
-    def fill_value(self, value: Literal | None = None) -> Clause:
+    def fill_value(self, value: Literal | None = None) -> Fill:
         if value is None:
             raise semantic_error("fill value cannot be null")
-        return {"method": FillMethod.VALUE, "value": value}
+        return Fill("value", Constant(value.kind, value.text))  # Apache IoTDB 0.12 fills a string with its quotes
 
-    def type_fill(self, name: Token, method: Clause) -> TypeFill:
-        type_name = name.upper()
-        data_type = None if type_name == "ALL" else DataType[type_name]
-        if method["method"] is FillMethod.LINEAR and data_type in _NO_LINEAR:
-            raise semantic_error(f"type {type_name} cannot use linear fill function")
-        return TypeFill(data_type, **method)
+    def type_fill(self, name: Token, fill: Fill) -> Fill:
+        return structs.replace(fill, only=None if name.upper() == "ALL" else name.upper())
 
-    def fill(self, *fills: TypeFill) -> Clause:
-        return {"fill": fills}
+    def fill(self, *fills: Fill) -> Clause:
+        return {"type_fills": fills}
 
     # --- the statement
     def select(self, *clauses: Clause) -> Statement:
@@ -186,30 +168,40 @@ class SelectRules:
         if isinstance(fields.get("where"), IndexPredicate):
             message = plan_error_text("Query index hasn't been supported yet")
             return Unsupported("QUERY_INDEX", Status.QUERY_PROCESS_ERROR, message)
-        statement = Select(**fields)
-        if (statement.group_by is not None or statement.levels) and not statement.has_aggregate:
-            raise semantic_error("There is no aggregation function with group by query")
-        if statement.fill:
-            if statement.group_by is None:
-                _check_fill(statement.where)
-            else:
-                _check_group_by_fill(statement)
-        return statement
+        query = Query(**fields)
+        check_nesting([] if query.where is None else [query.where])
+        check_legacy_select(query)
+        return query
 
 
-def _check_fill(where: Condition | None) -> None:
-    if isinstance(where, Comparison) and where.target is TIME:
-        if where.op is not CompareOp.EQ:
-            raise semantic_error('Only "=" can be used in fill function')
-        return
-    raise semantic_error("Slice query must select a single time point")
+def check_legacy_select(query: Query) -> None:
+    """Raise CallerError (303) if GROUP BY or `FILL(type[method])` does not fit the other clauses."""
+    for fill in query.type_fills:
+        if fill.method == "linear" and fill.only in ("TEXT", "BOOLEAN"):
+            raise semantic_error(f"type {fill.only} cannot use linear fill function")
+    if (query.grouping is not None or query.levels) and not any(_aggregates(item.expression) for item in query.items):
+        raise semantic_error("There is no aggregation function with group by query")
+    if query.type_fills and query.grouping is None:
+        _check_point_fill(query.where)
+    elif query.type_fills:
+        _check_window_fill(query)
 
 
-def _check_group_by_fill(statement: Select) -> None:
-    for item in statement.items:
-        # The original compares the function's name as it was typed.
-        if not isinstance(item.form, Aggregate) or item.form.text != "last_value":
-            raise semantic_error("Group By Fill only support last_value function")
-    for fill in statement.fill:
-        if fill.method in (FillMethod.LINEAR, FillMethod.VALUE):
-            raise semantic_error(f"group by fill doesn't support {fill.method.value.lower()} fill")
+def _aggregates(node: Expression) -> bool:
+    return (isinstance(node, Call) and node.name.upper() in _AGGREGATES) or any(map(_aggregates, children_of(node)))
+
+
+def _check_point_fill(where: Expression | None) -> None:
+    if not isinstance(where, Binary) or not isinstance(where.left, TimeOperand):
+        raise semantic_error("Slice query must select a single time point")
+    if where.op != "=" or not isinstance(where.right, Constant) or integer_of(where.right.text) is None:
+        raise semantic_error('Only "=" can be used in fill function')
+
+
+def _check_window_fill(query: Query) -> None:
+    # Apache IoTDB 0.12 compares the function's name as it was typed.
+    if not all(isinstance(item.expression, Call) and item.expression.name == "last_value" for item in query.items):
+        raise semantic_error("Group By Fill only support last_value function")
+    for fill in query.type_fills:
+        if fill.method in ("linear", "value"):
+            raise semantic_error(f"group by fill doesn't support {fill.method} fill")

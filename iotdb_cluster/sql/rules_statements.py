@@ -14,8 +14,9 @@ from iotdb_cluster.errors import Status
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.sql import show_statements as show
 from iotdb_cluster.sql import statements as st
-from iotdb_cluster.sql.rules_select import Clause, int32_of, plan_error_text
-from iotdb_cluster.sql.rules_values import IndexPredicate, Pair, Rule
+from iotdb_cluster.sql.ast.expressions import Binary, Constant, Expression, TimeOperand
+from iotdb_cluster.sql.rules_select import Clause, int32_of
+from iotdb_cluster.sql.rules_values import IndexPredicate, Literal, Pair, Rule, plan_error_text
 from iotdb_cluster.sql.times import int64_of, semantic_error
 
 _DELETE_VALUE_FILTER = (
@@ -36,35 +37,23 @@ def insert_of(device: str, time: int, measurements: tuple[str, ...], values: tup
     return st.Insert(device, time, measurements, values)
 
 
-def _bounds(condition: st.Condition | IndexPredicate) -> tuple[int, int]:
+def _bounds(condition: Expression | IndexPredicate) -> tuple[int, int]:
     """The inclusive range of one comparison with time."""
-    if not isinstance(condition, st.Comparison):
+    if not isinstance(condition, Binary) or not isinstance(condition.right, Constant):
         raise semantic_error(_DELETE_NOT_ATOMIC)
-    if condition.target is not st.TIME:
+    if not isinstance(condition.left, TimeOperand):
         raise semantic_error(_DELETE_VALUE_FILTER)
-    time = int(condition.literal.text)
-    match condition.op:
-        case st.CompareOp.GT:
-            return time + 1, INT64_MAX
-        case st.CompareOp.GE:
-            return time, INT64_MAX
-        case st.CompareOp.LT:
-            return INT64_MIN, time - 1
-        case st.CompareOp.LE:
-            return INT64_MIN, time
-        case st.CompareOp.EQ:
-            return time, time
-        case _:
-            raise semantic_error(_DELETE_NOT_ATOMIC)
+    op, time = condition.op, int(condition.right.text)
+    if op == "!=":
+        raise semantic_error(_DELETE_NOT_ATOMIC)
+    return INT64_MIN if "<" in op else time + (op == ">"), INT64_MAX if ">" in op else time - (op == "<")
 
 
-def delete_range(where: st.Condition | IndexPredicate | None) -> tuple[int, int]:
+def delete_range(where: Expression | IndexPredicate | None) -> tuple[int, int]:
     """The inclusive time range that the WHERE clause of a DELETE means; raises CallerError (303)."""
     if where is None:
         return INT64_MIN, INT64_MAX
-    atoms = where.children if isinstance(where, st.And) else (where,)
-    if len(atoms) > 2:
-        raise semantic_error(_DELETE_NOT_ATOMIC)
+    atoms = (where.left, where.right) if isinstance(where, Binary) and where.op == "&" else (where,)
     ranges = [_bounds(atom) for atom in atoms]
     start = max(bounds[0] for bounds in ranges)
     end = min(bounds[1] for bounds in ranges)
@@ -143,7 +132,7 @@ class StatementRules:
     def measurements(self, *names: str) -> tuple[str, ...]:
         return _strings(names)
 
-    def insert_values(self, *literals: st.Literal) -> tuple[str, ...]:
+    def insert_values(self, *literals: Literal) -> tuple[str, ...]:
         return tuple(literal.text for literal in literals)
 
     def insert(self, device: str, measurements: tuple[str, ...], time: int, values: tuple[str, ...]) -> st.Insert:
@@ -191,10 +180,10 @@ class StatementRules:
     def latest(self, _token: Token) -> Clause:
         return {"latest": True}
 
-    def tag_equals(self, key: Token, _equals: Token, value: str | st.Literal) -> Clause:
-        return {"tag": (str(key), value.unquoted if isinstance(value, st.Literal) else str(value))}
+    def tag_equals(self, key: Token, _equals: Token, value: str | Literal) -> Clause:
+        return {"tag": (str(key), value.unquoted if isinstance(value, Literal) else str(value))}
 
-    def tag_contains(self, key: Token, value: str | st.Literal) -> Clause:
+    def tag_contains(self, key: Token, value: str | Literal) -> Clause:
         return self.tag_equals(key, key, value) | {"contains": True}
 
     def show_timeseries(self, *parts: str | Clause) -> show.ShowTimeseries:

@@ -6,31 +6,44 @@ A method has the name of its rule and takes the rule's children. It may raise Ca
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial, reduce
 from typing import Any, TypeAlias
 
+import msgspec
 from lark.lexer import Token
 
-from iotdb_cluster.sql.lexer import TimeToken
-from iotdb_cluster.sql.statements import (
-    TIME,
-    And,
-    CompareOp,
-    Comparison,
-    Condition,
-    Duration,
-    In,
-    Literal,
-    LiteralKind,
-    Not,
-    Or,
-    Target,
+from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.sql.ast.expressions import (
+    Binary,
+    Constant,
+    ConstantKind,
+    Expression,
+    Match,
+    Member,
+    Path,
+    TimeOperand,
+    Unary,
 )
+from iotdb_cluster.sql.ast.nesting import chained
+from iotdb_cluster.sql.lexer import TimeToken
+from iotdb_cluster.sql.statements import Duration
 from iotdb_cluster.sql.times import duration_of, int64_of, semantic_error, time_of
 
 Pair = tuple[str, str]
 Rule: TypeAlias = Callable[..., Any]
-_OPERATORS = {"EQ": CompareOp.EQ, "GT": CompareOp.GT, "GE": CompareOp.GE, "LT": CompareOp.LT, "LE": CompareOp.LE}
+_OPERATORS = {"EQ": "=", "NE": "!=", "GT": ">", "GE": ">=", "LT": "<", "LE": "<="}
 _TIME_NAMES = ("time", "timestamp")
+
+
+class Literal(msgspec.Struct, frozen=True):
+    """A constant as it was written, with the sign of a number and the quotes of a string; a date as its int64."""
+
+    kind: ConstantKind
+    text: str
+
+    @property
+    def unquoted(self) -> str:
+        return plain_string(self.text) if self.kind is ConstantKind.STRING else self.text
 
 
 class IndexPredicate:
@@ -42,8 +55,9 @@ def plain_string(token: str) -> str:
     return str(token)[1:-1]
 
 
-def _target(path: str) -> Target:
-    return TIME if path.lower() in _TIME_NAMES else path
+def plan_error_text(text: str) -> str:
+    """The form in which errors of planning are told."""
+    return f"Error occurred in query process: {text}"
 
 
 class ValueRules:
@@ -87,22 +101,18 @@ class ValueRules:
 
     # --- constants
     def date_literal(self, time: int) -> Literal:
-        return Literal(LiteralKind.DATE, str(time))
-
-    def nan_literal(self, token: Token) -> Literal:
-        return Literal(LiteralKind.NAN, str(token))
+        return Literal(ConstantKind.TIME, str(time))
 
     def int_literal(self, *parts: str) -> Literal:
-        return Literal(LiteralKind.INT, "".join(parts))
+        return Literal(ConstantKind.NUMBER, "".join(map(str, parts)))
 
-    def real_literal(self, *parts: str) -> Literal:
-        return Literal(LiteralKind.REAL, "".join(parts))
+    real_literal = nan_literal = int_literal
 
     def string_literal(self, token: Token) -> Literal:
-        return Literal(LiteralKind.STRING, str(token))
+        return Literal(ConstantKind.STRING, str(token))
 
     def boolean_literal(self, token: str) -> Literal:
-        return Literal(LiteralKind.BOOLEAN, token)
+        return Literal(ConstantKind.BOOLEAN, token)
 
     def true(self, token: Token) -> str:
         return str(token)
@@ -128,48 +138,51 @@ class ValueRules:
         return paths
 
     # --- conditions
-    def any_of(self, *children: Condition) -> Condition:
-        merged: list[Condition] = []
-        for child in children:
-            merged.extend(child.children if isinstance(child, Or) else (child,))
-        return Or(tuple(merged))
+    def any_of(self, *children: Expression) -> Expression:
+        return reduce(partial(chained, "|"), children)
 
-    def all_of(self, *children: Condition) -> Condition:
-        merged: list[Condition] = []
-        for child in children:
-            merged.extend(child.children if isinstance(child, And) else (child,))
-        return And(tuple(merged))
+    def all_of(self, *children: Expression) -> Expression:
+        return reduce(partial(chained, "&"), children)
 
-    def negation(self, child: Condition) -> Condition:
-        return Not(child)
+    def negation(self, child: Expression) -> Unary:
+        return Unary("!", child)
 
-    def comparison(self, path: str, operator: Token, literal: Literal) -> Comparison:
-        target = _target(path)
-        _check_literals(target, (literal,))
-        return Comparison(target, _OPERATORS.get(operator.type, CompareOp.NE), literal)
+    def comparison(self, path: str, operator: Token, literal: Literal) -> Binary:
+        return Binary(_OPERATORS[operator.type], _operand(path), _compared_with(path, literal))
 
     def negated(self, _token: Token) -> bool:
         return True
 
-    def membership(self, path: str, *rest: bool | Literal) -> In:
-        target = _target(path)
-        literals = tuple(literal for literal in rest if isinstance(literal, Literal))
-        _check_literals(target, literals)
-        return In(target, literals, negated=len(literals) < len(rest))
+    def membership(self, path: str, *rest: bool | Literal) -> Member:
+        constants = tuple(_compared_with(path, literal) for literal in rest if isinstance(literal, Literal))
+        return Member(_operand(path), constants, negated=len(constants) < len(rest))
+
+    def like(self, path: str, pattern: Literal, *, like: bool = True) -> Match:
+        if not pattern.text.startswith("'"):
+            message = f"Unsupported type: [{pattern.text}]. Please use single quotation marks"
+            raise CallerError(Status.QUERY_PROCESS_ERROR, plan_error_text(message))
+        return Match(Path(path), pattern.unquoted, like, negated=False)
+
+    def regexp(self, path: str, pattern: Literal) -> Match:
+        return self.like(path, pattern, like=False)
 
     def index_predicate(self, *_parts: object) -> IndexPredicate:
         return IndexPredicate()
 
-    def where(self, condition: Condition | IndexPredicate) -> dict[str, object]:
+    def where(self, condition: Expression | IndexPredicate) -> dict[str, object]:
         return {"where": condition}
 
 
-def _check_literals(target: Target, literals: tuple[Literal, ...]) -> None:
-    for literal in literals:
-        if target is TIME:
-            if literal.kind is LiteralKind.INT:
-                int64_of(literal.text)
-            elif literal.kind is not LiteralKind.DATE:
-                raise semantic_error(f"Unsupported type: [{literal.text}]. Time can only be an integer or a date")
-        elif literal.kind is LiteralKind.DATE:
-            raise semantic_error(f"Unsupported type: [{target}]. Date can only be used to time")
+def _operand(path: str) -> Expression:
+    return TimeOperand() if path.lower() in _TIME_NAMES else Path(path)
+
+
+def _compared_with(path: str, literal: Literal) -> Constant:
+    if path.lower() not in _TIME_NAMES:
+        if literal.kind is ConstantKind.TIME:
+            raise semantic_error(f"Unsupported type: [{path}]. Date can only be used to time")
+    elif literal.text.removeprefix("-").isdecimal():
+        int64_of(literal.text)
+    else:
+        raise semantic_error(f"Unsupported type: [{literal.text}]. Time can only be an integer or a date")
+    return Constant(literal.kind, literal.unquoted)

@@ -8,7 +8,6 @@ have been resolved by the parser.
 
 from __future__ import annotations
 
-from enum import Enum
 from typing import ClassVar, TypeAlias
 
 import msgspec
@@ -25,30 +24,6 @@ def is_full_path(path: str) -> bool:
     return path[:4].lower() == "root" and (len(path) == 4 or path[4] == ".")
 
 
-# --- constants and conditions -----------------------------------------------------------------------------------------
-
-
-class LiteralKind(Enum):
-    INT = "INT"
-    REAL = "REAL"
-    STRING = "STRING"
-    BOOLEAN = "BOOLEAN"
-    NAN = "NAN"
-    DATE = "DATE"
-
-
-class Literal(msgspec.Struct, frozen=True):
-    """A constant as it was written, with the sign of a number and the quotes of a string; a DATE as its int64."""
-
-    kind: LiteralKind
-    text: str
-
-    @property
-    def unquoted(self) -> str:
-        """The text without the outer quotes of a string; backslashes stay, as the language does not unescape."""
-        return self.text[1:-1] if self.kind is LiteralKind.STRING else self.text
-
-
 class Duration(msgspec.Struct, frozen=True):
     """A length of time: calendar months written with the unit `mo`, and all other units, which have a fixed length.
 
@@ -59,73 +34,6 @@ class Duration(msgspec.Struct, frozen=True):
     months: int
     fixed: int
     total: int
-
-
-class TimeColumn(Enum):
-    TIME = "time"
-
-
-TIME = TimeColumn.TIME
-Target: TypeAlias = str | TimeColumn  # TIME, a suffix path, or a full path (is_full_path)
-
-
-class CompareOp(Enum):
-    GT = ">"
-    GE = ">="
-    LT = "<"
-    LE = "<="
-    EQ = "="
-    NE = "!="
-
-
-class Comparison(msgspec.Struct, frozen=True):
-    """`target op literal`; the literal of TIME is INT or DATE."""
-
-    target: Target
-    op: CompareOp
-    literal: Literal
-
-
-class In(msgspec.Struct, frozen=True):
-    target: Target
-    literals: tuple[Literal, ...]
-    negated: bool
-
-
-class Like(msgspec.Struct, frozen=True):
-    """`path LIKE 'pattern'`; the pattern keeps its quotes (only single quotes are allowed, checked with the type)."""
-
-    path: str
-    pattern: Literal
-
-
-class Regexp(msgspec.Struct, frozen=True):
-    """`path REGEXP 'pattern'`: matches where the pattern is found anywhere; quotes as in `Like`."""
-
-    path: str
-    pattern: Literal
-
-
-class And(msgspec.Struct, frozen=True):
-    """At least two children, in the order written; a child that is itself And has been merged into it."""
-
-    children: tuple[Condition, ...]
-
-
-class Or(msgspec.Struct, frozen=True):
-    """At least two children, in the order written; a child that is itself Or has been merged into it."""
-
-    children: tuple[Condition, ...]
-
-
-class Not(msgspec.Struct, frozen=True):
-    child: Condition
-
-
-Condition: TypeAlias = And | Or | Not | Comparison | In | Like | Regexp
-
-
-# --- SELECT -----------------------------------------------------------------------------------------------------------
 
 
 class Statement(msgspec.Struct, frozen=True):
@@ -143,118 +51,14 @@ class Statement(msgspec.Struct, frozen=True):
         return self.OPERATION
 
 
-AGGREGATIONS = frozenset(
-    ("min_time", "max_time", "min_value", "max_value", "count", "avg", "first_value", "sum", "last_value", "extreme")
-)
-
-
-class RawItem(msgspec.Struct, frozen=True):
-    path: str
-
-
-class Aggregate(msgspec.Struct, frozen=True):
-    """`function` is one of AGGREGATIONS; `text` is the function name as it was typed."""
-
-    function: str
-    text: str
-    path: str
-
-
-class Udtf(msgspec.Struct, frozen=True):
-    """A call of a user-defined function: name as typed, suffix paths, attributes without quotes in order."""
-
-    name: str
-    paths: tuple[str, ...]
-    attributes: Pairs
-
-
-class Constant(msgspec.Struct, frozen=True):
-    """A quoted constant as a column; `text` keeps the quotes."""
-
-    text: str
-
-
-class SelectItem(msgspec.Struct, frozen=True):
-    form: RawItem | Aggregate | Udtf | Constant
-    alias: str | None = None
-
-
 class GroupByTime(msgspec.Struct, frozen=True):
-    """Windows over [start, end), or (start, end] if `left_open`; bounds as written. `step` >= `interval` holds."""
+    """Windows over [start, end), or (start, end] if `left_open`; bounds as written."""
 
     start: int
     end: int
     interval: Duration
     step: Duration
     left_open: bool
-
-
-class FillMethod(Enum):
-    LINEAR = "LINEAR"
-    PREVIOUS = "PREVIOUS"
-    PREVIOUSUNTILLAST = "PREVIOUSUNTILLAST"
-    VALUE = "VALUE"
-
-
-class TypeFill(msgspec.Struct, frozen=True):
-    """`data_type[method ...]`; data_type None is ALL.
-
-    before, after: ranges in units of the server's precision, None = unlimited (use the default); `after` is set for
-    LINEAR only. `value` is set for VALUE only.
-    """
-
-    data_type: DataType | None
-    method: FillMethod
-    before: int | None = None
-    after: int | None = None
-    value: Literal | None = None
-
-
-class Select(Statement, frozen=True):
-    """SELECT. `levels` is empty without GROUP BY LEVEL; `limit`, `slimit` are None or > 0; offsets >= 0.
-
-    `without_null` is None, "any" or "all". `ordered` tells whether ORDER BY TIME was written (LAST sorts only then).
-    `top` has no effect.
-    """
-
-    is_query: ClassVar = True
-    items: tuple[SelectItem, ...]
-    from_: tuple[str, ...]
-    last: bool = False
-    where: Condition | None = None
-    group_by: GroupByTime | None = None
-    levels: tuple[int, ...] = ()
-    fill: tuple[TypeFill, ...] = ()
-    without_null: str | None = None
-    ordered: bool = False
-    descending: bool = False
-    limit: int | None = None
-    offset: int = 0
-    slimit: int | None = None
-    soffset: int = 0
-    align_by_device: bool = False
-    disable_align: bool = False
-    top: int | None = None
-
-    @property
-    def has_aggregate(self) -> bool:
-        return any(isinstance(item.form, Aggregate) for item in self.items)
-
-    @property
-    def has_udtf(self) -> bool:
-        return any(isinstance(item.form, Udtf) for item in self.items)
-
-    @property
-    def operation(self) -> str:
-        if self.last:
-            return "LAST"
-        if self.has_udtf:
-            return "UDTF"
-        if self.group_by is not None:
-            return "GROUP_BY_FILL" if self.fill else "GROUPBYTIME"
-        if self.fill:
-            return "FILL"
-        return "AGGREGATION" if self.has_aggregate else "QUERY"
 
 
 # --- points and schema ------------------------------------------------------------------------------------------------

@@ -18,7 +18,8 @@ from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.outcomes import outcome_of_code
 from iotdb_cluster.schema import ROOT, join_path, split_path
 from iotdb_cluster.sql import ParseContext, parse
-from iotdb_cluster.sql.statements import Aggregate, Constant, RawItem, Select
+from iotdb_cluster.sql.ast.expressions import Call, Constant, Path
+from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.tree.names import shown_node, shown_path
 from iotdb_cluster.tools.cli_connection import Connection, PageColumn, Refused, ResultPage, Results
 from iotdb_cluster.tools.local_zone import zone_of
@@ -53,7 +54,7 @@ def current_pages(
         cells, kind = column.cells, kinds.get(column.name, column.client_type)
         if isinstance(cells.values, TextColumn) and kind is ClientType.BLOB:
             cells = Column(cells.type, bytes_of_text(cells.values), cells.valid)
-        elif select.align_by_device and column.name == _DEVICE:
+        elif select.by_device and column.name == _DEVICE:
             paths = cells.tolist()
             shown = {path: shown_path(path.decode()) for path in set(paths)}
             cells = Column.of(cells.type, [shown[path] for path in paths])
@@ -64,7 +65,7 @@ def current_pages(
         yield ResultPage(list(map(modern, page.columns)), page.rows)
 
 
-def parsed_select(statement: str, connection: Connection) -> Select | None:
+def parsed_select(statement: str, connection: Connection) -> Query | None:
     """Return the statement as a SELECT of the 0.12 dialect, if it is one."""
     context = ParseContext(
         zone_of(connection.zone()), time.time_ns() // 1_000_000, connection.properties.timestampPrecision
@@ -75,24 +76,26 @@ def parsed_select(statement: str, connection: Connection) -> Select | None:
         if error.code is not Status.SQL_PARSE_ERROR:
             raise
         return None  # the server also accepts a few statements outside the grammar; none is a SELECT
-    return parsed if isinstance(parsed, Select) else None
+    return parsed if isinstance(parsed, Query) else None
 
 
-def _is_series(name: str, select: Select) -> bool:
+def _is_series(name: str, select: Query) -> bool:
     """Return whether a column is named after a series or a measurement, not after a function or a constant."""
-    if not select.align_by_device:
+    if not select.by_device:
         return name.startswith(f"{ROOT}.")
-    forms = [item.form for item in select.items]
-    is_constant = any(isinstance(form, Constant) and form.text == name for form in forms)
-    return not is_constant and all(isinstance(form, RawItem | Constant) for form in forms)
+    nodes = [item.expression for item in select.items]
+    is_constant = any(isinstance(node, Constant) and f"'{node.text}'" == name for node in nodes)
+    return not is_constant and all(isinstance(node, Path | Constant) for node in nodes)
 
 
-def _source(name: str, select: Select) -> str | None:
+def _source(name: str, select: Query) -> str | None:
     """Return the path (with ALIGN BY DEVICE, the measurement) whose type a column has, if there is one."""
-    form = next((item.form for item in select.items if item.alias == name), None)
-    if isinstance(form, RawItem) or (isinstance(form, Aggregate) and _KEEPS_TYPE.fullmatch(f"{form.function}()")):
-        return form.path if select.align_by_device else f"{select.from_[0]}.{form.path}"
-    if form is not None or (select.align_by_device and name == _DEVICE):
+    node = next((item.expression for item in select.items if item.alias == name), None)
+    if isinstance(node, Call) and _KEEPS_TYPE.fullmatch(f"{node.name}()"):
+        node = node.arguments[0]
+    if isinstance(node, Path):
+        return node.text if select.by_device else f"{select.from_[0]}.{node.text}"
+    if node is not None or (select.by_device and name == _DEVICE):
         return None
     if call := _KEEPS_TYPE.fullmatch(name):
         return call[1]
@@ -100,7 +103,7 @@ def _source(name: str, select: Select) -> str | None:
 
 
 def _real_types(
-    current: Connection, select: Select, results: Results, warn: Callable[[str], None]
+    current: Connection, select: Query, results: Results, warn: Callable[[str], None]
 ) -> dict[str, ClientType]:
     storage = dict(zip(results.names, results.types, strict=True))
     sources = {
@@ -111,25 +114,25 @@ def _real_types(
     names = list(sources)
     kinds: dict[str, ClientType] = {}
     scope = ROOT
-    if select.align_by_device:
+    if select.by_device:
         prefixes = [quoted_path(prefix) for prefix in select.from_]
         scope = ", ".join(f"{prefix}, {prefix}.**" for prefix in prefixes)
     batches = [names[start : start + SERIES_PER_QUERY] for start in range(0, len(names), SERIES_PER_QUERY)]
     while batches:
         batch = batches.pop()
-        types = _probe(current, [sources[name] for name in batch], scope, select.align_by_device)
+        types = _probe(current, [sources[name] for name in batch], scope, select.by_device)
         if types is not None and [kind.kept for kind in types] == [storage[name] for name in batch]:
             kinds.update(zip(batch, types, strict=True))
         elif len(batch) > 1:
             batches += [batch[: len(batch) // 2], batch[len(batch) // 2 :]]
-        elif select.align_by_device and (kind := _common_type(current, select, sources[batch[0]])) is not None:
+        elif select.by_device and (kind := _common_type(current, select, sources[batch[0]])) is not None:
             kinds[batch[0]] = kind
         else:
             warn(f"Note: {batch[0]} has no single declared type, so it is written as {storage[batch[0]].name}.")
     return kinds
 
 
-def _common_type(current: Connection, select: Select, measurement: str) -> ClientType | None:
+def _common_type(current: Connection, select: Query, measurement: str) -> ClientType | None:
     """Look a measurement up by its full paths, for names that ALIGN BY DEVICE does not accept, such as `root`."""
     paths = [f"{prefix}{levels}.{measurement}" for prefix in select.from_ for levels in ("", ".**")]
     types = set(_probe(current, paths, ROOT, by_device=False) or ())

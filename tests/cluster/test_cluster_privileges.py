@@ -150,7 +150,7 @@ def statement_classes() -> set[str]:
         for one in waiting.pop().__subclasses__():
             found[one.__name__] = one
             waiting.append(one)
-    found = {name: one for name, one in found.items() if one.__module__ != "iotdb_cluster.sql.ast.queries"}
+    found = {name: one for name, one in found.items() if name != "InsertRows"}
     return {name for name, one in found.items() if not name.startswith("_") and not one.__subclasses__()}
 
 
@@ -228,7 +228,7 @@ def test_a_privilege_on_another_path_is_none(users: Users, rows: ModuleType) -> 
 
 def test_a_dropped_users_session_may_do_nothing(users: Users, rows: ModuleType) -> None:
     user = users.make("dropped", "ALL")
-    assert code_of(user, next(row for row in rows.STATEMENTS if row.name == "Select")) == 200
+    assert code_of(user, next(row for row in rows.STATEMENTS if row.name == "Query")) == 200
     users.root.execute("DROP USER dropped")
     for row in [*rows.STATEMENTS, *rows.RPCS]:
         if row.needs != ("everybody",):

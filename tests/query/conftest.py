@@ -20,7 +20,7 @@ from iotdb_cluster.limits import INT64_MAX
 from iotdb_cluster.query import Plan, QueryContext, codec, drive, fragments, prepare
 from iotdb_cluster.query import requests as ask
 from iotdb_cluster.query.requests import SeriesInfo
-from iotdb_cluster.schema import PathPattern, split_device, split_path
+from iotdb_cluster.schema import Glob, PathPattern, split_device, split_path
 from iotdb_cluster.sql import ParseContext, parse
 from iotdb_cluster.sql import statements as st
 from iotdb_cluster.storage.merge import MemorySource
@@ -139,6 +139,15 @@ class Naive:
                 out.append(info)
         return sorted(out, key=lambda info: info.path)
 
+    def select(self, pattern: str) -> list[SeriesInfo]:
+        glob = Glob.parse(pattern)
+        return [
+            series
+            for path, series in sorted(self.series.items())
+            if glob.matches(split_path(path))
+            or (series.alias == glob.nodes[-1] and glob.matches((*split_path(series.device), series.alias)))
+        ]
+
     def units(self, series: Sequence[SeriesInfo]) -> list[fragments.Unit]:
         numbers = {time // self.interval for one in series for time in self.points.get(one.path, {})}
         bounds = [(number * self.interval, (number + 1) * self.interval - 1) for number in sorted(numbers)]
@@ -155,7 +164,8 @@ class Naive:
         return codec.decode_answer(request, codec.encode_answer(request, answer))
 
     def on_MatchSeries(self, request: ask.MatchSeries) -> Any:
-        return [self.match(pattern)[: request.limit] for pattern in request.patterns]
+        match = self.select if request.exact else self.match
+        return [match(pattern)[: request.limit] for pattern in request.patterns]
 
     def on_MatchDevices(self, request: ask.MatchDevices) -> Any:
         wanted = PathPattern.parse(request.pattern)

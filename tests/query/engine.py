@@ -22,7 +22,7 @@ def batches(
     database: Any, text: str, release: Release = Release.V1_0, query_mb: int = 256, **context: Any
 ) -> Iterator[RowBatch]:
     """Yield the result in blocks; no scan may be left open at the end."""
-    settings = QueryContext(release=release, **context)
+    settings = QueryContext(dialect=release, **context)
     parsing = ParseContext(settings.zone, 0, settings.precision)
     statement = parse(text, parsing) if release is Release.V0_12 else tree.parse(text, parsing, release)
     account = Account(NodeBudget(), limits(query_mb))

@@ -23,7 +23,7 @@ from iotdb_cluster.query.device_sets import DatabaseSets, fleet_of, select_sets
 from iotdb_cluster.query.device_states import merge_answers
 from iotdb_cluster.query.fragments import Unit
 from iotdb_cluster.query.tree.pushdown import aggregate_devices, scan_pages
-from iotdb_cluster.schema import EVERYTHING, Glob, SchemaTree, SeriesSpec, split_path
+from iotdb_cluster.schema import EVERYTHING, SchemaTree, SeriesSpec
 from iotdb_cluster.storage import Store, UnitId
 from iotdb_cluster.world import RealFileSystem
 from tests.query.conftest import Naive
@@ -110,15 +110,6 @@ class FleetDatabase(Naive):
     def visible(self, path: str) -> dict[int, Any]:
         lowest = self.series[path].visible_from
         return {time: value for time, value in sorted(self.points.get(path, {}).items()) if time >= lowest}
-
-    def match(self, pattern: str) -> list[ask.SeriesInfo]:
-        glob = Glob.parse(pattern)
-        return [
-            series
-            for path, series in sorted(self.series.items())
-            if glob.matches(split_path(path))
-            or (series.alias == glob.nodes[-1] and glob.matches((*split_path(series.device), series.alias)))
-        ]
 
     def on_MatchSets(self, request: ask.MatchSets) -> Any:  # noqa: N802
         return fleet_of(

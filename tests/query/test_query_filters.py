@@ -14,21 +14,14 @@ from iotdb_cluster.columns import Column, DataType
 from iotdb_cluster.errors import CallerError
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.query import filters
+from iotdb_cluster.query.expressions.values import Frame
 from iotdb_cluster.query.patterns import compile_regex, like_pattern
 from iotdb_cluster.query.requests import SeriesInfo
-from iotdb_cluster.sql.statements import (
-    TIME,
-    And,
-    CompareOp,
-    Comparison,
-    In,
-    Like,
-    Literal,
-    LiteralKind,
-    Not,
-    Or,
-    Regexp,
-)
+from iotdb_cluster.query.tree.conditions import condition_of
+from iotdb_cluster.query.tree.sources import Condition
+from iotdb_cluster.sql import ParseContext, parse
+from iotdb_cluster.sql.ast.expressions import Binary, Constant, ConstantKind, Member, Path, TimeOperand, Unary, Untyped
+from iotdb_cluster.sql.ast.queries import Query
 
 UNIVERSE = [*range(-20, 21), INT64_MIN, INT64_MIN + 1, INT64_MAX - 1, INT64_MAX]
 TIMES = np.array(sorted(UNIVERSE), np.int64)
@@ -38,10 +31,24 @@ def series(kind: DataType) -> SeriesInfo:
     return SeriesInfo("root.sg.d.s", "s", kind, "root.sg", 1)
 
 
-def number(value: float) -> Literal:
-    if isinstance(value, float) and math.isnan(value):
-        return Literal(LiteralKind.NAN, "NaN")
-    return Literal(LiteralKind.INT if isinstance(value, int) else LiteralKind.REAL, repr(value))
+def number(value: float) -> Constant:
+    return Constant(ConstantKind.NUMBER, "NaN" if math.isnan(value) else repr(value))
+
+
+def compiled(condition: Any, one: SeriesInfo) -> Condition:
+    """Compile an expression, or the text of a 0.12 condition, whose path stands for this series."""
+    if isinstance(condition, str):
+        query = parse(f"SELECT s FROM root.sg.d WHERE {condition}", ParseContext())
+        assert isinstance(query, Query)
+        condition = query.where
+    return condition_of(Untyped(condition), lambda path: [(one, path)])
+
+
+def passing(condition: Condition, times: Any, columns: dict[Any, Column]) -> Any:
+    if condition.value is None:
+        return filters.times_within(times, condition.intervals)
+    held = condition.value.compute(Frame(times, columns))
+    return held.mask() & np.asarray(held.values)
 
 
 bound = some.sampled_from(UNIVERSE)
@@ -78,27 +85,23 @@ def test_windows_are_cut_by_intervals(part: filters.Intervals, edges: list[int])
     assert got == want
 
 
+operators = some.sampled_from([">", ">=", "<", "<=", "=", "!="])
+times_written = some.integers(-20, 20).map(number)
+values_written = some.sampled_from([-1.5, 0.0, -0.0, 2.0, math.nan]).map(number)
 atoms = some.one_of(
-    some.builds(Comparison, some.just(TIME), some.sampled_from(CompareOp), some.integers(-20, 20).map(number)),
+    some.builds(Binary, operators, some.just(TimeOperand()), times_written),
     some.builds(
-        In, some.just(TIME), some.lists(some.integers(-20, 20).map(number), min_size=1, max_size=3).map(tuple),
-        some.booleans(),
+        Member, some.just(TimeOperand()), some.lists(times_written, min_size=1, max_size=3).map(tuple), some.booleans()
     ),
+    some.builds(Binary, operators, some.just(Path("s")), values_written),
     some.builds(
-        Comparison, some.just("s"), some.sampled_from(CompareOp),
-        some.sampled_from([-1.5, 0.0, 2.0, math.nan]).map(number),
+        Member, some.just(Path("s")), some.lists(values_written, min_size=1, max_size=2).map(tuple), some.booleans()
     ),
-    some.builds(
-        In, some.just("s"), some.lists(some.sampled_from([-1.5, 0.0, 2.0, math.nan]).map(number), min_size=1,
-        max_size=2).map(tuple), some.booleans(),
-    ),
-)  # fmt: skip
+)
 conditions = some.recursive(
     atoms,
-    lambda inner: some.one_of(
-        some.builds(Not, inner),
-        some.builds(And, some.lists(inner, min_size=2, max_size=3).map(tuple)),
-        some.builds(Or, some.lists(inner, min_size=2, max_size=3).map(tuple)),
+    lambda inner: (
+        some.builds(Unary, some.just("!"), inner) | some.builds(Binary, some.sampled_from("&|"), inner, inner)
     ),
     max_leaves=6,
 )
@@ -106,25 +109,23 @@ conditions = some.recursive(
 
 def holds(condition: Any, time: int, value: float | None, negated: bool = False) -> bool:
     """One row, one test after another; NOT reaches the tests, and a test of no value fails either way."""
-    if isinstance(condition, Not):
+    if isinstance(condition, Unary):
         return holds(condition.child, time, value, not negated)
-    if isinstance(condition, And | Or):
-        found = [holds(child, time, value, negated) for child in condition.children]
-        return all(found) if isinstance(condition, And) != negated else any(found)
-    cell: Any = time if condition.target is TIME else value
+    if isinstance(condition, Binary) and condition.op in "&|":
+        found = [holds(child, time, value, negated) for child in (condition.left, condition.right)]
+        return all(found) if (condition.op == "&") != negated else any(found)
+    operand = condition.child if isinstance(condition, Member) else condition.left
+    cell: Any = time if operand == TimeOperand() else value
     if cell is None:
         return False
 
     def key(x: Any) -> Any:
-        return (1, 0.0) if isinstance(x, float) and math.isnan(x) else (0, x)
+        return (1, 0.0) if math.isnan(x) else (0, x)
 
-    def parsed(literal: Literal) -> Any:
-        return int(literal.text) if condition.target is TIME else float(literal.text)
-
-    if isinstance(condition, In):
-        return (any(key(cell) == key(parsed(one)) for one in condition.literals) != condition.negated) != negated
-    a, b = key(cell), key(parsed(condition.literal))
-    found = {">": a > b, ">=": a >= b, "<": a < b, "<=": a <= b, "=": a == b, "!=": a != b}[condition.op.value]
+    if isinstance(condition, Member):
+        return (any(key(cell) == key(float(one.text)) for one in condition.values) != condition.negated) != negated
+    a, b = key(cell), key(float(condition.right.text))
+    found = {">": a > b, ">=": a >= b, "<": a < b, "<=": a <= b, "=": a == b, "!=": a != b}[condition.op]
     return found != negated
 
 
@@ -133,13 +134,13 @@ def holds(condition: Any, time: int, value: float | None, negated: bool = False)
 def test_conditions_row_by_row(condition: Any, cells: list[float | None]) -> None:
     one = series(DataType.DOUBLE)
     times = np.arange(-20, 21)
-    node = filters.compile_condition(condition, lambda _: [one])
-    got = filters.evaluate(node, times, {one: Column.of(DataType.DOUBLE, cells)})
+    node = compiled(condition, one)
+    got = passing(node, times, {one: Column.of(DataType.DOUBLE, cells)})
     want = [holds(condition, time, cell) for time, cell in zip(times.tolist(), cells, strict=True)]
     assert got.tolist() == want
-    inside = filters.times_within(times, filters.bounds(node))
+    inside = filters.times_within(times, node.intervals)
     assert not (got & ~inside).any()
-    if filters.is_time_only(node):
+    if node.value is None:
         assert (got == inside).all()
 
 
@@ -149,42 +150,37 @@ TEXTS = Column.of(DataType.TEXT, ["v1", "a%b", None, "", "vv", "x1y"])
 @pytest.mark.parametrize(
     ("condition", "want"),
     [
-        (Like("s", Literal(LiteralKind.STRING, "'v_'")), [0, 4]),
-        (Like("s", Literal(LiteralKind.STRING, "'%1%'")), [0, 5]),
-        (Like("s", Literal(LiteralKind.STRING, r"'a\%b'")), [1]),
-        (Like("s", Literal(LiteralKind.STRING, "''")), [3]),
-        (Regexp("s", Literal(LiteralKind.STRING, "'[0-9]'")), [0, 5]),
-        (Not(Regexp("s", Literal(LiteralKind.STRING, "'^v'"))), [1, 3, 5]),
-        (Comparison("s", CompareOp.NE, Literal(LiteralKind.STRING, "'vv'")), [0, 1, 3, 5]),
-        (In("s", (Literal(LiteralKind.STRING, "'vv'"), Literal(LiteralKind.STRING, '"v1"')), True), [1, 3, 5]),
+        ("s LIKE 'v_'", [0, 4]),
+        ("s LIKE '%1%'", [0, 5]),
+        (r"s LIKE 'a\%b'", [1]),
+        ("s LIKE ''", [3]),
+        ("s REGEXP '[0-9]'", [0, 5]),
+        ("NOT (s REGEXP '^v')", [1, 3, 5]),
+        ("s != 'vv'", [0, 1, 3, 5]),
+        ("s NOT IN ('vv', \"v1\")", [1, 3, 5]),
     ],
 )
 def test_conditions_on_text(condition: Any, want: list[int]) -> None:
     one = series(DataType.TEXT)
-    node = filters.compile_condition(condition, lambda _: [one])
-    assert np.flatnonzero(filters.evaluate(node, np.arange(6), {one: TEXTS})).tolist() == want
+    assert np.flatnonzero(passing(compiled(condition, one), np.arange(6), {one: TEXTS})).tolist() == want
 
 
 @pytest.mark.parametrize(
     ("kind", "condition", "code", "text"),
     [
-        (DataType.TEXT, Comparison("s", CompareOp.GT, number(1)), 411, "TEXT type only support EQUAL or NOTEQUAL"),
-        (DataType.INT32, Like("s", Literal(LiteralKind.STRING, "'a'")), 411, "Unsupported type: [INT32]. Only TEXT"),
-        (DataType.TEXT, Regexp("s", Literal(LiteralKind.STRING, '"a"')), 411, "Please use single quotation marks"),
-        (DataType.TEXT, Regexp("s", Literal(LiteralKind.STRING, "'('")), 411, "Illegal regular expression"),
-        (DataType.INT32, Comparison("s", CompareOp.EQ, number(1.5)), 411, 'For input string: "1.5"'),
-        (DataType.INT32, Comparison("s", CompareOp.EQ, number(1 << 31)), 411, "For input string"),
-        (
-            DataType.INT64,
-            Comparison("s", CompareOp.EQ, Literal(LiteralKind.DATE, "5")),
-            303,
-            "Date can only",
-        ),
+        (DataType.TEXT, "s > 1", 411, "TEXT type only support EQUAL or NOTEQUAL"),
+        (DataType.INT32, "s LIKE 'a'", 411, "Unsupported type: [INT32]. Only TEXT"),
+        (DataType.TEXT, 's REGEXP "a"', 411, "Please use single quotation marks"),
+        (DataType.TEXT, "s REGEXP '('", 411, "Illegal regular expression"),
+        (DataType.INT32, "s = 1.5", 411, 'For input string: "1.5"'),
+        (DataType.INT32, "s = '1'", 411, "For input string: \"'1'\""),
+        (DataType.INT32, f"s = {1 << 31}", 411, "For input string"),
+        (DataType.INT64, Binary("=", Path("s"), Constant(ConstantKind.TIME, "5")), 303, "Date can only"),
     ],
 )
 def test_conditions_that_do_not_fit(kind: DataType, condition: Any, code: int, text: str) -> None:
     with pytest.raises(CallerError) as caught:
-        filters.compile_condition(condition, lambda _: [series(kind)])
+        compiled(condition, series(kind))
     assert caught.value.code == code
     assert text in caught.value.message
 

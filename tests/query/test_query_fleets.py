@@ -94,7 +94,7 @@ def nested_database(tmp_path_factory: pytest.TempPathFactory) -> FleetDatabase:
 
 
 def header(database: FleetDatabase, text: str, **context: Any) -> Any:
-    settings = QueryContext(release=Release.V1_0, **context)
+    settings = QueryContext(dialect=Release.V1_0, **context)
     return drive(prepare(tree.parse(text, ParseContext(), Release.V1_0), settings), database.answer).header
 
 
@@ -218,7 +218,7 @@ def test_a_request_for_many_series_is_answered_by_one_scan(
     database: FleetDatabase, needs: ask.Needs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(pushdown, "has_long_history", lambda _, names: np.zeros(len(names), np.bool_))
-    series = [one for one in database.match("root.a.**") if one.type.is_numeric]
+    series = [one for one in database.select("root.a.**") if one.type.is_numeric]
     starts, ends = np.array([0, 150]), np.array([99, 299])
     expected = fragments.aggregate(database.units(series), series, [needs] * len(series), starts, ends)
     with database.stored_units(1, range(3)) as units:

@@ -66,6 +66,6 @@ def test_a_null_stands_where_another_series_of_the_query_has_a_value(database: A
     database.put("root.a.d1.late", 2, 7)
     text = f"SELECT count_if(late IS NULL, 1){more} FROM root.a.d1"
     statement = tree.parse(text, ParseContext())
-    plan = drive(prepare(statement, QueryContext(release=Release.V1_0)), database.answer)
+    plan = drive(prepare(statement, QueryContext(dialect=Release.V1_0)), database.answer)
     found = drive(plan.fetch(10), database.answer)
     assert found.columns[0].tolist() == [1 if more else 0]

@@ -46,7 +46,7 @@ def test_long_chains_of_and_and_or_are_answered(database: Any, release: Release)
 def test_a_balanced_chain_keeps_its_name_and_a_long_sum_its_value(database: Any) -> None:
     ors = " OR ".join(f"v = {number}" for number in range(100))
     statement = tree.parse(f"SELECT {ors} FROM root.p.d", ParseContext())
-    plan = drive(prepare(statement, QueryContext(release=Release.V1_0)), database.answer)
+    plan = drive(prepare(statement, QueryContext(dialect=Release.V1_0)), database.answer)
     assert plan.header.columns == (" | ".join(f"root.p.d.v = {number}" for number in range(100)),)
     assert table(database, f"SELECT {' + '.join('v' * 290)} FROM root.p.d LIMIT 1") == [(1, 290 * 7)]
 

@@ -6,37 +6,23 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from iotdb_cluster.columns import DataType
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.sql import ParseContext, parse, parse_by_grammar
-from iotdb_cluster.sql.inserts import scan_insert
-from iotdb_cluster.sql.statements import (
-    AGGREGATIONS,
-    TIME,
-    Aggregate,
-    And,
-    CompareOp,
-    Comparison,
-    Condition,
+from iotdb_cluster.sql.ast.expressions import (
+    Binary,
+    Call,
     Constant,
-    Duration,
-    FillMethod,
-    GroupByTime,
-    In,
-    Insert,
-    Like,
-    Literal,
-    LiteralKind,
-    Not,
-    Or,
-    RawItem,
-    Regexp,
-    Select,
-    SelectItem,
-    Statement,
-    TypeFill,
-    Udtf,
+    ConstantKind,
+    Expression,
+    Match,
+    Member,
+    Path,
+    TimeOperand,
+    Unary,
 )
+from iotdb_cluster.sql.ast.queries import Fill, Item, OrderKey, Query
+from iotdb_cluster.sql.inserts import scan_insert
+from iotdb_cluster.sql.statements import Duration, GroupByTime, Insert, Statement
 
 CONTEXT = ParseContext(now_ms=1_622_505_600_000)
 
@@ -48,106 +34,86 @@ suffix_path = st.lists(node, min_size=1, max_size=3).map(".".join)
 prefix = st.lists(node, max_size=3).map(lambda nodes: ".".join(["root", *nodes]))
 alias = st.sampled_from(["one", "two2", "x-y"])
 plain_node = node.filter(lambda text: not text.endswith("*"))
-target = st.one_of(
-    st.just(TIME), suffix_path, st.lists(plain_node, max_size=3).map(lambda nodes: ".".join(["root", *nodes]))
-)
-text_literal = st.sampled_from(["'x'", '"y"', r"'a\'b'", "''"]).map(lambda text: Literal(LiteralKind.STRING, text))
+path = (suffix_path | st.lists(plain_node, max_size=3).map(lambda nodes: ".".join(["root", *nodes]))).map(Path)
+text_literal = st.sampled_from(["x", "y", r"a\'b", ""]).map(lambda text: Constant(ConstantKind.STRING, text))
+numbers = st.integers(-(2**70), 2**70).map(str) | st.sampled_from(["1.5", "-.5", "1.", "1e-5", "-2.5E+3", "NaN"])
 value_literal = st.one_of(
-    st.integers(-(2**70), 2**70).map(lambda number: Literal(LiteralKind.INT, str(number))),
-    st.sampled_from(["1.5", "-.5", "1.", "1e-5", "-2.5E+3"]).map(lambda text: Literal(LiteralKind.REAL, text)),
-    st.sampled_from(["true", "FALSE"]).map(lambda text: Literal(LiteralKind.BOOLEAN, text)),
-    st.just(Literal(LiteralKind.NAN, "NaN")),
+    numbers.map(lambda text: Constant(ConstantKind.NUMBER, text)),
+    st.sampled_from(["true", "FALSE"]).map(lambda text: Constant(ConstantKind.BOOLEAN, text)),
     text_literal,
 )
 int64 = st.integers(-(2**63), 2**63 - 1)
-time_literal = int64.map(lambda number: Literal(LiteralKind.INT, str(number)))
+time_literal = int64.map(lambda number: Constant(ConstantKind.NUMBER, str(number)))
 
 
 @st.composite
-def atoms(draw: st.DrawFn) -> Condition:
-    where = draw(target)
-    literals = time_literal if where is TIME else value_literal
-    if isinstance(where, str) and draw(st.integers(0, 3)) == 0:
-        pattern = draw(text_literal)
-        return Like(where, pattern) if draw(st.booleans()) else Regexp(where, pattern)
+def atoms(draw: st.DrawFn) -> Expression:
+    operand = draw(st.just(TimeOperand()) | path)
+    literals = value_literal if isinstance(operand, Path) else time_literal
+    if isinstance(operand, Path) and draw(st.integers(0, 3)) == 0:
+        return Match(operand, draw(text_literal).text, like=draw(st.booleans()), negated=False)
     if draw(st.integers(0, 3)) == 0:
-        return In(where, tuple(draw(st.lists(literals, min_size=1, max_size=3))), draw(st.booleans()))
-    return Comparison(where, draw(st.sampled_from(CompareOp)), draw(literals))
+        return Member(operand, tuple(draw(st.lists(literals, min_size=1, max_size=3))), draw(st.booleans()))
+    return Binary(draw(st.sampled_from([">", ">=", "<", "<=", "=", "!="])), operand, draw(literals))
 
 
-def _flat(kind: type[And] | type[Or], children: list[Condition]) -> Condition:
-    merged: list[Condition] = []
-    for child in children:
-        merged.extend(child.children if isinstance(child, kind) else (child,))
-    return kind(tuple(merged))
-
-
-conditions: st.SearchStrategy[Condition] = st.recursive(
+conditions: st.SearchStrategy[Expression] = st.recursive(
     atoms(),
-    lambda inner: st.one_of(
-        inner.map(Not),
-        st.lists(inner, min_size=2, max_size=3).map(lambda children: _flat(And, children)),
-        st.lists(inner, min_size=2, max_size=3).map(lambda children: _flat(Or, children)),
-    ),
+    lambda inner: st.builds(Unary, st.just("!"), inner) | st.builds(Binary, st.sampled_from("&|"), inner, inner),
     max_leaves=8,
 )
 
 
-def written(condition: Condition) -> str:
-    match condition:
-        case And(children):
-            return " AND ".join(
-                f"({written(child)})" if isinstance(child, Or) else written(child) for child in children
-            )
-        case Or(children):
-            return " or ".join(written(child) for child in children)
-        case Not(child):
+def written(node: Expression, enclosed: tuple[str, ...] = ()) -> str:
+    """`enclosed`: the operators that need parentheses here."""
+    match node:
+        case Binary(op) if op in enclosed:
+            return f"({written(node)})"
+        case Binary("&", left, right):
+            return f"{written(left, ('|',))} AND {written(right, ('&', '|'))}"
+        case Binary("|", left, right):
+            return f"{written(left)} or {written(right, ('|',))}"
+        case Binary(op, left, right):
+            return f"{written(left)} {op} {written(right)}"
+        case Unary(_, child):
             return f"NOT ({written(child)})"
-        case Like(path, pattern):
-            return f"{path} LIKE {pattern.text}"
-        case Regexp(path, pattern):
-            return f"{path} regexp {pattern.text}"
-        case In(where, literals, negated):
-            name = "time" if where is TIME else where
-            return f"{name} {'NOT ' if negated else ''}IN ({', '.join(literal.text for literal in literals)})"
-        case Comparison(where, op, literal):
-            return f"{'TIMESTAMP' if where is TIME else where} {op.value} {literal.text}"
+        case Match(child, pattern, like):
+            return f"{written(child)} {'LIKE' if like else 'regexp'} '{pattern}'"
+        case Member(child, literals, negated):
+            return f"{written(child)} {'NOT ' if negated else ''}IN ({', '.join(map(written, literals))})"
+        case Call(name, paths, attributes):
+            arguments = [*map(written, paths), *(f"'{key}'=\"{value}\"" for key, value in attributes)]
+            return f"{name}({', '.join(arguments)})"
+        case Constant(ConstantKind.STRING, text):
+            return f'"{text}"' if text == "y" else f"'{text}'"
+        case Constant(_, text) | Path(text):
+            return text
+    return "TIMESTAMP"
 
 
-raw = suffix_path.map(RawItem)
-aggregate = st.tuples(st.sampled_from(sorted(AGGREGATIONS)), st.booleans(), suffix_path).map(
-    lambda parts: Aggregate(parts[0], parts[0].upper() if parts[1] else parts[0], parts[2])
-)
+AGGREGATIONS = "min_time max_time min_value max_value count avg first_value sum last_value extreme"
+raw = suffix_path.map(Path)
+aggregate = st.builds(Call, st.sampled_from(f"{AGGREGATIONS} {AGGREGATIONS.upper()}".split()), st.tuples(raw))
 udtf = st.builds(
-    Udtf,
+    Call,
     st.sampled_from(["sin", "Top_K"]),
-    st.lists(suffix_path, min_size=1, max_size=3).map(tuple),
+    st.lists(raw, min_size=1, max_size=3).map(tuple),
     st.lists(st.tuples(st.sampled_from("kl"), st.sampled_from(["", "3", "a b"])), max_size=2).map(tuple),
 )
-constant = st.sampled_from(["'x'", "''"]).map(Constant)
+constant = st.sampled_from(["x", ""]).map(lambda text: Constant(ConstantKind.STRING, text))
 
 
-def columns(form: st.SearchStrategy[object], named: bool) -> st.SearchStrategy[tuple[SelectItem, ...]]:
-    item = st.builds(SelectItem, form, st.none() | alias if named else st.none())
+def columns(form: st.SearchStrategy[object], named: bool) -> st.SearchStrategy[tuple[Item, ...]]:
+    item = st.builds(Item, form, st.none() | alias if named else st.none())
     return st.lists(item, min_size=1, max_size=4).map(tuple)
 
 
-def written_item(item: SelectItem) -> str:
-    match item.form:
-        case RawItem(path):
-            text = path
-        case Aggregate(_, name, path):
-            text = f"{name}({path})"
-        case Udtf(name, paths, attributes):
-            arguments = [*paths, *(f"'{key}'=\"{value}\"" for key, value in attributes)]
-            text = f"{name}({', '.join(arguments)})"
-        case Constant(text):
-            pass
-    return text if item.alias is None else f"{text} AS {item.alias}"
+def written_item(item: Item) -> str:
+    return written(item.expression) + ("" if item.alias is None else f" AS {item.alias}")
 
 
 @st.composite
-def selects(draw: st.DrawFn) -> tuple[str, Select]:
+def selects(draw: st.DrawFn) -> tuple[str, Query]:
     kind = draw(
         st.sampled_from(["raw", "mixed", "last", "aggregate", "calls", "by_time", "by_level", "by_fill", "fill"])
     )
@@ -159,7 +125,7 @@ def selects(draw: st.DrawFn) -> tuple[str, Select]:
     if kind in ("aggregate", "by_time", "by_level"):
         items = draw(columns(aggregate, named=True))
     elif kind == "by_fill":
-        items = draw(columns(suffix_path.map(lambda path: Aggregate("last_value", "last_value", path)), named=False))
+        items = draw(columns(raw.map(lambda series: Call("last_value", (series,))), named=False))
     elif kind == "calls":
         items = draw(columns(udtf | aggregate, named=False))
     elif kind == "mixed":
@@ -169,7 +135,7 @@ def selects(draw: st.DrawFn) -> tuple[str, Select]:
     from_ = tuple(draw(st.lists(prefix, min_size=1, max_size=3)))
     text += f"{', '.join(map(written_item, items))} FROM {', '.join(from_)}"
     if kind == "fill":
-        where: Condition | None = Comparison(TIME, CompareOp.EQ, draw(time_literal))
+        where: Expression | None = Binary("=", TimeOperand(), draw(time_literal))
     else:
         where = draw(st.none() | conditions)
     if where is not None:
@@ -177,7 +143,7 @@ def selects(draw: st.DrawFn) -> tuple[str, Select]:
     for clause, more in draw(specials(kind)):
         text += clause
         fields |= more
-    return text, Select(items=items, from_=from_, where=where, **fields)  # type: ignore[arg-type]
+    return text, Query(items=items, from_=from_, where=where, **fields)  # type: ignore[arg-type]
 
 
 @st.composite
@@ -190,19 +156,21 @@ def specials(draw: st.DrawFn, kind: str) -> list[tuple[str, dict[str, object]]]:
         day, month = Duration(0, 86_400_000, 86_400_000), Duration(1, 0, 2_592_000_000)
         stepped = kind == "by_time" and draw(st.booleans())
         group = GroupByTime(start, end, day, month if stepped else day, left_open)
-        clauses.append((f" GROUP BY ({window}, 1d{', 1mo' if stepped else ''})", {"group_by": group}))
+        clauses.append((f" GROUP BY ({window}, 1d{', 1mo' if stepped else ''})", {"grouping": group}))
     levels = tuple(draw(st.lists(st.integers(0, 9), min_size=1, max_size=3)))
     if kind == "by_level":
         clauses.append((f" GROUP BY LEVEL = {', '.join(map(str, levels))}", {"levels": levels}))
     elif kind == "by_time" and draw(st.booleans()):
         clauses.append((f", LEVEL={', '.join(map(str, levels))}", {"levels": levels}))
     if kind in ("by_fill", "fill"):
-        fill = (TypeFill(None, FillMethod.PREVIOUS), TypeFill(DataType.INT32, FillMethod.PREVIOUSUNTILLAST, 1_000))
-        clauses.append((" FILL (ALL[previous], INT32[PREVIOUSUNTILLAST, 1s])", {"fill": fill}))
+        fill = (Fill("previous"), Fill("until_last", bound=Duration(0, 1_000, 1_000), only="INT32"))
+        clauses.append((" FILL (ALL[previous], INT32[PREVIOUSUNTILLAST, 1s])", {"type_fills": fill}))
     if kind != "fill":
         descending = draw(st.sampled_from(["", " ASC", " DESC"]))
         if draw(st.booleans()):
-            clauses.append((f" order by time{descending}", {"ordered": True, "descending": descending == " DESC"}))
+            clauses.append(
+                (f" order by time{descending}", {"order": (OrderKey(TimeOperand(), descending == " DESC"),)})
+            )
         if draw(st.booleans()):
             scope = draw(st.sampled_from(["any", "ALL"]))
             clauses.append((f" WITHOUT NULL {scope}", {"without_null": scope.lower()}))
@@ -213,13 +181,13 @@ def specials(draw: st.DrawFn, kind: str) -> list[tuple[str, dict[str, object]]]:
         clauses.append((" SLIMIT 4 SOFFSET 5", {"slimit": 4, "soffset": 5}))
     layout = draw(st.sampled_from(["", " ALIGN BY DEVICE", " GROUP BY DEVICE", " DISABLE ALIGN"]))
     if layout:
-        clauses.append((layout, {"disable_align" if "DISABLE" in layout else "align_by_device": True}))
+        clauses.append((layout, {"disable_align" if "DISABLE" in layout else "by_device": True}))
     return clauses
 
 
 @settings(max_examples=300)
 @given(selects())
-def test_select_reads_back(case: tuple[str, Select]) -> None:
+def test_select_reads_back(case: tuple[str, Query]) -> None:
     text, expected = case
     assert parse_by_grammar(text, CONTEXT) == expected
 

@@ -15,43 +15,40 @@ import pytest
 from iotdb_cluster.columns import Compressor, DataType, Encoding
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.sql import ParseContext, StatementCache, parse, parse_by_grammar
+from iotdb_cluster.query.tree.checks import operation_of
+from iotdb_cluster.sql import ParseContext, StatementCache, parse, parse_by_grammar, tree
+from iotdb_cluster.sql.ast.expressions import (
+    Binary,
+    Call,
+    Constant,
+    ConstantKind,
+    Match,
+    Member,
+    TimeOperand,
+    Unary,
+)
+from iotdb_cluster.sql.ast.expressions import (
+    Path as Series,
+)
+from iotdb_cluster.sql.ast.queries import Fill, Item, OrderKey, Query
 from iotdb_cluster.sql.parser import _lark
 from iotdb_cluster.sql.show_statements import CountNodes, CountTimeseries, ShowDevices, ShowTimeseries, ShowTtl
 from iotdb_cluster.sql.statements import (
-    TIME,
-    Aggregate,
     AlterRename,
     AlterTimeseries,
     AlterUpsert,
-    And,
-    CompareOp,
-    Comparison,
-    Constant,
     CreateTimeseries,
     CreateTrigger,
     Delete,
     Duration,
-    FillMethod,
     Flush,
     GrantRoleToUser,
     GroupByTime,
-    In,
     Insert,
-    Like,
     ListUserPrivileges,
-    Literal,
-    LiteralKind,
     LoadFiles,
-    Not,
-    Or,
     PrivilegeChange,
-    RawItem,
-    Select,
-    SelectItem,
     Statement,
-    TypeFill,
-    Udtf,
     Unsupported,
     is_full_path,
 )
@@ -70,14 +67,14 @@ def refusal(text: str, context: ParseContext) -> CallerError:
     return caught.value
 
 
-def select(text: str, context: ParseContext) -> Select:
+def select(text: str, context: ParseContext) -> Query:
     statement = parse(text, context)
-    assert isinstance(statement, Select)
+    assert isinstance(statement, Query)
     return statement
 
 
-def literal(text: str, kind: LiteralKind = LiteralKind.INT) -> Literal:
-    return Literal(kind, text)
+def literal(text: str, kind: ConstantKind = ConstantKind.NUMBER) -> Constant:
+    return Constant(kind, text)
 
 
 # --- the lists --------------------------------------------------------------------------------------------------------
@@ -193,50 +190,52 @@ def test_select_values(context: ParseContext) -> None:
         "GROUP BY ([0, 100), 10ms, 1mo), LEVEL = 1, 3 ORDER BY TIME DESC LIMIT 5 SLIMIT 2 SOFFSET 1",
         context,
     )
-    assert statement == Select(
-        items=(
-            SelectItem(Aggregate("count", "COUNT", "s1")),
-            SelectItem(Aggregate("max_value", "max_value", "a.b"), "most"),
-        ),
+    either = Binary(
+        "|", Binary("=", Series("s"), literal("x", ConstantKind.STRING)), Binary("!=", Series("t"), literal("-1.5"))
+    )
+    assert statement == Query(
+        items=(Item(Call("COUNT", (Series("s1"),))), Item(Call("max_value", (Series("a.b"),)), "most")),
         from_=("root.a", "root.b.*"),
-        where=And(
-            (
-                Comparison(TIME, CompareOp.GE, literal("10")),
-                Or(
-                    (
-                        Comparison("s", CompareOp.EQ, literal("'x'", LiteralKind.STRING)),
-                        Comparison("t", CompareOp.NE, literal("-1.5", LiteralKind.REAL)),
-                    )
-                ),
-            )
-        ),
-        group_by=GroupByTime(0, 100, Duration(0, 10, 10), Duration(1, 0, 2_592_000_000), False),
+        where=Binary("&", Binary(">=", TimeOperand(), literal("10")), either),
+        grouping=GroupByTime(0, 100, Duration(0, 10, 10), Duration(1, 0, 2_592_000_000), False),
         levels=(1, 3),
-        ordered=True,
-        descending=True,
+        order=(OrderKey(TimeOperand(), descending=True),),
         limit=5,
         slimit=2,
         soffset=1,
     )
-    assert statement.operation == "GROUPBYTIME"
+    assert operation_of(statement) == "GROUPBYTIME"
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "SELECT s1, a.b FROM root.a, root.b.* WHERE time >= 10 AND (s = 'x' OR NOT (t IN (1, 2.5))) LIMIT 3 OFFSET 1",
+        "SELECT count(s) AS n FROM root.a WHERE t LIKE 'a%' GROUP BY ([0, 9), 3ms), LEVEL = 1 ORDER BY TIME DESC",
+        "SELECT top_k(s, 'k'='2') FROM root.a SLIMIT 1 SOFFSET 2",
+        "SELECT LAST * FROM root.a WHERE time > 1970-01-02",
+        "SELECT * FROM root.a.* ALIGN BY DEVICE",
+    ],
+)
+def test_both_grammars_build_the_same_tree(text: str, context: ParseContext) -> None:
+    assert parse(text, context) == tree.parse(text, context)
 
 
 def test_forms_of_columns(context: ParseContext) -> None:
     statement = select("SELECT s1, \"a.b\".c, 'x', f(a, b.*, 'k'=\"v\", \"l\"='') FROM root.a", context)
-    assert [item.form for item in statement.items] == [
-        RawItem("s1"),
-        RawItem('"a.b".c'),
-        Constant("'x'"),
-        Udtf("f", ("a", "b.*"), (("k", "v"), ("l", ""))),
+    assert [item.expression for item in statement.items] == [
+        Series("s1"),
+        Series('"a.b".c'),
+        literal("x", ConstantKind.STRING),
+        Call("f", (Series("a"), Series("b.*")), (("k", "v"), ("l", ""))),
     ]
-    assert statement.operation == "UDTF"
+    assert operation_of(statement) == "UDTF"
     last = select("SELECT LAST s1, s2 AS b FROM root.a ORDER BY TIME ASC", context)
     assert last.last
-    assert last.ordered
-    assert not last.descending
-    assert last.items == (SelectItem(RawItem("s1")), SelectItem(RawItem("s2"), "b"))
-    assert select("SELECT last FROM root.a", context).items == (SelectItem(RawItem("last")),)
-    assert select("SELECT LAST from FROM root.a", context).items == (SelectItem(RawItem("from")),)
+    assert last.order == (OrderKey(TimeOperand(), descending=False),)
+    assert last.items == (Item(Series("s1")), Item(Series("s2"), "b"))
+    assert select("SELECT last FROM root.a", context).items == (Item(Series("last")),)
+    assert select("SELECT LAST from FROM root.a", context).items == (Item(Series("from")),)
 
 
 def test_conditions(context: ParseContext) -> None:
@@ -246,14 +245,14 @@ def test_conditions(context: ParseContext) -> None:
         context,
     ).where
     one, two, five = literal("1"), literal("2"), literal("5")
-    june = Literal(LiteralKind.DATE, "1622505600000")
-    assert where == And(
-        (
-            Not(And((Like("a", literal("'x%'", LiteralKind.STRING)), In("root.b.c", (one, two), False)))),
-            In(TIME, (five,), True),
-            Comparison(TIME, CompareOp.EQ, june),
-            Comparison("s", CompareOp.GE, literal("true", LiteralKind.BOOLEAN)),
-        )
+    negated = Unary(
+        "!", Binary("&", Match(Series("a"), "x%", True, False), Member(Series("root.b.c"), (one, two), False))
+    )
+    june = Binary("=", TimeOperand(), literal("1622505600000", ConstantKind.TIME))
+    assert where == Binary(
+        "&",
+        Binary("&", negated, Member(TimeOperand(), (five,), True)),
+        Binary("&", june, Binary(">=", Series("s"), literal("true", ConstantKind.BOOLEAN))),
     )
     assert is_full_path("root.b.c")
     assert not is_full_path("rooty.b")
@@ -262,12 +261,12 @@ def test_conditions(context: ParseContext) -> None:
 def test_fill_values(context: ParseContext) -> None:
     text = "SELECT s FROM root.a WHERE time = 7 FILL (INT32[LINEAR, 1s, 2s], ALL[previous, 1mo], TEXT['x'])"
     statement = select(text, context)
-    assert statement.fill == (
-        TypeFill(DataType.INT32, FillMethod.LINEAR, 1_000, 2_000),
-        TypeFill(None, FillMethod.PREVIOUS, 2_592_000_000),
-        TypeFill(DataType.TEXT, FillMethod.VALUE, value=literal("'x'", LiteralKind.STRING)),
+    assert statement.type_fills == (
+        Fill("linear", bound=Duration(0, 1_000, 1_000), only="INT32", after=Duration(0, 2_000, 2_000)),
+        Fill("previous", bound=Duration(1, 0, 2_592_000_000)),
+        Fill("value", literal("'x'", ConstantKind.STRING), only="TEXT"),
     )
-    assert statement.operation == "FILL"
+    assert operation_of(statement) == "FILL"
 
 
 @pytest.mark.parametrize(
@@ -331,7 +330,8 @@ def test_operations(context: ParseContext) -> None:
         "DROP INDEX i ON root.a": "DROP_INDEX",
     }
     for text, operation in operations.items():
-        assert parse(text, context).operation == operation
+        statement = parse(text, context)
+        assert (operation_of(statement) if isinstance(statement, Query) else statement.operation) == operation
 
 
 def test_unsupported_statements_carry_their_answer(context: ParseContext) -> None:
@@ -350,8 +350,9 @@ def test_cache_knows_what_a_meaning_depends_on() -> None:
 
     def time_of(text: str, context: ParseContext) -> int | None:
         where = parse(f"SELECT s FROM root.a WHERE time = {text}", context, cache).where  # type: ignore[attr-defined]
-        assert isinstance(where, Comparison)
-        return int(where.literal.text)
+        assert isinstance(where, Binary)
+        assert isinstance(where.right, Constant)
+        return int(where.right.text)
 
     assert time_of("1970-01-02", utc) == 86_400_000
     assert time_of("1970-01-02", utc) == 86_400_000

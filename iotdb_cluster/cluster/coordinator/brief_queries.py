@@ -25,7 +25,7 @@ from iotdb_cluster.query import Plan, QueryContext, Steps, prepare
 from iotdb_cluster.query.budget import Account
 from iotdb_cluster.query.requests import Request
 from iotdb_cluster.sql.ast.queries import Query
-from iotdb_cluster.sql.statements import Select, Statement
+from iotdb_cluster.sql.statements import Statement
 
 PLANS_MAX = 3  # of one statement, while schemas change
 CONFIRM_MS_MAX = 500  # for the answers of leaders; the long way looks for others
@@ -112,12 +112,12 @@ class _Run:
 
 def only_reads_points(statement: Statement) -> bool:
     """Whether it is a SELECT, and writes nothing."""
-    return isinstance(statement, Select) or (isinstance(statement, Query) and not statement.into)
+    return isinstance(statement, Query) and not statement.into
 
 
 def _key(text: str, context: QueryContext, rows: int) -> Hashable:
     """What a result depends on, beside data and the moment."""
-    return text, rows, context.user, context.release, context.zone, context.series_max
+    return text, rows, context.user, context.dialect, context.zone, context.series_max
 
 
 class BriefQueries:
@@ -185,8 +185,8 @@ class BriefQueries:
     ) -> ReadyResult | None:
         """None where schemas have changed meanwhile; Abandoned where it takes too long, or not all rows fit."""
         node = self._node
-        reader = context.user if context.release.exact_patterns else ""
-        privileges = QueryPrivileges(node.meta.state.auth, context.user, statement)
+        reader = context.user if context.dialect.exact_patterns else ""
+        privileges = QueryPrivileges(node.meta.state.auth, context.user, context.dialect, statement)
         reads = ReadsHere(node, self._catalog, self._matches, context.now_ms, reader)
         steps = _all_rows(statement, context, rows)
         run = _Run(steps, reads, privileges)

@@ -39,19 +39,12 @@ from iotdb_cluster.rpc.handler import (
 )
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.schema import SeriesSpec
+from iotdb_cluster.sql.ast.expressions import Binary, Constant, ConstantKind, Path, TimeOperand
+from iotdb_cluster.sql.ast.queries import Item, Query
 from iotdb_cluster.sql.statements import (
-    TIME,
-    And,
-    CompareOp,
-    Comparison,
     Delete,
     DeleteStorageGroups,
     DeleteTimeseries,
-    Literal,
-    LiteralKind,
-    RawItem,
-    Select,
-    SelectItem,
     SetStorageGroup,
 )
 from iotdb_cluster.sql.tree.request_names import parse_path, parse_series_path
@@ -139,9 +132,9 @@ class ClientCalls:
         items = _items([parse_series_path(path, session.dialect) for path in paths])
         text = f"raw query of {len(paths)} paths from {start} to {end_exclusive}"
         call = StatementCall(session, text, zone_info(session.zone), fetch_rows, timeout_ms, query_id)
-        low = Comparison(TIME, CompareOp.GE, Literal(LiteralKind.INT, str(start)))
-        high = Comparison(TIME, CompareOp.LT, Literal(LiteralKind.INT, str(end_exclusive)))
-        return await self._queries.execute(call, Select(items=items, from_=("root",), where=And((low, high))))
+        low = Binary(">=", TimeOperand(), Constant(ConstantKind.NUMBER, str(start)))
+        high = Binary("<", TimeOperand(), Constant(ConstantKind.NUMBER, str(end_exclusive)))
+        return await self._queries.execute(call, Query(items=items, from_=("root",), where=Binary("&", low, high)))
 
     # --- inserts ------------------------------------------------------------------------------------------------------
 
@@ -254,14 +247,14 @@ class ClientCalls:
         raise CallerError(Status.UNSUPPORTED_OPERATION, f"{call} is not supported")
 
 
-def _items(paths: Sequence[str]) -> tuple[SelectItem, ...]:
+def _items(paths: Sequence[str]) -> tuple[Item, ...]:
     """Full paths as columns of a SELECT ... FROM root."""
     if not paths:
         raise CallerError(Status.EXECUTE_STATEMENT_ERROR, "the query needs at least one path")
     for path in paths:
         if not path.startswith("root."):
             raise CallerError(Status.EXECUTE_STATEMENT_ERROR, f'{path} is not a path: paths begin with "root."')
-    return tuple(SelectItem(RawItem(path.partition(".")[2])) for path in paths)
+    return tuple(Item(Path(path.partition(".")[2])) for path in paths)
 
 
 def request_error(failures: Sequence[Failure], blocks: Sequence[Block], kind: InsertKind) -> CallerError:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 from datetime import tzinfo
 from typing import Any, TypeVar
@@ -36,6 +36,7 @@ from iotdb_cluster.query.requests import (
     ScanDevices,
 )
 from iotdb_cluster.rpc.handler import ResultHeader, ResultSet, Session
+from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.statements import GroupByTime, Statement
 from iotdb_cluster.sql.times import too_deep
 from iotdb_cluster.world import Pool, World
@@ -168,10 +169,10 @@ class Queries:
             zone=call.zone,
             precision=self._services.node.settings.timestamp_precision,
             series_max=self._services.node.settings.query_series_max,
-            release=call.session.release,
+            dialect=call.session.dialect,
             now_ms=now_ms,
             user=call.session.user,
-            device_requests=self._services.node.meta.state.level >= FLEET_LEVEL and call.session.release.exact_patterns,
+            device_requests=self._services.node.meta.state.level >= FLEET_LEVEL,
         )
 
     async def _execute(
@@ -204,12 +205,12 @@ class Queries:
         """The result of a query, which is planned again if its data are moved or deleted concurrently."""
         session = call.session
         context = self._context(call, entry.info.start_ms)
-        reader = session.user if session.release.exact_patterns else ""
+        reader = session.user if session.dialect.exact_patterns else ""
         node = self._services.node
         for attempt in range(REPLANS_MAX):
             reads = StatementReads(self._services, deadline, entry.info.start_ms, session.client, reader)
             account = Account(node.query_budget, node.settings)
-            runner = _Runner(self._world, reads, entry, session.user, statement, deadline, account)
+            runner = _Runner(self._world, reads, entry, statement, deadline, account)
             try:
                 await runner.bounded(reads.begin)
                 if only_reads_points(statement):
@@ -259,7 +260,6 @@ class _Runner:
         world: World,
         reads: StatementReads,
         entry: _Running,
-        user: str,
         statement: Statement,
         deadline: Deadline,
         account: Account,
@@ -269,7 +269,7 @@ class _Runner:
         self._entry = entry
         self._deadline = deadline
         self._account = account
-        self._privileges = QueryPrivileges(reads.auth, user, statement)
+        self._privileges = QueryPrivileges(reads.auth, entry.session.user, entry.session.dialect, statement)
         self.witness: Witness | None = None  # while it is of use to know what the answers rest on
 
     @property
@@ -346,7 +346,7 @@ class _Runner:
             return await self._world.workers.run(self._account.run, _step, steps, answer, pool=Pool.LONG)
         return self._account.run(_step, steps, answer)
 
-    async def _check(self, paths: Sequence[str]) -> None:
+    async def _check(self, paths: Iterable[str]) -> None:
         for at, path in enumerate(paths):
             if at and at % CHECKED_INLINE_MAX == 0:
                 await asyncio.sleep(0)
@@ -355,7 +355,7 @@ class _Runner:
 
 def _by_months(statement: Statement) -> bool:
     """Return whether the query has calendar windows, whose bounds are slow to compute."""
-    grouping = getattr(statement, "grouping", None) or getattr(statement, "group_by", None)
+    grouping = statement.grouping if isinstance(statement, Query) else None
     return isinstance(grouping, GroupByTime) and bool(grouping.interval.months or grouping.step.months)
 
 

@@ -22,7 +22,7 @@ _ARITHMETIC: dict[str, Callable[[Any, Any], Any]] = {
     "/": np.divide,
     "%": np.fmod,  # the sign of the dividend, as in Java
 }
-_RELATIONS: dict[str, Callable[[Any, Any], Any]] = {
+RELATIONS: dict[str, Callable[[Any, Any], Any]] = {
     "=": operator.eq,
     "!=": operator.ne,
     "<": operator.lt,
@@ -30,7 +30,6 @@ _RELATIONS: dict[str, Callable[[Any, Any], Any]] = {
     ">": operator.gt,
     ">=": operator.ge,
 }
-RELATIONS = frozenset(_RELATIONS)
 
 
 def arithmetic(op: str, left: Column, right: Column) -> Column:
@@ -51,7 +50,7 @@ def _ordered(numbers: Any) -> Any:
 
 def compare(op: str, left: Column, right: Column) -> Column:
     """`left op right` of two numbers, two texts or two truth values."""
-    relation, valid = _RELATIONS[op], both(left, right)
+    relation, valid = RELATIONS[op], both(left, right)
     if left.type is DataType.TEXT:
         cells = np.fromiter(map(relation, texts(left), texts(right)), np.bool_, len(left))
         return Column(DataType.BOOLEAN, cells, valid)

@@ -1,27 +1,65 @@
-"""Queries of the tree dialect (clients from release 0.13 on): `prepare_query(query, context)` gives the plan."""
+"""The planner of SELECT for all client versions: `prepare_query(query, context)` returns the plan."""
 
-from iotdb_cluster.query.plan import Plan, QueryContext
+from dataclasses import replace
+
+from msgspec import structs
+
+from iotdb_cluster.dialects.queries import QueryOptions
+from iotdb_cluster.errors import CallerError
+from iotdb_cluster.query.expressions.values import SEMANTIC_ERROR, refuse
+from iotdb_cluster.query.plan import Header, Plan, QueryContext
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.query.tree.by_time import prepare_by_time
+from iotdb_cluster.query.tree.checks import check_query, operation_of
 from iotdb_cluster.query.tree.devices import prepare_by_device
 from iotdb_cluster.query.tree.into import prepare_into
 from iotdb_cluster.query.tree.last import prepare_last
-from iotdb_cluster.query.tree.planner import check_query
 from iotdb_cluster.query.tree.tags import prepare_by_tags
+from iotdb_cluster.sql.ast.expressions import Untyped, has_paths
 from iotdb_cluster.sql.ast.queries import Query
 
 __all__ = ["prepare_query"]
 
 
 def prepare_query(query: Query, context: QueryContext) -> Steps[Plan]:
-    """Raises CallerError with the codes and texts that clients of 1.0 and later expect."""
-    check_query(query)
-    if query.into:
-        return (yield from prepare_into(query, context, prepare_query))
-    if query.last:
-        return (yield from prepare_last(query, context))
-    if query.by_device:
-        return (yield from prepare_by_device(query, context))
-    if query.tags:
-        return (yield from prepare_by_tags(query, context))
-    return (yield from prepare_by_time(query, context))
+    """Raises CallerError with the codes and messages of the client's dialect."""
+    options = context.dialect.query
+    try:
+        check_query(query, options)
+        if query.into:
+            return (yield from prepare_into(query, context, prepare_query))
+        if options.untyped_literals and query.where is not None and has_paths(query.where):
+            query = structs.replace(query, where=Untyped(query.where))
+        if query.last:
+            plan = yield from prepare_last(query, context)
+        elif query.by_device:
+            plan = yield from prepare_by_device(query, context)
+        elif query.tags:
+            plan = yield from prepare_by_tags(query, context)
+        else:
+            plan = yield from prepare_by_time(query, context)
+    except CallerError as error:
+        if error.later != SEMANTIC_ERROR or error.message.startswith(options.error_prefix):
+            raise
+        raise _reworded(error, options) from None
+    if options.detailed_header:
+        plan.header = _detailed(plan.header, query)
+    return plan
+
+
+def _reworded(error: CallerError, options: QueryOptions) -> CallerError:
+    message = next((text for start, text in options.error_texts if error.message.startswith(start)), error.message)
+    return refuse(options.error_prefix + message)
+
+
+def _detailed(header: Header, query: Query) -> Header:
+    operation, name_index = operation_of(query), None
+    if not (query.last or query.by_device or query.levels):
+        name_index = {name: position for position, name in enumerate(dict.fromkeys(header.columns))}
+    return replace(
+        header,
+        operation=operation,
+        ignore_time=header.ignore_time or operation == "AGGREGATION",
+        name_index=name_index,
+        non_align=query.disable_align,
+    )

@@ -4,13 +4,24 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from iotdb_cluster.sql.ast.expressions import Binary, Constant, ConstantKind, Expression, IsNull, Unary, paths_of
+from iotdb_cluster.sql.ast.expressions import (
+    Binary,
+    Constant,
+    ConstantKind,
+    Expression,
+    IsNull,
+    Unary,
+    Untyped,
+    paths_of,
+)
 
 ALWAYS = Constant(ConstantKind.BOOLEAN, "true")
 
 
 def settled(condition: Expression, exists: Callable[[str], bool]) -> Expression | None:
     """What is left to ask: `ALWAYS` where that is nothing, None where the condition holds nowhere."""
+    if isinstance(condition, Untyped):  # its tests of missing series compile to null
+        return condition
     absent = frozenset(path for path in paths_of(condition) if not exists(path))
     return _settled(condition, absent) if absent else condition
 

@@ -14,7 +14,8 @@ from iotdb_cluster.query.expressions.values import BOOLEAN, EXECUTE_ERROR, SEMAN
 from iotdb_cluster.query.functions.series import SeriesCall
 from iotdb_cluster.query.tree.absent import settled
 from iotdb_cluster.query.tree.sources import Condition, times_of
-from iotdb_cluster.sql.ast.expressions import Binary, Call, Constant, ConstantKind, Expression, children_of
+from iotdb_cluster.query.tree.untyped import UntypedCompiler
+from iotdb_cluster.sql.ast.expressions import Binary, Call, Constant, ConstantKind, Expression, Untyped, children_of
 
 _NODES = {kind.__name__: kind for kind in get_args(Expression)}
 
@@ -26,6 +27,9 @@ def condition_of(written: Expression | None, find: Find) -> Condition:
     intervals, exact = times_of(written)
     if exact:
         return Condition(intervals)
+    if isinstance(written, Untyped):
+        tests = UntypedCompiler(find, filtering=True).values(written.child)
+        return Condition(intervals, all_of(tests)) if tests else Condition(())
     where = settled(written, lambda path: bool(find(path)))
     if where is None:
         return Condition(())

@@ -197,7 +197,7 @@ class DeviceChunks(Operator):
             if low == high and self._run is None:
                 continue
             device, members = self._fleet.devices[position], plan.members
-            part = replace(plan.part, labels=(shown_path(device),))
+            part = replace(plan.part, labels=(shown_path(device) if self._layout.quoted else device,))
             if stateful:
                 part = part_of(query, self._context, self._paths, members, device)
             source = rows_of_part(query, self._context, part, self._layout, descending=self._demand.descending)
@@ -217,7 +217,7 @@ class _Merged(Operator):
     """The rows of a chunk in device order. Names, expressions and absent columns are made batch by batch."""
 
     def __init__(self, devices: Sequence[str], results: list[SetRows], layout: Layout, descending: bool) -> None:
-        self.types = layout.row_types
+        self.types, self._quoted = layout.row_types, layout.quoted
         self._names, self._results = devices, [result for result in results if len(result.rows)]
         for result in self._results if descending else ():
             order = len(result.rows) - 1 - np.argsort(result.devices[::-1], kind="stable")
@@ -263,7 +263,7 @@ class _Merged(Operator):
         first, last = int(devices[0]), int(devices[-1])
         adjacent = last - first + 1 == len(begin)
         names = self._names[first : last + 1] if adjacent else [*map(self._names.__getitem__, devices[begin].tolist())]
-        labels = shown_devices(names)
+        labels = shown_devices(names, self._quoted)
         if len(begin) < len(devices):
             labels = labels[np.repeat(np.arange(len(begin)), np.diff(begin, append=len(devices)))]
         return Column(DataType.TEXT, labels)

@@ -29,16 +29,16 @@ GROWTH = 4
 class LastOfDevices(Operator):
     """A row for each series that has a point within the intervals, device by device."""
 
-    def __init__(self, matched: Matched, intervals: Intervals, wanted: int | None) -> None:
-        """`wanted`: only so many first rows are likely to be read."""
+    def __init__(self, matched: Matched, intervals: Intervals, wanted: int | None, quoted: bool) -> None:
+        """`wanted`: only so many first rows are likely to be read. `quoted`: names have backquotes."""
         self.types = (DataType.TEXT,) * 3
-        self._fleet, self._intervals = matched.fleet, intervals
+        self._fleet, self._intervals, self._quoted = matched.fleet, intervals, quoted
         self._positions: list[list[int]] = []  # by set: its measurements in the order of the statement
         suffixes, types = [], []
         for members in interruptible(self._fleet.sets):
             names = _shown_names(members, matched.paths)
             self._positions.append(list(names))
-            suffixes += [f".{name}".encode() for name in names.values()]
+            suffixes += [f".{shown_node(name) if quoted else name}".encode() for name in names.values()]
             types += [members.measurements[position].declared_type.encode() for position in names]
         # These three have an entry for each measurement of each set.
         self._suffixes, self._type_names = TextColumn.of(suffixes), TextColumn.of(types)
@@ -65,7 +65,7 @@ class LastOfDevices(Operator):
         self._slots, self._rows = self._slots[count:], self._rows[count:]
         devices, entries = self._located(slots)
         begin = run_starts(devices)
-        labels = shown_devices(self._fleet.names(devices[begin]))
+        labels = shown_devices(self._fleet.names(devices[begin]), self._quoted)
         index = np.repeat(np.arange(len(begin)), np.diff(begin, append=len(slots)))
         names = _concatenated(labels, index, self._suffixes, entries)
         types = Column(DataType.TEXT, self._type_names[entries])
@@ -126,7 +126,7 @@ class LastOfDevices(Operator):
 def _shown_names(members: MeasurementSet, paths: list[str]) -> dict[int, str]:
     """Return the name of each measurement, by position, in the order in which the statement first matches them."""
     return {
-        position: shown_node(by_alias(members.series("root", position), paths[group]).removeprefix("root."))
+        position: by_alias(members.series("root", position), paths[group]).removeprefix("root.")
         for group, positions in members.matches
         for position in positions
     }

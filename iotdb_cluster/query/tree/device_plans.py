@@ -23,7 +23,7 @@ from iotdb_cluster.query.device_states import (
     state_kind,
     states_of,
 )
-from iotdb_cluster.query.expressions.compiler import Compiler, Find, Named, keeps_state
+from iotdb_cluster.query.expressions.compiler import Find, Named, keeps_state
 from iotdb_cluster.query.expressions.values import Leaf, compute_all
 from iotdb_cluster.query.functions.aggregates import AggregateCall
 from iotdb_cluster.query.functions.series import SeriesCall
@@ -35,6 +35,7 @@ from iotdb_cluster.query.tree.conditions import condition_of, expression_to_json
 from iotdb_cluster.query.tree.parts import Layout, Part
 from iotdb_cluster.query.tree.plain import is_aggregation
 from iotdb_cluster.query.tree.planner import END, columns_of, expressions_of, having_of, key_value
+from iotdb_cluster.query.tree.select_list import compiler_for
 from iotdb_cluster.query.tree.sources import frame_of, times_of
 from iotdb_cluster.query.windows import Bounds
 from iotdb_cluster.sql.ast.expressions import Expression, Path, TimeOperand, paths_of
@@ -67,13 +68,14 @@ def part_of(query: Query, context: QueryContext, paths: Sequence[str], members: 
 
     def find(path: str) -> list[Named]:
         matched = [series[position] for position in positions.get(path, ())]
-        return [(one, shown_node(path if path == one.alias else one.measurement)) for one in matched]
+        names = [path if path == one.alias else one.measurement for one in matched]
+        return list(zip(matched, map(shown_node, names) if quoted else names, strict=True))
 
-    compiler = Compiler(find, precision=context.precision, stored=query.stored)
+    compiler, quoted = compiler_for(find, context, stored=query.stored), context.dialect.backquoted_names
     columns = columns_of(structs.replace(query, slimit=None, soffset=0), compiler)  # these count over all devices
     sorts = bool(columns) and (query.where is None or settled_where(query, find) is not None)
     keys = tuple(key_value(key, compiler, "") for key in query.order if sorts and not is_time_or_device(key))
-    return Part((shown_path(device),), tuple(columns), compiler, find, keys)
+    return Part((shown_path(device) if quoted else device,), tuple(columns), compiler, find, keys)
 
 
 def settled_where(query: Query, find: Find) -> Expression | None:

@@ -4,23 +4,24 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import numpy as np
 from msgspec import structs
 
 from iotdb_cluster.columns import ClientType, Column, DataType, RowBatch, Tablet, TextColumn, as_type, client_shape
+from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import SCAN_BATCH_ROWS
 from iotdb_cluster.outcomes import Outcome, outcome_of
-from iotdb_cluster.query.expressions.compiler import SUBSTITUTES_MAX, Compiler
+from iotdb_cluster.query.expressions.compiler import SUBSTITUTES_MAX
 from iotdb_cluster.query.expressions.values import refuse
 from iotdb_cluster.query.plan import Plan, QueryContext, header_of, in_memory
 from iotdb_cluster.query.requests import MatchSeries, Steps, Write
 from iotdb_cluster.query.tree.devices import parts_of
 from iotdb_cluster.query.tree.matching import match_sets
-from iotdb_cluster.query.tree.planner import ResultColumn, columns_of, finder, match_all
-from iotdb_cluster.releases import Release
+from iotdb_cluster.query.tree.planner import columns_of, finder, match_all
+from iotdb_cluster.query.tree.select_list import ResultColumn, compiler_for
 from iotdb_cluster.schema import join_path, split_device, split_path, takes
 from iotdb_cluster.sql.ast.queries import Query, Target
 from iotdb_cluster.sql.times import integer_of
@@ -72,8 +73,9 @@ def prepare_into(query: Query, context: QueryContext, prepare: Prepare) -> Steps
     elif query.by_device:
         routes = yield from _copied_by_device(plain, query.into, plan, context, sink)
     else:
-        known = yield from match_all(plain, SUBSTITUTES_MAX + 1)
-        columns = columns_of(plain, Compiler(finder(known, query.from_, quoted=True), precision=context.precision))
+        current = replace(context, dialect=CURRENT_DIALECT)  # targets get the declared types of their sources
+        known = yield from match_all(plain, context, SUBSTITUTES_MAX + 1)
+        columns = columns_of(plain, compiler_for(finder(known, query.from_, current), current, stored=query.stored))
         routes = _routes(query.into, columns, plan.header.physical)
         yield from _check_types(routes)
         while len(rows := (yield from plan.fetch(SCAN_BATCH_ROWS))):
@@ -155,7 +157,7 @@ def _check_types(routes: Sequence[_Route]) -> Steps[None]:
     for route, found in zip(routes, answers, strict=True):
         for series in found[:1]:
             kind = ClientType[series.declared_type]
-            if kind not in _WIDER.get(route.type, ()) and not takes(kind, route.type, Release.V1_0):
+            if kind not in _WIDER.get(route.type, ()) and not takes(kind, route.type, CURRENT_DIALECT):
                 raise refuse(
                     f"The data type of target path ({shown_path(series.path)}[{kind.name}]) is not compatible "
                     f"with the data type of source column ({route.name}[{route.type.name}])."

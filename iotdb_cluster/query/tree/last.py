@@ -1,65 +1,120 @@
-"""SELECT LAST of the tree dialect: the newest point of each series, as text."""
+"""SELECT LAST: the newest point of each series, as text."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from functools import cache
+from itertools import repeat
+from operator import add, lt
 
 import numpy as np
+from msgspec import structs
 
 from iotdb_cluster.columns import Column, DataType, RowBatch, TextColumn, bytes_of_text
-from iotdb_cluster.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.interruption import interruptible
+from iotdb_cluster.limits import INT64_MAX
 from iotdb_cluster.query.expressions.values import refuse
-from iotdb_cluster.query.filters import Intervals
-from iotdb_cluster.query.last import SERIES_MAX
-from iotdb_cluster.query.operators import Limit, Operator
-from iotdb_cluster.query.plan import Plan, QueryContext, header_of
+from iotdb_cluster.query.filters import EVER, Intervals
+from iotdb_cluster.query.operators import Operator
+from iotdb_cluster.query.plan import Header, Plan, QueryContext, header_of
 from iotdb_cluster.query.requests import Aggregate, Last, Needs, Point, SeriesInfo, Steps
+from iotdb_cluster.query.tree.by_time import match_few
 from iotdb_cluster.query.tree.device_last import LastOfDevices
-from iotdb_cluster.query.tree.matching import match_sets, spans_devices
-from iotdb_cluster.query.tree.planner import finder, match_all, rows_wanted
+from iotdb_cluster.query.tree.matching import Matched, in_from_order, match_sets, reads_sets, spans_devices
+from iotdb_cluster.query.tree.parts import Chained
+from iotdb_cluster.query.tree.planner import finder, match_all, paged, rows_wanted, written_paths
+from iotdb_cluster.query.tree.select_list import listed_series, sliced
 from iotdb_cluster.query.tree.sorting import Sort, SortKey
-from iotdb_cluster.query.tree.sources import times_of
-from iotdb_cluster.releases import Release
-from iotdb_cluster.schema import java_text
+from iotdb_cluster.query.tree.sources import InIntervals, times_of
+from iotdb_cluster.schema import java_text, split_path
 from iotdb_cluster.sql.ast.expressions import Path, TimeOperand
 from iotdb_cluster.sql.ast.queries import OrderKey, Query
 
-COLUMNS = ("Timeseries", "Value", "DataType")
-COLUMNS_0_13 = ("timeseries", "value", "dataType")
+SERIES_MAX = 1_000  # of one request
 
 
 def prepare_last(query: Query, context: QueryContext) -> Steps[Plan]:
     """Raises CallerError."""
-    paths = [item.expression for item in query.items]
-    if not all(isinstance(path, Path) for path in paths):
+    options = context.dialect.query
+    if not all(isinstance(item.expression, Path) for item in query.items):
         raise refuse("Last queries can only be applied on raw time series.")
-    intervals: Intervals = ((INT64_MIN, INT64_MAX),)
-    if query.where is not None:
-        intervals, exact = times_of(query.where)
-        if not exact:
-            raise refuse("Only time filters are supported in LAST query")
-    source: Operator
-    if spans_devices(query, context):
-        matched = yield from match_sets(query, context)
-        source = LastOfDevices(matched, intervals, None if query.order else rows_wanted(query))
-    else:
-        known = yield from match_all(query)
-        find = finder(known, query.from_, quoted=True)
-        series = {one: name for path in paths if isinstance(path, Path) for one, name in find(path.text)}
-        source = LastRows(sorted(series.items(), key=lambda pair: pair[0].device), intervals)
+    intervals, exact = (EVER, True) if query.where is None else times_of(query.where)
+    if not exact:
+        raise refuse("Only time filters are supported in LAST query")
+    searched = ((intervals[0][0], INT64_MAX),) if options.last_filters_newest and intervals else intervals
+    source = yield from _last_rows(query, context, searched)
+    if searched != intervals:
+        source = InIntervals(source, intervals)
     if query.order:
         source = Sort(source, [_key(one) for one in query.order], rows_wanted(query))
-    if query.limit is not None or query.offset:
-        source = Limit(source, query.limit, query.offset)
-    names = COLUMNS if context.release >= Release.V1_0 else COLUMNS_0_13
-    return Plan(header_of([(name, DataType.TEXT) for name in names], query.operation), source)
+    return Plan(_header(options.last_columns), paged(query, source))
+
+
+@cache
+def _header(names: tuple[str, ...]) -> Header:
+    return header_of([(name, DataType.TEXT) for name in names], "LAST")
+
+
+def _last_rows(query: Query, context: QueryContext, intervals: Intervals) -> Steps[Operator]:
+    in_select_order, known = context.dialect.query.last_in_select_order, None
+    by_set = spans_devices(query, context)
+    if in_select_order and (query.slimit is not None or any(item.alias for item in query.items)):
+        by_set = False
+    elif not by_set and not context.dialect.exact_patterns:  # any path may have many devices below it
+        known = yield from match_few(query, context)
+        by_set = known is None and reads_sets(query, context)
+    if by_set:
+        matched = yield from match_sets(query, context)
+        wanted = None if query.order else rows_wanted(query)
+        if not in_select_order:
+            return LastOfDevices(matched, intervals, wanted, context.dialect.backquoted_names)
+        sources = (
+            Sort(rows, [SortKey(0)]) if unsorted else rows
+            for part, unsorted in _by_item(matched)
+            for rows in [LastOfDevices(part, intervals, wanted, context.dialect.backquoted_names)]
+        )
+        return Chained((DataType.TEXT,) * 3, sources)
+    if known is None:
+        known = yield from match_all(query, context)
+    find = finder(known, query.from_, context)
+    if not in_select_order:
+        series = {one: name for path in written_paths(query) for one, name in find(path)}
+        return LastRows(sorted(series.items(), key=lambda pair: pair[0].device), intervals)
+    by_name: dict[str, SeriesInfo] = {}
+    for item, (one, name) in sliced(query, listed_series(query, find), strict=True):
+        by_name.setdefault(query.items[item].alias or name, one)
+    return LastRows([(one, name) for name, one in by_name.items()], intervals)
+
+
+def _by_item(matched: Matched) -> Iterator[tuple[Matched, bool]]:
+    """Yield the series of each path that no earlier path shows, and whether they still have to be sorted by name."""
+    fleet = matched.fleet
+    # Paths have the order of their devices, unless the series of d1.x or d1-x sort before some of those of d1.
+    unsorted = any(map(lt, fleet.devices[1:], map(add, fleet.devices, repeat("/"))))
+    fleet = in_from_order(fleet)
+    shown: list[set[tuple[int, bool]]] = [set() for _ in fleet.sets]  # by set: (measurement, whether by its alias)
+    for group, path in enumerate(matched.paths):
+        sets = []
+        for members, earlier in interruptible(zip(fleet.sets, shown, strict=True)):
+            positions = dict(members.matches).get(group, ())
+            names = [(at, members.measurements[at].alias == split_path(path)[-1]) for at in positions]
+            sets.append(
+                structs.replace(members, matches=((0, tuple(name[0] for name in names if name not in earlier)),))
+            )
+            earlier.update(names)
+        selected = np.array([bool(members.matches[0][1]) for members in sets], np.bool_)[fleet.set_of]
+        for origin in np.unique(fleet.origins[selected]) if unsorted else [None] * int(selected.any()):
+            wanted = selected if origin is None else selected & (fleet.origins == origin)
+            part = fleet if wanted.all() else fleet.take(np.flatnonzero(wanted))
+            yield Matched([path], replace(part, sets=sets)), unsorted
 
 
 def _key(key: OrderKey) -> SortKey:
     if isinstance(key.expression, TimeOperand):
         return SortKey(None, key.descending)
     word = key.expression.text.upper() if isinstance(key.expression, Path) else ""
-    places = [name.upper() for name in COLUMNS]
+    places = ["TIMESERIES", "VALUE", "DATATYPE"]
     if word not in places:
         raise refuse("Last queries are sorted by time, timeseries, value or datatype only")
     return SortKey(places.index(word), key.descending)

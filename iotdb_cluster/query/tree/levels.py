@@ -25,13 +25,13 @@ from iotdb_cluster.query.operators import Operator, Stage
 from iotdb_cluster.query.partials import Partials
 from iotdb_cluster.query.plan import Plan, QueryContext
 from iotdb_cluster.query.requests import Aggregate, Needs, SeriesInfo, Steps
-from iotdb_cluster.query.tree.matching import Matched
+from iotdb_cluster.query.tree.matching import Matched, in_from_order
 from iotdb_cluster.query.tree.merged_states import Member, Merging
 from iotdb_cluster.query.tree.planner import expressions_of, patterns_of, plan_series
+from iotdb_cluster.query.tree.select_list import counts_all
 from iotdb_cluster.query.tree.sources import times_of
-from iotdb_cluster.releases import Release
 from iotdb_cluster.schema import split_path
-from iotdb_cluster.sql.ast.expressions import Call, Expression, Path, children_of
+from iotdb_cluster.sql.ast.expressions import Call, Expression, Path, children_of, paths_of
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.statements import GroupByTime
 
@@ -70,6 +70,19 @@ def compares_strings(query: Query, matched: Matched) -> bool:
         if group in groups
         for position in positions
     )
+
+
+def counts_twice(query: Query, context: QueryContext, matched: Matched) -> bool:
+    """Return whether two items that may be merged into one column match the same series."""
+    groups: dict[str, set[int]] = {}
+    for call in aggregate_calls(query) if context.dialect.query.selects_series else ():
+        groups.setdefault(call.name, set()).update(map(matched.paths.index, paths_of(call)))
+    for merged in (merged for merged in groups.values() if len(merged) > 1):
+        for members in interruptible(matched.fleet.sets):
+            positions = [position for group, own in members.matches if group in merged for position in own]
+            if len(set(positions)) < len(positions):
+                return True
+    return False
 
 
 class MergedSeries:
@@ -148,9 +161,7 @@ class OverMergedSeries(Stage):
 
 def plan_by_level(query: Query, context: QueryContext, matched: Matched) -> Plan:
     """Plan a reducible statement. Raises CallerError."""
-    fleet = matched.fleet
-    if fleet.origins.any():  # columns, and series within one, are in the order of FROM
-        fleet = fleet.take(np.argsort(fleet.origins, kind="stable"))
+    fleet = in_from_order(matched.fleet)  # the order of columns, and of the series within one
     labels = _labels(fleet, query.levels)
     groups = np.zeros(len(fleet), np.int64)
     merged = MergedSeries(query, fleet, groups)
@@ -162,7 +173,7 @@ def plan_by_level(query: Query, context: QueryContext, matched: Matched) -> Plan
             firsts = positions[index]
         examples = [(int(labels[first]), int(fleet.origins[first]), fleet.devices[first]) for first in firsts]
         for path, matches in members.matches:
-            any_name = split_path(matched.paths[path])[-1] in ("*", "**")
+            any_name = _merges_measurements(query, context, matched.paths[path])
             for position in interruptible(matches):
                 measurement, numbers = members.measurements[position], []
                 for label, origin, device in examples:
@@ -180,11 +191,17 @@ def plan_by_level(query: Query, context: QueryContext, matched: Matched) -> Plan
     }
 
     def find_under_each(path: str) -> Sequence[Named]:
-        complete = context.release < Release.V1_0 or fleet.matched.issuperset(patterns_of(path, query.from_))
-        return by_path[path] if complete else []
+        return by_path[path] if fleet.matched.issuperset(patterns_of(path, query.from_)) else []
 
     plan = plan_series(query, context, {}, by_path.__getitem__, find_under_each)
     return Plan(plan.header, OverMergedSeries(plan.source, merged))
+
+
+def _merges_measurements(query: Query, context: QueryContext, path: str) -> bool:
+    """Return whether all columns of a path merge its series regardless of their measurements."""
+    if context.dialect.query.selects_series:
+        return all(counts_all(item) for item in query.items if path in paths_of(item.expression))
+    return split_path(path)[-1] in ("*", "**")
 
 
 def _labels(fleet: Fleet, levels: Sequence[int]) -> Int64Array:

@@ -5,11 +5,12 @@ A part has its own series, and of the result's columns those that its series giv
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TypeAlias
 
 from iotdb_cluster.columns import Column, DataType, RowBatch, TextColumn
+from iotdb_cluster.errors import CallerError
 from iotdb_cluster.query.aggregation import STATES_MAX, windows_per_run
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
 from iotdb_cluster.query.expressions.compiler import Compiler, Find
@@ -24,12 +25,12 @@ from iotdb_cluster.query.tree.plain import END_TIME, is_aggregation
 from iotdb_cluster.query.tree.planner import (
     END,
     Ordering,
-    ResultColumn,
     WithEnds,
     aggregated_rows,
     end_column,
     raw_rows,
 )
+from iotdb_cluster.query.tree.select_list import ResultColumn, sliced
 from iotdb_cluster.query.tree.sorting import Sort, SortKey
 from iotdb_cluster.query.tree.sources import times_of
 from iotdb_cluster.query.tree.windows import WindowRows, is_direct
@@ -59,23 +60,26 @@ Key: TypeAlias = tuple[int, str]
 ENDS: Key = (-1, END_TIME)
 
 
-def common_columns(query: Query, parts: Sequence[Part], *, absent: bool = False) -> dict[Key, Kind]:
+def different_types() -> CallerError:
+    return refuse("ALIGN BY DEVICE: the data types of the same measurement column should be the same across devices.")
+
+
+def common_columns(
+    query: Query, parts: Sequence[Part], absent: Mapping[int, str] | None = None, *, strict: bool = False
+) -> dict[Key, Kind]:
     """The columns of all parts together, after SLIMIT and SOFFSET. Raises CallerError where their types differ.
 
-    `absent`: a series that no part has gives a column, too, as in 0.13.
+    `absent`: by item, the name of the TEXT column that it gives if no part has one. `strict` is for `sliced`.
     """
     found: list[dict[str, Kind]] = [{} for _ in query.items]
     for part in parts:
         for column in part.columns:
             if found[column.item].setdefault(column.name, column.value.kind) != column.value.kind:
-                raise refuse(
-                    "ALIGN BY DEVICE: the data types of the same measurement column should be the same across devices."
-                )
-    for own, item in zip(found, query.items, strict=True):
-        if absent and not own and isinstance(item.expression, Path) and "*" not in item.expression.text:
-            own[item.alias or item.expression.text] = TEXT
+                raise different_types()
+    for item, name in (absent or {}).items():
+        found[item] = found[item] or {name: TEXT}
     columns = [((at, name), kind) for at, own in enumerate(found) for name, kind in own.items()]
-    columns = columns[query.soffset : None if query.slimit is None else query.soffset + query.slimit]
+    columns = sliced(query, columns, strict=strict)
     if columns and query.grouping is not None and any(item.expression == Path(END_TIME) for item in query.items):
         columns.insert(0, (ENDS, end_column().value.kind))
     return dict(columns)
@@ -94,6 +98,7 @@ class Layout:
     labels: int
     keys: tuple[Key, ...]
     types: tuple[DataType, ...]
+    quoted: bool = True  # labels that are paths have backquotes
 
     @property
     def row_types(self) -> tuple[DataType, ...]:

@@ -81,7 +81,9 @@ def is_aggregation(query: Query) -> bool:
 
 def is_usual(query: Query) -> bool:
     """Whether nothing can clash: a plain list under nothing but WHERE and disjoint windows of time."""
-    if query.having or query.order or query.levels or query.tags or query.by_device or query.last or query.into:
+    if query.having or query.order or query.levels or query.tags or query.by_device or query.into:
+        return False
+    if query.type_fills or query.disable_align or (query.last and (query.slimit is not None or query.soffset)):
         return False
     if query.where is not None and aggregates_in(query.where):
         return False

@@ -1,4 +1,4 @@
-"""SELECT of the tree dialect: from the statement to a plan. ALIGN BY DEVICE is in `devices`, LAST in `last`."""
+"""Plans a SELECT series by series. ALIGN BY DEVICE is in `devices`, LAST in `last`."""
 
 from __future__ import annotations
 
@@ -6,7 +6,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import TypeAlias
 
+from msgspec import structs
+
 from iotdb_cluster.columns import Column, DataType, RowBatch
+from iotdb_cluster.errors import CallerError
 from iotdb_cluster.interruption import interruptible
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN, MATCHED_REMEMBERED_MAX
 from iotdb_cluster.query.budget import Reservation
@@ -16,8 +19,7 @@ from iotdb_cluster.query.expressions.compiler import (
     Compiler,
     Find,
     Merge,
-    aggregates_in,
-    is_aggregate,
+    Named,
 )
 from iotdb_cluster.query.expressions.values import (
     BLOB,
@@ -31,28 +33,37 @@ from iotdb_cluster.query.expressions.values import (
 )
 from iotdb_cluster.query.filters import intersect
 from iotdb_cluster.query.functions.aggregates import AggregateCall
-from iotdb_cluster.query.functions.registry import aggregate_of
-from iotdb_cluster.query.operators import Limit, Operator, Pick, Stage, WithoutNull
+from iotdb_cluster.query.operators import Limit, LimitEach, Operator, Pick, Stage, WithoutNull
 from iotdb_cluster.query.plan import Header, Plan, QueryContext, header_of, in_memory
 from iotdb_cluster.query.requests import MatchSeries, SeriesInfo, Steps
 from iotdb_cluster.query.tree.conditions import all_of, condition_of
 from iotdb_cluster.query.tree.filling import Reread, filled, reread_all
 from iotdb_cluster.query.tree.groups import GroupRows, rule_of
 from iotdb_cluster.query.tree.output import Calculate
-from iotdb_cluster.query.tree.plain import END_TIME, is_aggregation, is_usual, plain_of
+from iotdb_cluster.query.tree.plain import END_TIME, is_aggregation, plain_of
+from iotdb_cluster.query.tree.select_list import (
+    COLUMN_BYTES,
+    ResultColumn,
+    ambiguous_alias,
+    compiler_for,
+    level_name,
+    lists_series,
+    series_columns,
+    sliced,
+)
 from iotdb_cluster.query.tree.sorting import Sort, SortKey
-from iotdb_cluster.query.tree.sources import Condition, leaf_rows, times_of
+from iotdb_cluster.query.tree.sources import Condition, leaf_rows
+from iotdb_cluster.query.tree.stored_fill import FillPoint, FillWindows
 from iotdb_cluster.query.tree.windows import WindowRows
 from iotdb_cluster.query.windows import WholeWindow, windows_of
-from iotdb_cluster.releases import Release
 from iotdb_cluster.schema import join_path, split_path
 from iotdb_cluster.sql.ast.expressions import (
     Call,
-    Constant,
     Expression,
     Path,
     TimeOperand,
     children_of,
+    has_paths,
     paths_of,
 )
 from iotdb_cluster.sql.ast.queries import ByCondition, ByCount, ByVariation, OrderKey, Query
@@ -60,32 +71,15 @@ from iotdb_cluster.sql.statements import GroupByTime, is_full_path
 from iotdb_cluster.sql.tree.names import shown_node, shown_path
 
 _ENDS = Path(END_TIME)
-COLUMN_BYTES = 600  # one compiled column
 END = "the last instant of a window"
 
 
-@dataclass(frozen=True, slots=True)
-class ResultColumn:
-    """`item`: the number of the expression that it comes from."""
-
-    name: str
-    value: Value
-    item: int = 0
-
-
 # --- what a statement says --------------------------------------------------------------------------------------------
-def _reads_rows(node: Expression) -> bool:
-    """Whether something outside aggregations reads a series."""
-    if is_aggregate(node):
-        return False
-    return (isinstance(node, Path) and node.text != END_TIME) or any(map(_reads_rows, children_of(node)))
-
-
 def expressions_of(query: Query) -> list[Expression]:
     """All that name series, but for LEVEL and TAGS."""
     found = [item.expression for item in query.items]
     found += [one for one in (query.where, query.having) if one is not None]
-    found += [key.expression for key in query.order if not _is_word(key.expression)]
+    found += [key.expression for key in query.order if not is_order_word(key.expression)]
     match query.grouping:
         case ByVariation(key) | ByCount(key) | ByCondition(key):
             found.append(key)
@@ -95,98 +89,8 @@ def expressions_of(query: Query) -> list[Expression]:
 _ORDER_WORDS = ("TIMESERIES", "DEVICE", "DATATYPE", "VALUE")
 
 
-def _is_word(node: Expression) -> bool:
+def is_order_word(node: Expression) -> bool:
     return isinstance(node, Path) and node.text.upper() in _ORDER_WORDS
-
-
-def check_query(query: Query) -> None:
-    """Raises CallerError where clauses do not go together."""
-    if is_usual(query):
-        return
-    aliases = [item.alias for item in query.items if item.alias is not None]
-    if len(set(aliases)) < len(aliases):
-        raise refuse("duplicate alias in select clause")
-    if len(query.items) > 1 and any(_counts_times(item.expression) for item in query.items):
-        raise refuse("Count_time aggregation can only exist alone, and cannot used with other queries or aggregations.")
-    for item in query.items:
-        _check_calls(item.expression)
-        if _is_constant(item.expression):
-            raise refuse("Constant operand is not allowed: every column has to read a series")
-    aggregation = is_aggregation(query)
-    raw = any(_reads_rows(item.expression) for item in query.items)
-    if aggregation and raw:
-        if any(aggregates_in(item.expression) and _reads_rows(item.expression) for item in query.items):
-            raise refuse("Raw data and aggregation result hybrid calculation is not supported.")
-        raise refuse("Raw data and aggregation hybrid query is not supported.")
-    if not aggregation and (query.grouping is not None or query.levels or query.tags):
-        raise refuse("Common queries and aggregated queries are not allowed to appear at the same time")
-    if query.where is not None and aggregates_in(query.where):
-        raise refuse("aggregate functions are not supported in WHERE clause")
-    if query.having is not None and (not aggregation or _reads_rows(query.having)):
-        raise refuse("Expression of HAVING clause must to be an Aggregation")
-    if query.last and query.by_device:
-        raise refuse("Last query doesn't support align by device.")
-    if query.tags and query.having is not None:
-        raise refuse("Having clause is not supported yet in GROUP BY TAGS query")
-    if query.tags and query.grouping is None and (query.limit is not None or query.slimit is not None):
-        raise refuse("Limit or slimit are not supported yet in GROUP BY TAGS")
-    if query.tags and any(not _is_of_series(item.expression) for item in query.items):
-        raise refuse("GROUP BY TAGS takes aggregations of series as they stand: expressions can't be used in it")
-    if query.tags and query.where is not None and not times_of(query.where)[1]:
-        raise refuse("Only time filters are supported in GROUP BY TAGS query")
-    _check_order(query, aggregation)
-    if query.levels and query.grouping is not None and not isinstance(query.grouping, GroupByTime):
-        raise refuse("GROUP BY CLAUSES doesn't support GROUP BY LEVEL now.")
-    for clause, name in ((query.levels, "LEVEL"), (query.tags, "TAGS")):
-        if clause and query.by_device:
-            raise refuse(f"GROUP BY {name} does not support align by device now.")
-    if not query.by_device and not query.last:
-        for key in query.order:
-            if _is_word(key.expression) and isinstance(key.expression, Path):
-                word = key.expression.text.lower()
-                where = "align by device" if word == "device" else "last"
-                raise refuse(f"Sorting by {word} is only supported in {where} queries.")
-    grouping = query.grouping
-    if isinstance(grouping, GroupByTime) and grouping.step.total < grouping.interval.total:
-        for item in query.items:
-            _check_sliding(item.expression)
-    months = isinstance(grouping, GroupByTime) and (grouping.interval.months or grouping.step.months)
-    if months and descending_by_time(query):
-        raise refuse("Group by month doesn't support order by time desc now.")
-
-
-def _is_of_series(node: Expression) -> bool:
-    """Whether it is an aggregation of series as they stand, or the end of a window."""
-    if isinstance(node, Path):
-        return node.text == END_TIME
-    return isinstance(node, Call) and is_aggregate(node) and all(isinstance(one, Path) for one in node.arguments)
-
-
-def _check_calls(node: Expression) -> None:
-    """Raises CallerError for calls that no series decides."""
-    if isinstance(node, Call) and node.arguments and all(isinstance(one, Constant) for one in node.arguments):
-        raise refuse(f"Invalid function expression, all the arguments are constant operands: {node.name}")
-    for child in children_of(node):
-        _check_calls(child)
-
-
-def _check_order(query: Query, aggregation: bool) -> None:
-    """Raises CallerError where rows are sorted by what they have not."""
-    for key in query.order:
-        if not _is_word(key.expression) and (_reads_rows if aggregation else aggregates_in)(key.expression):
-            raise refuse("Raw data and aggregation hybrid query is not supported.")
-
-
-def _counts_times(node: Expression) -> bool:
-    return (function := aggregate_of(node)) is not None and function.counts_rows
-
-
-def _check_sliding(node: Expression) -> None:
-    """Raises CallerError for aggregations that, as in the original, have no windows that overlap."""
-    if (function := aggregate_of(node)) and not function.sliding:
-        raise refuse(f"{function.name} with slidingWindow is not supported now")
-    for child in children_of(node):
-        _check_sliding(child)
 
 
 def descending_by_time(query: Query) -> bool:
@@ -207,17 +111,17 @@ def written_paths(query: Query) -> list[str]:
     return list(dict.fromkeys(path for node in expressions_of(query) for path in paths_of(node) if path != END_TIME))
 
 
-def match_all(query: Query, limit: int | None = None) -> Steps[dict[str, Sequence[SeriesInfo]]]:
+def match_all(query: Query, context: QueryContext, limit: int | None = None) -> Steps[dict[str, Sequence[SeriesInfo]]]:
     """Return the series of every pattern of a statement, at most `limit` of each."""
     plain = plain_of(query)
-    if plain is not None and not any(map(paths_of, expressions_of(query)[len(query.items) :])):
+    if plain is not None and not any(map(has_paths, expressions_of(query)[len(query.items) :])):
         patterns = plain.patterns
     else:
         paths = written_paths(query)
         patterns = tuple(dict.fromkeys(pattern for path in paths for pattern in patterns_of(path, query.from_)))
     if not patterns:
         return {}
-    answers = yield MatchSeries(patterns, limit, exact=True)
+    answers = yield MatchSeries(patterns, limit, context.dialect.exact_patterns)
     return dict(zip(patterns, answers, strict=True))
 
 
@@ -229,23 +133,23 @@ def by_alias(series: SeriesInfo, path: str) -> str:
     return f"{series.device}.{alias}"
 
 
-def finder(
-    known: dict[str, Sequence[SeriesInfo]], prefixes: Sequence[str], *, quoted: bool, under_each: bool = False
-) -> Find:
-    """Looks paths up; `quoted`: names are shown as clients of 1.0 and later write them.
-
-    `under_each`: for conditions, in which a path stands for nothing that is missing under one prefix of FROM.
-    """
+def finder(known: dict[str, Sequence[SeriesInfo]], prefixes: Sequence[str], context: QueryContext) -> Find:
+    """Return a function that looks paths up, with the names and types that the client sees."""
+    quoted, extended_types = context.dialect.backquoted_names, context.dialect.extended_types
 
     def find(path: str) -> list[tuple[SeriesInfo, str]]:
-        patterns = patterns_of(path, prefixes)
-        if under_each and not all(known[pattern] for pattern in patterns):
-            return []
-        found = [one for pattern in patterns for one in known[pattern]]
-        named = [(one, by_alias(one, path)) for one in found]
-        return [(one, shown_path(name) if quoted else name) for one, name in named]
+        matches = [series for pattern in patterns_of(path, prefixes) for series in known.get(pattern, ())]
+        if not extended_types:
+            matches = [structs.replace(series, hidden=()) if series.hidden else series for series in matches]
+        if quoted:
+            return [(series, shown_path(by_alias(series, path))) for series in matches]
+        return [(series, by_alias(series, path)) for series in matches]
 
     return find
+
+
+def unknown_in_where(path: str) -> CallerError:
+    return refuse(f"Unknown time series {path} in `where clause`")
 
 
 def check_columns(count: int, context: QueryContext) -> None:
@@ -270,10 +174,6 @@ def _check_width(columns: Sequence[ResultColumn], context: QueryContext) -> None
         )
 
 
-def _is_constant(node: Expression) -> bool:
-    return isinstance(node, Constant) or (bool(children := children_of(node)) and all(map(_is_constant, children)))
-
-
 # --- pieces of a plan -------------------------------------------------------------------------------------------------
 def columns_of(query: Query, compiler: Compiler) -> list[ResultColumn]:
     """The result's columns, after SLIMIT and SOFFSET. Raises CallerError."""
@@ -284,15 +184,14 @@ def columns_of(query: Query, compiler: Compiler) -> list[ResultColumn]:
             continue
         values = [value for value in compiler.values(item.expression) if value.leaves]
         if item.alias is not None and len(values) > 1:
-            raise refuse(f"alias '{item.alias}' can only be matched with one time series")
+            raise ambiguous_alias(item)
         if long_names := sum(len(value.name) for value in values if len(value.name) > LONG_NAME_CHARS):
             Reservation("the names of its columns", 4 * long_names)  # until the query ends; the header copies them
         if len(values) > 1:
             substitutes.add(COLUMN_BYTES * len(values))
         found += [ResultColumn(item.alias or value.name, value, at) for value in values]
     substitutes.release()
-    stop = None if query.slimit is None else query.soffset + query.slimit
-    return found[query.soffset : stop]
+    return sliced(query, found)
 
 
 NOWHERE = Value("", BOOLEAN, lambda frame: Column.nulls(DataType.BOOLEAN, len(frame)))
@@ -340,7 +239,16 @@ def key_value(key: OrderKey, compiler: Compiler, prefix: str) -> Value:
 def rows_wanted(query: Query) -> int | None:
     """How many of the first rows decide the result; None: all."""
     looks_ahead = query.fill is not None and query.fill.method in ("linear", "until_last")
-    return None if query.limit is None or looks_ahead else query.limit + query.offset
+    return None if query.limit is None or looks_ahead or query.without_null else query.limit + query.offset
+
+
+def paged(query: Query, source: Operator, labels: int = 0) -> Operator:
+    """Apply WITHOUT NULL, LIMIT and OFFSET. The first `labels` columns are not tested for nulls."""
+    if query.without_null is not None and not query.disable_align:
+        source = WithoutNull(source, query.without_null, labels)
+    if query.limit is None and not query.offset:
+        return source
+    return (LimitEach if query.disable_align else Limit)(source, query.limit, query.offset)
 
 
 def finish(
@@ -352,9 +260,7 @@ def finish(
     if len(source.types) > len(columns):
         source = Pick(source, range(len(columns)))
     source = filled(source, query.fill, [column.value.kind for column in columns], None if ordering.keys else reread)
-    if query.limit is not None or query.offset:
-        source = Limit(source, query.limit, query.offset)
-    return Plan(header, source)
+    return Plan(header, paged(query, source))
 
 
 def physical(columns: Sequence[ResultColumn]) -> list[ResultColumn]:
@@ -393,10 +299,9 @@ def merge_by_level(levels: Sequence[int]) -> Merge:
     """Series are one whose paths agree at these levels (root is 0) and in their last node."""
 
     def name(series: SeriesInfo, written: str) -> str:
-        nodes = split_path(series.path)
-        kept = [node if at == 0 or at in levels else "*" for at, node in enumerate(nodes)]
-        kept[-1] = "*" if split_path(written)[-1] in ("*", "**") else nodes[-1]
-        return join_path([node if node == "*" else shown_node(node) for node in kept])
+        last = "*" if split_path(written)[-1] in ("*", "**") else series.measurement
+        nodes = split_path(level_name(series.path, levels, last))
+        return join_path([node if node == "*" else shown_node(node) for node in nodes])
 
     return name
 
@@ -404,28 +309,38 @@ def merge_by_level(levels: Sequence[int]) -> Merge:
 # --- plans ------------------------------------------------------------------------------------------------------------
 def plan_by_time(query: Query, context: QueryContext, known: dict[str, Sequence[SeriesInfo]]) -> Plan:
     """Plan raw rows or aggregations, all series side by side. `known` has the series of each pattern."""
-    later = context.release >= Release.V1_0
-    find = finder(known, query.from_, quoted=later)
-    return plan_series(query, context, known, find, finder(known, query.from_, quoted=later, under_each=later))
+    find = finder(known, query.from_, context)
+
+    def find_condition(path: str) -> Sequence[Named]:
+        missing = next((pattern for pattern in patterns_of(path, query.from_) if not known.get(pattern)), None)
+        if missing is not None and context.dialect.query.where_series_must_exist:
+            raise unknown_in_where(missing)
+        return find(path) if missing is None else ()
+
+    return plan_series(query, context, known, find, find_condition)
 
 
 def plan_series(
     query: Query, context: QueryContext, known: dict[str, Sequence[SeriesInfo]], find: Find, find_condition: Find
 ) -> Plan:
-    later = context.release >= Release.V1_0
-    merge = merge_by_level(query.levels) if query.levels else None
-    compiler = Compiler(find, nested=not later, merge=merge, precision=context.precision)
-    header, held = _selected(query, context, compiler, known)
+    """`find_condition` looks up the paths of WHERE and HAVING, which must exist under every prefix of FROM."""
+    compiler = compiler_for(find, context, merge_by_level(query.levels) if query.levels else None, stored=query.stored)
+    header, held = _selected(query, context, compiler, find, known)
     if not held:
         return in_memory(header, None)
     ordering = ordering_of(query.order, compiler, len(held), query.from_)
+    aggregation, skipped = is_aggregation(query), 0
+    if query.offset and isinstance(query.grouping, GroupByTime) and _limits_windows(query):
+        query, skipped = structs.replace(query, offset=0), query.offset
 
     def rows(columns: Sequence[ResultColumn]) -> Operator:
         values = [*(column.value for column in columns), *ordering.values]
-        if is_aggregation(query):
-            return aggregated_rows(query, context, compiler, find_condition, values)
-        source = raw_rows(query, values, condition_of(query.where, find_condition), ordering)
-        return source if later else WithoutNull(source, "all")
+        if aggregation:
+            return aggregated_rows(query, context, compiler, find_condition, values, skipped=skipped)
+        condition = condition_of(query.where, find_condition)
+        source = raw_rows(query, values, condition, ordering)
+        may_be_empty = condition.value is not None or isinstance(source, Calculate)
+        return WithoutNull(source, "all") if context.dialect.query.drops_empty_rows and may_be_empty else source
 
     def reread(count: int, time: int, columns: Sequence[int]) -> Operator:
         values = [held[index].value for index in columns]
@@ -436,10 +351,10 @@ def plan_series(
                 query, values, replace(condition, intervals=intersect([condition.intervals, after])), ordering
             )
         # Compiled again, because functions such as DIFF keep state between batches.
-        return reread_all(lambda: rows(_selected(query, context, compiler, known)[1]))(count, time, columns)
+        return reread_all(lambda: rows(_selected(query, context, compiler, find, known)[1]))(count, time, columns)
 
     source = rows(held)
-    if is_aggregation(query) and not isinstance(query.grouping, GroupByTime) and ordering.descending:
+    if aggregation and not isinstance(query.grouping, GroupByTime) and ordering.descending:
         return finish(query, header, source, Ordering(keys=(SortKey(None, descending=True),)), held, reread)
     return finish(query, header, source, ordering, held, reread)
 
@@ -452,16 +367,17 @@ Selected: TypeAlias = tuple[Header, list[ResultColumn]]
 
 
 def _selected(
-    query: Query, context: QueryContext, compiler: Compiler, known: dict[str, Sequence[SeriesInfo]]
+    query: Query, context: QueryContext, compiler: Compiler, find: Find, known: dict[str, Sequence[SeriesInfo]]
 ) -> Selected:
-    """(the header, the columns that the rows hold). Plain ones are remembered while the same series are found."""
+    """(the header, the columns that the rows hold). Plain ones are cached while the same series match."""
     plain = None if query.levels or query.slimit is not None or query.soffset else plain_of(query)
-    key = (query.operation, query.grouping is None, context.release, context.series_max)
+    key = (query.grouping is None, context.dialect, context.series_max)
     series = list(known.values())
     if plain is not None and (made := plain.made(key, series)) is not None:
         before: Selected = made
         return before
-    columns = columns_of(query, compiler)
+    by_series = context.dialect.query.selects_series and lists_series(query)
+    columns = series_columns(query, context, find) if by_series else columns_of(query, compiler)
     aggregation = is_aggregation(query)
     if aggregation and columns and query.grouping is not None and any(item.expression == _ENDS for item in query.items):
         columns.insert(0, end_column())
@@ -474,10 +390,12 @@ def _selected(
 
 
 def raw_rows(query: Query, values: Sequence[Value], condition: Condition, ordering: Ordering) -> Operator:
+    if query.type_fills:
+        return FillPoint(
+            [value.series for value in values if value.series], condition.intervals[0][0], query.type_fills
+        )
     leaves = tuple(dict.fromkeys(leaf for value in values for leaf in value.leaves))
-    rows = None
-    if query.limit is not None and condition.value is None and not ordering.keys and query.fill is None:
-        rows = query.limit + query.offset
+    rows = rows_wanted(query) if condition.value is None and not ordering.keys and query.fill is None else None
     order, source = leaf_rows(leaves, condition, descending=ordering.descending, rows=rows)
     if [value.series for value in values] == list(order):
         return source
@@ -510,6 +428,13 @@ def having_of(query: Query, compiler: Compiler, find: Find) -> Value | None:
     return all_of(tests) if tests else NOWHERE
 
 
+def _limits_windows(query: Query) -> bool:
+    """Return whether LIMIT and OFFSET count windows, so that the others need not be computed."""
+    if query.having is not None or query.fill is not None or query.type_fills or query.without_null:
+        return False
+    return not query.order[1:] and all(isinstance(key.expression, TimeOperand) for key in query.order)
+
+
 def aggregated_rows(
     query: Query,
     context: QueryContext,
@@ -518,8 +443,9 @@ def aggregated_rows(
     values: Sequence[Value],
     *,
     descending: bool = False,
+    skipped: int = 0,
 ) -> Operator:
-    """The values over the groups that the statement asks for, after HAVING. `descending`: windows newest first."""
+    """Return the values of each group after HAVING. `descending`: newest window first. `skipped`: leading windows."""
     having = having_of(query, compiler, find)
     calls = [value.whole for value in values if isinstance(value.whole, AggregateCall)]
     as_they_stand = having is None and len(calls) == len(values)
@@ -531,11 +457,12 @@ def aggregated_rows(
     grouping = query.grouping
     if grouping is None or isinstance(grouping, GroupByTime):
         windows = WholeWindow() if grouping is None else windows_of(grouping, context.zone, context.precision)
-        limited = having is None and query.fill is None and not query.order[1:] and query.limit is not None
-        limited = limited and (not query.order or isinstance(query.order[0].expression, TimeOperand))
         descending = (descending or descending_by_time(query)) and grouping is not None
-        high = query.limit + query.offset if limited and query.limit is not None else None
-        rows = WindowRows(calls, windows, condition, descending=descending, high=high)
+        high = skipped + query.limit + query.offset if query.limit is not None and _limits_windows(query) else None
+        rows = WindowRows(calls, windows, condition, descending=descending, low=skipped, high=high)
+        if grouping is not None and query.type_fills:
+            series = [leaf for call in calls for leaf in call.leaves if isinstance(leaf, SeriesInfo)]
+            return FillWindows(rows, series, query.type_fills, grouping.interval.total, descending=descending)
         if as_they_stand:
             return rows
         return Calculate(WithEnds(rows), (END, *calls), values, having)

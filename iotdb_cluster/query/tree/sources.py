@@ -23,7 +23,6 @@ from iotdb_cluster.query.operators import (
     rows_for_width,
 )
 from iotdb_cluster.query.requests import SeriesInfo, Steps
-from iotdb_cluster.query.scans import SCANS_MAX
 from iotdb_cluster.sql.ast.expressions import (
     Between,
     Binary,
@@ -32,9 +31,12 @@ from iotdb_cluster.sql.ast.expressions import (
     Expression,
     Member,
     TimeOperand,
+    Unary,
+    Untyped,
 )
 from iotdb_cluster.sql.times import integer_of
 
+SCANS_MAX = 8  # intervals that are scanned one by one; more are scanned as one, and the rows between them dropped
 _REVERSED = {"<": ">", "<=": ">=", ">": "<", ">=": "<=", "=": "=", "!=": "!="}
 
 
@@ -75,6 +77,11 @@ def times_of(node: Expression) -> tuple[Intervals, bool]:
     match node:
         case Constant(ConstantKind.BOOLEAN, text):
             return (EVER if text.lower() == "true" else ()), True
+        case Untyped(child):
+            return times_of(child)
+        case Unary("!", child):
+            inside, exact = times_of(child)
+            return (complement(inside), True) if exact else (EVER, False)
         case Binary("&" | "|" as op, left, right):
             (a, a_exact), (b, b_exact) = times_of(left), times_of(right)
             return (intersect([a, b]) if op == "&" else unite([a, b])), a_exact and b_exact
@@ -85,7 +92,7 @@ def times_of(node: Expression) -> tuple[Intervals, bool]:
         case Between(TimeOperand(), low, high, negated):
             least, most = _moment(low), _moment(high)
             if least is not None and most is not None:
-                inside: Intervals = ((least, most),) if least <= most else ()
+                inside = ((least, most),) if least <= most else ()
                 return (complement(inside) if negated else inside), True
         case Member(TimeOperand(), constants, negated):
             times = [_moment(one) for one in constants]
@@ -152,12 +159,8 @@ def series_rows(
     value = condition.value
     many = len(intervals) > SCANS_MAX
     scans = _scans(scanned, ((intervals[0][0], intervals[-1][1]),) if many else intervals, descending, rows)
-    source = _filtered(scans, scanned, value, len(series))
-    return _Cut(source, intervals) if many else source
-
-
-def _filtered(source: Operator, scanned: Sequence[SeriesInfo], value: Value | None, keep: int) -> Operator:
-    return source if value is None else Passing(source, scanned, value, keep)
+    source = scans if value is None else Passing(scans, scanned, value, len(series))
+    return InIntervals(source, intervals) if many else source
 
 
 def _scans(series: Sequence[SeriesInfo], intervals: Intervals, descending: bool, rows: int | None) -> Operator:
@@ -169,7 +172,7 @@ def _scans(series: Sequence[SeriesInfo], intervals: Intervals, descending: bool,
     return scans[0] if len(scans) == 1 else Chain([one.type for one in series], scans)
 
 
-class _Cut(Stage):
+class InIntervals(Stage):
     """The rows whose times lie in one of many intervals."""
 
     def __init__(self, source: Operator, intervals: Intervals) -> None:

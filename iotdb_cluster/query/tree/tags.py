@@ -44,7 +44,7 @@ Groups: TypeAlias = dict[tuple[str, ...], dict[str, list[SeriesInfo]]]
 def prepare_by_tags(query: Query, context: QueryContext) -> Steps[Plan]:
     """Raises CallerError."""
     query = structs.replace(query, items=tuple(map(_in_lower_case, query.items)))
-    known = yield from match_all(query, TAGGED_SERIES_MAX + 1)
+    known = yield from match_all(query, context, TAGGED_SERIES_MAX + 1)
     if (count := sum(map(len, known.values()))) > TAGGED_SERIES_MAX:
         raise refuse(
             f"GROUP BY TAGS matches more than {TAGGED_SERIES_MAX} series: select fewer measurements, narrow the "

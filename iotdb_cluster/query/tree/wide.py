@@ -14,11 +14,10 @@ from iotdb_cluster.query.aggregation import windows_per_run
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.device_sets import Fleet
 from iotdb_cluster.query.device_states import StateKind, dense, state_kind
-from iotdb_cluster.query.expressions.compiler import Compiler
 from iotdb_cluster.query.expressions.values import Kind
 from iotdb_cluster.query.filters import EVER
+from iotdb_cluster.query.functions.aggregates import AggregateCall
 from iotdb_cluster.query.functions.definitions import AggregateFunction
-from iotdb_cluster.query.functions.registry import AGGREGATES
 from iotdb_cluster.query.operators import Limit, Operator
 from iotdb_cluster.query.panes import Panes
 from iotdb_cluster.query.plan import Plan, QueryContext, in_memory
@@ -29,9 +28,9 @@ from iotdb_cluster.query.tree.matching import Matched, shown_devices
 from iotdb_cluster.query.tree.merged_states import Member, Merging
 from iotdb_cluster.query.tree.plain import plain_of
 from iotdb_cluster.query.tree.planner import by_alias, check_columns, descending_by_time, header_of_kinds, rows_wanted
+from iotdb_cluster.query.tree.select_list import compiler_for
 from iotdb_cluster.query.tree.sources import times_of
 from iotdb_cluster.query.windows import WholeWindow, WindowRuns, Windows, windows_of
-from iotdb_cluster.releases import Release
 from iotdb_cluster.sql.ast.expressions import TimeOperand, paths_of
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.statements import GroupByTime
@@ -61,7 +60,7 @@ class _Source:
 
 def plan_wide(query: Query, context: QueryContext, matched: Matched) -> Plan:
     """Plan a plain aggregation. Raises CallerError."""
-    fleet, later = matched.fleet, context.release >= Release.V1_0
+    fleet, later = matched.fleet, context.dialect.backquoted_names
     sets, sources, endings, kinds = list(fleet.by_set()), [], [], []
     calls = aggregate_calls(query)
     for item, call in enumerate(calls):
@@ -71,8 +70,9 @@ def plan_wide(query: Query, context: QueryContext, matched: Matched) -> Plan:
             for position in dict(fleet.sets[number].matches).get(group, ()):
                 series = fleet.sets[number].series("root", position)
                 name = by_alias(series, path).removeprefix("root.")
-                (value,) = Compiler(lambda _: [(series, name)]).values(call)  # noqa: B023
-                sources.append(_Source(item, AGGREGATES[call.name.upper()], number, position, positions))
+                (value,) = compiler_for(lambda _: [(series, name)], context).values(call)  # noqa: B023
+                (function,) = (leaf.function for leaf in value.leaves if isinstance(leaf, AggregateCall))
+                sources.append(_Source(item, function, number, position, positions))
                 endings.append(f".{shown_node(name) if later else name})")
                 kinds.append(value.kind)
     sizes = [len(source.positions) for source in sources]

@@ -102,8 +102,14 @@ class Call(msgspec.Struct, frozen=True):
     words: bool = False
 
 
+class Untyped(msgspec.Struct, frozen=True):
+    """A WHERE condition whose literals take the types of its series. The planner adds it, so data groups know too."""
+
+    child: Expression
+
+
 Expression: TypeAlias = (
-    Constant | Path | TimeOperand | Unary | Binary | Between | Member | IsNull | Match | Case | Cast | Call
+    Constant | Path | TimeOperand | Unary | Binary | Between | Member | IsNull | Match | Case | Cast | Call | Untyped
 )
 
 
@@ -114,7 +120,7 @@ def children_of(node: Expression) -> tuple[Expression, ...]:
     match node:
         case Binary(_, left, right):
             return left, right
-        case Unary(_, child) | Member(child) | IsNull(child) | Match(child) | Cast(child):
+        case Unary(_, child) | Member(child) | IsNull(child) | Match(child) | Cast(child) | Untyped(child):
             return (child,)
         case Between(child, low, high):
             return child, low, high
@@ -129,3 +135,9 @@ def paths_of(node: Expression) -> tuple[str, ...]:
     if isinstance(node, Path):
         return (node.text,)
     return tuple(dict.fromkeys(path for child in children_of(node) for path in paths_of(child)))
+
+
+def has_paths(node: Expression) -> bool:
+    if isinstance(node, Binary):
+        return has_paths(node.left) or has_paths(node.right)
+    return isinstance(node, Path) or any(map(has_paths, children_of(node)))

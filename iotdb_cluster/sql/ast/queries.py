@@ -62,12 +62,14 @@ class Fill(msgspec.Struct, frozen=True):
     """`method` is previous, until_last, linear or value; `bound`: the furthest that a previous value may lie back.
 
     until_last is as previous, but not behind the last value. `only`: the type of the columns that are filled.
+    `after`: the furthest that the next value of a linear point fill may lie ahead.
     """
 
     method: str
     value: Constant | None = None
     bound: Duration | None = None
     only: str | None = None
+    after: Duration | None = None
 
 
 class Target(msgspec.Struct, frozen=True):
@@ -99,6 +101,9 @@ class Query(Statement, frozen=True):
     slimit: int | None = None
     soffset: int = 0
     by_device: bool = False
+    type_fills: tuple[Fill, ...] = ()  # FILL(type[method], ...) of `WHERE time = t`, or of `last_value` over windows
+    without_null: str | None = None  # any or all
+    disable_align: bool = False
 
     @property
     def operation(self) -> str:

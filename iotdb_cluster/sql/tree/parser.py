@@ -11,7 +11,7 @@ from lark import Lark
 from iotdb_cluster.dialects import CURRENT_DIALECT, Dialect
 from iotdb_cluster.sql.ast.expressions import Expression
 from iotdb_cluster.sql.ast.queries import Query
-from iotdb_cluster.sql.cache import ANY, LONG, Shape, StatementCache
+from iotdb_cluster.sql.cache import StatementCache
 from iotdb_cluster.sql.grammars import Builder, grammar_of, run_parser
 from iotdb_cluster.sql.lexer import Source
 from iotdb_cluster.sql.parser import parse as parse_legacy
@@ -21,7 +21,6 @@ from iotdb_cluster.sql.tree.continuous import ANY_WINDOW, ContinuousRules, withi
 from iotdb_cluster.sql.tree.data_rules import DataRules
 from iotdb_cluster.sql.tree.inserts import scan_rows
 from iotdb_cluster.sql.tree.lexer import GRAMMAR, TERMINALS, ContextualLexer
-from iotdb_cluster.sql.tree.moments import named_query_with, query_with
 from iotdb_cluster.sql.tree.release_0_13 import parse_select
 from iotdb_cluster.sql.tree.rules import ExpressionRules, GroupRules, SelectRules
 from iotdb_cluster.sql.tree.schema_rules import SchemaRules
@@ -29,7 +28,7 @@ from iotdb_cluster.sql.tree.show_rules import ShowRules
 from iotdb_cluster.sql.tree.system_rules import AccountRules, SystemRules
 from iotdb_cluster.sql.tree.template_rules import TemplateRules
 
-_CACHE = StatementCache(shapes=(Shape(ANY, named_query_with), Shape(LONG, query_with)))
+_CACHE = StatementCache()
 _SELECT_START = re.compile(r"\s*select\b", re.IGNORECASE)
 # The first keywords of the statements that 0.13 writes as 0.12 does, and that 1.0 changed or removed.
 _LEGACY_STATEMENT = re.compile(

@@ -23,7 +23,7 @@ from iotdb_cluster.sql.ast.expressions import (
 from iotdb_cluster.sql.ast.queries import Fill, Query
 from iotdb_cluster.sql.lexer import syntax_error
 from iotdb_cluster.sql.parser import parse as parse_0_12
-from iotdb_cluster.sql.statements import RawItem, Select, Statement, Udtf
+from iotdb_cluster.sql.statements import Statement
 from iotdb_cluster.sql.times import ParseContext, semantic_error
 
 Parse = Callable[[str, ParseContext], Statement]
@@ -58,11 +58,11 @@ def parse_select(text: str, context: ParseContext, parse: Parse) -> Statement:
         if error.code is not Status.SQL_PARSE_ERROR:
             raise
     else:
-        forms = [item.form for item in statement.items] if isinstance(statement, Select) else []
-        for form in forms:
-            if isinstance(form, RawItem) and form.path.isdigit():  # a name in 0.12
-                raise _refused(f"Constant operand is not allowed: {form.path}", Status.METADATA_ERROR)
-        if all(form.name.upper() in _FUNCTIONS_0_12 for form in forms if isinstance(form, Udtf)):
+        nodes = [item.expression for item in statement.items] if isinstance(statement, Query) else []
+        for node in nodes:
+            if isinstance(node, Path) and node.text.isdigit():  # a name in 0.12
+                raise _refused(f"Constant operand is not allowed: {node.text}", Status.METADATA_ERROR)
+        if all(node.name.upper() in _FUNCTIONS_0_12 | _AGGREGATIONS for node in nodes if isinstance(node, Call)):
             return statement
     return _checked(text, parse(text, context))
 

@@ -1,0 +1,148 @@
+"""Compiles the select list as the client's dialect prescribes."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import TypeVar
+
+from iotdb_cluster.errors import CallerError
+from iotdb_cluster.interruption import interruptible
+from iotdb_cluster.query.budget import Reservation
+from iotdb_cluster.query.expressions.compiler import Compiler, Find, Merge, Named
+from iotdb_cluster.query.expressions.values import Value, refuse
+from iotdb_cluster.query.functions.definitions import Function
+from iotdb_cluster.query.functions.registry import AGGREGATES, FUNCTIONS, LEGACY_FUNCTIONS, aggregate_of
+from iotdb_cluster.query.plan import QueryContext
+from iotdb_cluster.schema import join_path, split_path
+from iotdb_cluster.sql.ast.expressions import Call, Constant, Expression, Path
+from iotdb_cluster.sql.ast.queries import Item, Query
+
+T = TypeVar("T")
+
+COLUMN_BYTES = 600  # one compiled column
+MATCH_BYTES = 100  # one series that an item matches, before SLIMIT
+_WITH_VARIANTS: Mapping[str, Function] = {
+    **FUNCTIONS,
+    **LEGACY_FUNCTIONS,
+    "SUM": replace(AGGREGATES["SUM"], inputs=LEGACY_FUNCTIONS["SUM"].inputs),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class ResultColumn:
+    """`item`: the position of its expression in the select list."""
+
+    name: str
+    value: Value
+    item: int = 0
+
+
+def compiler_for(find: Find, context: QueryContext, merge: Merge | None = None, *, stored: bool = False) -> Compiler:
+    options = context.dialect.query
+    functions = _WITH_VARIANTS if options.legacy_function_variants else FUNCTIONS
+    return Compiler(
+        find,
+        nested=options.parenthesized_names,
+        merge=merge,
+        precision=context.precision,
+        stored=stored,
+        functions=LEGACY_FUNCTIONS if options.legacy_functions_only else functions,
+    )
+
+
+def ambiguous_alias(item: Item) -> CallerError:
+    return refuse(f"alias '{item.alias}' can only be matched with one time series")
+
+
+def too_many_series(context: QueryContext) -> CallerError:
+    return refuse(
+        f"Too many paths in one query! Currently allowed max deduplicated path number is {context.series_max}. "
+        "Please use slimit or adjust max_deduplicated_path_num in iotdb-engine.properties."
+    )
+
+
+def sliced(query: Query, columns: Sequence[T], *, strict: bool = False) -> list[T]:
+    """Apply SLIMIT and SOFFSET. With `strict`, an SOFFSET that leaves no column is an error."""
+    if strict and columns and query.soffset >= len(columns):
+        raise refuse(
+            f"The value of SOFFSET ({query.soffset}) is equal to or exceeds the number of sequences "
+            f"({len(columns)}) that can actually be returned."
+        )
+    return list(columns[query.soffset : None if query.slimit is None else query.soffset + query.slimit])
+
+
+def level_name(path: str, levels: Sequence[int], last: str) -> str:
+    """Return the path with `last` as its last node, and `*` for the others that are not at these levels."""
+    nodes = split_path(path)[:-1]
+    return join_path([*(node if level == 0 or level in levels else "*" for level, node in enumerate(nodes)), last])
+
+
+# --- lists of series (`QueryOptions.selects_series`) ------------------------------------------------------------------
+def single_path(node: Expression) -> str | None:
+    """Return the path of a series, or of a call that has a result for each series of its only argument."""
+    if isinstance(node, Call) and len(node.arguments) == 1:
+        function = aggregate_of(node)
+        node = node if function is not None and function.counts_rows else node.arguments[0]
+    return node.text if isinstance(node, Path) else None
+
+
+def lists_series(query: Query) -> bool:
+    return all(isinstance(item.expression, Constant) or single_path(item.expression) for item in query.items)
+
+
+def counts_all(item: Item) -> bool:
+    """Return whether GROUP BY LEVEL merges different measurements. Apache IoTDB 0.12 needs the name in lower case."""
+    call, path = item.expression, single_path(item.expression) or ""
+    name = "" if not isinstance(call, Call) else call.name.lower() if item.alias else call.name
+    return name == "count" and (path == "*" or path.endswith("**"))
+
+
+def listed_series(query: Query, find: Find) -> list[tuple[int, Named]]:
+    """Return the series of each item, with the item's position. Raises CallerError."""
+    listed: list[tuple[int, Named]] = []
+    with Reservation("the columns that its wildcards match") as reservation:
+        for position, item in enumerate(interruptible(query.items)):
+            path = single_path(item.expression)
+            matches = () if path is None else find(path)
+            if len(matches) > 1:
+                if item.alias is not None and not query.levels:
+                    raise ambiguous_alias(item)
+                reservation.add(MATCH_BYTES * len(matches))
+            listed += [(position, named) for named in matches]
+    return listed
+
+
+def series_columns(query: Query, context: QueryContext, find: Find) -> list[ResultColumn]:
+    """Compile a list of series. Only the columns that SLIMIT leaves are checked. Raises CallerError."""
+    listed = listed_series(query, find)
+    if query.levels:
+        return sliced(query, _level_columns(query, context, listed), strict=True)
+    listed = sliced(query, listed, strict=True)
+    if context.dialect.query.limits_series and len({series for _, (series, _) in listed}) > context.series_max:
+        raise too_many_series(context)
+    columns: list[ResultColumn] = []
+    compiler = compiler_for(lambda _: [listed[len(columns)][1]], context)
+    with Reservation("the columns that its wildcards match", COLUMN_BYTES * len(listed)):
+        for position, _ in interruptible(listed):
+            (value,) = compiler.values(query.items[position].expression)
+            columns.append(ResultColumn(query.items[position].alias or value.name, value, position))
+    return columns
+
+
+def _level_columns(query: Query, context: QueryContext, listed: Sequence[tuple[int, Named]]) -> list[ResultColumn]:
+    """Return one column for each function and merged path, even if its series come from several items."""
+    groups: dict[tuple[str, str], tuple[int, list[Named]]] = {}
+    kinds = [(getattr(item.expression, "name", ""), counts_all(item)) for item in query.items]
+    for position, named in interruptible(listed):
+        function, is_starred = kinds[position]
+        name = level_name(named[0].path, query.levels, "*" if is_starred else named[0].measurement)
+        groups.setdefault((function, name), (position, []))[1].append(named)
+    columns: dict[str, ResultColumn] = {}
+    for (_, name), (position, members) in interruptible(groups.items()):
+        item = query.items[position]
+        (value,) = compiler_for(lambda _: members, context, lambda *_: name).values(item.expression)  # noqa: B023
+        if item.alias in columns:
+            raise ambiguous_alias(item)
+        columns[item.alias or value.name] = ResultColumn(item.alias or value.name, value, position)
+    return list(columns.values())

@@ -1,0 +1,62 @@
+"""Statements of 0.12 clients use the requests for many devices, with the same results as series by series."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from iotdb_cluster.errors import CallerError
+from iotdb_cluster.query import requests as ask
+from iotdb_cluster.query.tree import by_time
+from tests.query.fleet_database import FleetDatabase
+
+WINDOWS = "GROUP BY ([10, 290), 70ms)"
+STATEMENTS = f"""
+SELECT * FROM root ALIGN BY DEVICE
+SELECT alpha, b, 'x', none FROM root.b.north, root.a WHERE a > 0 OR NOT (b < 2) ALIGN BY DEVICE
+SELECT a, note FROM root.b, root.a.d* WHERE note != 'on' ORDER BY TIME DESC LIMIT 20 OFFSET 2 ALIGN BY DEVICE
+SELECT a, b FROM root WHERE flag > false WITHOUT NULL ANY LIMIT 9 ALIGN BY DEVICE
+SELECT count(a), sum(flag), sum(b) FROM root WHERE time < 200 ALIGN BY DEVICE
+SELECT count(a), sum(flag) FROM root.a WHERE b IN (1, 2, 3) OR c > 1.5 {WINDOWS} ALIGN BY DEVICE
+SELECT LAST * FROM root
+SELECT LAST b, alpha, a, * FROM root.b.*, root.a.* WHERE time >= 100 AND time < 280
+SELECT LAST * FROM root.b, root.a ORDER BY TIME DESC LIMIT 15 OFFSET 1
+SELECT count(*) FROM root GROUP BY LEVEL = 1
+SELECT count(*), max_time(*), sum(flag) FROM root.b.*, root.a.* WHERE time > 30 GROUP BY LEVEL = 1
+SELECT last_value(north.*.b), last_value(south.*.*.b), sum(*.a) FROM root.* {WINDOWS}, LEVEL = 0
+SELECT count(*), sum(*.flag) FROM root.a {WINDOWS} ORDER BY TIME DESC
+""".strip().splitlines()
+
+
+@pytest.fixture(scope="module", params=[(), ("d", "d-1", "d.ab", "d1")], ids=["flat", "nested"])
+def database(tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureRequest) -> FleetDatabase:
+    named = [f"root.a.z.{name}" for name in request.param]
+    return FleetDatabase(tmp_path_factory.mktemp("fleet"), seed=1, devices=20, named=named)
+
+
+def result(database: FleetDatabase, text: str, **context: Any) -> tuple[Any, ...]:
+    plan, rows = database.query(text, **context)
+    return plan.header, rows.times.tolist(), [column.tolist() for column in rows.columns]
+
+
+@pytest.mark.parametrize("text", STATEMENTS)
+def test_plans_by_set_agree_with_plans_by_series(
+    database: FleetDatabase, text: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    expected = result(database, text)
+    assert expected[1]
+    monkeypatch.setattr(by_time, "WIDE_SERIES_MIN", 5)
+    database.requests.clear()
+    assert result(database, text, device_requests=True) == expected
+    assert {ask.ScanDevices, ask.AggregateDevices} & set(map(type, database.requests))
+
+
+def test_a_series_that_two_items_match_counts_once(database: FleetDatabase) -> None:
+    both = result(database, "SELECT count(a), count(a*) FROM root.a.* GROUP BY LEVEL = 1", device_requests=True)
+    assert both == result(database, "SELECT count(a) FROM root.a.* GROUP BY LEVEL = 1")
+
+
+def test_a_literal_must_fit_the_series_of_every_device(database: FleetDatabase) -> None:
+    with pytest.raises(CallerError, match="For input string"):
+        database.query("SELECT c FROM root WHERE n > 1.5 ALIGN BY DEVICE", device_requests=True)
