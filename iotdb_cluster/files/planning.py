@@ -10,7 +10,7 @@ from functools import cached_property
 from iotdb_cluster.columns import ClientType
 from iotdb_cluster.files.clock import Clock, TimeColumns
 from iotdb_cluster.files.evidence import ColumnEvidence
-from iotdb_cluster.files.formats import BackslashQuotes, table_of
+from iotdb_cluster.files.formats.delimited import BackslashQuotes, table_of
 from iotdb_cluster.files.layout import Layout
 from iotdb_cluster.files.names import named
 from iotdb_cluster.files.options import NoRecords, Options, Unclear

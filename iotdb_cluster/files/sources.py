@@ -22,9 +22,9 @@ from typing import IO, Any, cast
 
 import zstandard
 
+from iotdb_cluster.files.formats.workbooks import is_workbook, sheet_names
 from iotdb_cluster.files.iotdb_csv import has_iotdb_escapes, is_iotdb_csv, to_standard_csv
 from iotdb_cluster.files.options import Options, Unclear
-from iotdb_cluster.files.workbooks import is_workbook, sheet_names
 
 SAMPLE_BYTES = 1 << 20
 # What the decompressors raise for a corrupt or truncated file.

@@ -16,9 +16,9 @@ import pyarrow.parquet
 import zstandard
 
 from iotdb_cluster.columns import ClientType, Column, DataType, Int64Array, TextColumn
+from iotdb_cluster.files.formats.parquet import TYPE_KEY
 from iotdb_cluster.files.formulas import escape_formulas
 from iotdb_cluster.files.options import Unclear
-from iotdb_cluster.files.parquet import TYPE_KEY
 from iotdb_cluster.files.records import csv_field
 from iotdb_cluster.files.times import offsets_at
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN

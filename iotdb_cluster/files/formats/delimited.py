@@ -9,11 +9,12 @@ from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import replace
 
-from iotdb_cluster.files.influx import is_influx_csv, write_plain_table
-from iotdb_cluster.files.json_tables import json_table
+from iotdb_cluster.files.formats.influx import is_influx_csv, write_plain_table
+from iotdb_cluster.files.formats.json_tables import json_table
+from iotdb_cluster.files.formats.parquet import parquet_table
+from iotdb_cluster.files.formats.workbooks import is_workbook, sheet_names, write_sheet
 from iotdb_cluster.files.layout import layout_of
 from iotdb_cluster.files.options import NoRecords, Options, Unclear
-from iotdb_cluster.files.parquet import parquet_table
 from iotdb_cluster.files.records import RECORD_BYTES_MAX, Block, blocks
 from iotdb_cluster.files.sources import (
     SAMPLE_BYTES,
@@ -26,7 +27,6 @@ from iotdb_cluster.files.sources import (
     has_backslash_style,
 )
 from iotdb_cluster.files.tables import Part, Progress, Table
-from iotdb_cluster.files.workbooks import is_workbook, sheet_names, write_sheet
 
 _SEPARATORS = {",": "commas", ";": "semicolons", "\t": "tabs", "|": "bars", " ": "blanks"}
 _JSON = re.compile(r'\s*(?:\[\s*)*\{\s*["}]')

@@ -19,7 +19,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.json
 
-from iotdb_cluster.files.json_rows import DOUBLE_DIGITS, LongDecimal, Row, document_records, parse_line, rows_of
+from iotdb_cluster.files.formats.json_rows import DOUBLE_DIGITS, LongDecimal, Row, document_records, parse_line, rows_of
 from iotdb_cluster.files.options import NoRecords, Unclear
 from iotdb_cluster.files.records import BLOCK_BYTES, MARK
 from iotdb_cluster.files.sources import Coding, TextReader
