@@ -6,22 +6,23 @@ import re
 import struct
 from dataclasses import dataclass
 from enum import StrEnum
-from functools import lru_cache
 from typing import overload
 
 import mmh3
 import numpy as np
 import numpy.typing as npt
 
+from iotdb_cluster.common.cache import cached
 from iotdb_cluster.limits import SLOT_SALT, SLOTS
 
+CACHED_SLOTS_MAX = 65_536
 _INT64 = struct.Struct(">q")
 _LOW_32_BITS = 0xFFFF_FFFF
 _NUMBERED = re.compile(r"_([0-9]{1,18})\Z", re.ASCII)
 _GOLDEN = (6_180_339_887, 10_000_000_000)  # the fractional parts of its multiples are evenly spread, however many
 
 
-@lru_cache(maxsize=65_536)
+@cached("slots", CACHED_SLOTS_MAX)
 def slot_of(storage_group: str, partition: int, salt: int = SLOT_SALT) -> int:
     """0 .. SLOTS - 1: the slot of a storage group's time partition. Must never change: stored data depend on it."""
     h1, h2 = mmh3.hash64(storage_group.encode() + _INT64.pack(partition), salt, True, False)
@@ -64,7 +65,7 @@ class SlotMap:
         return self.slot_of(storage_group, 0)
 
 
-@lru_cache(maxsize=65_536)
+@cached("slots", CACHED_SLOTS_MAX)
 def _numbered_slot_of(storage_group: str, founders: int) -> int | None:
     """A slot in the run of the founder N mod `founders`, or None if the name does not end in a number.
 
