@@ -12,11 +12,12 @@ from iotdb_cluster.files.conflicts import explain
 from iotdb_cluster.files.convert import Batch, Refusal, converted
 from iotdb_cluster.files.counts import Counts
 from iotdb_cluster.files.describe import describe
+from iotdb_cluster.files.inputs import sources_of
 from iotdb_cluster.files.options import TIME_FORMATS, NoRecords, Options, Unclear
 from iotdb_cluster.files.overwrites import Overwrites
 from iotdb_cluster.files.plan import Known, Plan, agreed, check_rounding, nothing_known
 from iotdb_cluster.files.planning import plan_of
-from iotdb_cluster.files.sources import Source, sources_of, text_of
+from iotdb_cluster.files.sources import Source, text_of
 from iotdb_cluster.files.tables import Part
 from iotdb_cluster.files.write import FORMATS, Field, Style, Writer, packed, writer_of
 

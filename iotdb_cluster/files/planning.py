@@ -10,7 +10,10 @@ from functools import cached_property
 from iotdb_cluster.columns import ClientType
 from iotdb_cluster.files.clock import Clock, TimeColumns
 from iotdb_cluster.files.evidence import ColumnEvidence
-from iotdb_cluster.files.formats.delimited import BackslashQuotes, table_of
+from iotdb_cluster.files.formats.base import InputFile
+from iotdb_cluster.files.formats.delimited import BackslashQuotes
+from iotdb_cluster.files.formats.registry import table_of
+from iotdb_cluster.files.inputs import stem_of
 from iotdb_cluster.files.layout import Layout
 from iotdb_cluster.files.names import named
 from iotdb_cluster.files.options import NoRecords, Options, Unclear
@@ -35,9 +38,9 @@ def plan_of(source: Source, options: Options, progress: Progress = lambda _: Non
     """Read the file, usually once. Raise Unclear if it is ambiguous or unreadable."""
     try:
         try:
-            return _Planner.of(table_of(source, options), options).plan(source, progress)
+            return _Planner.of(table_of(InputFile(source, options)), options).plan(source, progress)
         except BackslashQuotes:
-            return _Planner.of(table_of(source, options, backslashes=True), options).plan(source, progress)
+            return _Planner.of(table_of(InputFile(source, options, backslashes=True)), options).plan(source, progress)
     except (*READ_ERRORS, UnicodeDecodeError) as error:
         raise Unclear(f"the file cannot be read: {error}") from None
 
@@ -269,7 +272,7 @@ def _stray_words(column: str, where: str, count: int, cells: int, words: Sequenc
 
 def _prefix(source: Source, options: Options) -> str:
     if options.device is None:
-        return join_path([ROOT, *(simple_node(name) for name in (source.stem, source.sheet) if name)])
+        return join_path([ROOT, *(simple_node(name) for name in (stem_of(source), source.sheet) if name)])
     path = path_of(options.device)
     if path is None and options.device != ROOT:
         raise Unclear(f"--device {options.device}: expected a path such as root.plant.boiler")

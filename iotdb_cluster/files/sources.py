@@ -1,4 +1,4 @@
-"""Input files, folders and standard input: decompressed, decoded to UTF-8 and translated to standard CSV quoting."""
+"""Reads the text of an input file: decompressed, decoded to UTF-8 and translated to standard CSV quoting."""
 
 from __future__ import annotations
 
@@ -9,28 +9,24 @@ import io
 import lzma
 import os
 import re
-import shutil
 import tempfile
 import weakref
 import zlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import closing
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from enum import Enum, auto
 from pathlib import Path
 from typing import IO, Any, cast
 
 import zstandard
 
-from iotdb_cluster.files.formats.workbooks import is_workbook, sheet_names
 from iotdb_cluster.files.iotdb_csv import has_iotdb_escapes, is_iotdb_csv, to_standard_csv
 from iotdb_cluster.files.options import Options, Unclear
 
 SAMPLE_BYTES = 1 << 20
 # What the decompressors raise for a corrupt or truncated file.
 READ_ERRORS = (OSError, EOFError, zlib.error, lzma.LZMAError, zstandard.ZstdError)
-_SUFFIXES = (".csv", ".tsv", ".tab", ".txt", ".dat", ".jsonl", ".ndjson", ".json", ".parquet", ".xlsx")
-_PACKED = (".gz", ".zst", ".bz2", ".xz")
 _BOMS = (
     (codecs.BOM_UTF8, "utf-8-sig"),
     (codecs.BOM_UTF32_LE, "utf-32"),
@@ -77,65 +73,8 @@ class Source:
         return f"{name}.{self.sheet.replace(os.sep, '_')}" if self.sheet else name
 
     @property
-    def stem(self) -> str:
-        """The name without its folder and extensions. A file of rejected rows has the stem of its origin."""
-        stem = Path(self.name).name
-        for endings in ((".failed",), _PACKED, _SUFFIXES):
-            for ending in endings:
-                if stem.lower().endswith(ending) and len(stem) > len(ending):
-                    stem = stem[: -len(ending)]
-                    break
-        return stem
-
-    @property
     def size(self) -> int:
         return self.path.stat().st_size
-
-    def is_parquet(self) -> bool:
-        with self.path.open("rb") as file:
-            return file.read(4) == b"PAR1"
-
-
-def sources_of(names: Iterable[str], sheet: str | None = None) -> list[Source]:
-    """Expand names: `-` is standard input, a folder means all data files below it, a workbook all its sheets."""
-    files: list[Source] = []
-    for name in names:
-        path = Path(name)
-        if name == "-" or path.is_fifo():
-            copy = TemporaryCopy()
-            with open(0 if name == "-" else path, "rb", closefd=name != "-") as piped, copy.path.open("wb") as file:
-                shutil.copyfileobj(piped, file, 1 << 20)
-            files.append(Source(copy.path, "stdin", stdin=copy))
-        elif path.is_dir():
-            inside = [child for child in sorted(path.rglob("*")) if child.is_file() and _is_data(child.name)]
-            if not inside:
-                raise Unclear(f"{name}: no file in this folder ends in {', '.join(_SUFFIXES)}")
-            files += [Source(child, str(child)) for child in inside]
-        elif not path.exists():
-            raise Unclear(f"{name}: no such file")
-        elif not os.access(path, os.R_OK):
-            raise Unclear(f"{name}: permission denied")
-        else:
-            files.append(Source(path, name))
-    return [source for file in files for source in _sheets(file, sheet)]
-
-
-def _sheets(file: Source, wanted: str | None) -> list[Source]:
-    if not is_workbook(file.path):
-        return [file]
-    sheets = sheet_names(file.path)
-    if wanted is not None and wanted not in sheets:
-        raise Unclear(f"--sheet {wanted}: the sheets of {file.name} are {', '.join(sheets)}")
-    if len(sheets) < 2:
-        return [file]
-    return [replace(file, sheet=sheet) for sheet in sheets if wanted in (None, sheet)]
-
-
-def _is_data(name: str) -> bool:
-    name = name.lower()
-    for ending in _PACKED:
-        name = name.removesuffix(ending)
-    return name.endswith(_SUFFIXES) and not name.startswith((".", "~$"))  # ~$ is Excel's lock file
 
 
 def unpacked(path: Path) -> tuple[IO[bytes], IO[bytes]]:

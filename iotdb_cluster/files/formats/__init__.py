@@ -1,1 +1,1 @@
-"""Import formats."""
+"""The formats that `iotdb import` reads. Each module that defines `FORMAT` adds one; see `base.Format`."""

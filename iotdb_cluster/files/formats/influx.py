@@ -5,12 +5,16 @@ from __future__ import annotations
 import csv
 import io
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import IO
 
+from iotdb_cluster.files.formats.base import Format, InputFile, Stage
+from iotdb_cluster.files.formats.delimited import converted_table
+from iotdb_cluster.files.options import Unclear
 from iotdb_cluster.files.records import csv_field
-from iotdb_cluster.files.sources import line_chunks
+from iotdb_cluster.files.sources import TemporaryCopy, line_chunks
+from iotdb_cluster.files.tables import Table
 
 TYPE_COLUMN = "_type"  # added to the output: the type of `_value` in this row
 _ANNOTATIONS = ("#datatype", "#group", "#default")
@@ -44,13 +48,13 @@ class _Section:
         return self.annotation("#group", index) == "true" or ("_field" in self.names and is_string)
 
 
-def is_influx_csv(sample: str) -> bool:
+def _detect(file: InputFile) -> bool:
     """Return whether a text starts with annotations, or with the header of a Flux result."""
-    first = sample.lstrip().partition("\n")[0].strip()
+    first = file.sample.lstrip().partition("\n")[0].strip()
     return first.startswith(_ANNOTATIONS) or {"_time", "_field", "_value"} <= set(first.split(","))
 
 
-def write_plain_table(path: Path, encoding: str, output: IO[str]) -> tuple[str, ...]:
+def _write_plain_table(path: Path, encoding: str, output: IO[str]) -> tuple[str, ...]:
     """Write all tables under one header, keeping the line numbers. Return the names of the tag columns."""
     headers: dict[str, str] = {}
     tags: dict[str, bool] = {}  # whether it is the measurement, which comes first in the path
@@ -104,3 +108,17 @@ def _records(path: Path, encoding: str) -> Iterator[tuple[_Section | None, list[
             is_data = not is_blank and row != section.names
         after_blank = is_blank
         yield section if is_data else None, row
+
+
+def _open(file: InputFile) -> Table:
+    copy = TemporaryCopy()
+    with copy.path.open("w", encoding="utf-8", newline="") as output:
+        try:
+            tags = _write_plain_table(file.source.path, file.coding.encoding, output)
+        except csv.Error as error:
+            raise Unclear(f"the annotated CSV is invalid: {error}") from None
+    table = converted_table(copy, replace(file.options, skip_rows=0, names=()))
+    return replace(table, how=("InfluxDB annotated CSV",), is_standard=False, decimal=".", tags=tags)
+
+
+FORMAT = Format(Stage.CSV_VARIANT, (".csv",), _detect, _open)

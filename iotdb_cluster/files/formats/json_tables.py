@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import codecs
 import json
+import re
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from functools import partial
@@ -19,6 +20,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.json
 
+from iotdb_cluster.files.formats.base import Format, InputFile, Stage
 from iotdb_cluster.files.formats.json_rows import DOUBLE_DIGITS, LongDecimal, Row, document_records, parse_line, rows_of
 from iotdb_cluster.files.options import NoRecords, Unclear
 from iotdb_cluster.files.records import BLOCK_BYTES, MARK
@@ -27,6 +29,7 @@ from iotdb_cluster.files.tables import Progress, Table, TypedPart, flattened, ty
 
 COLUMNS_MAX = 20_000  # more usually means that the keys are data, such as timestamps
 PART_CELLS_MAX = 1_000_000  # on the slow path
+_START = re.compile(r'\s*(?:\[\s*)*\{\s*["}]')
 _DOCUMENT_ROWS = 20_000
 _EXACT_INTEGERS = 1 << 53  # in a double
 # More than DOUBLE_DIGITS significant digits. Matching only at the start of a number makes the search much faster.
@@ -42,10 +45,10 @@ class _Rows(NamedTuple):
     invalid: list[tuple[int, str, str]]
 
 
-def json_table(path: Path, encoding: str, sample: str) -> Table:
-    """Open a JSON file that starts with `sample`. This reads it once to find all fields."""
-    is_lines = _is_lines(sample)
-    chunks = partial(_chunks, path, encoding, is_lines)
+def _open(file: InputFile) -> Table:
+    """Open a JSON file. This reads it once to find all fields."""
+    is_lines = _is_lines(file.sample)
+    chunks = partial(_chunks, file.source.path, file.coding.encoding, is_lines)
     schema = _arrow_schema(chunks(lambda _: None)) if is_lines else None
     parts: Callable[[Progress], Iterator[TypedPart]]
     if schema is not None:
@@ -206,3 +209,6 @@ def _column(cells: list[Any], kinds: set[str]) -> Any:
         return pa.array([None if cell is None else text(cell) for cell in cells], pa.string())
     except UnicodeEncodeError as error:
         raise Unclear(f"a JSON string is not valid Unicode: {error}") from None
+
+
+FORMAT = Format(Stage.TEXT, (".json", ".jsonl", ".ndjson"), lambda file: bool(_START.match(file.sample)), _open)

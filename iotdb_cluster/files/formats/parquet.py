@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pyarrow as pa
 import pyarrow.parquet
 
 from iotdb_cluster.columns import ClientType
+from iotdb_cluster.files.formats.base import Format, InputFile, Stage
 from iotdb_cluster.files.names import named
 from iotdb_cluster.files.options import NoRecords, Unclear
 from iotdb_cluster.files.tables import Progress, Table, TypedPart, flattened, is_bytes, typed_column, typed_layout
@@ -19,8 +19,8 @@ BATCH_ROWS = 65_536
 TYPE_KEY = b"iotdb.type"  # in the metadata of a field whose Arrow type does not identify the series type
 
 
-def parquet_table(path: Path) -> Table:
-    """Open a Parquet file."""
+def _open(input_file: InputFile) -> Table:
+    path = input_file.source.path
 
     def parts(progress: Progress) -> Iterator[TypedPart]:
         with pyarrow.parquet.ParquetFile(path) as file:
@@ -70,3 +70,6 @@ def _is_utf8(cells: Any) -> bool:
     except pa.ArrowInvalid:
         return False
     return True
+
+
+FORMAT = Format(Stage.BINARY, (".parquet",), lambda file: file.starts_with(b"PAR1"), _open)

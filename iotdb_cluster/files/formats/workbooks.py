@@ -10,12 +10,17 @@ import zipfile
 import zlib
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
+from dataclasses import replace
 from datetime import date, datetime, time, timedelta
 from itertools import repeat
 from pathlib import Path
 from typing import IO, Any
 
+from iotdb_cluster.files.formats.base import Format, InputFile, Stage
+from iotdb_cluster.files.formats.delimited import converted_table
 from iotdb_cluster.files.options import NoRecords, Unclear
+from iotdb_cluster.files.sources import TemporaryCopy
+from iotdb_cluster.files.tables import Table
 
 _CHUNK_BYTES = 1 << 20
 _FORMULA_ELEMENT = re.compile(rb"<(?:\w+:)?f[ >/]")
@@ -57,7 +62,7 @@ def sheet_names(path: Path) -> list[str]:
         ]
 
 
-def write_sheet(path: Path, sheet: str, decimal: str, output: IO[str]) -> bool:
+def _write_sheet(path: Path, sheet: str, decimal: str, output: IO[str]) -> bool:
     """Write a sheet as CSV with one record per row, all of the same width. Return whether it has decimal numbers."""
     has_decimals = False
     with tempfile.TemporaryFile("w+", encoding="utf-8", newline="") as ragged:
@@ -123,3 +128,17 @@ def _field(cell: Any, decimal: str) -> str:
             minutes, rest = divmod(value, timedelta(minutes=1))
             return f"{minutes // 60:02}:{minutes % 60:02}:{(datetime.min + rest).time().isoformat()[6:]}"
     return str(value)
+
+
+def _open(file: InputFile) -> Table:
+    sheet = file.source.sheet or next(iter(sheet_names(file.source.path)), None)
+    if sheet is None:
+        raise NoRecords("Empty file!")
+    copy, decimal = TemporaryCopy(), file.options.decimal or "."
+    with copy.path.open("w", encoding="utf-8", newline="") as output:
+        has_decimals = _write_sheet(file.source.path, sheet, decimal, output)
+    table = converted_table(copy, file.options)
+    return replace(table, how=("workbook",), is_standard=False, is_csv=False, decimal=decimal if has_decimals else None)
+
+
+FORMAT = Format(Stage.BINARY, (".xlsx",), lambda file: is_workbook(file.source.path), _open)
