@@ -34,12 +34,12 @@ def demo() -> Naive:
     """The data of the reference page, read in batches of two rows."""
     database = Naive(batch_rows=2)
     for name, kind in TYPES.items():
-        database.create(f"root.demo.d.{name}", kind)
+        database.create(f"root.sample.d.{name}", kind)
     for time, x, n, s in ROWS:
         for name, value in (("x", x), ("n", n), ("s", s.encode())):
-            database.put(f"root.demo.d.{name}", time, value)
+            database.put(f"root.sample.d.{name}", time, value)
     for time, value in POINTS:
-        database.put("root.demo.d.v", time, value)
+        database.put("root.sample.d.v", time, value)
     return database
 
 
@@ -60,7 +60,7 @@ def test_the_reference_page_shows_this_data() -> None:
 def test_example(demo: Naive, name: str) -> None:
     call, _, expected = FUNCTIONS[name].example.rpartition(" -> ")
     assert call.startswith(f"{name}(")
-    rows = table(demo, f"SELECT {call} FROM root.demo.d")
+    rows = table(demo, f"SELECT {call} FROM root.sample.d")
     with_time = isinstance(FUNCTIONS[name], SeriesFunction)
     assert ", ".join(f"{time}: " * with_time + formatted(value) for time, value in rows) == expected
 
@@ -100,12 +100,16 @@ def test_show_functions_lists_the_registry(demo: Naive) -> None:
         ("ZERO_COUNT(x, 'min'='3', 'max'='2')", "max must not be less than min"),
         ("CONST(x, 'value'='soon', 'type'='DATE')", "must be a valid DATE"),
         ("COUNT_IF(x > 0, keep + 1)", "must be an integer, or a comparison"),
+        ("DIFFERENCE(AVG(x))", "no aggregation"),
+        ("MASTER_REPAIR(x, n)", "not supported by this server"),
+        ("JEXL(x, 'expr'='a -> {avg(a)}')", "no aggregation"),
+        ("JEXL(x, 'expr'='a -> {a + b}')", "only use its parameters"),
         ("JEXL(x, n, 'expr'='a -> {a}')", "one parameter for each argument"),
     ],
 )
 def test_invalid_calls_are_explained(demo: Naive, call: str, message: str) -> None:
     with pytest.raises(CallerError) as error:
-        table(demo, f"SELECT {call} FROM root.demo.d")
+        table(demo, f"SELECT {call} FROM root.sample.d")
     assert message in str(error.value)
 
 
@@ -122,7 +126,7 @@ def cells(database: Naive, expression: str) -> list[Any]:
 
 
 def test_constants_appear_where_any_argument_has_a_value(demo: Naive) -> None:
-    rows = table(demo, "SELECT PI(x, n), E(x, v), CONST(s, v, 'value'='2024-05-01', 'type'='DATE') FROM root.demo.d")
+    rows = table(demo, "SELECT PI(x, n), E(x, v), CONST(s, v, 'value'='2024-05-01', 'type'='DATE') FROM root.sample.d")
     assert rows == [(time, math.pi if time < 5 else None, math.e, 20240501) for time, _ in POINTS]
 
 

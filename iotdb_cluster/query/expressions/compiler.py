@@ -48,7 +48,7 @@ from iotdb_cluster.query.functions.definitions import (
     SeriesFunction,
     default_label,
 )
-from iotdb_cluster.query.functions.registry import FUNCTIONS, aggregate_of, function_of
+from iotdb_cluster.query.functions.registry import FUNCTIONS, UNSUPPORTED, aggregate_of, function_of
 from iotdb_cluster.query.functions.series import SeriesCall
 from iotdb_cluster.query.patterns import compile_regex, like_pattern
 from iotdb_cluster.query.requests import SeriesInfo
@@ -309,13 +309,15 @@ class Compiler:
 
     def _calls(self, node: Call) -> Iterator[Value]:
         function = self._functions.get(node.name.upper())
+        if node.name.upper() in UNSUPPORTED:
+            raise refuse(f"{node.name.upper()} is not supported by this server; SHOW FUNCTIONS lists the functions")
         if isinstance(function, AggregateFunction):
             yield from self._aggregates(function, node)
             return
         for arguments in product(*map(self.values, node.arguments if function is None else function.operands(node))):
-            yield from self._call(function, node, arguments)
+            yield self._call(function, node, arguments)
 
-    def _call(self, function: Function | None, node: Call, arguments: Sequence[Value]) -> Iterator[Value]:
+    def _call(self, function: Function | None, node: Call, arguments: Sequence[Value]) -> Value:
         if not isinstance(function, ScalarFunction | SeriesFunction | LambdaFunction):
             raise refuse(f"Failed to reflect UDF instance, because UDF {node.name.upper()} has not been registered.")
         kind, options = function.bind(node, arguments)
@@ -326,18 +328,28 @@ class Compiler:
         if function.conflict is not None and not self._stored and (reason := function.conflict(*options)):
             raise refuse(f"{function.name}: {reason}")
         if isinstance(function, ScalarFunction):
-            yield _derived(name, kind, arguments, function.evaluator(options))
-        elif isinstance(function, SeriesFunction):
-            function.start(*options)  # checks the combination of options
-            call = SeriesCall(name, arguments[0].leaves, arguments[0], function, kind, options)
-            yield Value(name, kind, _reader(call), (call,))
-        else:
-            ((parameters, body),) = options
-            if len(parameters) != len(arguments):
-                raise refuse(f"the expression of {function.name} must have one parameter for each argument")
-            bound = dict(zip(parameters, arguments, strict=True))
-            for value in Compiler(lambda _: (), bound=bound, precision=self._precision).values(body):
-                yield replace(value, name=name, rank=100, series=None)
+            return _derived(name, kind, arguments, function.evaluator(options))
+        if isinstance(function, LambdaFunction):
+            return self._lambda(name, arguments, *options[0])
+        if not arguments[0].leaves or not all(
+            isinstance(leaf, SeriesInfo | SeriesCall) for leaf in arguments[0].leaves
+        ):
+            raise refuse(
+                f"the argument of {function.name} must contain a series, and no aggregation (DIFF can take one)"
+            )
+        function.start(*options)  # checks the combination of options
+        call = SeriesCall(name, arguments[0].leaves, arguments[0], function, kind, options)
+        return Value(name, kind, _reader(call), (call,))
+
+    def _lambda(self, name: str, arguments: Sequence[Value], parameters: Sequence[str], body: Expression) -> Value:
+        if len(parameters) != len(arguments):
+            raise refuse(f"{name}: the expression must have one parameter for each argument")
+        if aggregates_in(body) or not set(input_paths(body)) <= set(parameters):
+            raise refuse(f"{name}: the expression can only use its parameters, and no aggregation")
+        bound = dict(zip(parameters, arguments, strict=True))
+        (value,) = Compiler(lambda _: (), bound=bound, precision=self._precision, stored=self._stored).values(body)
+        leaves = value.leaves or tuple(dict.fromkeys(leaf for argument in arguments for leaf in argument.leaves))
+        return replace(value, name=name, leaves=leaves, rank=100, series=None, constant=None)
 
     def _aggregates(self, function: AggregateFunction, node: Call) -> Iterator[Value]:
         if any(map(aggregates_in, node.arguments)):

@@ -19,17 +19,17 @@ case-sensitive. Optional parts are in brackets, with their defaults. A *number* 
 The examples use this data. Their results are rounded to three decimal places.
 
 ```sql
-CREATE ALIGNED TIMESERIES root.demo.d(x DOUBLE, n INT64, s TEXT, v INT64)
-INSERT INTO root.demo.d(time, x, n, s) VALUES (1, -0.5, 4, 'pump'), (2, 0.0, 4, 'Fan'), (4, 1.0, 10, 'pump 2')
-INSERT INTO root.demo.d(time, v) VALUES (1, 5), (2, 0), (4, 0), (5, 9), (7, 2), (8, 6)
-SELECT ABS(x) FROM root.demo.d
+CREATE ALIGNED TIMESERIES root.sample.d(x DOUBLE, n INT64, s TEXT, v INT64)
+INSERT INTO root.sample.d(time, x, n, s) VALUES (1, -0.5, 4, 'pump'), (2, 0.0, 4, 'Fan'), (4, 1.0, 10, 'pump 2')
+INSERT INTO root.sample.d(time, v) VALUES (1, 5), (2, 0), (4, 0), (5, 9), (7, 2), (8, 6)
+SELECT ABS(x) FROM root.sample.d
 ```
 """
 _SECTIONS = {
     "Scalar": "They return one value for each row. Unless stated otherwise, it is null if an argument is null.",
     "Aggregate": "They skip nulls. Without any value, counts are 0 and all other results are null.",
     "Series": "They read the points of one series and return other points, shown here as `time: value`. They cannot be "
-    "used in `WHERE`.",
+    "used in `WHERE`, or on the result of an aggregation.",
 }
 
 

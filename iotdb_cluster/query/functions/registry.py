@@ -18,6 +18,7 @@ LEGACY_FUNCTIONS: dict[str, Function] = {
     if function.legacy
 }
 """The functions of the oldest dialect, where a few of them behave differently."""
+UNSUPPORTED = ("MASTER_REPAIR",)  # built into Apache IoTDB
 
 
 def function_of(node: Expression) -> Function | None:

@@ -83,8 +83,7 @@ def _between_neighbours(measure: Callable[[Array, Array, Array, Array], Array]) 
         found = np.full(len(times), -np.inf)
         inner = np.flatnonzero((bucket[2:] == bucket[1:-1]) & (bucket[1:-1] == bucket[:-2])) + 1
         length, height = np.diff(times), np.diff(numbers)
-        with np.errstate(all="ignore"):
-            found[inner] = measure(length[inner - 1], height[inner - 1], length[inner], height[inner])
+        found[inner] = measure(length[inner - 1], height[inner - 1], length[inner], height[inner])
         return found
 
     return distance

@@ -28,10 +28,8 @@ from iotdb_cluster.query.functions.definitions import (
     number,
 )
 from iotdb_cluster.schema import read_binary, read_date
-from iotdb_cluster.sql import ParseContext
 from iotdb_cluster.sql.ast.expressions import Call, Constant, Expression
-from iotdb_cluster.sql.ast.queries import Query
-from iotdb_cluster.sql.tree import parse
+from iotdb_cluster.sql.tree import parse_expression
 
 PLACES_MAX = 308  # a larger power of ten is not a DOUBLE
 _LAMBDA = re.compile(r"\s*\(?([\w\s,]*?)\)?\s*->\s*\{(.*)\}\s*", re.DOTALL)
@@ -104,6 +102,7 @@ class _Diff:
         self._ignore_null = ignore_null
         self._previous: float | None = None
 
+    @np.errstate(all="ignore")
     def __call__(self, column: Column) -> Column:
         numbers, present = doubles(column), column.mask()
         rows = np.flatnonzero(present) if self._ignore_null else np.arange(len(numbers))
@@ -122,10 +121,9 @@ class _Diff:
 def _lambda(text: str) -> tuple[list[str], Expression]:
     """Return the parameters and the body of `(x, y) -> {x + y}`. The body is an SQL expression."""
     match = _LAMBDA.fullmatch(text)
-    body = match and parse(f"SELECT {match[2]} FROM root", ParseContext())
-    if match is None or not isinstance(body, Query):
+    if match is None:
         raise ValueError("an expression such as (x, y) -> {x + y}")
-    return [name.strip() for name in match[1].split(",")], body.items[0].expression
+    return [name.strip() for name in match[1].split(",")], parse_expression(match[2])
 
 
 # fmt: off

@@ -68,7 +68,8 @@ class _Transformed(Stage):
             parts = [part for part in (self._carried, rows) if part is not None]
             if not parts:
                 break
-            with Reservation(self._name, sum(max(ROW_WORK_BYTES * len(part), 2 * batch_bytes(part)) for part in parts)):
+            work = sum(max(ROW_WORK_BYTES * len(part), 2 * batch_bytes(part)) for part in parts)
+            with Reservation(self._name, work), np.errstate(all="ignore"):
                 result, self._carried = self._transform(concat_rows(parts), self._done)
             self._reservation.resize(batch_bytes(self._carried))
             if len(result):
@@ -87,8 +88,7 @@ def _deltas(compute: Callable[[Array, Int64Array], Array], *, of_values: bool = 
     def transform(rows: RowBatch, _last: bool, *, reverse: bool) -> tuple[RowBatch, RowBatch | None]:
         earlier, later = (slice(1, None), slice(-1)) if reverse else (slice(-1), slice(1, None))
         values = np.asarray(rows.columns[0].values) if of_values else rows.times
-        with np.errstate(all="ignore"):
-            cells = compute(values[later] - values[earlier], rows.times[later] - rows.times[earlier])
+        cells = compute(values[later] - values[earlier], rows.times[later] - rows.times[earlier])
         return RowBatch(rows.times[later], [Column(_TYPES[cells.dtype], cells)]), rows[-1:]
 
     return lambda reverse=False: partial(transform, reverse=reverse)
