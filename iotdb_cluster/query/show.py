@@ -134,7 +134,7 @@ def _series_row(spec: SeriesSpec | None, info: SeriesInfo, context: QueryContext
     parameters = (f"{key}={value}" for key, value in spec.properties.items() if key.startswith("comp"))
     return (
         _shown(context, info.path),
-        shown_node(info.alias) if info.alias and context.release.backquoted_names else info.alias,
+        shown_node(info.alias) if info.alias and context.dialect.backquoted_names else info.alias,
         _shown(context, info.storage_group),
         spec.declared_type,
         spec.declared_encoding,
