@@ -1,4 +1,4 @@
-"""Partial states of aggregations: made from points, merged over units, windows and series, finished into columns.
+"""Partial states of aggregations: made from points, and merged over units, windows and series.
 
 Sums are double-double (hi, lo): the pair's exact value is hi + lo, |lo| <= ulp(hi) / 2. They are rounded once, when
 finished, so that an answer does not depend on how the points were grouped.
@@ -27,37 +27,6 @@ Float64Array: TypeAlias = npt.NDArray[np.float64]
 
 PIECES_MAX = 256  # states of single batches gathered before they are reduced
 STATE_BYTES_MAX = 72  # of one window, without the bytes of strings
-NUMERIC = ("sum", "avg", "min_value", "max_value", "extreme")
-RESULT_TYPES: dict[str, DataType | None] = {
-    "count": DataType.INT64,
-    "min_time": DataType.INT64,
-    "max_time": DataType.INT64,
-    "sum": DataType.DOUBLE,
-    "sum_or_null": DataType.DOUBLE,  # what clients from 0.13 on call sum
-    "avg": DataType.DOUBLE,
-    "min_value": None,
-    "max_value": None,
-    "extreme": None,
-    "first_value": None,
-    "last_value": None,
-}
-"""The result type of each aggregation; None: the type of the series."""
-
-_NEEDS = {
-    "sum": Needs.SUM,
-    "sum_or_null": Needs.SUM,
-    "avg": Needs.SUM,
-    "min_value": Needs.EXTREMES,
-    "max_value": Needs.EXTREMES,
-    "extreme": Needs.EXTREMES,
-    "first_value": Needs.ENDS,
-    "last_value": Needs.ENDS,
-}
-
-
-def needs_of(function: str) -> Needs:
-    """Which parts of a partial state the aggregation is finished from."""
-    return _NEEDS.get(function, Needs.COUNT)
 
 
 @dataclass(slots=True)
@@ -344,38 +313,3 @@ class Gatherer:
         if not self._parts:
             return empty(self._kind, self._needs, self._windows)
         return reduce_windows(concat(self._parts), np.concatenate(self._owners), self._windows)
-
-
-# --- results ----------------------------------------------------------------------------------------------------------
-def finish(function: str, part: Partials) -> Column:
-    """The result of an aggregation, one cell a window; without points count is 0, sum 0.0, everything else null."""
-    there = part.count > 0
-    valid = None if there.all() else there
-    if function == "count":
-        return Column(DataType.INT64, part.count)
-    if function == "min_time":
-        return Column(DataType.INT64, part.first_time, valid)
-    if function == "max_time":
-        return Column(DataType.INT64, part.last_time, valid)
-    if function in ("sum", "sum_or_null", "avg"):
-        check(part.sum_hi is not None, "a partial state without a sum")
-        total = np.asarray(part.sum_hi)
-        if function == "sum":
-            return Column(DataType.DOUBLE, np.where(there, total, 0.0))
-        if function == "sum_or_null":
-            return Column(DataType.DOUBLE, total, valid)
-        with np.errstate(invalid="ignore"):
-            return Column(DataType.DOUBLE, total / np.maximum(part.count, 1), valid)
-    values = {"min_value": part.low, "max_value": part.high, "first_value": part.first, "last_value": part.last}
-    chosen = _extreme(part) if function == "extreme" else values[function]
-    check(chosen is not None, "a partial state without what %s needs", function)
-    return Column(part.type, chosen if chosen is not None else _blank(part.type, len(part)), valid)
-
-
-def _extreme(part: Partials) -> Array:
-    """The value of the largest magnitude; of two equal magnitudes the positive one."""
-    low, high = np.asarray(part.low), np.asarray(part.high)
-    if low.dtype.kind == "i":
-        # Negated, not absolute: the lowest integer has no positive counterpart.
-        return np.where((low < 0) & ((high < 0) | (low < -high)), low, high)
-    return np.where(np.abs(low) > np.abs(high), low, high)

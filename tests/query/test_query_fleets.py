@@ -11,9 +11,10 @@ import pytest
 
 from iotdb_cluster.columns import DataType
 from iotdb_cluster.errors import CallerError
-from iotdb_cluster.query import QueryContext, drive, fragments, partials, prepare
+from iotdb_cluster.query import QueryContext, drive, fragments, prepare
 from iotdb_cluster.query import requests as ask
 from iotdb_cluster.query.expressions import compiler
+from iotdb_cluster.query.functions.registry import AGGREGATES
 from iotdb_cluster.query.tree import by_time, device_chunks, device_last, merged_states, pushdown
 from iotdb_cluster.query.tree.matching import shown_devices
 from iotdb_cluster.releases import Release
@@ -224,8 +225,8 @@ def test_a_request_for_many_series_is_answered_by_one_scan(
     with database.stored_units(1, range(3)) as units:
         states = pushdown.aggregate_series(units, series, [needs] * len(series), starts, ends)
     for function in ("count", "max_time", *(("sum", "min_value", "last_value") if needs else ())):
-        assert [partials.finish(function, state).tolist() for state in states] == [
-            partials.finish(function, state).tolist() for state in expected
+        assert [AGGREGATES[function.upper()].finish(state).tolist() for state in states] == [
+            AGGREGATES[function.upper()].finish(state).tolist() for state in expected
         ]
 
 

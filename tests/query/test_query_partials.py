@@ -13,6 +13,8 @@ from hypothesis import strategies as some
 
 from iotdb_cluster.columns import Column, DataType
 from iotdb_cluster.query import partials
+from iotdb_cluster.query.functions.aggregates import SUM_OR_ZERO
+from iotdb_cluster.query.functions.registry import AGGREGATES
 from iotdb_cluster.query.requests import Needs
 
 ALL = Needs.SUM | Needs.EXTREMES | Needs.ENDS
@@ -22,6 +24,12 @@ NUMBERS: dict[DataType, Any] = {
     DataType.FLOAT: some.floats(width=32, allow_infinity=False, allow_nan=False),
     DataType.DOUBLE: some.floats(-1e300, 1e300),
 }
+FUNCTIONS = {name.lower(): function for name, function in AGGREGATES.items() if function.is_partial}
+FUNCTIONS["sum_or_zero"] = SUM_OR_ZERO
+
+
+def finish(function: str, state: partials.Partials) -> Column:
+    return FUNCTIONS[function].finish(state)
 
 
 def order(value: Any) -> Any:
@@ -42,8 +50,8 @@ def expected(function: str, cells: list[tuple[int, Any]]) -> Any:
     if function == "count":
         return len(cells)
     if not cells:
-        return 0.0 if function == "sum" else None
-    if function in ("sum", "sum_or_null", "avg"):
+        return 0.0 if function == "sum_or_zero" else None
+    if function in ("sum", "sum_or_zero", "avg"):
         total = float(sum(map(Fraction, values)))
         return total / len(cells) if function == "avg" else total
     if function in ("min_value", "max_value", "extreme"):
@@ -52,6 +60,7 @@ def expected(function: str, cells: list[tuple[int, Any]]) -> Any:
     return {
         "min_time": cells[0][0],
         "max_time": cells[-1][0],
+        "time_duration": cells[-1][0] - cells[0][0],
         "first_value": values[0],
         "last_value": values[-1],
     }[function]
@@ -81,17 +90,17 @@ def test_states_of_points_are_those_of_python(kind: DataType, data: Any) -> None
             gathered.add(times, column, starts, ends)
     whole = partials.merge(parts)
     turned = partials.merge(parts[::-1])
-    for function in partials.RESULT_TYPES:
+    for function in FUNCTIONS:
         want = [
             expected(function, [(time, value) for time, value in points if low <= time <= high]) for low, high in bounds
         ]
         for state in (whole, turned, gathered.result()):
-            got = partials.finish(function, state).tolist()
+            got = finish(function, state).tolist()
             if function == "avg":
                 assert [value is None for value in want] == [value is None for value in got]
                 pairs = [(a, b) for a, b in zip(want, got, strict=True) if a is not None]
                 assert all(math.isclose(a, b, rel_tol=1e-15, abs_tol=1e280) for a, b in pairs)
-            elif function in ("sum", "sum_or_null"):
+            elif function in ("sum", "sum_or_zero"):
                 scale = float(sum(abs(Fraction(value)) for _, value in points)) * 1e-28
                 pairs = [(a, b) for a, b in zip(want, got, strict=True) if a is not None or b is not None]
                 assert all(abs(a - b) <= scale for a, b in pairs), (want, got)
@@ -123,7 +132,7 @@ def test_pieces_of_windows_reduce_to_windows(
     for at, (low, high) in enumerate(bounds):
         inside = [(t, v.encode()) for t, v in points if low <= t <= high and v is not None]
         for function in ("count", "first_value", "last_value", "min_time", "max_time"):
-            assert partials.finish(function, state).tolist()[at] == expected(function, inside)
+            assert finish(function, state).tolist()[at] == expected(function, inside)
 
 
 def test_nan_is_the_greatest_value_and_the_least_only_when_alone() -> None:
@@ -131,10 +140,10 @@ def test_nan_is_the_greatest_value_and_the_least_only_when_alone() -> None:
     column = Column.of(DataType.DOUBLE, [1.0, math.nan, -2.0, math.nan])
     starts, ends = np.array([0, 3]), np.array([2, 3])
     state = partials.of_points(times, column, starts, ends, Needs.EXTREMES)
-    assert partials.finish("min_value", state).tolist()[0] == -2.0
-    assert math.isnan(partials.finish("min_value", state).tolist()[1])
-    assert all(map(math.isnan, partials.finish("max_value", state).tolist()))
-    assert all(map(math.isnan, partials.finish("extreme", state).tolist()))
+    assert finish("min_value", state).tolist()[0] == -2.0
+    assert math.isnan(finish("min_value", state).tolist()[1])
+    assert all(map(math.isnan, finish("max_value", state).tolist()))
+    assert all(map(math.isnan, finish("extreme", state).tolist()))
 
 
 def test_extreme_prefers_the_positive_of_equal_magnitudes_and_knows_the_lowest_integer() -> None:
@@ -142,10 +151,10 @@ def test_extreme_prefers_the_positive_of_equal_magnitudes_and_knows_the_lowest_i
     one = (np.array([0]), np.array([1]))
     for cells, want in (([-5, 5], 5), ([-(1 << 31), (1 << 31) - 1], -(1 << 31)), ([-3, -4], -4)):
         state = partials.of_points(times, Column.of(DataType.INT32, cells), *one, Needs.EXTREMES)
-        assert partials.finish("extreme", state).tolist() == [want]
+        assert finish("extreme", state).tolist() == [want]
 
 
 def test_infinite_sums_stay_infinite() -> None:
     column = Column.of(DataType.DOUBLE, [math.inf, 1.0, 1e308, 1e308])
     state = partials.of_points(np.arange(4), column, np.array([0, 2]), np.array([1, 3]), Needs.SUM)
-    assert partials.finish("sum", state).tolist() == [math.inf, math.inf]
+    assert finish("sum", state).tolist() == [math.inf, math.inf]

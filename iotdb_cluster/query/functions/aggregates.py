@@ -153,10 +153,8 @@ def _legacy(function: AggregateFunction, types: tuple[str, ...] = NUMBERS) -> Ag
     )
 
 
-LEGACY_VARIANTS = [
-    *(_legacy(function) for function in FUNCTIONS if function.inputs[0].types),
-    replace(  # also counts true values, and is 0 without points
-        _legacy(_SUM, (*NUMBERS, "BOOLEAN")),
-        finish=lambda state: Column(DataType.DOUBLE, np.where(state.count > 0, np.asarray(state.sum_hi), 0.0)),
-    ),
-]
+_SUM_OF_FLAGS = _legacy(_SUM, (*NUMBERS, "BOOLEAN"))  # also counts true values
+LEGACY_VARIANTS = [*(_legacy(function) for function in FUNCTIONS if function.inputs[0].types), _SUM_OF_FLAGS]
+SUM_OR_ZERO = replace(
+    _SUM_OF_FLAGS, finish=lambda state: Column(DOUBLE.type, np.where(state.count > 0, np.asarray(state.sum_hi), 0.0))
+)

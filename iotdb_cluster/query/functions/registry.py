@@ -12,12 +12,14 @@ FUNCTIONS: dict[str, Function] = {
     for function in module.FUNCTIONS
 }
 AGGREGATES = {name: function for name, function in FUNCTIONS.items() if isinstance(function, AggregateFunction)}
-LEGACY_FUNCTIONS: dict[str, Function] = {
-    function.name: function
-    for function in (*FUNCTIONS.values(), *aggregates.LEGACY_VARIANTS, *series.LEGACY_VARIANTS)
-    if function.legacy
+WITH_LEGACY_VARIANTS = FUNCTIONS | {
+    variant.name: variant for variant in (*aggregates.LEGACY_VARIANTS, *series.LEGACY_VARIANTS)
 }
-"""The functions of the oldest dialect, where a few of them behave differently."""
+"""For older dialects: stricter types in aggregations, and series functions that always look back in time."""
+LEGACY_FUNCTIONS: dict[str, Function] = {
+    function.name: function for function in (*WITH_LEGACY_VARIANTS.values(), aggregates.SUM_OR_ZERO) if function.legacy
+}
+"""The functions of the oldest dialect."""
 UNSUPPORTED = ("MASTER_REPAIR",)  # built into Apache IoTDB
 
 
