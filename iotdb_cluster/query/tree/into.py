@@ -1,4 +1,4 @@
-"""SELECT ... INTO: the rows of a query are written to other series; the answer says how many points went where."""
+"""SELECT ... INTO: writes the rows of a query to other series, and reports the number of points for each."""
 
 from __future__ import annotations
 
@@ -9,77 +9,60 @@ from dataclasses import dataclass, replace
 import numpy as np
 from msgspec import structs
 
-from iotdb_cluster.columns import ClientType, Column, DataType, RowBatch, Tablet, TextColumn, as_type, client_shape
+from iotdb_cluster.columns import ClientType, Column, DataType, RowBatch, Tablet, as_type, client_shape
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import SCAN_BATCH_ROWS
 from iotdb_cluster.outcomes import Outcome, outcome_of
 from iotdb_cluster.query.expressions.compiler import SUBSTITUTES_MAX
-from iotdb_cluster.query.expressions.values import refuse
-from iotdb_cluster.query.plan import Plan, QueryContext, header_of, in_memory
-from iotdb_cluster.query.requests import MatchSeries, Steps, Write
+from iotdb_cluster.query.expressions.values import refuse, texts
+from iotdb_cluster.query.plan import Header, Plan, QueryContext, header_of, in_memory
+from iotdb_cluster.query.requests import MatchSeries, SeriesInfo, Steps, Write
 from iotdb_cluster.query.tree.devices import parts_of
 from iotdb_cluster.query.tree.matching import match_sets
+from iotdb_cluster.query.tree.plain import is_aggregation
 from iotdb_cluster.query.tree.planner import columns_of, finder, match_all
-from iotdb_cluster.query.tree.select_list import ResultColumn, compiler_for
+from iotdb_cluster.query.tree.select_list import compiler_for
 from iotdb_cluster.schema import join_path, split_device, split_path, takes
+from iotdb_cluster.sql.ast.expressions import Path
 from iotdb_cluster.sql.ast.queries import Query, Target
 from iotdb_cluster.sql.times import integer_of
-from iotdb_cluster.sql.tree.names import node_of, shown_path
+from iotdb_cluster.sql.tree.names import node_of, shown_node, shown_path, unquoted
 from iotdb_cluster.sql.tree.request_names import parse_path
 
-COPY = "::"  # the same nodes as the source, from this place on
-_NO_PAIRS = (
-    "select into: the correspondence between the placeholder and the raw time series could not be established: "
-    "`::` stands alone for all names"
-)
-_NODE = re.compile(r"\$\{([0-9]+)\}")  # one node of the source
-_WIDER = {
-    ClientType.INT32: (ClientType.INT64, ClientType.FLOAT, ClientType.DOUBLE),
-    ClientType.INT64: (ClientType.FLOAT, ClientType.DOUBLE),
-    ClientType.FLOAT: (ClientType.DOUBLE,),
-}
+COPY = "::"  # in a device, the rest of the source's device; as a measurement, the source's measurement
+_NODE = re.compile(r"\$\{([0-9]+)\}")  # one node of the source's path
+_ONLY_RAW = "select into: placeholders can only be used in raw time series data queries."
 Prepare = Callable[[Query, QueryContext], Steps[Plan]]
 
 
 @dataclass(slots=True)
 class _Route:
-    """One column's way: `source` and `name` say where from, `path` where to; `place` is its column in the rows.
+    """Where one column is written."""
 
-    `kind` is its type there, `type` that of the series to which it goes.
-    """
-
-    source: str  # the device, "" where the rows are not aligned by device
-    name: str
-    place: int
+    source: str  # the device, "" unless the rows are aligned by device
+    name: str  # of the column
+    place: int  # its position in the rows
     path: str
     aligned: bool
-    kind: ClientType
-    type: ClientType
+    kind: ClientType  # of the column
+    type: ClientType  # of the target series
     written: int = 0
 
 
 def prepare_into(query: Query, context: QueryContext, prepare: Prepare) -> Steps[Plan]:
-    """Runs the query with `prepare`, and writes its rows. Raises CallerError."""
+    """Run the query with `prepare`, and write its rows. All targets are checked first. Raises CallerError."""
     if query.last:
         raise refuse("select into: last clauses are not supported.")
     if query.tags:
         raise refuse("select into: GROUP BY TAGS clause are not supported.")
-    plain = structs.replace(query, into=())
-    plan = yield from prepare(plain, context)
+    if not query.stored:
+        _check_targets(query)
+    plan = yield from prepare(structs.replace(query, into=()), context)
     sink = _Sink(context.user)
-    if not plan.header.columns:  # nothing of what it names is there
-        routes: list[_Route] = []
-    elif query.by_device:
-        routes = yield from _copied_by_device(plain, query.into, plan, context, sink)
-    else:
-        current = replace(context, dialect=CURRENT_DIALECT)  # targets get the declared types of their sources
-        known = yield from match_all(plain, context, SUBSTITUTES_MAX + 1)
-        columns = columns_of(plain, compiler_for(finder(known, query.from_, current), current, stored=query.stored))
-        routes = _routes(query.into, columns, plan.header.physical)
-        yield from _check_types(routes)
-        while len(rows := (yield from plan.fetch(SCAN_BATCH_ROWS))):
-            yield from sink.write(rows, routes)
+    routes: list[_Route] = []
+    if plan.header.columns:
+        routes = yield from (_copy_by_device if query.by_device else _copy_by_time)(query, plan, context, sink)
     yield from plan.close()  # after a failure, the runner closes the scans
     if sink.rejection is not None:
         raise sink.rejection
@@ -87,77 +70,99 @@ def prepare_into(query: Query, context: QueryContext, prepare: Prepare) -> Steps
 
 
 def _report(routes: Sequence[_Route], by_device: bool) -> Plan:
-    texts = [[shown_path(route.source) for route in routes]] if by_device else []
-    texts += [[route.name for route in routes], [shown_path(route.path) for route in routes]]
-    names = ("SourceDevice", "SourceColumn", "TargetTimeseries")[3 - len(texts) :]
+    cells = [[shown_path(route.source) for route in routes]] if by_device else []
+    cells += [[route.name for route in routes], [shown_path(route.path) for route in routes]]
+    names = ("SourceDevice", "SourceColumn", "TargetTimeseries")[3 - len(cells) :]
     header = header_of(
         [*((name, DataType.TEXT) for name in names), ("Written", DataType.INT32)], "QUERY", ignore_time=True
     )
-    columns = [Column.of(DataType.TEXT, cells) for cells in texts]
+    columns = [Column.of(DataType.TEXT, column) for column in cells]
     columns.append(Column(DataType.INT32, np.array([route.written for route in routes], np.int32)))
     return in_memory(header, RowBatch(np.zeros(len(routes), np.int64), columns))
 
 
-# --- where columns go -------------------------------------------------------------------------------------------------
-def _placed(text: str, nodes: Sequence[str]) -> str:
-    """A node, or name, with the nodes of the source in their places."""
+# --- targets ----------------------------------------------------------------------------------------------------------
+def _check_targets(query: Query) -> None:
+    """Raise CallerError for mistakes that would otherwise write to unexpected series."""
+    for target in query.into:
+        if COPY in split_path(target.device)[:-1]:
+            raise refuse("select into: placeholder `::` can only be used at the end of the path.")
+        if any(integer_of(index) == 0 for text in (target.device, *target.names) for index in _NODE.findall(text)):
+            raise refuse("select into: the i of ${i} should be greater than 0.")
+        if COPY in target.names and not _has_named_columns(query):
+            raise refuse(_ONLY_RAW)
+    if len({(target.device, target.aligned) for target in query.into}) > len({target.device for target in query.into}):
+        raise refuse("select into: alignment property must be the same for the same device.")
 
-    def node(match: re.Match[str]) -> str:
-        at = integer_of(match[1]) or 0
-        if at >= len(nodes):
-            raise refuse(f"select into: the source has no node {at}: {join_path(nodes)}")
-        return nodes[at]
 
-    return _NODE.sub(node, text)
+def _has_named_columns(query: Query) -> bool:
+    return all(item.alias or isinstance(item.expression, Path) for item in query.items)
 
 
-def _device(target: Target, source: Sequence[str]) -> str:
-    """The device that a target stands for, for a source with these nodes (its device)."""
+def _has_placeholder(*parts: str) -> bool:
+    return any(COPY in split_path(part) or "${" in part for part in parts)
+
+
+def _substitute(template: str, source: Sequence[str]) -> str:
+    """Return a node of a target, with the nodes of the source in place of ${i}."""
+    indexes = [integer_of(text) or 0 for text in _NODE.findall(template)]
+    if max(indexes, default=-1) >= len(source):
+        raise refuse(f"select into: the source has no node {max(indexes)}: {shown_path(join_path(source))}")
+    if not indexes or _NODE.fullmatch(template) or not any('"' in source[index] for index in indexes):
+        return _NODE.sub(lambda match: source[integer_of(match[1]) or 0], template)
+    name = _NODE.sub(lambda match: _bare(source[integer_of(match[1]) or 0]), _bare(template))
+    return _node(name)
+
+
+def _node(name: str) -> str:
+    return node_of(f"`{name.replace('`', '``')}`")
+
+
+def _bare(node: str) -> str:
+    return unquoted(shown_node(node))
+
+
+def _target_path(target: Target, measurement: str, device: Sequence[str], name: str | None) -> str:
+    """Resolve placeholders with the nodes of the source's device, and its measurement if it has one."""
     nodes = split_path(target.device)
-    if COPY in nodes:
-        at = nodes.index(COPY)
-        nodes = (*nodes[:at], *source[at:])
-    return join_path([_placed(node, source) for node in nodes])
+    end = nodes.index(COPY) if COPY in nodes else len(nodes)
+    copied = device[end:] if COPY in nodes else ()
+    source = device if name is None else (*device, name)
+    last = source[-1] if measurement == COPY else _substitute(measurement, source)
+    return join_path([*(_substitute(node, device) for node in nodes[:end]), *copied, last])
 
 
-def _is_open(target: Target) -> bool:
-    return COPY in target.device or COPY in target.names or any("${" in text for text in (target.device, *target.names))
-
-
-def _routes(targets: Sequence[Target], columns: Sequence[ResultColumn], places: Sequence[int]) -> list[_Route]:
+def _pairs(targets: Sequence[Target], columns: int) -> list[tuple[Target, str]]:
+    """Return the target and measurement of each column. A single measurement with a placeholder serves all."""
+    if any(COPY in target.names and len(target.names) > 1 for target in targets):
+        raise refuse(
+            "select into: the correspondence between the placeholder and the raw time series could not be established: "
+            "`::` must be the only measurement of its device"
+        )
     pairs = [(target, name) for target in targets for name in target.names]
-    if any(COPY in target.names[1:] or target.names[:1] == (COPY,) != target.names for target in targets):
-        raise refuse(_NO_PAIRS)
-    if len(targets) == 1 and targets[0].names == (COPY,):
-        pairs *= len(columns)
-    if len(pairs) != len(columns):
+    if len(pairs) == 1 and _has_placeholder(pairs[0][1]):
+        pairs *= columns
+    if len(pairs) != columns:
         raise refuse("select into: the number of source columns and the number of target paths should be the same.")
-    routes = []
-    for (target, name), column, place in zip(pairs, columns, places, strict=True):
-        series = column.value.series
-        if series is None and _is_open(target):
-            raise refuse("select into: placeholders can only be used in raw time series data queries.")
-        nodes = () if series is None else split_path(series.path)
-        measured = name if series is None else series.measurement if name == COPY else _placed(name, nodes)
-        path = f"{_device(target, nodes[:-1])}.{measured}"
-        kind = ClientType[column.value.kind.name]
-        routes.append(_Route("", column.name, place, path, target.aligned, kind, kind))
-    _check_different(routes)
-    return routes
+    return pairs
 
 
-def _check_different(routes: Sequence[_Route]) -> None:
+def _columns(header: Header) -> list[tuple[str, int, ClientType]]:
+    """Return the name, position in the rows and type of each column."""
+    types = [ClientType[name] for name in header.type_names or [kind.name for kind in header.types]]
+    return list(zip(header.columns, header.physical, types, strict=True))
+
+
+def _check_routes(routes: Sequence[_Route], stored: bool) -> Steps[None]:
+    """Take the types of the targets that exist. Raises CallerError for duplicates and incompatible types."""
     if len({route.path for route in routes}) < len(routes):
         raise refuse("select into: target paths in into clause should be different.")
-
-
-def _check_types(routes: Sequence[_Route]) -> Steps[None]:
-    """Take the types of the series that exist already; raises CallerError where a column does not fit."""
     answers = yield MatchSeries(tuple(route.path for route in routes), exact=True)
-    for route, found in zip(routes, answers, strict=True):
-        for series in found[:1]:
+    for route, existing in zip(routes, answers, strict=True):
+        for series in existing[:1]:
             kind = ClientType[series.declared_type]
-            if kind not in _WIDER.get(route.type, ()) and not takes(kind, route.type, CURRENT_DIALECT):
+            tolerated = stored and (route.type, kind) == (ClientType.INT64, ClientType.FLOAT)
+            if not tolerated and not takes(kind, route.type, CURRENT_DIALECT):
                 raise refuse(
                     f"The data type of target path ({shown_path(series.path)}[{kind.name}]) is not compatible "
                     f"with the data type of source column ({route.name}[{route.type.name}])."
@@ -196,47 +201,60 @@ class _Sink:
                 route.written += int(np.count_nonzero(column.mask()))
 
 
-# --- by device --------------------------------------------------------------------------------------------------------
-def _copied_by_device(
-    query: Query, targets: Sequence[Target], plan: Plan, context: QueryContext, sink: _Sink
-) -> Steps[list[_Route]]:
-    """Write rows that name their device in the first column. Nothing is written before all is known to fit."""
-    header = plan.header
-    names, places = header.columns[1:], header.physical[1:]
-    types = [ClientType[name] for name in header.type_names or [kind.name for kind in header.types]][1:]
+def _copy_by_time(query: Query, plan: Plan, context: QueryContext, sink: _Sink) -> Steps[list[_Route]]:
+    columns = _columns(plan.header)
+    sources: list[SeriesInfo | None] = [None] * len(columns)
+    has_placeholders = any(_has_placeholder(target.device, *target.names) for target in query.into)
+    if (has_placeholders and not is_aggregation(query)) or not (context.dialect.extended_types or query.levels):
+        # The header lacks the source series, and for older clients also the declared types.
+        current = replace(context, dialect=CURRENT_DIALECT)
+        known = yield from match_all(query, context, SUBSTITUTES_MAX + 1)
+        compiler = compiler_for(finder(known, query.from_, current), current, stored=query.stored)
+        values = [column.value for column in columns_of(query, compiler)]
+        if len(values) != len(columns):
+            raise refuse("select into: the matching series changed while the query was planned; run it again")
+        sources = [value.series for value in values]
+        columns = [(*column[:2], ClientType[value.kind.name]) for column, value in zip(columns, values, strict=True)]
+    routes = []
+    pairs = _pairs(query.into, len(columns))
+    for (target, measurement), (name, place, kind), series in zip(pairs, columns, sources, strict=True):
+        if series is not None:
+            path = _target_path(target, measurement, split_path(series.device), series.measurement)
+        elif _has_placeholder(target.device, measurement):
+            raise refuse(_ONLY_RAW)
+        else:
+            path = f"{target.device}.{measurement}"
+        routes.append(_Route("", name, place, path, target.aligned, kind, kind))
+    yield from _check_routes(routes, query.stored)
+    while len(rows := (yield from plan.fetch(SCAN_BATCH_ROWS))):
+        yield from sink.write(rows, routes)
+    return routes
+
+
+def _copy_by_device(query: Query, plan: Plan, context: QueryContext, sink: _Sink) -> Steps[list[_Route]]:
+    """Write rows that name their device in the first column."""
+    columns, targets, named = _columns(plan.header)[1:], query.into, _has_named_columns(query)
     matched = yield from match_sets(query, context)
     selected = np.isin(matched.fleet.set_of, list(parts_of(query, context, matched)))
-    sources = list(map(shown_path, matched.fleet.take(np.flatnonzero(selected)).devices))
-    if len(targets) not in (1, len(sources)) or (len(sources) > 1 and len(targets) == 1 and not _is_open(targets[0])):
+    labels = list(map(shown_path, matched.fleet.take(np.flatnonzero(selected)).devices))
+    if len(targets) == 1 and _has_placeholder(targets[0].device, *targets[0].names):
+        targets *= len(labels)
+    if len(targets) != len(labels):
         raise refuse("select into: the number of source devices and the number of target devices should be the same.")
     routes: dict[str, list[_Route]] = {}
-    for source, target in zip(sources, list(targets) * (len(sources) if len(targets) == 1 else 1), strict=True):
-        device = parse_path(source)
-        routes[source] = _device_routes(target, device, names, places, types)
-    every = [route for own in routes.values() for route in own]
-    _check_different(every)
-    yield from _check_types(every)
+    for label, target in zip(labels, targets, strict=True):
+        device, routes[label] = parse_path(label), []
+        for (_, measurement), (name, place, kind) in zip(_pairs([target], len(columns)), columns, strict=True):
+            node = node_of(name) if name.startswith("`") else _node(name)
+            path = _target_path(target, measurement, split_path(device), node if named or measurement == COPY else None)
+            routes[label].append(_Route(device, name, place, path, target.aligned, kind, kind))
+    yield from _check_routes([route for own in routes.values() for route in own], query.stored)
     seen: dict[str, None] = {}  # devices without rows are not reported
     while len(rows := (yield from plan.fetch(SCAN_BATCH_ROWS))):
-        labels = rows.columns[0].values
         by_label: dict[bytes, list[int]] = {}
-        for row, label in enumerate(labels.tolist() if isinstance(labels, TextColumn) else []):
-            by_label.setdefault(label, []).append(row)
-        for label, own_rows in by_label.items():
-            seen[label.decode()] = None
-            yield from sink.write(rows[np.array(own_rows)], routes[label.decode()])
+        for row, cell in enumerate(texts(rows.columns[0])):
+            by_label.setdefault(cell, []).append(row)
+        for cell, own_rows in by_label.items():
+            seen[cell.decode()] = None
+            yield from sink.write(rows[np.array(own_rows)], routes[cell.decode()])
     return [route for label in seen for route in routes[label]]
-
-
-def _device_routes(
-    target: Target, device: str, names: Sequence[str], places: Sequence[int], types: Sequence[ClientType]
-) -> list[_Route]:
-    wanted = tuple(names) if target.names == (COPY,) else target.names
-    if len(wanted) != len(names):
-        raise refuse("select into: the number of source columns and the number of target paths should be the same.")
-    nodes = split_path(device)
-    into = _device(target, nodes)
-    return [
-        _Route(device, name, place, f"{into}.{_placed(node_of(measured), nodes)}", target.aligned, kind, kind)
-        for name, place, kind, measured in zip(names, places, types, wanted, strict=True)
-    ]

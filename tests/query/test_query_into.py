@@ -1,0 +1,114 @@
+"""SELECT INTO: placeholders, target types, and the checks that stored continuous queries skip."""
+
+from __future__ import annotations
+
+import math
+from typing import Any
+
+import pytest
+from msgspec import structs
+
+from iotdb_cluster.columns import DataType, Encoding
+from iotdb_cluster.dialects import V1_0
+from iotdb_cluster.errors import CallerError
+from iotdb_cluster.query import QueryContext, drive, prepare
+from iotdb_cluster.query.requests import SeriesInfo, Write
+from iotdb_cluster.schema import Glob, split_path
+from iotdb_cluster.sql import ParseContext, tree
+from tests.query.conftest import Naive
+
+SOURCES = {
+    "root.s.d1.a": {1: 1, 2: 2},
+    "root.s.d1.b": {2: 3},
+    "root.s.d2.a": {1: 4, 7: 5},
+    'root.s."d.3".b': {3: 6},
+}
+
+
+class Database(Naive):
+    """Collects what is written, by path."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.written: dict[str, dict[int, Any]] = {}
+        for path, points in SOURCES.items():
+            self.create(path, DataType.INT64)
+            self.points[path] = dict(points)
+
+    def match(self, pattern: str) -> list[SeriesInfo]:
+        return [series for path, series in sorted(self.series.items()) if Glob.parse(pattern).matches(split_path(path))]
+
+    def on_Write(self, request: Write) -> None:  # noqa: N802
+        tablet = request.tablet
+        for name, column in zip(tablet.shape.measurements, tablet.columns, strict=True):
+            for time, value in zip(tablet.times.tolist(), column.tolist(), strict=True):
+                if value is not None:
+                    self.written.setdefault(f"{tablet.device}.{name}", {})[time] = value
+
+    def run(self, text: str, *, stored: bool = False) -> dict[str, dict[int, Any]]:
+        query = structs.replace(tree.parse(text, ParseContext()), stored=stored)
+        drive(prepare(query, QueryContext(dialect=V1_0)), self.answer)
+        return self.written
+
+
+@pytest.mark.parametrize("align", ["", " ALIGN BY DEVICE"])
+@pytest.mark.parametrize(
+    ("target", "paths"),
+    [
+        ("root.o.${2}(${3})", ["root.o.d1.a", "root.o.d1.b", "root.o.d2.a", 'root.o."d.3".b']),
+        ("root.o.::(${3}_${1})", ["root.o.d1.a_s", "root.o.d1.b_s", "root.o.d2.a_s", 'root.o."d.3".b_s']),
+        ("root.o.x_${2}(::)", ["root.o.x_d1.a", "root.o.x_d1.b", "root.o.x_d2.a", 'root.o."x_d.3".b']),
+        ("root.o(${2}_${3})", ["root.o.d1_a", "root.o.d1_b", "root.o.d2_a", 'root.o."d.3_b"']),
+    ],
+)
+def test_placeholders_over_a_wildcard(target: str, paths: list[str], align: str) -> None:
+    written = Database().run(f"SELECT * INTO {target} FROM root.s.*{align}")
+    assert written == dict(zip(paths, SOURCES.values(), strict=True))
+
+
+def test_only_the_columns_with_placeholders_have_to_be_series() -> None:
+    written = Database().run("SELECT a, b + 1 INTO root.o.${2}(a), root.o.x(c) FROM root.s.d1")
+    assert written == {"root.o.d1.a": {1: 1, 2: 2}, "root.o.x.c": {2: 4.0}}
+
+
+def test_each_column_of_group_by_level_has_a_target() -> None:
+    text = "SELECT count(a), sum(b) INTO root.o.x(n, total) FROM root.s.* GROUP BY ([0, 10), 5ms), LEVEL = 1"
+    assert Database().run(text) == {"root.o.x.n": {0: 3, 5: 1}, "root.o.x.total": {0: 9.0}}
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("count(a) INTO root.o.x(n, m) FROM root.s.* GROUP BY LEVEL = 1", "number of source columns"),
+        ("count(a) INTO root.o.${2}(n) FROM root.s.d1", "only be used in raw"),
+        ("count(a) INTO root.o.${2}(::) FROM root.s.* ALIGN BY DEVICE", "only be used in raw"),
+        ("a + 1 INTO root.o.${2}(${3}) FROM root.s.* ALIGN BY DEVICE", "has no node 3"),
+        ("a INTO root.o.${3}(a) FROM root.s.d1", "has no node 3"),
+        ("a INTO root.o.${0}(a) FROM root.s.d1", "greater than 0"),
+        ("a INTO root.::.x(a) FROM root.s.d1", "at the end of the path"),
+        ("a INTO root.o(${3}) FROM root.s.*", "should be different"),
+        ("a, b INTO root.o(::, c) FROM root.s.d1", "only measurement"),
+        ("a, b INTO ALIGNED root.o(a), root.o(b) FROM root.s.d1", "alignment property"),
+    ],
+)
+def test_mistakes_write_nothing(text: str, message: str) -> None:
+    database = Database()
+    with pytest.raises(CallerError, match=message):
+        database.run(f"SELECT {text}")
+    assert not database.written
+
+
+@pytest.mark.parametrize(
+    ("text", "value"),
+    [
+        ("b INTO root.o.x(f) FROM root.s.d1", 3.0),
+        ("CAST(b * 1e300 AS FLOAT) INTO root.o.x(f) FROM root.s.d1", math.inf),
+        ("CAST(b * 1e300 AS FLOAT) INTO root.o.x(f) FROM root.s.d1 ALIGN BY DEVICE", math.inf),
+    ],
+)
+def test_a_stored_query_may_still_lose_precision(text: str, value: float) -> None:
+    database = Database()
+    database.create("root.o.x.f", DataType.FLOAT, Encoding.PLAIN)
+    with pytest.raises(CallerError, match="FLOAT"):
+        database.run(f"SELECT {text}")
+    assert database.run(f"SELECT {text}", stored=True) == {"root.o.x.f": {2: value}}
