@@ -201,7 +201,7 @@ def test_case_guards_a_cast() -> None:
 def test_case_returns_strings_of_either_type() -> None:
     database = one_series(DataType.TEXT, [b"on", b"off"], hidden=((HIDDEN_TYPE, "STRING"),))
     assert cells(database, "CASE WHEN v = 'on' THEN v END") == [b"on", None]
-    assert cells(database, "CASE WHEN v = 'on' THEN v ELSE '-' END") == [b"on", b"-"]
+    assert cells(database, "CASE WHEN v = 'on' THEN CAST(v AS TEXT) ELSE '-' END") == [b"on", b"-"]
 
 
 @pytest.mark.parametrize(

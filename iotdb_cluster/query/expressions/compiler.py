@@ -27,6 +27,7 @@ from iotdb_cluster.query.expressions.values import (
     KINDS,
     NUMBERS,
     SEMANTIC_ERROR,
+    STRING,
     TEXT,
     TIMESTAMP,
     Frame,
@@ -460,8 +461,8 @@ def _cast(value: Value, name: str, target: Kind, precision: str, how: Callable[.
 
 
 def _case_type(results: Sequence[Value]) -> Kind:
-    kinds = {TEXT if result.kind.is_text else result.kind for result in results}
-    for kind in (TEXT, BOOLEAN, BLOB):
+    kinds = {result.kind for result in results}
+    for kind in (TEXT, BOOLEAN, STRING, BLOB):
         if kind in kinds:
             if len(kinds) > 1:
                 raise refuse(f"CASE expression: {kind.name} and other types cannot exist at the same time")
