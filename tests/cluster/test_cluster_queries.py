@@ -16,6 +16,7 @@ from iotdb_cluster.cluster.coordinator.queries import Queries, _Runner, _Running
 from iotdb_cluster.cluster.serving import PointServing
 from iotdb_cluster.cluster.transport import Answer, Deadline, Method, Question, messages
 from iotdb_cluster.columns import Column, DataType, RowBatch
+from iotdb_cluster.dialects import V0_12
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import CURSOR_IDLE_MS_MAX
 from iotdb_cluster.query import codec
@@ -30,6 +31,7 @@ from iotdb_cluster.query.requests import (
     SeriesInfo,
     Steps,
 )
+from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.simulation import SimulatedWorkers, VirtualLoop
 from iotdb_cluster.sql import ParseContext, parse
 from iotdb_cluster.world import Pool
@@ -246,8 +248,8 @@ class FakeReads:
 def runner(world: Any, reads: FakeReads, text: str = "select s1 from root.sg.d1", user: str = "root") -> _Runner:
     reads.node = SimpleNamespace(world=world)
     statement = parse(text, ParseContext())
-    entry = _Running(RunningQuery(0, 1, text), None)  # type: ignore[arg-type]
-    return _Runner(world, reads, entry, user, statement, Deadline(world, 500), Account(NodeBudget(), LIMITS))  # type: ignore[arg-type]
+    entry = _Running(RunningQuery(0, 1, text), Session(1, user, "UTC", "client", V0_12))
+    return _Runner(world, reads, entry, statement, Deadline(world, 500), Account(NodeBudget(), LIMITS))  # type: ignore[arg-type]
 
 
 def test_a_time_out_waits_for_the_worker_before_it_closes_the_generator() -> None:
@@ -321,7 +323,8 @@ def asks(*read: str) -> Steps[str]:
 def test_a_user_reads_what_is_granted_and_no_more(text: str, read: list[str], allowed: bool) -> None:
     async def main() -> None:
         world, _ = slow_world(0.001)
-        reads = FakeReads(reader_of("root.sg.d1.s1"), ("root.sg.d1.s1", "root.sg.d1.s2"))
+        matched = ("root.sg.d1.s1",) if "by device" in text else ("root.sg.d1.s1", "root.sg.d1.s2")
+        reads = FakeReads(reader_of("root.sg.d1.s1"), matched)
         running = runner(world, reads, text, "user").run(asks(*read))
         if allowed:
             assert await running == "done"
@@ -337,12 +340,12 @@ def test_a_killed_query_ends_at_its_next_step() -> None:
     async def main() -> None:
         world, _ = slow_world(0.001)
         queries = Queries(world, SimpleNamespace(node=SimpleNamespace(settings=None), catalog=None))  # type: ignore[arg-type]
-        entry = _Running(RunningQuery(0, 7, "q"), None)  # type: ignore[arg-type]
+        entry = _Running(RunningQuery(0, 7, "q"), Session(1, "root", "UTC", "client", V0_12))
         queries._running[7] = entry
         assert queries.kill(8) == 0
         assert queries.kill(None) == 1
         statement = parse("select s1 from root.sg.d1", ParseContext())
-        one = _Runner(world, FakeReads(), entry, "root", statement, Deadline(world, 500), Account(NodeBudget(), LIMITS))  # type: ignore[arg-type]
+        one = _Runner(world, FakeReads(), entry, statement, Deadline(world, 500), Account(NodeBudget(), LIMITS))  # type: ignore[arg-type]
         with pytest.raises(CallerError, match="killed"):
             await one.run(asks("root.sg.d1.s1"))
 

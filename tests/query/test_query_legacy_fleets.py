@@ -2,13 +2,20 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from typing import Any
 
 import pytest
 
+from iotdb_cluster.auth import AuthState
+from iotdb_cluster.auth.privileges import Privilege
+from iotdb_cluster.cluster.coordinator.query_privileges import QueryPrivileges
+from iotdb_cluster.dialects import V0_12, V1_0
 from iotdb_cluster.errors import CallerError
+from iotdb_cluster.query import QueryContext, drive, prepare
 from iotdb_cluster.query import requests as ask
 from iotdb_cluster.query.tree import by_time
+from iotdb_cluster.sql import ParseContext, tree
 from tests.query.fleet_database import FleetDatabase
 
 WINDOWS = "GROUP BY ([10, 290), 70ms)"
@@ -60,3 +67,41 @@ def test_a_series_that_two_items_match_counts_once(database: FleetDatabase) -> N
 def test_a_literal_must_fit_the_series_of_every_device(database: FleetDatabase) -> None:
     with pytest.raises(CallerError, match="For input string"):
         database.query("SELECT c FROM root WHERE n > 1.5 ALIGN BY DEVICE", device_requests=True)
+
+
+@pytest.mark.parametrize(
+    ("text", "allowed"),
+    [
+        ("SELECT a FROM root.a.* ALIGN BY DEVICE", True),
+        ("SELECT a FROM root.b.north, root.a ALIGN BY DEVICE", True),
+        ("SELECT a FROM root.b ALIGN BY DEVICE", False),
+        ("SELECT count(*) FROM root.a.* GROUP BY LEVEL = 1", True),
+        ("SELECT count(*) FROM root.b.* GROUP BY LEVEL = 1", False),
+        ("SELECT LAST * FROM root.b.north.*", True),
+        ("SELECT LAST a FROM root.*.*", False),
+        ("SELECT LAST * FROM root.a.*, root.b.missing", False),
+    ],
+)
+def test_every_device_must_be_readable(database: FleetDatabase, text: str, allowed: bool) -> None:
+    auth = AuthState()
+    auth.create_user("user", "hash")
+    for path in ("root.a", "root.b.north"):
+        auth.grant_user("user", [Privilege.READ_TIMESERIES], path)
+    statement = database.parse(text)
+    privileges = QueryPrivileges(auth, "user", V0_12, statement)
+
+    def answer(request: Any) -> Any:
+        response = database.answer(request)
+        for path in privileges.answered(request, response):
+            privileges.require(path)
+        return response
+
+    with nullcontext() if allowed else pytest.raises(CallerError, match="No permissions"):
+        drive(prepare(statement, QueryContext(device_requests=True)), answer)
+
+
+def test_explain_needs_the_privilege_of_its_query(database: FleetDatabase) -> None:
+    statement = tree.parse("EXPLAIN ANALYZE SELECT a FROM root.a.*", ParseContext())
+    series = database.select("root.a.*.a")
+    privileges = QueryPrivileges(AuthState(), "user", V1_0, statement)
+    assert privileges.asked(ask.OpenScan(tuple(series), 0, 9, True, 10)) == [one.path for one in series]

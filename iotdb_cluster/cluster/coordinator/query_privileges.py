@@ -24,12 +24,14 @@ from iotdb_cluster.query.requests import (
 )
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.statements import Statement
+from iotdb_cluster.sql.tree import Explain
 
 
 class QueryPrivileges:
     """Checks the requests of one statement; `auth` is that of its beginning."""
 
     def __init__(self, auth: AuthState, user: str, dialect: Dialect, statement: Statement) -> None:
+        statement = statement.query if isinstance(statement, Explain) else statement
         self._auth = auth
         self._user = user
         self._operation = "LAST" if statement.operation == "LAST" else "QUERY"
