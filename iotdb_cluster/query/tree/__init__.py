@@ -10,7 +10,7 @@ from iotdb_cluster.query.expressions.values import SEMANTIC_ERROR, refuse
 from iotdb_cluster.query.plan import Header, Plan, QueryContext
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.query.tree.by_time import prepare_by_time
-from iotdb_cluster.query.tree.checks import check_query, operation_of
+from iotdb_cluster.query.tree.checks import check_query, computes_on_time, operation_of
 from iotdb_cluster.query.tree.devices import prepare_by_device
 from iotdb_cluster.query.tree.into import prepare_into
 from iotdb_cluster.query.tree.last import prepare_last
@@ -24,6 +24,10 @@ __all__ = ["prepare_query"]
 def prepare_query(query: Query, context: QueryContext) -> Steps[Plan]:
     """Raises CallerError with the codes and messages of the client's dialect."""
     options = context.dialect.query
+    if query.stored and 0 < sum(len(target.names) for target in query.into) < len(query.items):
+        # It was created when expressions of the time alone gave no column, so it has no targets for them.
+        items = tuple(item for item in query.items if not computes_on_time(item.expression))
+        query = structs.replace(query, items=items)
     try:
         check_query(query, options)
         if query.into:

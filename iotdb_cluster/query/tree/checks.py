@@ -10,8 +10,8 @@ from iotdb_cluster.query.functions.registry import LEGACY_FUNCTIONS, aggregate_o
 from iotdb_cluster.query.tree.plain import END_TIME, is_aggregation, is_usual, plain_of
 from iotdb_cluster.query.tree.planner import descending_by_time, is_order_word
 from iotdb_cluster.query.tree.sources import times_of
-from iotdb_cluster.sql.ast.expressions import Call, Constant, ConstantKind, Expression, Path, children_of
-from iotdb_cluster.sql.ast.queries import Query
+from iotdb_cluster.sql.ast.expressions import Call, Constant, ConstantKind, Expression, Path, children_of, has_paths
+from iotdb_cluster.sql.ast.queries import ByCondition, ByCount, ByVariation, Query
 from iotdb_cluster.sql.statements import GroupByTime
 
 
@@ -23,7 +23,7 @@ def check_query(query: Query, options: QueryOptions) -> None:
         _check_legacy_clauses(query, options)
     _check_items(query, options)
     aggregation = is_aggregation(query)
-    raw = any(_reads_rows(item.expression) for item in query.items)
+    raw = any(_reads_rows(item.expression) or computes_on_time(item.expression) for item in query.items)
     if aggregation and raw:
         if any(aggregates_in(item.expression) and _reads_rows(item.expression) for item in query.items):
             raise refuse("Raw data and aggregation result hybrid calculation is not supported.")
@@ -36,6 +36,11 @@ def check_query(query: Query, options: QueryOptions) -> None:
         raise refuse("Expression of HAVING clause must to be an Aggregation")
     if query.last and query.by_device:
         raise refuse("Last query doesn't support align by device.")
+    if query.last and (query.slimit is not None or query.soffset) and not options.legacy_clauses:
+        raise refuse("SLIMIT and SOFFSET can not be used in LastQuery.")
+    match query.grouping:
+        case ByVariation(node) | ByCount(node) | ByCondition(node) if aggregates_in(node):
+            raise refuse("Aggregation expression shouldn't exist in group by clause")
     if query.tags and query.having is not None:
         raise refuse("Having clause is not supported yet in GROUP BY TAGS query")
     if query.tags and query.grouping is None and (query.limit is not None or query.slimit is not None):
@@ -51,9 +56,9 @@ def check_query(query: Query, options: QueryOptions) -> None:
         if clause and query.by_device:
             raise refuse(f"GROUP BY {name} does not support align by device now.")
     if not query.by_device and not query.last:
-        for key in query.order:
-            if is_order_word(key.expression) and isinstance(key.expression, Path):
-                word = key.expression.text.lower()
+        for node in (key.expression for key in query.order):
+            if is_order_word(node) and isinstance(node, Path):
+                word = node.text.lower()
                 where = "align by device" if word == "device" else "last"
                 raise refuse(f"Sorting by {word} is only supported in {where} queries.")
     grouping = query.grouping
@@ -69,9 +74,12 @@ def _check_items(query: Query, options: QueryOptions) -> None:
     aliases = [item.alias for item in query.items if item.alias is not None]
     if len(set(aliases)) < len(aliases) and not options.columns_by_name:
         raise refuse("duplicate alias in select clause")
-    if len(query.items) > 1 and any(_counts_times(item.expression) for item in query.items):
+    nodes = [item.expression for item in query.items if item.expression != Path(END_TIME)]
+    if query.levels and any(map(_counts_times, nodes)) and not query.stored:
+        raise refuse("Count_time aggregation function using with group by level is not supported.")
+    if len(nodes) > 1 and any(map(_counts_times, nodes)):
         raise refuse("Count_time aggregation can only exist alone, and cannot used with other queries or aggregations.")
-    for node in (item.expression for item in query.items):
+    for node in nodes:
         _check_calls(node)
         is_label = options.legacy_clauses and isinstance(node, Constant) and node.kind is ConstantKind.STRING
         if _is_constant(node) and not is_label:
@@ -156,6 +164,11 @@ def _reads_rows(node: Expression) -> bool:
     if is_aggregate(node):
         return False
     return (isinstance(node, Path) and node.text != END_TIME) or any(map(_reads_rows, children_of(node)))
+
+
+def computes_on_time(node: Expression) -> bool:
+    """Return whether it is an expression of the time alone, such as `time > 15`."""
+    return bool(children_of(node)) and not has_paths(node) and not _is_constant(node)
 
 
 def _is_constant(node: Expression) -> bool:

@@ -20,7 +20,7 @@ from iotdb_cluster.sql.ast.expressions import Binary, Call, Constant, ConstantKi
 _NODES = {kind.__name__: kind for kind in get_args(Expression)}
 
 
-def condition_of(written: Expression | None, find: Find) -> Condition:
+def condition_of(written: Expression | None, find: Find, *, stored: bool = False) -> Condition:
     """WHERE, compiled; a path in it that stands for nothing is null. Raises CallerError."""
     if written is None:
         return Condition()
@@ -37,20 +37,25 @@ def condition_of(written: Expression | None, find: Find) -> Condition:
         intervals, exact = times_of(where)
         if exact:
             return Condition(intervals)
-    values = Compiler(find, filtering=True, casts=SEMANTIC_ERROR if _computes(where) else EXECUTE_ERROR).values(where)
+    values = Compiler(
+        find, filtering=True, stored=stored, casts=SEMANTIC_ERROR if _computes(where) else EXECUTE_ERROR
+    ).values(where)
     if not values:
         return Condition(())
+    check_boolean(values, "WHERE")
     for value in values:
-        if value.kind != BOOLEAN:
-            raise refuse(
-                "The output type of the expression in WHERE clause should be BOOLEAN, actual data type: "
-                f"{value.kind.name}."
-            )
         if call := next((leaf for leaf in value.leaves if isinstance(leaf, SeriesCall)), None):
             raise refuse(f"{call.name} is computed over a whole series and cannot be used in WHERE; DIFF can")
         if not value.leaves and not value.reads_time:
             raise refuse("Constant column is not supported.")
     return Condition(intervals, all_of(values))
+
+
+def check_boolean(tests: Sequence[Value], clause: str) -> None:
+    for kind in (test.kind for test in tests if test.kind != BOOLEAN):
+        raise refuse(
+            f"The output type of the expression in {clause} clause should be BOOLEAN, actual data type: {kind.name}."
+        )
 
 
 def _computes(node: Expression) -> bool:

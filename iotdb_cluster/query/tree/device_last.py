@@ -5,6 +5,7 @@ from __future__ import annotations
 import numpy as np
 
 from iotdb_cluster.columns import Column, DataType, Int64Array, RowBatch, TextColumn, bytes_of_text, concat_values
+from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.interruption import interruptible
 from iotdb_cluster.limits import INT64_MAX, SCAN_BATCH_ROWS
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
@@ -29,16 +30,16 @@ GROWTH = 4
 class LastOfDevices(Operator):
     """A row for each series that has a point within the intervals, device by device."""
 
-    def __init__(self, matched: Matched, intervals: Intervals, wanted: int | None, quoted: bool) -> None:
-        """`wanted`: only so many first rows are likely to be read. `quoted`: names have backquotes."""
+    def __init__(self, matched: Matched, intervals: Intervals, wanted: int | None, dialect: Dialect) -> None:
+        """`wanted`: only so many first rows are likely to be read."""
         self.types = (DataType.TEXT,) * 3
-        self._fleet, self._intervals, self._quoted = matched.fleet, intervals, quoted
+        self._fleet, self._intervals, self._quoted = matched.fleet, intervals, dialect.backquoted_names
         self._positions: list[list[int]] = []  # by set: its measurements in the order of the statement
         suffixes, types = [], []
         for members in interruptible(self._fleet.sets):
-            names = _shown_names(members, matched.paths)
+            names = _shown_names(members, matched.paths, dialect.query.last_in_select_order)
             self._positions.append(list(names))
-            suffixes += [f".{shown_node(name) if quoted else name}".encode() for name in names.values()]
+            suffixes += [f".{shown_node(name) if self._quoted else name}".encode() for name in names.values()]
             types += [members.measurements[position].declared_type.encode() for position in names]
         # These three have an entry for each measurement of each set.
         self._suffixes, self._type_names = TextColumn.of(suffixes), TextColumn.of(types)
@@ -123,10 +124,10 @@ class LastOfDevices(Operator):
         yield from ()
 
 
-def _shown_names(members: MeasurementSet, paths: list[str]) -> dict[int, str]:
+def _shown_names(members: MeasurementSet, paths: list[str], aliases: bool) -> dict[int, str]:
     """Return the name of each measurement, by position, in the order in which the statement first matches them."""
     return {
-        position: by_alias(members.series("root", position), paths[group]).removeprefix("root.")
+        position: by_alias(members.series("root", position), paths[group] if aliases else "").removeprefix("root.")
         for group, positions in members.matches
         for position in positions
     }

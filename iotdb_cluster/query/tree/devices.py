@@ -157,7 +157,7 @@ def _has_rows(query: Query, part: Part, columns: dict[Key, Kind]) -> bool:
     """Return whether a set has one of the columns, and the series without which WHERE holds nowhere."""
     if query.where is not None and settled_where(query, part.find) is None:
         return False
-    return any((column.item, column.name) in columns for column in part.columns)
+    return any((column.item, column.name) in columns for column in part.columns if column.value.leaves)
 
 
 def _is_raw(query: Query) -> bool:

@@ -1,4 +1,4 @@
-"""FILL of the tree dialect. Every method streams."""
+"""FILL of the rows of a result. Every method streams."""
 
 from __future__ import annotations
 
@@ -9,13 +9,16 @@ from typing import Any, TypeAlias
 import numpy as np
 
 from iotdb_cluster.columns import Column, DataType, Int64Array, RowBatch, TextColumn, concat_columns
+from iotdb_cluster.errors import CallerError
 from iotdb_cluster.interruption import interruptible
 from iotdb_cluster.limits import MIB
 from iotdb_cluster.query.budget import Reservation, batch_bytes, repeated, scaled
-from iotdb_cluster.query.expressions.values import Kind, doubles, full
+from iotdb_cluster.query.expressions.casts import cast
+from iotdb_cluster.query.expressions.values import DATE, TIMESTAMP, Kind, doubles, full
 from iotdb_cluster.query.joining import concat_rows
 from iotdb_cluster.query.operators import Limit, Operator, Pick, SlicedStage, Stage, rows_for_width
 from iotdb_cluster.query.requests import Steps
+from iotdb_cluster.schema import read_date
 from iotdb_cluster.sql.ast.expressions import Constant, ConstantKind
 from iotdb_cluster.sql.ast.queries import Fill
 from iotdb_cluster.sql.times import integer_of
@@ -207,10 +210,10 @@ class _FillUntilLast(FillPrevious):
 class FillLinear(Stage):
     """Null becomes the point on the line between the previous and the next value; integers are truncated."""
 
-    def __init__(self, source: _WithNextValues, columns: Sequence[int]) -> None:
+    def __init__(self, source: _WithNextValues, kinds: Mapping[int, Kind]) -> None:
         super().__init__(source)
-        self._ahead = source
-        self._previous: dict[int, RowBatch | None] = dict.fromkeys(columns)
+        self._ahead, self._kinds = source, kinds
+        self._previous: dict[int, RowBatch | None] = dict.fromkeys(kinds)
 
     def pull(self) -> Steps[RowBatch | None]:
         rows = yield from self._source.pull()
@@ -226,7 +229,8 @@ class FillLinear(Stage):
                 parts = [previous, RowBatch(rows.times, [column]), self._ahead.following.get(index)]
                 span = concat_rows([part for part in parts if part is not None])
                 first = int(previous is not None)
-                columns[index] = interpolated(span.times, span.columns[0])[first : first + len(rows)]
+                interpolate = _interpolated_dates if self._kinds[index] == DATE else interpolated
+                columns[index] = interpolate(span.times, span.columns[0])[first : first + len(rows)]
         return RowBatch(rows.times, columns)
 
 
@@ -247,6 +251,15 @@ def interpolated(times: Int64Array, column: Column) -> Column:
     valid = there.copy()
     valid[gaps] = True
     return Column(column.type, values, valid)
+
+
+def _interpolated_dates(times: Int64Array, column: Column) -> Column:
+    """Interpolate on the calendar, because the numbers between two of the form yyyymmdd need not be dates."""
+    instants = interpolated(times, cast(column, DATE, TIMESTAMP, "ms"))
+    dates = cast(instants, TIMESTAMP, DATE, "ms")
+    return Column(
+        column.type, np.where(column.mask(), np.asarray(column.values), np.asarray(dates.values)), dates.valid
+    )
 
 
 class FillValue(SlicedStage):
@@ -284,7 +297,13 @@ def _cell_of(constant: Constant, kind: Kind) -> Any:
         return text.encode()
     if constant.kind is ConstantKind.BOOLEAN:
         return text.lower() == "true" if kind.type is DataType.BOOLEAN else None
-    if constant.kind is not ConstantKind.NUMBER or not kind.is_number:
+    if kind == DATE and constant.kind is ConstantKind.STRING:
+        try:
+            return read_date(text)
+        except CallerError:  # the string is meant for the other columns
+            return None
+    is_time = kind == TIMESTAMP and constant.kind in (ConstantKind.NUMBER, ConstantKind.TIME)
+    if not is_time and (constant.kind is not ConstantKind.NUMBER or not kind.is_number):
         return None
     if kind.name in ("FLOAT", "DOUBLE"):
         return float(text)
@@ -304,6 +323,6 @@ def filled(source: Operator, fill: Fill | None, kinds: Sequence[Kind], reread: R
     if fill.method == "until_last":
         return _FillUntilLast(_WithNextValues(source, wanted, reread), wanted, bound)
     if fill.method == "linear":
-        numbers = [at for at in wanted if kinds[at].is_number]
-        return FillLinear(_WithNextValues(source, numbers, reread), numbers)
+        ordered = {at: kinds[at] for at in wanted if kinds[at].is_number or kinds[at] in (DATE, TIMESTAMP)}
+        return FillLinear(_WithNextValues(source, list(ordered), reread), ordered)
     return source if fill.value is None else FillValue(source, {at: kinds[at] for at in wanted}, fill.value)

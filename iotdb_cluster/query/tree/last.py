@@ -23,13 +23,14 @@ from iotdb_cluster.query.tree.by_time import match_few
 from iotdb_cluster.query.tree.device_last import LastOfDevices
 from iotdb_cluster.query.tree.matching import Matched, in_from_order, match_sets, reads_sets, spans_devices
 from iotdb_cluster.query.tree.parts import Chained
-from iotdb_cluster.query.tree.planner import finder, match_all, paged, rows_wanted, written_paths
+from iotdb_cluster.query.tree.planner import finder, match_all, paged, rows_wanted
 from iotdb_cluster.query.tree.select_list import listed_series, sliced
 from iotdb_cluster.query.tree.sorting import Sort, SortKey
 from iotdb_cluster.query.tree.sources import InIntervals, times_of
 from iotdb_cluster.schema import java_text, split_path
 from iotdb_cluster.sql.ast.expressions import Path, TimeOperand
 from iotdb_cluster.sql.ast.queries import OrderKey, Query
+from iotdb_cluster.sql.tree.names import shown_path
 
 SERIES_MAX = 1_000  # of one request
 
@@ -68,21 +69,20 @@ def _last_rows(query: Query, context: QueryContext, intervals: Intervals) -> Ste
         matched = yield from match_sets(query, context)
         wanted = None if query.order else rows_wanted(query)
         if not in_select_order:
-            return LastOfDevices(matched, intervals, wanted, context.dialect.backquoted_names)
+            return LastOfDevices(matched, intervals, wanted, context.dialect)
         sources = (
             Sort(rows, [SortKey(0)]) if unsorted else rows
             for part, unsorted in _by_item(matched)
-            for rows in [LastOfDevices(part, intervals, wanted, context.dialect.backquoted_names)]
+            for rows in [LastOfDevices(part, intervals, wanted, context.dialect)]
         )
         return Chained((DataType.TEXT,) * 3, sources)
     if known is None:
         known = yield from match_all(query, context)
-    find = finder(known, query.from_, context)
     if not in_select_order:
-        series = {one: name for path in written_paths(query) for one, name in find(path)}
+        series = {one: shown_path(one.path) for matches in known.values() for one in matches}
         return LastRows(sorted(series.items(), key=lambda pair: pair[0].device), intervals)
     by_name: dict[str, SeriesInfo] = {}
-    for item, (one, name) in sliced(query, listed_series(query, find), strict=True):
+    for item, (one, name) in sliced(query, listed_series(query, finder(known, query.from_, context)), strict=True):
         by_name.setdefault(query.items[item].alias or name, one)
     return LastRows([(one, name) for name, one in by_name.items()], intervals)
 

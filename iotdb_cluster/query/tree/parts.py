@@ -133,7 +133,9 @@ def rows_of_part(
         if descending and not isinstance(query.grouping, GroupByTime):
             source = Sort(source, [SortKey(None, descending=True)])
     else:
-        source = raw_rows(query, values, condition_of(query.where, part.find), Ordering(descending))
+        source = raw_rows(
+            query, values, condition_of(query.where, part.find, stored=query.stored), Ordering(descending)
+        )
     return _Placed(source, part.labels, layout.types, places)
 
 

@@ -20,6 +20,7 @@ from iotdb_cluster.query.expressions.compiler import (
     Find,
     Merge,
     Named,
+    input_paths,
 )
 from iotdb_cluster.query.expressions.values import (
     BLOB,
@@ -36,7 +37,7 @@ from iotdb_cluster.query.functions.aggregates import AggregateCall
 from iotdb_cluster.query.operators import Limit, LimitEach, Operator, Pick, Stage, WithoutNull
 from iotdb_cluster.query.plan import Header, Plan, QueryContext, header_of, in_memory
 from iotdb_cluster.query.requests import MatchSeries, SeriesInfo, Steps
-from iotdb_cluster.query.tree.conditions import all_of, condition_of
+from iotdb_cluster.query.tree.conditions import all_of, check_boolean, condition_of
 from iotdb_cluster.query.tree.filling import Reread, filled, reread_all
 from iotdb_cluster.query.tree.groups import GroupRows, rule_of
 from iotdb_cluster.query.tree.output import Calculate
@@ -182,7 +183,9 @@ def columns_of(query: Query, compiler: Compiler) -> list[ResultColumn]:
     for at, item in enumerate(interruptible(query.items)):
         if isinstance(item.expression, Path) and item.expression == _ENDS and is_aggregation(query):
             continue
-        values = [value for value in compiler.values(item.expression) if value.leaves]
+        if isinstance(item.expression, TimeOperand):  # every row has its time already
+            continue
+        values = [value for value in compiler.values(item.expression) if value.leaves or value.reads_time]
         if item.alias is not None and len(values) > 1:
             raise ambiguous_alias(item)
         if long_names := sum(len(value.name) for value in values if len(value.name) > LONG_NAME_CHARS):
@@ -191,7 +194,8 @@ def columns_of(query: Query, compiler: Compiler) -> list[ResultColumn]:
             substitutes.add(COLUMN_BYTES * len(values))
         found += [ResultColumn(item.alias or value.name, value, at) for value in values]
     substitutes.release()
-    return sliced(query, found)
+    found = sliced(query, found)
+    return found if any(column.value.leaves for column in found) else []  # without series there are no rows
 
 
 NOWHERE = Value("", BOOLEAN, lambda frame: Column.nulls(DataType.BOOLEAN, len(frame)))
@@ -299,7 +303,8 @@ def merge_by_level(levels: Sequence[int]) -> Merge:
     """Series are one whose paths agree at these levels (root is 0) and in their last node."""
 
     def name(series: SeriesInfo, written: str) -> str:
-        last = "*" if split_path(written)[-1] in ("*", "**") else series.measurement
+        last = split_path(written)[-1]
+        last = "*" if last in ("*", "**") else last if last == series.alias else series.measurement
         nodes = split_path(level_name(series.path, levels, last))
         return join_path([node if node == "*" else shown_node(node) for node in nodes])
 
@@ -337,7 +342,7 @@ def plan_series(
         values = [*(column.value for column in columns), *ordering.values]
         if aggregation:
             return aggregated_rows(query, context, compiler, find_condition, values, skipped=skipped)
-        condition = condition_of(query.where, find_condition)
+        condition = condition_of(query.where, find_condition, stored=query.stored)
         source = raw_rows(query, values, condition, ordering)
         may_be_empty = condition.value is not None or isinstance(source, Calculate)
         return WithoutNull(source, "all") if context.dialect.query.drops_empty_rows and may_be_empty else source
@@ -345,7 +350,7 @@ def plan_series(
     def reread(count: int, time: int, columns: Sequence[int]) -> Operator:
         values = [held[index].value for index in columns]
         if all(value.series is not None for value in values) and not has_call(query.where):
-            condition = condition_of(query.where, find_condition)
+            condition = condition_of(query.where, find_condition, stored=query.stored)
             after = ((INT64_MIN, time - 1) if ordering.descending else (time + 1, INT64_MAX),)
             return raw_rows(
                 query, values, replace(condition, intervals=intersect([condition.intervals, after])), ordering
@@ -424,7 +429,8 @@ def having_of(query: Query, compiler: Compiler, find: Find) -> Value | None:
     """Compile HAVING; it holds nowhere if one of its series is missing."""
     if query.having is None:
         return None
-    tests = compiler.values(query.having) if all(map(find, paths_of(query.having))) else []
+    tests = compiler.values(query.having) if all(map(find, input_paths(query.having))) else []
+    check_boolean(tests, "HAVING")
     return all_of(tests) if tests else NOWHERE
 
 
@@ -453,7 +459,7 @@ def aggregated_rows(
         wanted = [*values, *(() if having is None else (having,))]
         leaves: tuple[Leaf, ...] = tuple(dict.fromkeys(leaf for value in wanted for leaf in value.leaves))
         calls = [leaf for leaf in leaves if isinstance(leaf, AggregateCall)]
-    condition = condition_of(query.where, find)
+    condition = condition_of(query.where, find, stored=query.stored)
     grouping = query.grouping
     if grouping is None or isinstance(grouping, GroupByTime):
         windows = WholeWindow() if grouping is None else windows_of(grouping, context.zone, context.precision)
