@@ -29,11 +29,16 @@ def usage() -> str:
 
 def node(words: Sequence[str]) -> int:
     """The exit code of a node."""
-    if "-r" not in words:  # that removes another one, and Ctrl-C ends it
-        if wants_help(words):
-            print(usage())
-            return DONE
-        stop_signals.block()
+    if "-r" in words:  # the same as `iotdb remove`
+        from iotdb_cluster.tools.remove import main as remove_node
+
+        arguments = list(words)
+        arguments.remove("-r")
+        return remove_node(arguments)
+    if wants_help(words):
+        print(usage())
+        return DONE
+    stop_signals.block()
     if "MALLOC_ARENA_MAX" not in os.environ:
         with contextlib.suppress(AttributeError):  # another library than glibc
             ctypes.CDLL(None).mallopt(M_ARENA_MAX, 2)  # threads use what others have freed

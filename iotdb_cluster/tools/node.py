@@ -1,4 +1,4 @@
-"""`iotdb node`, `iotdb add`: one node in the foreground, until SIGTERM or SIGINT. `-r` is `iotdb remove`."""
+"""`iotdb node`, `iotdb add`: one node in the foreground, until SIGTERM or SIGINT."""
 
 from __future__ import annotations
 
@@ -29,7 +29,6 @@ from iotdb_cluster.tools.logs import start_logging
 from iotdb_cluster.tools.machine import machine_figures, process_usage
 from iotdb_cluster.tools.port_threads import PortThread
 from iotdb_cluster.tools.ports import PAUSE_S, WAIT_S, HeldPorts
-from iotdb_cluster.tools.remove import main as remove_node
 from iotdb_cluster.tools.web import start_web
 from iotdb_cluster.world import Network, RealFileSystem, real_world
 
@@ -44,9 +43,6 @@ GC_THRESHOLDS = (50_000, 20, 20)
 def main(words: Sequence[str] | None = None) -> int:
     """The exit code; see `exits`."""
     given = list(sys.argv[1:] if words is None else words)
-    if "-r" in given:
-        given.remove("-r")
-        return remove_node(given)
     try:
         arguments = parse_arguments(given)
         loaded = read_settings(arguments)

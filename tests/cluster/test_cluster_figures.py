@@ -11,7 +11,7 @@ from iotdb_cluster.cluster.transport import messages
 from iotdb_cluster.errors import CallerError
 from iotdb_cluster.limits import HOTTEST_WATCHED_MS
 from iotdb_cluster.storage import FileInfo, UnitId
-from iotdb_cluster.tools.doctor import findings
+from iotdb_cluster.tools.findings import findings
 from tests.cluster.trial import Trial
 
 
