@@ -75,7 +75,7 @@ def _end(statement: st.ShowTimeseries | st.ShowDevices | st.ShowChildPaths) -> i
     return None if statement.limit is None else statement.offset + statement.limit
 
 
-def _page(items: list[T], statement: st.ShowTimeseries | st.ShowDevices | st.ShowChildPaths) -> list[T]:
+def _page(items: Sequence[T], statement: st.ShowTimeseries | st.ShowDevices | st.ShowChildPaths) -> Sequence[T]:
     return items[statement.offset : _end(statement)]
 
 
@@ -83,7 +83,7 @@ def _page(items: list[T], statement: st.ShowTimeseries | st.ShowDevices | st.Sho
 def _show_timeseries(statement: st.ShowTimeseries, context: QueryContext) -> Steps[Plan]:
     needs_all = statement.latest or statement.times is not None or statement.tag is not None
     limit = None if needs_all else _end(statement)
-    series: list[Described]
+    series: Sequence[Described]
     if context.dialect.exact_patterns:
         series = yield requests.DescribeSeries(statement.path, statement.choice, limit)
     else:
@@ -99,14 +99,14 @@ def _show_timeseries(statement: st.ShowTimeseries, context: QueryContext) -> Ste
     return _result(statement, context, "timeseries", rows)
 
 
-def _with_tag(series: list[Described], key: str, value: str, contains: bool) -> Steps[list[Described]]:
+def _with_tag(series: Sequence[Described], key: str, value: str, contains: bool) -> Steps[list[Described]]:
     tagged = [(item, text) for item in series for name, text in item[1].tags if name == key]
     if not tagged and not (yield requests.IsTag(key)):
         raise CallerError(Status.METADATA_ERROR, f"The key {key} is not a tag.")
     return [item for item, text in tagged if (value in text if contains else value == text)]
 
 
-def _with_points(series: list[Described], times: Ranges) -> Steps[list[Described]]:
+def _with_points(series: Sequence[Described], times: Ranges) -> Steps[list[Described]]:
     """Return the series that have a point in one of these ranges."""
     if not times:
         return []
@@ -120,7 +120,7 @@ def _with_points(series: list[Described], times: Ranges) -> Steps[list[Described
     return active
 
 
-def _latest_first(series: list[Described]) -> Steps[list[Described]]:
+def _latest_first(series: Sequence[Described]) -> Steps[list[Described]]:
     times: list[int] = []
     for first in range(0, len(series), SERIES_PER_REQUEST):
         points = yield requests.Last(tuple(info for _, info in series[first : first + SERIES_PER_REQUEST]), INT64_MIN)

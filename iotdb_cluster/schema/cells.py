@@ -43,7 +43,9 @@ def rules_for(dialect: Dialect, configured: InferenceRules, exact: bool = False)
 
     Existing property files all say FLOAT, so applying it literally would reduce the precision of new series.
     """
-    number = DataType.FLOAT if exact else dialect.inferred_number_type
+    if exact:
+        return configured
+    number = dialect.inferred_number_type
     return replace(
         configured,
         integer=number if configured.integer is DataType.FLOAT else configured.integer,
