@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from enum import StrEnum
+from itertools import accumulate
 from typing import Any
 
 from iotdb_cluster.auth.privileges import OPERATION_PRIVILEGES, Privilege
@@ -117,9 +118,13 @@ class PatternGrants:
     def covers(self, privilege: GroupedPrivilege, nodes: Sequence[str], *, to_pass_on: bool = False) -> bool:
         """Whether the path with these nodes, which may be a pattern, is covered."""
         wanted = (privilege,) if to_pass_on else serving(privilege)
+        # A granted path is literal or ends in `**`, so a lookup per level replaces a scan of all grants.
+        *ancestors, path = accumulate(nodes, "{}.{}".format)
+        candidates = (path, *(f"{ancestor}.**" for ancestor in ancestors))
         return any(
-            any(one in granted and (granted[one] or not to_pass_on) for one in wanted) and _glob(path).matches(nodes)
-            for path, granted in self._paths.items()
+            name in granted and (granted[name] or not to_pass_on)
+            for granted in filter(None, map(self._paths.get, candidates))
+            for name in wanted
         )
 
     def patterns(self, privilege: GroupedPrivilege) -> set[str]:
