@@ -1,6 +1,6 @@
-"""Operators on columns: null where an operand is null, but for AND, OR and IS NULL.
+"""Operators on columns: the result is null if an operand is null, except for AND, OR and IS NULL.
 
-Numbers are computed as doubles. They are compared as Java orders them, -0.0 below 0.0, and NaN is in no relation.
+Numbers are computed as doubles. As in Java, -0.0 is less than 0.0; every comparison with NaN is false.
 """
 
 from __future__ import annotations
@@ -43,13 +43,13 @@ def negated(column: Column) -> Column:
 
 
 def _ordered(numbers: Any) -> Any:
-    """Integers in the order of the doubles."""
+    """Return integers that sort like the doubles."""
     bits = numbers.view(np.int64)
     return np.where(bits < 0, bits ^ np.int64(0x7FFF_FFFF_FFFF_FFFF), bits)
 
 
 def compare(op: str, left: Column, right: Column) -> Column:
-    """`left op right` of two numbers, two texts or two truth values."""
+    """Compare two columns of numbers, strings or booleans."""
     relation, valid = RELATIONS[op], both(left, right)
     if left.type is DataType.TEXT:
         cells = np.fromiter(map(relation, texts(left), texts(right)), np.bool_, len(left))
@@ -89,7 +89,7 @@ def is_null(column: Column, negated: bool) -> Column:
 
 
 def among(column: Column, wanted: Sequence[Any]) -> Column:
-    """Which cells are one of these values, given in the column's own type."""
+    """Test for membership; `wanted` has values of the column's type."""
     if isinstance(column.values, TextColumn):
         known = set(wanted)
         held = np.fromiter((cell in known for cell in texts(column)), np.bool_, len(column))

@@ -55,7 +55,7 @@ def cast_with_overflow(column: Column, source: Kind, target: Kind, precision: st
         with Reservation("CAST", RECODING_BYTES * column.values.nbytes):
             return Column(DataType.TEXT, text_of_bytes(_bytes(column)), column.valid)
     if source in (DATE, TIMESTAMP) and (target.is_text or target in (DATE, TIMESTAMP)):
-        return _from_moments(column, _moments(column, source, precision), target, precision)
+        return _from_datetimes(column, _datetimes(column, source, precision), target, precision)
     if target.is_text:
         cells = [(text or "").encode() for text in java_texts(column)]
         return Column(DataType.TEXT, TextColumn.of(cells), column.valid)
@@ -65,13 +65,13 @@ def cast_with_overflow(column: Column, source: Kind, target: Kind, precision: st
     if target.type is DataType.BOOLEAN:
         return Column(target.type, values != 0, column.valid)
     if target.type in _LIMITS:
-        return Column(target.type, _whole(values, column, target), column.valid)
+        return Column(target.type, _rounded(values, column, target), column.valid)
     with np.errstate(over="ignore"):
         return Column(target.type, values.astype(target.type.dtype), column.valid)
 
 
 def cast_0_13(column: Column, source: Kind, target: Kind, precision: str) -> Column:
-    """As release 0.13 does it: numbers lose their fractions, and texts that are no such value become null."""
+    """Cast for older dialects: fractions are truncated, and invalid strings become null."""
     if source.is_text and not target.is_text:
         return _from_texts(column, target, precision, strict=False)
     if target.type in _LIMITS and source.name in ("FLOAT", "DOUBLE"):
@@ -84,15 +84,15 @@ def _texts(column: Column) -> TextColumn:
 
 
 def _bytes(column: Column) -> TextColumn:
-    """The bytes of each cell, as the protocol has them."""
+    """Return the bytes of each cell, as encoded in the protocol."""
     if isinstance(column.values, TextColumn):
         return column.values
     data = np.ascontiguousarray(column.values, column.type.wire_dtype).tobytes()
     return TextColumn(np.arange(len(column) + 1, dtype=np.int64) * column.type.width, data)
 
 
-def _moments(column: Column, source: Kind, precision: str) -> Any:
-    """As datetime64 of the precision."""
+def _datetimes(column: Column, source: Kind, precision: str) -> Any:
+    """Return the values as datetime64 in the timestamp precision."""
     values = np.where(column.mask(), np.asarray(column.values, np.int64), 19700101 if source == DATE else 0)
     if source == TIMESTAMP:
         return values.view(f"datetime64[{precision}]")
@@ -101,10 +101,10 @@ def _moments(column: Column, source: Kind, precision: str) -> Any:
     return days.astype(f"datetime64[{precision}]")
 
 
-def _from_moments(column: Column, moments: Any, target: Kind, precision: str) -> Column:
+def _from_datetimes(column: Column, datetimes: Any, target: Kind, precision: str) -> Column:
     if target == TIMESTAMP:
-        return Column(target.type, moments.view(np.int64), column.valid)
-    days = moments.astype("datetime64[D]")
+        return Column(target.type, datetimes.view(np.int64), column.valid)
+    days = datetimes.astype("datetime64[D]")
     if target == DATE:
         months = days.astype("datetime64[M]")
         year, month = np.divmod(months.astype(np.int64) + 1970 * 12, 12)
@@ -112,7 +112,7 @@ def _from_moments(column: Column, moments: Any, target: Kind, precision: str) ->
         return Column(target.type, number.astype(np.int32), column.valid)
     dates = np.datetime_as_string(days).tolist()
     if column.type is DataType.INT64:
-        within = (moments - days.astype(moments.dtype)).astype(np.int64) * (1_000_000 // PER_MS[precision])
+        within = (datetimes - days.astype(datetimes.dtype)).astype(np.int64) * (1_000_000 // PER_MS[precision])
         dates = [f"{day}T{_clock(ns)}" for day, ns in zip(dates, within.tolist(), strict=True)]
     return Column(DataType.TEXT, TextColumn.of([text.encode() for text in dates]), column.valid)
 
@@ -128,8 +128,8 @@ def _clock(ns: int) -> str:
     return text
 
 
-def _whole(values: Any, column: Column, target: Kind) -> Any:
-    """Rounded half up, as `Math.round` does."""
+def _rounded(values: Any, column: Column, target: Kind) -> Any:
+    """Round halves up, like `Math.round`. Raises CallerError for values out of range."""
     limit = 2 ** _LIMITS[target.type]
     if values.dtype.kind == "f":
         with np.errstate(invalid="ignore"):
@@ -147,11 +147,11 @@ def _whole(values: Any, column: Column, target: Kind) -> Any:
 
 
 def _from_texts(column: Column, target: Kind, precision: str, *, strict: bool = True) -> Column:
-    """`strict`: raise CallerError for a text that is no such value; otherwise it becomes null."""
+    """`strict`: raise CallerError for an invalid string; otherwise it becomes null."""
     readers: dict[str, Callable[[bytes], Any]] = {
         "INT32": int,
         "INT64": int,
-        "BOOLEAN": _truth,
+        "BOOLEAN": _boolean,
         "DATE": lambda text: read_date(text.decode()),
         "TIMESTAMP": lambda text: moment_of(text.decode(), ParseContext(UTC, 0, precision)),
     }
@@ -173,10 +173,10 @@ def _from_texts(column: Column, target: Kind, precision: str, *, strict: bool = 
         with np.errstate(over="ignore"):
             return Column(target.type, np.array(cells, target.type.dtype), valid)
     except OverflowError:
-        raise refuse(f"a text is out of range of {target.name}") from None
+        raise refuse(f"a string is out of range of {target.name}") from None
 
 
-def _truth(text: bytes) -> bool:
+def _boolean(text: bytes) -> bool:
     if text.lower() not in (b"true", b"false"):
         raise ValueError(text)
     return text.lower() == b"true"

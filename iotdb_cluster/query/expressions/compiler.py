@@ -1,4 +1,4 @@
-"""From expressions to compiled values: paths become series, wildcards several values, names those of the result."""
+"""Compiles expressions to `Value`s: resolves paths, expands wildcards, checks types and names the columns."""
 
 from __future__ import annotations
 
@@ -72,13 +72,13 @@ from iotdb_cluster.sql.ast.expressions import (
 
 Named: TypeAlias = tuple[SeriesInfo, str]
 Find: TypeAlias = Callable[[str], Sequence[Named]]
-"""The series that a path stands for, each with the name by which results show it."""
+"""Returns the series that a path matches, each with its name in results."""
 Merge: TypeAlias = Callable[[SeriesInfo, str], str]
-"""The name that a series goes by in an aggregation; the text is the path as the statement writes it."""
+"""Returns the name of a series in an aggregation, given the series and the path as written."""
 
 _RANKS = {"|": 20, "&": 30, "+": 70, "-": 70, "*": 80, "/": 80, "%": 80} | dict.fromkeys(arithmetic.RELATIONS, 60)
-_TEST, _PREFIX = 50, 90  # how tightly IN, BETWEEN, LIKE and IS NULL bind, and a sign
-SUBSTITUTES_MAX = 10_000  # values that the wildcards of one expression may become
+_TEST, _PREFIX = 50, 90  # precedence of IN, BETWEEN, LIKE and IS NULL, and of unary operators
+SUBSTITUTES_MAX = 10_000  # values that the wildcards of one expression may expand to
 LONG_NAME_CHARS = 1_000  # longer names of columns count against the memory budget
 
 
@@ -94,7 +94,7 @@ def is_aggregate(node: Expression) -> bool:
 
 
 def aggregates_in(node: Expression) -> bool:
-    """Whether it is an aggregation, or holds one."""
+    """Return whether the expression is or contains an aggregation."""
     return is_aggregate(node) or any(map(aggregates_in, children_of(node)))
 
 
@@ -125,10 +125,11 @@ def kind_of_series(series: SeriesInfo) -> Kind:
 class Compiler:
     """Compiles the expressions of one query.
 
-    `nested`: clients of 0.13 see every operation within another in brackets. `filtering`: constants take the type of
-    the series that they are compared with, as WHERE does it. `merge`: aggregations of series that it gives one name
-    are one, over the points of all (GROUP BY LEVEL and TAGS). `bound`: paths that stand for values. `casts`: the code
-    for a constant of IN that has another type than what it is compared with. `functions`: the dialect's functions.
+    `nested`: names have parentheses around every nested operation, and casts are those of the older dialects.
+    `filtering`: a constant takes the type of the series that it is compared with, as in WHERE.
+    `merge`: aggregations of series with the same merged name become one (GROUP BY LEVEL and TAGS).
+    `bound`: paths that refer to given values instead of series.
+    `casts`: the status code for a constant of IN that has the wrong type.
     `stored`: for a stored continuous query, which must not fail a check that is newer than it.
     """
 
@@ -156,20 +157,20 @@ class Compiler:
         self._stored = stored
 
     def values(self, node: Expression) -> list[Value]:
-        """One value for each combination of the series that its paths stand for; none where a path has none.
+        """Return one value for each combination of the series that the paths match, none if a path matches nothing.
 
         Raises CallerError (701).
         """
-        found = []
+        values = []
         with Reservation("the names of its columns") as reservation:
             for value in self._values(node):
-                found.append(value)
-                if len(found) > SUBSTITUTES_MAX:
+                values.append(value)
+                if len(values) > SUBSTITUTES_MAX:
                     raise too_many_substitutes()
                 if len(value.name) > LONG_NAME_CHARS:
                     interruption_point()
                     reservation.add(len(value.name))
-        return found
+        return values
 
     def _values(self, node: Expression) -> Iterator[Value]:
         match node:
@@ -212,7 +213,7 @@ class Compiler:
             case Cast(child, type_name, word):
                 target = KINDS.get(type_name.upper())
                 if target is None:
-                    raise refuse(f"{type_name} is no type: use one of {', '.join(KINDS)}")
+                    raise refuse(f"{type_name} is not a type: use one of {', '.join(KINDS)}")
                 for value in self.values(child):
                     name = f"{word or 'CAST'}({value.name} AS {type_name})"
                     if self._nested:
@@ -223,7 +224,7 @@ class Compiler:
     # --- operators ----------------------------------------------------------------------------------------------------
 
     def _within(self, value: Value, rank: int) -> str:
-        """The name of an operand, in brackets where its operator binds less tightly."""
+        """Return the name of an operand, in parentheses if its operator has a lower precedence."""
         in_brackets = value.rank < 100 if self._nested else value.rank < rank
         return f"({value.name})" if in_brackets else value.name
 
@@ -255,7 +256,7 @@ class Compiler:
         return _derived(name, DOUBLE, (left, right), lambda columns: arithmetic.arithmetic(op, *columns), rank)
 
     def _comparable(self, op: str, left: Value, right: Value) -> tuple[Value, Value]:
-        """Both sides in types that can be compared; raises CallerError."""
+        """Return both sides in comparable types. Raises CallerError."""
         kinds = (left.kind, right.kind)
         if BOOLEAN in kinds:
             if kinds != (BOOLEAN, BOOLEAN):
@@ -394,7 +395,7 @@ def _aggregate(name: str, call: AggregateCall) -> Value:
 
 
 def _alike(left: Kind, right: Kind) -> bool:
-    """Whether their values can be compared."""
+    """Return whether values of these types can be compared."""
     if left == right or (left.is_text and right.is_text) or (left.is_number and right.is_number):
         return True
     return {left, right} == {INT64, TIMESTAMP}
@@ -410,7 +411,7 @@ def _reader(leaf: Leaf) -> Callable[[Frame], Column]:
 def _derived(
     name: str, kind: Kind, inputs: Sequence[Value], compute: Callable[[Sequence[Column]], Column], rank: int = 100
 ) -> Value:
-    """A value computed from others."""
+    """Return a value that is computed from others."""
     leaves = tuple(dict.fromkeys(leaf for one in inputs for leaf in one.leaves))
     reads_time = any(one.reads_time for one in inputs)
     parts = tuple(one.compute for one in inputs)

@@ -1,4 +1,4 @@
-"""Expressions of the tree dialect, compiled: a name, a type, and a computation on columns."""
+"""Compiled expressions, which have a name, a type and a computation on columns, and helpers for those columns."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ TEXT_OBJECT_BYTES = 160  # a string as a Python object in a list and a dict, wit
 
 
 class Kind(NamedTuple):
-    """What a column is (`type`), and what it is called (`name`): a DATE is an INT32."""
+    """The stored type of a column and its declared name; for example, a DATE is stored as INT32."""
 
     type: DataType
     name: str
@@ -60,10 +60,10 @@ class Frame:
 
 @dataclass(frozen=True, eq=False)
 class Value:
-    """A compiled expression. `rank`: how tightly its operator binds, for the brackets in names of columns.
+    """A compiled expression.
 
-    `constant`: its text where it is one. `leaves`: what `compute` reads. `reads_time`: whether it looks at the times.
-    `series`: the series that it is, where it is one as it stands; `whole`: the aggregation.
+    `leaves`: what `compute` reads. `rank`: the precedence of its operator, for parentheses in column names.
+    `constant`, `series`, `whole`: the text, series or aggregation, if the expression is nothing but that.
     """
 
     name: str
@@ -91,7 +91,7 @@ def compute_all(computations: Sequence[Callable[[Frame], Column]], frame: Frame)
 
 
 def refuse(message: str, later: int = SEMANTIC_ERROR) -> CallerError:
-    """An error of meaning (701 for clients of 1.0 and later, 411 before)."""
+    """Return a semantic error: 701 for current clients, 411 for older ones."""
     return CallerError(Status.QUERY_PROCESS_ERROR, message, later=later)
 
 
@@ -103,7 +103,7 @@ def wrong_type(value: Value, *expected: str) -> CallerError:
 
 
 def both(left: Column, right: Column) -> BoolArray | None:
-    """Where both have a value; None for everywhere."""
+    """Return the rows in which both columns have a value; None means all."""
     if left.valid is None or right.valid is None:
         return right.valid if left.valid is None else left.valid
     return left.valid & right.valid
@@ -114,7 +114,7 @@ def doubles(column: Column) -> np.ndarray[Any, np.dtype[np.float64]]:
 
 
 def texts(column: Column) -> list[bytes]:
-    """The cells of a text column; what those without a value hold does not matter."""
+    """Return the cells of a text column; null cells have arbitrary contents."""
     values = column.values
     return values.tolist() if isinstance(values, TextColumn) else [b""] * len(column)
 
@@ -128,7 +128,7 @@ def text_ranks(column: TextColumn) -> Int64Array:
 
 
 def full(kind: Kind, cell: Any, count: int) -> Column:
-    """`count` cells of one value."""
+    """Return a column that repeats one value."""
     if kind.type is not DataType.TEXT:
         return Column(kind.type, np.full(count, cell, kind.type.dtype))
     with Reservation("string constants", count * len(cell)):

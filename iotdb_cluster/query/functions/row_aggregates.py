@@ -129,9 +129,9 @@ class VarianceFold:
     def finish(self, state: _Moments) -> Column:
         divisor = state.count - (0 if self._population else 1)
         with np.errstate(all="ignore"):
-            found = state.squares / np.maximum(divisor, 1)
-            found = np.sqrt(found) if self._root else found
-        return Column(DataType.DOUBLE, found, divisor > 0)
+            result = state.squares / np.maximum(divisor, 1)
+            result = np.sqrt(result) if self._root else result
+        return Column(DataType.DOUBLE, result, divisor > 0)
 
     def nbytes(self, state: _Moments) -> int:
         return 3 * state.count.nbytes

@@ -55,8 +55,8 @@ def _outliers(proportion: float, method: str, count: int) -> Transform:
 
     def farthest(times: Int64Array, column: Column) -> Rows:
         bucket = np.arange(len(times)) // size
-        off = _DISTANCES[method](times.astype(np.float64), doubles(column), bucket)
-        order = np.lexsort((-off, bucket))
+        distances = _DISTANCES[method](times.astype(np.float64), doubles(column), bucket)
+        order = np.lexsort((-distances, bucket))
         rank = np.arange(len(times)) - size * bucket  # in its bucket: each but the last has `size` rows
         chosen = np.sort(order[rank < count])
         return times[chosen], column[chosen]
@@ -69,7 +69,7 @@ def _from_mean(_: Array, numbers: Array, bucket: Int64Array) -> Array:
 
 
 def _from_line(times: Array, numbers: Array, bucket: Int64Array) -> Array:
-    """From the line between the first and the last row of the bucket, in units that are the same within one."""
+    """Return the distance from the line through the bucket's ends, in a unit that depends on the bucket."""
     first = np.searchsorted(bucket, bucket, "left")
     last = np.searchsorted(bucket, bucket, "right") - 1
     height, length = numbers[last] - numbers[first], times[last] - times[first]
@@ -77,14 +77,14 @@ def _from_line(times: Array, numbers: Array, bucket: Int64Array) -> Array:
 
 
 def _between_neighbours(measure: Callable[[Array, Array, Array, Array], Array]) -> Distance:
-    """A measure of the steps to and from a row; the ends of a bucket have none."""
+    """Return a distance computed from the steps to and from each row. The ends of a bucket rank last."""
 
     def distance(times: Array, numbers: Array, bucket: Int64Array) -> Array:
-        found = np.full(len(times), -np.inf)
+        results = np.full(len(times), -np.inf)
         inner = np.flatnonzero((bucket[2:] == bucket[1:-1]) & (bucket[1:-1] == bucket[:-2])) + 1
         length, height = np.diff(times), np.diff(numbers)
-        found[inner] = measure(length[inner - 1], height[inner - 1], length[inner], height[inner])
-        return found
+        results[inner] = measure(length[inner - 1], height[inner - 1], length[inner], height[inner])
+        return results
 
     return distance
 
@@ -193,24 +193,24 @@ class _M4:
 
 
 def _bucket_values(times: Int64Array, column: Column, size: int, aggregation: str) -> Rows:
-    """One value for each bucket, at the time of its first row."""
+    """Return one value for each bucket, at the time of its first row."""
     result_type = DOUBLE.type if aggregation in _AS_DOUBLE else column.type
     numbers = np.asarray(column.values).astype(result_type.dtype)
     begin = np.arange(0, len(times), size)
     counts = np.diff(np.append(begin, len(times)))
     match aggregation:
         case "max" | "min":
-            found = (np.maximum if aggregation == "max" else np.minimum).reduceat(numbers, begin)
+            results = (np.maximum if aggregation == "max" else np.minimum).reduceat(numbers, begin)
         case "extreme":
             high, low = np.maximum.reduceat(numbers, begin), np.minimum.reduceat(numbers, begin)
-            found = np.where(np.abs(low) > np.abs(high), low, high)
+            results = np.where(np.abs(low) > np.abs(high), low, high)
         case "variance":
             means = np.add.reduceat(numbers, begin) / counts
-            found = np.add.reduceat((numbers - np.repeat(means, counts)) ** 2, begin) / counts
+            results = np.add.reduceat((numbers - np.repeat(means, counts)) ** 2, begin) / counts
         case _:
-            found = np.add.reduceat(numbers, begin, dtype=numbers.dtype)
-            found = found / counts if aggregation == "avg" else found
-    return times[begin], Column(result_type, found)
+            results = np.add.reduceat(numbers, begin, dtype=numbers.dtype)
+            results = results / counts if aggregation == "avg" else results
+    return times[begin], Column(result_type, results)
 
 
 _PROPORTION = Option("proportion", _proportion, 0.1)
