@@ -231,3 +231,10 @@ def test_like_with_an_escape_character(pattern: str, escape: str, matches: list[
         (value,) = compiler.values(node)
         result = value.compute(Frame(np.arange(len(texts)), {series: Column.of(DataType.TEXT, texts)}))
         assert list(compress(texts, result.tolist())) == matches
+
+
+def test_group_by_tags_refuses_a_column_named_like_a_tag() -> None:
+    database = one_series(DataType.INT32, [1, 3], tags=(("hall", "east"),))
+    assert table(database, "SELECT AVG(v) AS mean FROM root.t.d GROUP BY TAGS(hall)") == [(0, b"east", 2.0)]
+    with pytest.raises(CallerError, match="duplicated with the tag key: hall"):
+        table(database, "SELECT AVG(v) AS hall FROM root.t.d GROUP BY TAGS(hall)")
