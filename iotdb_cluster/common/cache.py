@@ -35,7 +35,8 @@ class CacheStatistics:
 class Clearable(Protocol):
     """What `register` needs of a cache."""
 
-    bytes: int
+    @property
+    def bytes(self) -> int: ...
 
     def __len__(self) -> int: ...
 

@@ -13,7 +13,6 @@ Failures: `SystemFault` where the disk fails, `CorruptData` (a SystemFault) wher
 `InvariantViolation` where the caller breaks the order of positions.
 """
 
-from iotdb_cluster.storage.caches import CacheFigures
 from iotdb_cluster.storage.chunk_view import chunk_facts
 from iotdb_cluster.storage.compaction import hidden_upto
 from iotdb_cluster.storage.copies import MirroredUnit, PinnedUnit
@@ -43,7 +42,6 @@ from iotdb_cluster.storage.types import (
 __all__ = [
     "AnyCompactionJob",
     "AnyFlushJob",
-    "CacheFigures",
     "CompactionJob",
     "DeviceRows",
     "FileInfo",

@@ -1,13 +1,12 @@
-"""What a store remembers of its chunk files, which never change: parsed parts, and decoded pages."""
+"""A store's caches of its chunk files, which never change: parsed sections and decoded pages."""
 
 from __future__ import annotations
 
-import threading
-from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterable, Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, TypeVar
 
 from iotdb_cluster.columns import Values
+from iotdb_cluster.common import cache
 from iotdb_cluster.limits import PAGE_CACHE_BYTES
 
 T = TypeVar("T")
@@ -16,145 +15,61 @@ PAGE_OVERHEAD_BYTES = 400  # of a page's key, its array and their places
 CHEAP_FACTOR = 64  # a page that takes so many times its encoded bytes (regular times) is made anew faster than kept
 
 
-class CacheFigures(NamedTuple):
-    """Lookups since the cache was made, and what it holds, roughly."""
-
-    hits: int
-    misses: int
-    bytes: int
-
-
 def is_cheap(decoded_bytes: int, encoded_bytes: int) -> bool:
     """Whether a page is not worth keeping."""
     return decoded_bytes > CHEAP_FACTOR * encoded_bytes
 
 
-class PageCache:
-    """Decoded pages, the least recently used leave first. For any thread.
+class PageCache(cache.Cache[Hashable, Values]):
+    """Decoded pages.
 
-    A page stays from its second decoding on: dashboards ask for the same pages again, a scan or a compaction for each
-    once, and must not drive out the others.
+    A page is cached when it is decoded for the second time. Dashboards read the same pages again, whereas a scan or a
+    compaction reads each once and must not evict the others.
     """
 
     def __init__(self, bytes_max: int) -> None:
-        self._bytes_max = bytes_max
-        self.bytes = 0
-        self._hits = self._misses = 0
-        self._pages: OrderedDict[Hashable, tuple[Values, int]] = OrderedDict()
-        self._seen: OrderedDict[Hashable, None] = OrderedDict()
-        self._lock = threading.Lock()
-
-    def get(self, key: Hashable) -> Values | None:
-        with self._lock:
-            found = self._pages.get(key)
-            if found is None:
-                self._misses += 1
-                return None
-            self._hits += 1
-            self._pages.move_to_end(key)
-            return found[0]
-
-    def figures(self) -> CacheFigures:
-        return CacheFigures(self._hits, self._misses, self.bytes)
+        super().__init__("pages", bytes_max=bytes_max)
+        self._seen = cache.Cache[Hashable, bool]("pages_seen", entries_max=SEEN_PAGES_MAX)
 
     def is_due(self, key: Hashable) -> bool:
-        """Whether a page is worth decoding whole: it would stay. If not, it is from the next time on."""
-        with self._lock:
-            due = key in self._seen
-            self._see(key)
-            return due
-
-    def _see(self, key: Hashable) -> None:
-        self._seen[key] = None
-        self._seen.move_to_end(key)
-        if len(self._seen) > SEEN_PAGES_MAX:
-            self._seen.popitem(last=False)
+        """Record a use of the page; return whether it was used before, so that it would be cached."""
+        if self._seen.get(key):
+            return True
+        self._seen.put(key, True)
+        return False
 
     def offer(self, key: Hashable, page: Values, encoded_bytes: int) -> None:
-        """A page that was decoded whole."""
-        if is_cheap(page.nbytes, encoded_bytes):
-            return
-        size = page.nbytes + PAGE_OVERHEAD_BYTES
-        with self._lock:
-            if key not in self._seen:
-                self._see(key)
-            elif key not in self._pages and size <= self._bytes_max:
-                self._pages[key] = (page, size)
-                self.bytes += size
-                while self.bytes > self._bytes_max:
-                    _, (_, freed) = self._pages.popitem(last=False)
-                    self.bytes -= freed
-
-    def clear(self) -> None:
-        with self._lock:
-            self._pages.clear()
-            self._seen.clear()
-            self.bytes = 0
+        """Cache a page that was decoded whole, if it was decoded before."""
+        if not is_cheap(page.nbytes, encoded_bytes) and self.is_due(key):
+            self.put(key, page, page.nbytes + PAGE_OVERHEAD_BYTES)
 
 
 class Cache:
-    """Parsed parts of files, the least recently used leave first. For any thread."""
+    """Parsed sections of files, and their pages. Thread-safe."""
 
     def __init__(self, bytes_max: int, pages_bytes_max: int = PAGE_CACHE_BYTES) -> None:
         self.pages = PageCache(pages_bytes_max)
-        self._bytes_max = bytes_max
-        self._bytes = 0
-        self._hits = self._misses = 0
-        self._entries: OrderedDict[Hashable, tuple[Any, int]] = OrderedDict()
-        self._lock = threading.Lock()
+        self._sections = cache.Cache[Hashable, Any]("file_indexes", bytes_max=bytes_max)
+        self._size_max = max(1, bytes_max)
 
     def get(self, key: Hashable, load: Callable[[], tuple[T, int]], *, passing: bool = False) -> T:
-        """The cached value, or what `load` gives as (value, bytes); that is the first to leave if it is `passing`."""
-        with self._lock:
-            entry = self._entries.get(key)
-            if entry is not None:
-                self._hits += 1
-                self._entries.move_to_end(key)
-                found: T = entry[0]
-                return found
-            self._misses += 1
-        value, size = load()
-        self.put([(key, value)], size, passing=passing)
+        """Return the cached value, or load it as (value, bytes). A `passing` value is evicted first."""
+        value: T | None = self._sections.get(key)
+        if value is None:
+            value, size = load()
+            self.put([(key, value)], size, passing=passing)
         return value
 
     def known(self, keys: Sequence[Hashable]) -> list[Any]:
-        """What is cached under each key; None where nothing is."""
-        found = []
-        with self._lock:
-            for key in keys:
-                entry = self._entries.get(key)
-                if entry is not None:
-                    self._entries.move_to_end(key)
-                found.append(None if entry is None else entry[0])
-            missing = found.count(None)
-            self._misses += missing
-            self._hits += len(found) - missing
-        return found
+        """Return the cached value of each key, or None."""
+        return list(map(self._sections.get, keys))
 
     def put(self, values: Iterable[tuple[Hashable, Any]], size: int, *, passing: bool = False) -> None:
-        """Cache (key, value) pairs of `size` bytes each."""
-        with self._lock:
-            for key, value in values:
-                if key not in self._entries:
-                    self._entries[key] = (value, size)
-                    self._bytes += size
-                    if passing:
-                        self._entries.move_to_end(key, last=False)
-            while self._bytes > self._bytes_max and len(self._entries) > 1:
-                _, (_, freed) = self._entries.popitem(last=False)
-                self._bytes -= freed
-
-    def figures(self) -> CacheFigures:
-        """Without the pages."""
-        return CacheFigures(self._hits, self._misses, self._bytes)
+        """Cache (key, value) pairs of `size` bytes each. An oversized value replaces all others: reloading is slow."""
+        for key, value in values:
+            self._sections.put(key, value, min(size, self._size_max), evict_first=passing)
 
     @property
     def bytes(self) -> int:
-        """What it holds, decoded pages included, roughly."""
-        return self._bytes + self.pages.bytes
-
-    def clear(self) -> None:
-        with self._lock:
-            self._entries.clear()
-            self._bytes = 0
-        self.pages.clear()
+        """The estimated size, including decoded pages."""
+        return self._sections.bytes + self.pages.bytes

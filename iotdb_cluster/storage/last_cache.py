@@ -7,12 +7,11 @@ it; later writes are looked at alone, a deletion or expiry makes it void.
 from __future__ import annotations
 
 import threading
-from collections import OrderedDict
 from typing import NamedTuple
 
 from iotdb_cluster.columns import DataType
+from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.limits import LAST_CACHE_SERIES_MAX
-from iotdb_cluster.storage.caches import CacheFigures
 from iotdb_cluster.storage.types import Point
 
 POINT_BYTES = 400  # of one, with its key
@@ -33,36 +32,20 @@ class LastCache:
     """Of one store, the least recently used leave first. For any thread."""
 
     def __init__(self, series_max: int = LAST_CACHE_SERIES_MAX) -> None:
-        self._series_max = series_max
-        self._entries: OrderedDict[LastKey, LastPoint] = OrderedDict()
-        self._lock = threading.Lock()
-        self._hits = self._misses = 0
+        self._points = Cache[LastKey, LastPoint]("last_points", entries_max=series_max)
+        self._put_lock = threading.Lock()
 
     def __len__(self) -> int:
-        return len(self._entries)
+        return len(self._points)
 
     def get(self, key: LastKey) -> LastPoint | None:
-        with self._lock:
-            found = self._entries.get(key)
-            if found is not None:
-                self._hits += 1
-                self._entries.move_to_end(key)
-            else:
-                self._misses += 1
-            return found
-
-    def figures(self) -> CacheFigures:
-        return CacheFigures(self._hits, self._misses, POINT_BYTES * len(self._entries))
+        return self._points.get(key)
 
     def put(self, key: LastKey, last: LastPoint) -> None:
         """An older one never takes the place of a newer one; what ends with a long text is not remembered."""
         if last.point is not None and isinstance(last.point[1], bytes) and len(last.point[1]) > TEXT_BYTES_MAX:
             return
-        with self._lock:
-            known = self._entries.get(key)
-            if known is not None and known.until > last.until:
-                return
-            self._entries[key] = last
-            self._entries.move_to_end(key)
-            if len(self._entries) > self._series_max:
-                self._entries.popitem(last=False)
+        with self._put_lock:
+            known = self._points.peek(key)
+            if known is None or known.until <= last.until:
+                self._points.put(key, last, POINT_BYTES)

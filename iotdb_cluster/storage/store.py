@@ -16,7 +16,6 @@ from iotdb_cluster.limits import (
     SHARED_MEMTABLE_BYTES,
     SHARED_UNITS_MAX,
 )
-from iotdb_cluster.storage.caches import CacheFigures
 from iotdb_cluster.storage.chunk_reader import ChunkFile
 from iotdb_cluster.storage.compaction import Choice, choose, expiry_pays, hidden_upto, stranded_parts
 from iotdb_cluster.storage.copies import PinnedUnit
@@ -123,11 +122,6 @@ class Store(UnitTable):
     def cached_bytes(self) -> int:
         """Bytes of what is remembered of files: parsed indexes and decoded pages."""
         return self.cache.bytes
-
-    def cache_figures(self) -> dict[str, CacheFigures]:
-        """By what is remembered."""
-        files, pages, points = self.cache.figures(), self.cache.pages.figures(), self.last_points.figures()
-        return {"file_indexes": files, "pages": pages, "last_points": points}
 
     def pinned_bytes(self) -> int:
         """Bytes of memtables that are flushed, and that readers alone keep."""

@@ -68,5 +68,3 @@ class ClusterWide:
     async def _clear_caches_here(self, _: None, __: Deadline) -> None:
         clear_caches()
         self._clear()
-        for machine in self._node.machines.values():
-            machine.data.store.cache.clear()

@@ -248,14 +248,6 @@ class Metrics:
             sum(one.cached_bytes() for one in stores),
         )
         caches = cache_statistics()
-        for store in stores:
-            for name, (hits, misses, size) in store.cache_figures().items():
-                totals = caches.setdefault(name, CacheStatistics())
-                totals.hits, totals.misses, totals.bytes = (
-                    totals.hits + hits,
-                    totals.misses + misses,
-                    totals.bytes + size,
-                )
 
         def each(what: str, text: str, value: Callable[[CacheStatistics], int]) -> Metric:
             samples = [((name,), value(totals)) for name, totals in caches.items()]
