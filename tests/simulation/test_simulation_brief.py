@@ -6,11 +6,11 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.cluster.coordinator import brief_queries
-from iotdb_cluster.cluster.coordinator.brief_queries import BriefQueries
-from iotdb_cluster.cluster.coordinator.grounds import Grounds
+from iotdb_cluster.cluster.coordinator import local_queries
+from iotdb_cluster.cluster.coordinator.dependencies import Grounds
+from iotdb_cluster.cluster.coordinator.local_queries import BriefQueries
 from iotdb_cluster.cluster.coordinator.reads import StatementReads
-from iotdb_cluster.cluster.coordinator.remembered_results import RememberedResults
+from iotdb_cluster.cluster.coordinator.result_cache import RememberedResults
 from iotdb_cluster.columns import Column, DataType, RowBatch
 from iotdb_cluster.errors import CallerError, OutcomeUnknown
 from iotdb_cluster.interruption import Abandoned, Work
@@ -84,7 +84,7 @@ def test_both_ways_give_the_same_answers(monkeypatch: pytest.MonkeyPatch) -> Non
         return found
 
     monkeypatch.setattr(BriefQueries, "answer", watched)
-    monkeypatch.setattr(brief_queries, "BRIEF_LONG_SKIPS_FIRST", 0)  # what took too long is tried again at once
+    monkeypatch.setattr(local_queries, "BRIEF_LONG_SKIPS_FIRST", 0)  # what took too long is tried again at once
     with Simulation(11) as simulation:
         clients = cluster(simulation)
         world = simulation.world("client")

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.cluster.coordinator import brief_queries
+from iotdb_cluster.cluster.coordinator import local_queries
 from iotdb_cluster.cluster.coordinator.reads import StatementReads
 from iotdb_cluster.cluster.coordinator.reads_here import ReadsHere
 from iotdb_cluster.cluster.serving import points, schema
@@ -92,7 +92,7 @@ def recording(answer: Any, requests: list[type]) -> Any:
 def fleet(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Fleet]:
     fast = request.param == "fast path"
     brief(monkeypatch, works=fast)
-    monkeypatch.setattr(brief_queries, "BRIEF_LONG_SKIPS_FIRST", 0)
+    monkeypatch.setattr(local_queries, "BRIEF_LONG_SKIPS_FIRST", 0)
     monkeypatch.setattr(schema, "NODES_INLINE_MAX", 0)  # the schema's leader caches every match
     with Trial(1, nodes=1 if fast else 3, replication=1 if fast else 3, partition_interval_ms=PARTITION_MS) as trial:
         cluster, reads = Fleet(trial), ReadsHere if fast else StatementReads

@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.cluster.coordinator.brief_queries import BriefQueries
+from iotdb_cluster.cluster.coordinator.local_queries import BriefQueries
 from iotdb_cluster.cluster.coordinator.reads import StatementReads
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.serving import PointServing

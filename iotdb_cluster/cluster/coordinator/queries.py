@@ -9,7 +9,7 @@ from datetime import tzinfo
 from typing import Any, TypeVar
 
 from iotdb_cluster.cluster.config import NodeAddress
-from iotdb_cluster.cluster.coordinator.brief_queries import BriefQueries, only_reads_points
+from iotdb_cluster.cluster.coordinator.local_queries import BriefQueries, only_reads_points
 from iotdb_cluster.cluster.coordinator.query_privileges import QueryPrivileges
 from iotdb_cluster.cluster.coordinator.reads import ReadServices, StatementReads
 from iotdb_cluster.cluster.coordinator.ready_result import present, result_header

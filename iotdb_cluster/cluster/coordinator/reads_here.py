@@ -14,7 +14,7 @@ from typing import Any
 from msgspec import structs
 
 from iotdb_cluster.cluster.coordinator.catalog import Catalog, Place
-from iotdb_cluster.cluster.coordinator.grounds import Grounds, SchemaRead, UnitRead
+from iotdb_cluster.cluster.coordinator.dependencies import Grounds, SchemaRead, UnitRead
 from iotdb_cluster.cluster.coordinator.known import StorageGroupRef, places_by_storage_group
 from iotdb_cluster.cluster.replicas import NodeContext, is_current
 from iotdb_cluster.columns import RowBatch

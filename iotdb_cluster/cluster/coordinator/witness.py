@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from iotdb_cluster.cluster.coordinator.catalog import Catalog
-from iotdb_cluster.cluster.coordinator.grounds import Grounds, SchemaRead, UnitRead
+from iotdb_cluster.cluster.coordinator.dependencies import Grounds, SchemaRead, UnitRead
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.errors import CallerError, CorruptData
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN, WITNESSED_MAX

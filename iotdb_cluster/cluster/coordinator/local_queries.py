@@ -10,11 +10,11 @@ import re
 from collections.abc import Hashable
 
 from iotdb_cluster.cluster.coordinator.catalog import Catalog
-from iotdb_cluster.cluster.coordinator.grounds import Grounds
+from iotdb_cluster.cluster.coordinator.dependencies import Grounds
 from iotdb_cluster.cluster.coordinator.query_privileges import QueryPrivileges
 from iotdb_cluster.cluster.coordinator.reads_here import Matches, NotHere, ReadsHere, Unconfirmed
 from iotdb_cluster.cluster.coordinator.ready_result import ReadyResult, result_header
-from iotdb_cluster.cluster.coordinator.remembered_results import Remembered, RememberedResults
+from iotdb_cluster.cluster.coordinator.result_cache import Remembered, RememberedResults
 from iotdb_cluster.cluster.replicas import NodeContext, current_here, is_current
 from iotdb_cluster.columns import RowBatch
 from iotdb_cluster.errors import CallerError, CorruptData

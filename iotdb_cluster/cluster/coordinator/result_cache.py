@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from iotdb_cluster.cluster.coordinator.grounds import Grounds
+from iotdb_cluster.cluster.coordinator.dependencies import Grounds
 from iotdb_cluster.columns import Column, RowBatch, TextColumn
 from iotdb_cluster.limits import RESULT_REMEMBERED_BYTES, RESULTS_REMEMBERED_BYTES
 from iotdb_cluster.rpc.handler import ResultHeader
