@@ -203,12 +203,12 @@ BRIEF_CELLS_MAX = 50_000  # of a batch of its rows
 BRIEF_LONG_MAX = 1_000  # remembered kinds of statements that took longer ...
 BRIEF_LONG_SKIPS_FIRST = 2  # ... and go the long way so many times before they are tried again, ...
 BRIEF_LONG_SKIPS_MAX = 256  # ... in the end
-SELECTIONS_REMEMBERED = 1_000  # select lists of later clients that are remembered as they were compiled
+SELECT_LISTS_CACHED_MAX = 1_000  # compiled select lists
 MATCHES_REMEMBERED = 1_000  # answers to which series a pattern means ...
 MATCHED_REMEMBERED_MAX = 100  # ... with no more series than these
-RESULTS_REMEMBERED_BYTES = 16 * MIB  # results that are remembered until their data change, ...
-RESULT_REMEMBERED_BYTES = 8 * KIB  # ... each with values of at most so many
-WITNESSED_MAX = 1_000  # units, and series, of a long query whose result is remembered: they are looked at each time
+RESULT_CACHE_BYTES = 16 * MIB  # of results that are cached until their data changes, ...
+CACHED_RESULT_BYTES_MAX = 8 * KIB  # ... and of the values of each
+RECORDED_DEPENDENCIES_MAX = 1_000  # units, and series, of a cached result: each hit validates them
 SCAN_FAILURES_MAX = 8  # in a row, before a scan that lost its node is given up
 
 # --- continuous queries -----------------------------------------------------------------------------------------------

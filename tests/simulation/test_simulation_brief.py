@@ -7,10 +7,10 @@ import numpy as np
 import pytest
 
 from iotdb_cluster.cluster.coordinator import local_queries
-from iotdb_cluster.cluster.coordinator.dependencies import Grounds
-from iotdb_cluster.cluster.coordinator.local_queries import BriefQueries
+from iotdb_cluster.cluster.coordinator.dependencies import Dependencies
+from iotdb_cluster.cluster.coordinator.local_queries import LocalQueries
 from iotdb_cluster.cluster.coordinator.reads import StatementReads
-from iotdb_cluster.cluster.coordinator.result_cache import RememberedResults
+from iotdb_cluster.cluster.coordinator.result_cache import ResultCache
 from iotdb_cluster.columns import Column, DataType, RowBatch
 from iotdb_cluster.errors import CallerError, OutcomeUnknown
 from iotdb_cluster.interruption import Abandoned, Work
@@ -76,14 +76,14 @@ async def fill(client: SimulatedClient) -> None:
 
 def test_both_ways_give_the_same_answers(monkeypatch: pytest.MonkeyPatch) -> None:
     short: list[bool] = []
-    answer = BriefQueries.answer
+    answer = LocalQueries.answer
 
-    async def watched(self: BriefQueries, *asked: Any) -> Any:
+    async def watched(self: LocalQueries, *asked: Any) -> Any:
         found = await answer(self, *asked)
         short.append(found is not None)
         return found
 
-    monkeypatch.setattr(BriefQueries, "answer", watched)
+    monkeypatch.setattr(LocalQueries, "answer", watched)
     monkeypatch.setattr(local_queries, "BRIEF_LONG_SKIPS_FIRST", 0)  # what took too long is tried again at once
     with Simulation(11) as simulation:
         clients = cluster(simulation)
@@ -204,20 +204,20 @@ def test_one_text_with_another_meaning_is_computed_again(monkeypatch: pytest.Mon
 
 
 def test_remembered_results_have_a_bound() -> None:
-    known = RememberedResults(10_000)
+    known = ResultCache(10_000)
     rows = RowBatch(np.arange(3), [Column(DataType.INT64, np.arange(3))])
     header = ResultHeader(["a"], [DataType.INT64], None, "")
-    statement, grounds = Statement(), Grounds(1, (), (), ())
+    statement, dependencies = Statement(), Dependencies(1, (), (), ())
     for number in range(20):
-        known.keep(number, statement, grounds, header, rows)
-        assert known.find(0, statement) is not None  # used, it stays
+        known.add(number, statement, dependencies, header, rows)
+        assert known.get(0) is not None  # used, it stays
     assert 2 <= len(known) < 5
     assert known.bytes <= 10_000
     long = RowBatch(np.arange(5_000), [Column(DataType.INT64, np.arange(5_000))])
-    known.keep(0, statement, grounds, header, long)
-    assert known.find(0, statement) is None
-    known.forget(19)
-    known.forget(18)
-    known.forget(17)
-    known.forget(16)
+    known.add(0, statement, dependencies, header, long)
+    assert known.get(0) is None
+    known.pop(19)
+    known.pop(18)
+    known.pop(17)
+    known.pop(16)
     assert (len(known), known.bytes) == (0, 0)

@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.cluster.coordinator.local_queries import BriefQueries
+from iotdb_cluster.cluster.coordinator.local_queries import LocalQueries
 from iotdb_cluster.cluster.coordinator.reads import StatementReads
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.serving import PointServing
@@ -169,7 +169,7 @@ def test_one_deadline_covers_a_call_but_not_the_time_between_fetches(
         return await answer(reads, request)
 
     monkeypatch.setattr(StatementReads, "answer", slow)
-    monkeypatch.setattr(BriefQueries, "answer", lambda *_: asyncio.sleep(0))
+    monkeypatch.setattr(LocalQueries, "answer", lambda *_: asyncio.sleep(0))
     # Planning takes 0.3 s and the first fetch 0.9 s: each alone is within the timeout.
     assert "time out" in nodes.open(client, "SELECT v FROM root.a.d LIMIT 1").status.message
     assert "time out" in nodes.open(client, "SELECT v INTO root.a.copy(v) FROM root.a.d").status.message

@@ -66,11 +66,7 @@ class Coordinator:
         administration = Administration(node, queries, activity, reloading, checkpointer.snapshot_schema)
         self.changes = changes = SchemaChanges(node, catalog)
 
-        def clear_caches() -> None:
-            writer.clear_cache()
-            queries.clear_cache()
-
-        others = (ClusterWide(node, clear_caches), privileges, Accounts(node), administration)
+        others = (ClusterWide(node, writer.clear_cache), privileges, Accounts(node), administration)
         continuous = Continuous(
             node,
             queries,

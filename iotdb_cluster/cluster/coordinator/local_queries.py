@@ -1,7 +1,7 @@
-"""The short way of small queries: planned and read on the event loop, from this node's own replicas.
+"""The local fast path: small queries are planned and read on the event loop, from this node's own replicas.
 
-It runs the same plans as `queries`, and gives up wherever that is not small and simple: the statement then goes the
-long way from its beginning. Only questions whether replicas are up to date leave the node, all of them together.
+It runs the same plans as `queries`, and gives up on anything that is not small and simple; the statement then restarts
+on the distributed path. Only the checks that replicas are up to date leave the node, all in one round.
 """
 
 from __future__ import annotations
@@ -10,11 +10,11 @@ import re
 from collections.abc import Hashable
 
 from iotdb_cluster.cluster.coordinator.catalog import Catalog
-from iotdb_cluster.cluster.coordinator.dependencies import Grounds
+from iotdb_cluster.cluster.coordinator.dependencies import Dependencies
 from iotdb_cluster.cluster.coordinator.query_privileges import QueryPrivileges
 from iotdb_cluster.cluster.coordinator.reads_here import Matches, NotHere, ReadsHere, Unconfirmed
 from iotdb_cluster.cluster.coordinator.ready_result import ReadyResult, result_header
-from iotdb_cluster.cluster.coordinator.result_cache import Remembered, RememberedResults
+from iotdb_cluster.cluster.coordinator.result_cache import CachedResult, ResultCache
 from iotdb_cluster.cluster.replicas import NodeContext, current_here, is_current
 from iotdb_cluster.columns import RowBatch
 from iotdb_cluster.errors import CallerError, CorruptData
@@ -28,45 +28,44 @@ from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.statements import Statement
 
 PLANS_MAX = 3  # of one statement, while schemas change
-CONFIRM_MS_MAX = 500  # for the answers of leaders; the long way looks for others
+CONFIRM_MS_MAX = 500  # for the responses of leaders; the distributed path also tries other nodes
 _NUMBER = re.compile(r"\d+")
 
 
-class _LongKinds:
-    """Kinds of statements that took too long lately: texts without their numbers. The oldest goes first.
+class _SlowShapes:
+    """Statements that took too long recently, by their text without numbers. The oldest is evicted first.
 
-    Each goes the long way a few times before it is tried again: twice as often with every further failure, half as
-    often after a success, which says that what it reads is remembered by now.
+    Each skips the fast path a few times: twice as often after each further failure, half as often after a success.
     """
 
     def __init__(self) -> None:
-        self._skips: dict[str, tuple[int, int]] = {}  # (how many are left, how many there were)
+        self._skips: dict[str, tuple[int, int]] = {}  # (skips left, skips in all)
 
     def skips(self, text: str) -> bool:
-        """Whether the statement is of such a kind, and not to be tried again."""
+        """Return whether the statement skips the fast path this time."""
         if not self._skips:
             return False
-        kind = _NUMBER.sub("#", text)
-        left, most = self._skips.get(kind, (0, 0))
+        shape = _NUMBER.sub("#", text)
+        left, most = self._skips.get(shape, (0, 0))
         if left:
-            self._skips[kind] = left - 1, most
+            self._skips[shape] = left - 1, most
         return left > 0
 
     def succeeded(self, text: str) -> None:
         if not self._skips:
             return
-        kind = _NUMBER.sub("#", text)
-        _, before = self._skips.pop(kind, (0, 0))
+        shape = _NUMBER.sub("#", text)
+        _, before = self._skips.pop(shape, (0, 0))
         if before > BRIEF_LONG_SKIPS_FIRST:
-            self._skips[kind] = 0, before // 2
+            self._skips[shape] = 0, before // 2
 
     def add(self, text: str) -> None:
-        kind = _NUMBER.sub("#", text)
-        _, before = self._skips.pop(kind, (0, 0))
+        shape = _NUMBER.sub("#", text)
+        _, before = self._skips.pop(shape, (0, 0))
         if len(self._skips) >= BRIEF_LONG_MAX:
             self._skips.pop(next(iter(self._skips)))
         skips = min(2 * before or BRIEF_LONG_SKIPS_FIRST, BRIEF_LONG_SKIPS_MAX)
-        self._skips[kind] = skips, skips
+        self._skips[shape] = skips, skips
 
 
 def _all_rows(statement: Statement, context: QueryContext, rows: int) -> Steps[tuple[Plan, RowBatch]]:
@@ -87,7 +86,7 @@ class _Run:
         self.result: tuple[Plan, RowBatch] | None = None
 
     def advance(self) -> bool:
-        """Go on. True: the result is there; False: the unconfirmed groups of the reads stand in the way."""
+        """Continue. Return True if the result is complete, False if some groups must be confirmed first."""
         if self.result is None:
             try:
                 request = self._request or next(self._steps)
@@ -116,74 +115,74 @@ def only_reads_points(statement: Statement) -> bool:
 
 
 def _key(text: str, context: QueryContext, rows: int) -> Hashable:
-    """What a result depends on, beside data and the moment."""
+    """Return what a result depends on, besides the data and the current time."""
     return text, rows, context.user, context.dialect, context.zone, context.series_max
 
 
-class BriefQueries:
-    """Answers small queries of one node's clients."""
+class LocalQueries:
+    """Runs the small queries of one node's clients, and owns the result cache."""
 
     def __init__(self, node: NodeContext, catalog: Catalog) -> None:
         self._node = node
         self._catalog = catalog
         self._matches = Matches()
-        self.results = RememberedResults()
-        self._long = _LongKinds()
+        self._results = ResultCache()
+        self._slow = _SlowShapes()
 
     async def answer(self, text: str, statement: Statement, context: QueryContext, rows: int) -> ReadyResult | None:
-        """The whole result, if it has at most `rows` rows; None: the query is to go the long way."""
+        """Return the whole result if it has at most `rows` rows, or None if the query needs the distributed path."""
         if not only_reads_points(statement):
             return None
         key = _key(text, context, rows)
         try:
-            known = self.results.find(key, statement)
-            if known is not None:
-                if await self._stands(known):
-                    return ReadyResult(known.header, known.rows)
-                self.results.forget(key)
-            if self._long.skips(text):
+            cached = self._results.get(key)
+            if cached is not None and (cached.statement is statement or cached.statement == statement):
+                if await self._is_valid(cached):
+                    return ReadyResult(cached.header, cached.rows)
+                self._results.pop(key)
+            if self._slow.skips(text):
                 return None
             for _ in range(PLANS_MAX):
                 found = await self._attempt(key, statement, context, rows)
                 if found is not None:
-                    self._long.succeeded(text)
+                    self._slow.succeeded(text)
                     return found
         except Abandoned:
-            self._long.add(text)
+            self._slow.add(text)
         except (CallerError, CorruptData, NotHere, RecursionError):
-            pass  # the long way knows what to do, and what to say
+            pass  # the distributed path retries, or reports the error
         return None
 
-    def remember(
+    def cache(
         self,
         text: str,
         statement: Statement,
         context: QueryContext,
         rows: int,
-        grounds: Grounds,
+        dependencies: Dependencies,
         plan: Plan,
         whole: RowBatch,
     ) -> None:
-        """A result that was found the long way, with all its rows."""
-        self.results.keep(_key(text, context, rows), statement, grounds, result_header(plan.header), whole)
+        """Cache a complete result of the distributed path."""
+        self._results.add(_key(text, context, rows), statement, dependencies, result_header(plan.header), whole)
 
-    async def _stands(self, known: Remembered) -> bool:
-        """Whether a result is the one that its query would give. Raises CallerError or CorruptData."""
+    async def _is_valid(self, cached: CachedResult) -> bool:
+        """Return whether the query would give this result again. Raises CallerError or CorruptData."""
         node = self._node
-        if not known.grounds.stand_at(node):
+        if not cached.dependencies.are_valid_at(node):
             return False
         if node.settings.consistency == "weak":
             return True
-        doubtful = {group for group in (META_GROUP, *known.grounds.groups) if not is_current(node.driver, group)}
+        doubtful = {group for group in (META_GROUP, *cached.dependencies.groups) if not is_current(node.driver, group)}
         if not doubtful:
             return True
         await current_here(node.driver, doubtful, node.deadline(CONFIRM_MS_MAX))
-        return known.grounds.stand_at(node)
+        return cached.dependencies.are_valid_at(node)
 
     async def _attempt(
         self, key: Hashable, statement: Statement, context: QueryContext, rows: int
     ) -> ReadyResult | None:
-        """None where schemas have changed meanwhile; Abandoned where it takes too long, or not all rows fit."""
+        """Return None if a schema changed meanwhile. Raises Abandoned if it takes too long or has too many rows."""
         node = self._node
         reader = context.user if context.dialect.exact_patterns else ""
         privileges = QueryPrivileges(node.meta.state.auth, context.user, context.dialect, statement)
@@ -200,9 +199,9 @@ class BriefQueries:
             if run.result is None or not run.result[0].ended:
                 raise Abandoned
             plan, first = run.result
-            header, grounds = result_header(plan.header), reads.grounds()
-            if grounds is not None:
-                self.results.keep(key, statement, grounds, header, first)
+            header, dependencies = result_header(plan.header), reads.dependencies()
+            if dependencies is not None:
+                self._results.add(key, statement, dependencies, header, first)
             return ReadyResult(header, first)
         finally:
             account.close()

@@ -9,14 +9,14 @@ from datetime import tzinfo
 from typing import Any, TypeVar
 
 from iotdb_cluster.cluster.config import NodeAddress
-from iotdb_cluster.cluster.coordinator.local_queries import BriefQueries, only_reads_points
+from iotdb_cluster.cluster.coordinator.dependencies import DependencyRecorder
+from iotdb_cluster.cluster.coordinator.local_queries import LocalQueries, only_reads_points
 from iotdb_cluster.cluster.coordinator.query_privileges import QueryPrivileges
 from iotdb_cluster.cluster.coordinator.reads import ReadServices, StatementReads
 from iotdb_cluster.cluster.coordinator.ready_result import present, result_header
 from iotdb_cluster.cluster.coordinator.scans import Interrupted
 from iotdb_cluster.cluster.coordinator.slow_queries import SlowQueries
 from iotdb_cluster.cluster.coordinator.tracing import Trace
-from iotdb_cluster.cluster.coordinator.witness import Witness
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.columns import Column, Int64Array, RowBatch
 from iotdb_cluster.durations import Durations
@@ -105,7 +105,7 @@ class Queries:
     def __init__(self, world: World, services: ReadServices) -> None:
         self._world = world
         self._services = services
-        self._brief = BriefQueries(services.node, services.catalog)
+        self._local = LocalQueries(services.node, services.catalog)
         self._running: dict[int, _Running] = {}
         self._ending: set[asyncio.Task[None]] = set()
         self.tracing = False  # set by TRACING ON
@@ -148,7 +148,7 @@ class Queries:
     # --- running ------------------------------------------------------------------------------------------------------
 
     async def execute(self, call: StatementCall, statement: Statement) -> ResultSet:
-        """Plan a query and read its first rows, the short way if that is possible. Fetches read the others."""
+        """Plan a query and read its first rows, on the fast path if possible. Fetches read the others."""
         clock = self._world.clock
         began_ms = clock.monotonic_ms()
         timeout_ms = call.timeout_ms or self._services.node.settings.query_timeout_ms
@@ -156,7 +156,7 @@ class Queries:
         try:
             if not self.tracing and len(call.text) <= STATEMENT_INLINE_CHARS:
                 context = self._context(call, clock.wall_ms())
-                found = await self._brief.answer(call.text, statement, context, call.fetch_rows)
+                found = await self._local.answer(call.text, statement, context, call.fetch_rows)
                 if found is not None:
                     self.slow.ended(call.session, call.text, clock.monotonic_ms() - began_ms, found.rows)
                     return found
@@ -178,7 +178,7 @@ class Queries:
     async def _execute(
         self, call: StatementCall, statement: Statement, deadline: Deadline, timeout_ms: int
     ) -> QueryResult:
-        """The long way: a process that can be listed and killed. Up to its first rows it can be restarted."""
+        """The distributed path: a process that can be listed and killed. Up to its first rows it can be restarted."""
         shown = call.text[:STATEMENT_SHOWN_CHARS_MAX]
         entry = _Running(RunningQuery(self._world.clock.wall_ms(), call.query_id, shown), call.session, timeout_ms)
         self._running[call.query_id] = entry
@@ -214,13 +214,13 @@ class Queries:
             try:
                 await runner.bounded(reads.begin)
                 if only_reads_points(statement):
-                    runner.witness = Witness(self._services.node, self._services.catalog)
+                    runner.recorder = DependencyRecorder(self._services.node, self._services.catalog)
                 plan = await runner.run(prepare(statement, context))
                 first = await runner.run(plan.fetch(call.fetch_rows), inline=not _by_months(statement))
-                witness, runner.witness = runner.witness, None
-                grounds = witness.grounds() if witness is not None and plan.ended else None
-                if grounds is not None:
-                    self._brief.remember(call.text, statement, context, call.fetch_rows, grounds, plan, first)
+                recorder, runner.recorder = runner.recorder, None
+                dependencies = recorder.dependencies() if recorder is not None and plan.ended else None
+                if dependencies is not None:
+                    self._local.cache(call.text, statement, context, call.fetch_rows, dependencies, plan, first)
             except (Moved, StaleSchema, Interrupted) as refusal:
                 await runner.close()
                 if attempt == REPLANS_MAX - 1 or deadline.passed:
@@ -236,10 +236,6 @@ class Queries:
                 raise
             return QueryResult(self, plan, runner, entry, first)
         raise CallerError(Status.QUERY_PROCESS_ERROR, "the query could not be planned")
-
-    def clear_cache(self) -> None:
-        """Forget all results, so that they are computed again."""
-        self._brief.results.clear()
 
     def finished(self, query_id: int, how: str = "closed") -> None:
         """Remove a query from the process list."""
@@ -270,7 +266,7 @@ class _Runner:
         self._deadline = deadline
         self._account = account
         self._privileges = QueryPrivileges(reads.auth, entry.session.user, entry.session.dialect, statement)
-        self.witness: Witness | None = None  # while it is of use to know what the answers rest on
+        self.recorder: DependencyRecorder | None = None  # while the result may still be cached
 
     @property
     def reserved_bytes(self) -> int:
@@ -322,8 +318,8 @@ class _Runner:
             self._entry.check()
             request: Request = found
             await self._check(self._privileges.asked(request))
-            if self.witness is not None:
-                self.witness.asked(request)
+            if self.recorder is not None:
+                self.recorder.record(request)
             began_ms = self._world.clock.monotonic_ms()
             try:
                 answer = await self._privileges.answer(self._reads, request)

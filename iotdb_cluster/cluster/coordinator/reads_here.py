@@ -14,7 +14,7 @@ from typing import Any
 from msgspec import structs
 
 from iotdb_cluster.cluster.coordinator.catalog import Catalog, Place
-from iotdb_cluster.cluster.coordinator.dependencies import Grounds, SchemaRead, UnitRead
+from iotdb_cluster.cluster.coordinator.dependencies import Dependencies, SchemaRead, UnitRead
 from iotdb_cluster.cluster.coordinator.known import StorageGroupRef, places_by_storage_group
 from iotdb_cluster.cluster.replicas import NodeContext, is_current
 from iotdb_cluster.columns import RowBatch
@@ -138,15 +138,15 @@ class ReadsHere:
     def stands(self) -> bool:
         """Whether meta and the schemas are as they were read."""
         return self._node.meta.index == self._index and all(
-            schema.stands_at(self._node) for schema in self._schemas.values()
+            schema.is_valid_at(self._node) for schema in self._schemas.values()
         )
 
-    def grounds(self) -> Grounds | None:
+    def dependencies(self) -> Dependencies | None:
         """What all answers rest on; None where that lasts for a moment only."""
         if not self._lasting:
             return None
         schemas, partitions = tuple(self._schemas.values()), tuple(self._partitions.values())
-        return Grounds(self._index, schemas, partitions, tuple(self._units_read))
+        return Dependencies(self._index, schemas, partitions, tuple(self._units_read))
 
     def _state(self, group: StorageGroupRef, place: Place) -> StorageGroupState | None:
         return self._node.machines[place.group].data.schema(group.id, place.slot, place.epoch)
@@ -166,7 +166,7 @@ class ReadsHere:
 
     def _match(self, request: MatchSeries) -> list[list[SeriesInfo]]:
         known = self._matches.find(request, self._reader, self._index)
-        if known is not None and all(schema.stands for schema in known.schemas):
+        if known is not None and all(schema.is_unchanged for schema in known.schemas):
             for schema in known.schemas:
                 self._need(schema.place.group)
                 self._schemas[schema.group.id] = schema

@@ -1,4 +1,4 @@
-"""Select lists of nothing but series, or of nothing but aggregations of them: most are so, and are remembered."""
+"""Caches the most common select lists: only series, or only aggregations of series."""
 
 from __future__ import annotations
 
@@ -7,7 +7,8 @@ from dataclasses import dataclass, field
 from operator import is_
 from typing import Any
 
-from iotdb_cluster.limits import MATCHED_REMEMBERED_MAX, SELECTIONS_REMEMBERED
+from iotdb_cluster.common.cache import Cache
+from iotdb_cluster.limits import MATCHED_REMEMBERED_MAX, SELECT_LISTS_CACHED_MAX
 from iotdb_cluster.query.expressions.compiler import aggregates_in
 from iotdb_cluster.query.functions.registry import aggregate_of
 from iotdb_cluster.query.requests import SeriesInfo
@@ -24,33 +25,33 @@ class Plain:
 
     aggregation: bool
     patterns: tuple[str, ...]
-    _made: dict[Hashable, tuple[list[Sequence[SeriesInfo]], Any]] = field(default_factory=dict)
+    _compiled: dict[Hashable, tuple[list[Sequence[SeriesInfo]], Any]] = field(default_factory=dict)
 
-    def made(self, key: Hashable, series: list[Sequence[SeriesInfo]]) -> Any:
-        """What was `keep`t for the same answers; None where nothing was."""
-        known = self._made.get(key)
-        if known is None or len(known[0]) != len(series) or not all(map(is_, known[0], series)):
+    def compiled(self, key: Hashable, series: list[Sequence[SeriesInfo]]) -> Any:
+        """Return what was compiled for these very lists of series, or None."""
+        entry = self._compiled.get(key)
+        if entry is None or len(entry[0]) != len(series) or not all(map(is_, entry[0], series)):
             return None
-        return known[1]
+        return entry[1]
 
-    def keep(self, key: Hashable, series: list[Sequence[SeriesInfo]], made: Any) -> None:
-        self._made[key] = series, made
+    def keep(self, key: Hashable, series: list[Sequence[SeriesInfo]], compiled: Any) -> None:
+        self._compiled[key] = series, compiled
 
 
-_known: dict[tuple[tuple[Item, ...], tuple[str, ...]], Plain] = {}
+_select_lists = Cache[tuple[tuple[Item, ...], tuple[str, ...]], Plain](
+    "select_lists", entries_max=SELECT_LISTS_CACHED_MAX
+)
 
 
 def plain_of(query: Query) -> Plain | None:
     """None for other select lists."""
     key = query.items, query.from_
-    found = _known.get(key)
-    if found is None:
-        found = _read(query)
-        if found is not None and len(query.items) <= MATCHED_REMEMBERED_MAX:
-            if len(_known) >= SELECTIONS_REMEMBERED:
-                _known.clear()
-            _known[key] = found
-    return found
+    plain = _select_lists.get(key)
+    if plain is None:
+        plain = _read(query)
+        if plain is not None and len(query.items) <= MATCHED_REMEMBERED_MAX:
+            _select_lists.put(key, plain)
+    return plain
 
 
 def _read(query: Query) -> Plain | None:

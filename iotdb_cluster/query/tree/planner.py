@@ -378,9 +378,9 @@ def _selected(
     plain = None if query.levels or query.slimit is not None or query.soffset else plain_of(query)
     key = (query.grouping is None, context.dialect, context.series_max)
     series = list(known.values())
-    if plain is not None and (made := plain.made(key, series)) is not None:
-        before: Selected = made
-        return before
+    if plain is not None and (compiled := plain.compiled(key, series)) is not None:
+        cached: Selected = compiled
+        return cached
     by_series = context.dialect.query.selects_series and lists_series(query)
     columns = series_columns(query, context, find) if by_series else columns_of(query, compiler)
     aggregation = is_aggregation(query)
