@@ -10,6 +10,7 @@ from iotdb_cluster.query.plan import Plan, QueryContext
 from iotdb_cluster.query.requests import SeriesInfo, Steps
 from iotdb_cluster.query.tree.levels import compares_strings, counts_twice, is_reducible, plan_by_level
 from iotdb_cluster.query.tree.matching import match_sets, reads_sets, spans_devices
+from iotdb_cluster.query.tree.plain import plain_of
 from iotdb_cluster.query.tree.planner import expressions_of, match_all, plan_by_time
 from iotdb_cluster.query.tree.select_list import lists_series, too_many_series
 from iotdb_cluster.query.tree.wide import is_plain_aggregation, plan_wide
@@ -21,9 +22,16 @@ WIDE_SERIES_MIN = 250  # a statement with a pattern that matches so many series 
 
 
 def match_few(query: Query, context: QueryContext) -> Steps[dict[str, Sequence[SeriesInfo]] | None]:
-    """Return the series of each pattern, or None if one of them has many."""
+    """Return the series of each pattern, or None if one of them has many, or had the last time."""
+    plain = None if context.dialect.exact_patterns else plain_of(query)
+    if plain is not None and plain.matches_many:
+        return None
     known = yield from match_all(query, context, WIDE_SERIES_MIN)
-    return known if max(map(len, known.values()), default=0) < WIDE_SERIES_MIN else None
+    if max(map(len, known.values()), default=0) < WIDE_SERIES_MIN:
+        return known
+    if plain is not None:
+        plain.matches_many = True
+    return None
 
 
 def prepare_by_time(query: Query, context: QueryContext) -> Steps[Plan]:

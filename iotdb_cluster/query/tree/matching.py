@@ -86,6 +86,8 @@ def match_sets(query: Query, context: QueryContext, paths: list[str] | None = No
         fleet = replace(fleet, origins=np.array([origins[device] for device in fleet.devices], np.int64))
     if not dialect.exact_patterns:
         fleet = replace(fleet, origins=fleet.origins // 2)
+        if len(fleet) < PREFIXES_MIN and (plain := plain_of(query)) is not None:
+            plain.matches_many = False
     if not dialect.extended_types:
         fleet = replace(fleet, sets=list(map(_with_storage_types, interruptible(fleet.sets))))
     Reservation("the names of its devices", DEVICE_BYTES * len(fleet))  # until the query ends

@@ -25,6 +25,7 @@ class Plain:
 
     aggregation: bool
     patterns: tuple[str, ...]
+    matches_many: bool = False  # as prefixes, they did the last time: only a hint for choosing between equal plans
     _compiled: dict[Hashable, tuple[list[Sequence[SeriesInfo]], Any]] = field(default_factory=dict)
 
     def compiled(self, key: Hashable, series: list[Sequence[SeriesInfo]]) -> Any:
