@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import TypeVar
 
 from iotdb_cluster.errors import CallerError
@@ -11,8 +11,7 @@ from iotdb_cluster.interruption import interruptible
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.expressions.compiler import Compiler, Find, Merge, Named
 from iotdb_cluster.query.expressions.values import Value, refuse
-from iotdb_cluster.query.functions.definitions import Function
-from iotdb_cluster.query.functions.registry import AGGREGATES, FUNCTIONS, LEGACY_FUNCTIONS, aggregate_of
+from iotdb_cluster.query.functions.registry import FUNCTIONS, LEGACY_FUNCTIONS, WITH_LEGACY_VARIANTS, aggregate_of
 from iotdb_cluster.query.plan import QueryContext
 from iotdb_cluster.schema import join_path, split_path
 from iotdb_cluster.sql.ast.expressions import Call, Constant, Expression, Path
@@ -22,11 +21,6 @@ T = TypeVar("T")
 
 COLUMN_BYTES = 600  # one compiled column
 MATCH_BYTES = 100  # one series that an item matches, before SLIMIT
-_WITH_VARIANTS: Mapping[str, Function] = {
-    **FUNCTIONS,
-    **LEGACY_FUNCTIONS,
-    "SUM": replace(AGGREGATES["SUM"], inputs=LEGACY_FUNCTIONS["SUM"].inputs),
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +34,7 @@ class ResultColumn:
 
 def compiler_for(find: Find, context: QueryContext, merge: Merge | None = None, *, stored: bool = False) -> Compiler:
     options = context.dialect.query
-    functions = _WITH_VARIANTS if options.legacy_function_variants else FUNCTIONS
+    functions = WITH_LEGACY_VARIANTS if options.legacy_function_variants else FUNCTIONS
     return Compiler(
         find,
         nested=options.parenthesized_names,
