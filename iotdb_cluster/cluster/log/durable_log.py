@@ -11,18 +11,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
+from iotdb_cluster.cluster.log import recovery
 from iotdb_cluster.cluster.log.batch import BATCH_HEAD_BYTES, Placed, batch_bytes, encode_batch, padded
 from iotdb_cluster.cluster.log.reads import LogReads
 from iotdb_cluster.cluster.log.record import Append, Compact, Install, Record, Remove, State, content_bytes
-from iotdb_cluster.cluster.log.recovery import (
-    ACCEPTED,
-    Scan,
-    encode_accepted,
-    load_accepted,
-    make_durable,
-    replay,
-    scan,
-)
 from iotdb_cluster.cluster.log.replica_log import EntryCache, ReplicaLog
 from iotdb_cluster.cluster.log.segment import (
     FIRST_BATCH,
@@ -184,7 +176,7 @@ class DurableLog:
             if name.endswith(TEMPORARY):
                 files.remove(posixpath.join(directory, name))
         files.sync_directory(directory)  # an earlier run may have ended between creating a name and syncing it
-        accepted = load_accepted(files, directory)
+        accepted = recovery.load_accepted(files, directory)
         numbers = segment_numbers(files, directory)
         lost: list[int] = []
         for number in range(1, (numbers[-1] if numbers else 0) + 1):
@@ -199,14 +191,14 @@ class DurableLog:
         self._log_id = ids.pop() if ids else random.getrandbits(64)
         for number in lost:
             self._segments[number] = self._create_segment(number)
-        found = scan(list(self._segments.values()), accepted, self._options.accept_loss)
+        found = recovery.scan(list(self._segments.values()), accepted, self._options.accept_loss)
         if found.lost != accepted:
             for first, last in found.lost[len(accepted) :]:
                 logger.warning("%s: batches %d to %d of the log are lost (accepted loss)", directory, first, last)
-            replace_file(files, posixpath.join(directory, ACCEPTED), encode_accepted(found.lost))
-        replay(found, self.view, self._forget)
+            replace_file(files, posixpath.join(directory, recovery.ACCEPTED), recovery.encode_accepted(found.lost))
+        recovery.replay(found, self.view, self._forget)
         self._adopt(found)
-        make_durable(found)
+        recovery.make_durable(found)
         self._fill_spares()
         if not self._in_use:
             self._take_free()
@@ -226,7 +218,7 @@ class DurableLog:
                 self._files.sync_directory(self._directory)
             return None
 
-    def _adopt(self, found: Scan) -> None:
+    def _adopt(self, found: recovery.Scan) -> None:
         """Set the segments in use, and the place where the log goes on."""
         for batch in found.chain:
             if not batch.segment.first_sequence:
