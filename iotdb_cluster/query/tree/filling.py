@@ -246,10 +246,9 @@ def interpolated(times: Int64Array, column: Column) -> Column:
     numbers, low, high = doubles(column), before[gaps], behind[gaps]
     spans = times[high] - times[low]  # zero between devices that report at the same time: take the previous value
     share = np.divide(times[gaps] - times[low], spans, out=np.zeros(len(gaps)), where=spans != 0)
-    values = np.array(column.values)
-    values[gaps] = (numbers[low] + (numbers[high] - numbers[low]) * share).astype(values.dtype)
-    valid = there.copy()
-    valid[gaps] = True
+    values, valid = np.array(column.values), there.copy()
+    valid[gaps] = (share >= 0) & (share <= 1)  # no extrapolation where rows are not in order of time
+    values[gaps] = (numbers[low] + (numbers[high] - numbers[low]) * share.clip(0, 1)).astype(values.dtype)
     return Column(column.type, values, valid)
 
 
