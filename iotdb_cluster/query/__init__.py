@@ -11,9 +11,9 @@ from __future__ import annotations
 from iotdb_cluster.query.errors import refuse
 from iotdb_cluster.query.explain import prepare_explain
 from iotdb_cluster.query.plan import Header, Plan, QueryContext, drive
+from iotdb_cluster.query.planner import prepare_query
 from iotdb_cluster.query.requests import Request, SeriesInfo, Steps
 from iotdb_cluster.query.show import prepare_show
-from iotdb_cluster.query.tree import prepare_query
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.statements import Statement
 from iotdb_cluster.sql.tree import Explain

@@ -8,11 +8,11 @@ from typing import Any
 
 from iotdb_cluster.columns import DataType
 from iotdb_cluster.limits import SCAN_BATCH_ROWS
-from iotdb_cluster.query.operators import Operator
+from iotdb_cluster.query.operators.basic import Operator
 from iotdb_cluster.query.plan import Plan, QueryContext
+from iotdb_cluster.query.planner import prepare_query
 from iotdb_cluster.query.requests import OpenScan, SeriesInfo, Steps
 from iotdb_cluster.query.show import table
-from iotdb_cluster.query.tree import prepare_query
 from iotdb_cluster.sql.tree import Explain, shown_path
 
 SERIES_SHOWN_MAX = 10  # of one operator

@@ -13,8 +13,8 @@ from iotdb_cluster.columns import Column, DataType, RowBatch
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
 from iotdb_cluster.limits import QUERY_SERIES_MAX, RESPONSE_BYTES_MAX, RESULT_COLUMNS_MAX, SCAN_BATCH_ROWS
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
-from iotdb_cluster.query.joining import concat_rows
-from iotdb_cluster.query.operators import Memory, Operator
+from iotdb_cluster.query.operators.basic import Memory, Operator
+from iotdb_cluster.query.operators.joining import concat_rows
 from iotdb_cluster.query.requests import Request, Steps
 
 PARTS_JOINED_MAX = 64  # batches of a fetch that become one at a time

@@ -17,7 +17,7 @@ from iotdb_cluster.auth.privileges import (
     PATH_PRIVILEGES,
     Privilege,
 )
-from iotdb_cluster.query.tree.checks import operation_of
+from iotdb_cluster.query.planner.checks import operation_of
 from iotdb_cluster.rpc.idl import client
 from iotdb_cluster.rpc.inserts import HOT_CALLS
 from iotdb_cluster.rpc.methods import IGNORED, METHODS, NOT_SUPPORTED

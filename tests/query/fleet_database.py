@@ -22,7 +22,7 @@ from iotdb_cluster.query.device_pages import merge_scans, parts_by_database
 from iotdb_cluster.query.device_sets import DatabaseSets, fleet_of, select_sets
 from iotdb_cluster.query.device_states import merge_answers
 from iotdb_cluster.query.fragments import Unit
-from iotdb_cluster.query.tree.pushdown import aggregate_devices, scan_pages
+from iotdb_cluster.query.pushdown import aggregate_devices, scan_pages
 from iotdb_cluster.schema import EVERYTHING, SchemaTree, SeriesSpec
 from iotdb_cluster.storage import Store, UnitId
 from iotdb_cluster.world import RealFileSystem

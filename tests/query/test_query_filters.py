@@ -13,12 +13,12 @@ from hypothesis import strategies as some
 from iotdb_cluster.columns import Column, DataType
 from iotdb_cluster.errors import CallerError
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.query import filters
+from iotdb_cluster.query import intervals as filters
 from iotdb_cluster.query.expressions.values import Frame
+from iotdb_cluster.query.operators.sources import Condition
 from iotdb_cluster.query.patterns import compile_regex, like_pattern
+from iotdb_cluster.query.planner.conditions import condition_of
 from iotdb_cluster.query.requests import SeriesInfo
-from iotdb_cluster.query.tree.conditions import condition_of
-from iotdb_cluster.query.tree.sources import Condition
 from iotdb_cluster.sql import ParseContext, parse
 from iotdb_cluster.sql.ast.expressions import Binary, Constant, ConstantKind, Member, Path, TimeOperand, Unary, Untyped
 from iotdb_cluster.sql.ast.queries import Query

@@ -11,12 +11,12 @@ import pytest
 
 from iotdb_cluster.columns import DataType
 from iotdb_cluster.errors import CallerError
-from iotdb_cluster.query import QueryContext, drive, fragments, prepare
+from iotdb_cluster.query import QueryContext, drive, fragments, prepare, pushdown
 from iotdb_cluster.query import requests as ask
 from iotdb_cluster.query.expressions import compiler
 from iotdb_cluster.query.functions.registry import AGGREGATES
-from iotdb_cluster.query.tree import by_time, device_chunks, device_last, merged_states, pushdown
-from iotdb_cluster.query.tree.matching import shown_devices
+from iotdb_cluster.query.planner import by_time, device_chunks, device_last, merged_states
+from iotdb_cluster.query.planner.matching import shown_devices
 from iotdb_cluster.releases import Release
 from iotdb_cluster.schema import java_text
 from iotdb_cluster.schema.java_columns import java_column

@@ -14,7 +14,7 @@ from iotdb_cluster.dialects import V0_12, V1_0
 from iotdb_cluster.errors import CallerError
 from iotdb_cluster.query import QueryContext, drive, prepare
 from iotdb_cluster.query import requests as ask
-from iotdb_cluster.query.tree import by_time
+from iotdb_cluster.query.planner import by_time
 from iotdb_cluster.sql import ParseContext, tree
 from tests.query.fleet_database import FleetDatabase
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import numpy as np
 
 from iotdb_cluster.columns import Column, DataType
-from iotdb_cluster.query.tree.filling import interpolated
+from iotdb_cluster.query.operators.fill import interpolated
 
 
 def test_a_gap_between_equal_times_takes_the_previous_value() -> None:

@@ -148,8 +148,8 @@ def random_rows(database: Any, random: Random) -> dict[int, Row]:
 @pytest.mark.parametrize("seed", range(8))
 def test_every_aggregation_over_windows(naive: Any, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     random = Random(seed)
-    monkeypatch.setattr("iotdb_cluster.query.aggregation.WINDOWS_MAX", random.choice((7, 10_000)))
-    monkeypatch.setattr("iotdb_cluster.query.tree.windows.FINISH_BYTES", random.choice((0, 1 << 20)))
+    monkeypatch.setattr("iotdb_cluster.query.operators.states.WINDOWS_MAX", random.choice((7, 10_000)))
+    monkeypatch.setattr("iotdb_cluster.query.operators.window_aggregation.FINISH_BYTES", random.choice((0, 1 << 20)))
     database = naive(interval=100, batch_rows=random.choice((3, 40)))
     rows = random_rows(database, random)
     for interval, step in ((random.randrange(20, 200), random.randrange(1, 20)), (13, 13), (9, 31), (400, 400)):

@@ -55,8 +55,8 @@ def naive_fill(rows: Rows, linear: bool) -> Rows:
     ],
 )
 def test_linear_fill(naive: Any, monkeypatch: pytest.MonkeyPatch, buffered: int, select: str, suffix: str) -> None:
-    monkeypatch.setattr("iotdb_cluster.query.tree.filling.BUFFERED_BYTES_MAX", buffered)
-    monkeypatch.setattr("iotdb_cluster.query.aggregation.WINDOWS_MAX", 5)
+    monkeypatch.setattr("iotdb_cluster.query.operators.fill.BUFFERED_BYTES_MAX", buffered)
+    monkeypatch.setattr("iotdb_cluster.query.operators.states.WINDOWS_MAX", 5)
     database = sparse(naive, buffered)
     expected = naive_fill(table(database, f"{select} {suffix}"), linear=True)
     assert table(database, f"{select} FILL(LINEAR) {suffix}") == expected
@@ -65,8 +65,8 @@ def test_linear_fill(naive: Any, monkeypatch: pytest.MonkeyPatch, buffered: int,
 
 @pytest.mark.parametrize("buffered", [1, 1 << 25])
 def test_fill_until_last(naive: Any, monkeypatch: pytest.MonkeyPatch, buffered: int) -> None:
-    monkeypatch.setattr("iotdb_cluster.query.tree.filling.BUFFERED_BYTES_MAX", buffered)
-    monkeypatch.setattr("iotdb_cluster.query.aggregation.WINDOWS_MAX", 5)
+    monkeypatch.setattr("iotdb_cluster.query.operators.fill.BUFFERED_BYTES_MAX", buffered)
+    monkeypatch.setattr("iotdb_cluster.query.operators.states.WINDOWS_MAX", 5)
     database, select = sparse(naive, 1), "SELECT last_value(*) FROM root.f.d1 GROUP BY ([0, 200), 3ms)"
     expected = naive_fill(table(database, select), linear=False)
     assert table(database, f"{select} FILL(PREVIOUSUNTILLAST)", Release.V0_13) == expected
@@ -125,7 +125,7 @@ def test_series_functions(naive: Any, batch_rows: int) -> None:
 def test_a_scan_without_spare_memory(naive: Any, monkeypatch: pytest.MonkeyPatch, order: str) -> None:
     monkeypatch.setattr(Account, "has_spare", lambda *_: False)
     monkeypatch.setattr("iotdb_cluster.query.device_rows.COPIED_BYTES", 150)
-    monkeypatch.setattr("iotdb_cluster.query.joining.JOINED_CELLS_MAX", 24)
+    monkeypatch.setattr("iotdb_cluster.query.operators.joining.JOINED_CELLS_MAX", 24)
     database = sparse(naive, 4)
     series = [database.points[path] for path in sorted(database.points)]
     times = sorted({time for points in series for time in points}, reverse=order == "DESC")

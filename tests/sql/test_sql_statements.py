@@ -15,7 +15,7 @@ import pytest
 from iotdb_cluster.columns import Compressor, DataType, Encoding
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.query.tree.checks import operation_of
+from iotdb_cluster.query.planner.checks import operation_of
 from iotdb_cluster.sql import ParseContext, StatementCache, parse, parse_by_grammar, tree
 from iotdb_cluster.sql.ast.expressions import (
     Binary,

@@ -382,7 +382,7 @@ class Import(Interface):
 class SelectInto(_Thrift):
     """Copies the points from series that root has filled."""
 
-    modules = ("query/tree/into.py",)
+    modules = ("query/planner/into.py",)
     copies = True
 
     def __init__(self, target: Target, points: Sequence[Point], user: str = "root") -> None:

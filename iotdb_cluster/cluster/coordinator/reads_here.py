@@ -34,6 +34,7 @@ from iotdb_cluster.query.device_sets import DatabaseSets, Fleet, fleet_of, selec
 from iotdb_cluster.query.device_states import StatesByKind, merge_answers
 from iotdb_cluster.query.fragments import Unit, last, nearest, scan
 from iotdb_cluster.query.partials import Partials
+from iotdb_cluster.query.pushdown import aggregate_devices, aggregate_series, scan_pages
 from iotdb_cluster.query.requests import (
     Aggregate,
     AggregateDevices,
@@ -50,7 +51,6 @@ from iotdb_cluster.query.requests import (
     SeriesInfo,
     Stream,
 )
-from iotdb_cluster.query.tree.pushdown import aggregate_devices, aggregate_series, scan_pages
 from iotdb_cluster.schema import Choice, Glob, PathPattern, Series
 from iotdb_cluster.storage import UnitReader
 

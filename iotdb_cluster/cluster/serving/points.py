@@ -24,6 +24,7 @@ from iotdb_cluster.limits import CURSOR_IDLE_MS_MAX, CURSORS_MAX
 from iotdb_cluster.query import codec
 from iotdb_cluster.query.budget import Account
 from iotdb_cluster.query.fragments import Unit, last, nearest, scan
+from iotdb_cluster.query.pushdown import aggregate_devices, aggregate_series, scan_pages
 from iotdb_cluster.query.requests import (
     Aggregate,
     AggregateDevices,
@@ -34,7 +35,6 @@ from iotdb_cluster.query.requests import (
     Request,
     ScanDevices,
 )
-from iotdb_cluster.query.tree.pushdown import aggregate_devices, aggregate_series, scan_pages
 from iotdb_cluster.world import Pool
 
 logger = logging.getLogger(__name__)

@@ -25,8 +25,8 @@ from iotdb_cluster.query.functions.definitions import (
     Transform,
     int64,
 )
-from iotdb_cluster.query.joining import concat_rows
-from iotdb_cluster.query.operators import Operator, Stage
+from iotdb_cluster.query.operators.basic import Operator, Stage
+from iotdb_cluster.query.operators.joining import concat_rows
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.sql.times import integer_of
 

@@ -7,13 +7,13 @@ from itertools import pairwise, takewhile
 
 from iotdb_cluster.query.expressions.compiler import SUBSTITUTES_MAX, too_many_substitutes
 from iotdb_cluster.query.plan import Plan, QueryContext
+from iotdb_cluster.query.planner.levels import compares_strings, counts_twice, is_reducible, plan_by_level
+from iotdb_cluster.query.planner.matching import match_sets, reads_sets, spans_devices
+from iotdb_cluster.query.planner.plain import plain_of
+from iotdb_cluster.query.planner.select_list import lists_series, too_many_series
+from iotdb_cluster.query.planner.series import expressions_of, match_all, plan_by_time
+from iotdb_cluster.query.planner.wide import is_plain_aggregation, plan_wide
 from iotdb_cluster.query.requests import SeriesInfo, Steps
-from iotdb_cluster.query.tree.levels import compares_strings, counts_twice, is_reducible, plan_by_level
-from iotdb_cluster.query.tree.matching import match_sets, reads_sets, spans_devices
-from iotdb_cluster.query.tree.plain import plain_of
-from iotdb_cluster.query.tree.planner import expressions_of, match_all, plan_by_time
-from iotdb_cluster.query.tree.select_list import lists_series, too_many_series
-from iotdb_cluster.query.tree.wide import is_plain_aggregation, plan_wide
 from iotdb_cluster.schema import split_path
 from iotdb_cluster.sql.ast.expressions import paths_of
 from iotdb_cluster.sql.ast.queries import Query

@@ -12,8 +12,8 @@ from iotdb_cluster.interruption import interruptible
 from iotdb_cluster.limits import INT64_MAX
 from iotdb_cluster.query.budget import Reservation, batch_bytes
 from iotdb_cluster.query.expressions.values import text_ranks
-from iotdb_cluster.query.joining import concat_rows
-from iotdb_cluster.query.operators import Operator, Stage, rows_for_width
+from iotdb_cluster.query.operators.basic import Operator, Stage, rows_for_width
+from iotdb_cluster.query.operators.joining import concat_rows
 from iotdb_cluster.query.requests import Steps
 
 CANDIDATES_FACTOR = 4  # with so many times more rows than wanted, the best are selected before they are sorted

@@ -19,17 +19,17 @@ from iotdb_cluster.query import partials
 from iotdb_cluster.query.device_sets import Fleet
 from iotdb_cluster.query.device_states import dense, state_kind
 from iotdb_cluster.query.expressions.compiler import SUBSTITUTES_MAX, Named, is_aggregate, too_many_substitutes
-from iotdb_cluster.query.filters import EVER
 from iotdb_cluster.query.functions.registry import AGGREGATES
-from iotdb_cluster.query.operators import Operator, Stage
+from iotdb_cluster.query.intervals import EVER
+from iotdb_cluster.query.operators.basic import Operator, Stage
+from iotdb_cluster.query.operators.sources import times_of
 from iotdb_cluster.query.partials import Partials
 from iotdb_cluster.query.plan import Plan, QueryContext
+from iotdb_cluster.query.planner.matching import Matched, in_from_order
+from iotdb_cluster.query.planner.merged_states import Member, Merging
+from iotdb_cluster.query.planner.select_list import counts_all
+from iotdb_cluster.query.planner.series import expressions_of, patterns_of, plan_series
 from iotdb_cluster.query.requests import Aggregate, Needs, SeriesInfo, Steps
-from iotdb_cluster.query.tree.matching import Matched, in_from_order
-from iotdb_cluster.query.tree.merged_states import Member, Merging
-from iotdb_cluster.query.tree.planner import expressions_of, patterns_of, plan_series
-from iotdb_cluster.query.tree.select_list import counts_all
-from iotdb_cluster.query.tree.sources import times_of
 from iotdb_cluster.schema import split_path
 from iotdb_cluster.sql.ast.expressions import Call, Expression, Path, children_of, paths_of
 from iotdb_cluster.sql.ast.queries import Query

@@ -15,9 +15,9 @@ from iotdb_cluster.interruption import interruptible
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.device_sets import DEVICE_BYTES, Fleet, MeasurementSet, fleet_of_series
 from iotdb_cluster.query.plan import QueryContext
+from iotdb_cluster.query.planner.plain import plain_of
+from iotdb_cluster.query.planner.series import patterns_of, written_paths
 from iotdb_cluster.query.requests import MatchSeries, MatchSets, Steps
-from iotdb_cluster.query.tree.plain import plain_of
-from iotdb_cluster.query.tree.planner import patterns_of, written_paths
 from iotdb_cluster.schema import split_path
 from iotdb_cluster.schema.java_columns import split_terminated
 from iotdb_cluster.sql.ast.queries import Query

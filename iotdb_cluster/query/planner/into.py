@@ -17,12 +17,12 @@ from iotdb_cluster.outcomes import Outcome, outcome_of
 from iotdb_cluster.query.expressions.compiler import SUBSTITUTES_MAX
 from iotdb_cluster.query.expressions.values import refuse, texts
 from iotdb_cluster.query.plan import Header, Plan, QueryContext, header_of, in_memory
+from iotdb_cluster.query.planner.devices import parts_of
+from iotdb_cluster.query.planner.matching import match_sets
+from iotdb_cluster.query.planner.plain import is_aggregation
+from iotdb_cluster.query.planner.select_list import compiler_for
+from iotdb_cluster.query.planner.series import columns_of, finder, match_all
 from iotdb_cluster.query.requests import MatchSeries, SeriesInfo, Steps, Write
-from iotdb_cluster.query.tree.devices import parts_of
-from iotdb_cluster.query.tree.matching import match_sets
-from iotdb_cluster.query.tree.plain import is_aggregation
-from iotdb_cluster.query.tree.planner import columns_of, finder, match_all
-from iotdb_cluster.query.tree.select_list import compiler_for
 from iotdb_cluster.schema import join_path, split_device, split_path, takes
 from iotdb_cluster.sql.ast.expressions import Path
 from iotdb_cluster.sql.ast.queries import Query, Target

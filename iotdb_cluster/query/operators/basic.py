@@ -13,7 +13,7 @@ import numpy as np
 from iotdb_cluster.columns import Column, DataType, RowBatch
 from iotdb_cluster.limits import SCAN_BATCH_ROWS
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
-from iotdb_cluster.query.joining import Source, drop_empty_rows, next_rows
+from iotdb_cluster.query.operators.joining import Source, drop_empty_rows, next_rows
 from iotdb_cluster.query.requests import CloseScan, OpenScan, Pull, SeriesInfo, Steps
 
 CELLS_MAX = 1_000_000  # cells of one batch: a wide query gets fewer rows at once

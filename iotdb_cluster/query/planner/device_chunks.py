@@ -16,23 +16,23 @@ from iotdb_cluster.errors import InvariantViolation
 from iotdb_cluster.interruption import interruptible
 from iotdb_cluster.limits import INT64_MAX, KIB, SCAN_BATCH_BYTES
 from iotdb_cluster.query import partials
-from iotdb_cluster.query.aggregation import STATES_MAX
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
 from iotdb_cluster.query.device_pages import Page, batch_of, first_devices
 from iotdb_cluster.query.device_states import run_starts
 from iotdb_cluster.query.expressions.values import compute_all
-from iotdb_cluster.query.filters import EVER, intersect
-from iotdb_cluster.query.joining import drop_empty_rows, scatter
-from iotdb_cluster.query.operators import Limit, Operator, Stage, rows_for_width
+from iotdb_cluster.query.intervals import EVER, intersect
+from iotdb_cluster.query.operators.basic import Limit, Operator, Stage, rows_for_width
+from iotdb_cluster.query.operators.joining import drop_empty_rows, scatter
+from iotdb_cluster.query.operators.sources import frame_of, times_of
+from iotdb_cluster.query.operators.states import STATES_MAX
 from iotdb_cluster.query.panes import Panes
 from iotdb_cluster.query.plan import QueryContext, drive
+from iotdb_cluster.query.planner.device_plans import Method, SetPlan, SetRows, is_stateful, part_of
+from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX, Matched, shown_devices
+from iotdb_cluster.query.planner.merged_states import states_of_windows
+from iotdb_cluster.query.planner.parts import Chained, Layout, rows_of_part
+from iotdb_cluster.query.planner.plain import is_aggregation
 from iotdb_cluster.query.requests import Aggregate, CloseScan, OpenScan, Pull, Request, ScanDevices, Steps, Stream
-from iotdb_cluster.query.tree.device_plans import Method, SetPlan, SetRows, is_stateful, part_of
-from iotdb_cluster.query.tree.matching import CHUNK_DEVICES_MAX, Matched, shown_devices
-from iotdb_cluster.query.tree.merged_states import states_of_windows
-from iotdb_cluster.query.tree.parts import Chained, Layout, rows_of_part
-from iotdb_cluster.query.tree.plain import is_aggregation
-from iotdb_cluster.query.tree.sources import frame_of, times_of
 from iotdb_cluster.query.windows import Bounds, WholeWindow, Windows, windows_of
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.statements import GroupByTime

@@ -16,17 +16,18 @@ from iotdb_cluster.interruption import interruptible
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.expressions.compiler import SUBSTITUTES_MAX, Find, Named, too_many_substitutes
 from iotdb_cluster.query.expressions.values import TEXT, Kind, refuse
-from iotdb_cluster.query.operators import Operator, Pick, WithoutNull
+from iotdb_cluster.query.operators.basic import Operator, Pick, WithoutNull
+from iotdb_cluster.query.operators.fill import FillValue, filled, reread_all
+from iotdb_cluster.query.operators.sorting import Sort, SortKey
 from iotdb_cluster.query.plan import Plan, QueryContext, header_of, in_memory
-from iotdb_cluster.query.requests import MatchDevices, MatchSeries, SeriesInfo, Steps
-from iotdb_cluster.query.tree.conditions import condition_of
-from iotdb_cluster.query.tree.device_chunks import Demand, DeviceChunks
-from iotdb_cluster.query.tree.device_plans import SetPlan, is_device, is_time_or_device, part_of, settled_where
-from iotdb_cluster.query.tree.filling import FillValue, filled, reread_all
-from iotdb_cluster.query.tree.matching import Matched, globs_of, in_from_order, match_sets
-from iotdb_cluster.query.tree.parts import Chained, Key, Layout, Part, common_columns, different_types, rows_of_part
-from iotdb_cluster.query.tree.plain import is_aggregation
-from iotdb_cluster.query.tree.planner import (
+from iotdb_cluster.query.planner.conditions import condition_of
+from iotdb_cluster.query.planner.device_chunks import Demand, DeviceChunks
+from iotdb_cluster.query.planner.device_plans import SetPlan, is_device, is_time_or_device, part_of, settled_where
+from iotdb_cluster.query.planner.matching import Matched, globs_of, in_from_order, match_sets
+from iotdb_cluster.query.planner.parts import Chained, Key, Layout, Part, common_columns, different_types, rows_of_part
+from iotdb_cluster.query.planner.plain import is_aggregation
+from iotdb_cluster.query.planner.select_list import COLUMN_BYTES, single_path
+from iotdb_cluster.query.planner.series import (
     expressions_of,
     has_call,
     header_of_kinds,
@@ -35,8 +36,7 @@ from iotdb_cluster.query.tree.planner import (
     unknown_in_where,
     written_paths,
 )
-from iotdb_cluster.query.tree.select_list import COLUMN_BYTES, single_path
-from iotdb_cluster.query.tree.sorting import Sort, SortKey
+from iotdb_cluster.query.requests import MatchDevices, MatchSeries, SeriesInfo, Steps
 from iotdb_cluster.schema import Glob, split_path
 from iotdb_cluster.sql.ast.expressions import (
     Call,

@@ -15,8 +15,8 @@ from iotdb_cluster.limits import MIB
 from iotdb_cluster.query.budget import Reservation, batch_bytes, repeated, scaled
 from iotdb_cluster.query.expressions.casts import cast
 from iotdb_cluster.query.expressions.values import DATE, TIMESTAMP, Kind, doubles, full
-from iotdb_cluster.query.joining import concat_rows
-from iotdb_cluster.query.operators import Limit, Operator, Pick, SlicedStage, Stage, rows_for_width
+from iotdb_cluster.query.operators.basic import Limit, Operator, Pick, SlicedStage, Stage, rows_for_width
+from iotdb_cluster.query.operators.joining import concat_rows
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.schema import read_date
 from iotdb_cluster.sql.ast.expressions import Constant, ConstantKind

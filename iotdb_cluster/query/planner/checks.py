@@ -7,9 +7,9 @@ from iotdb_cluster.query.errors import refuse_statement
 from iotdb_cluster.query.expressions.compiler import aggregates_in, is_aggregate
 from iotdb_cluster.query.expressions.values import refuse
 from iotdb_cluster.query.functions.registry import LEGACY_FUNCTIONS, aggregate_of
-from iotdb_cluster.query.tree.plain import END_TIME, is_aggregation, is_usual, plain_of
-from iotdb_cluster.query.tree.planner import descending_by_time, is_order_word
-from iotdb_cluster.query.tree.sources import times_of
+from iotdb_cluster.query.operators.sources import times_of
+from iotdb_cluster.query.planner.plain import END_TIME, is_aggregation, is_usual, plain_of
+from iotdb_cluster.query.planner.series import descending_by_time, is_order_word
 from iotdb_cluster.sql.ast.expressions import Call, Constant, ConstantKind, Expression, Path, children_of, has_paths
 from iotdb_cluster.sql.ast.queries import ByCondition, ByCount, ByVariation, Query
 from iotdb_cluster.sql.statements import GroupByTime

@@ -32,17 +32,20 @@ from iotdb_cluster.query.expressions.values import (
     Value,
     refuse,
 )
-from iotdb_cluster.query.filters import intersect
 from iotdb_cluster.query.functions.aggregates import AggregateCall
-from iotdb_cluster.query.operators import Limit, LimitEach, Operator, Pick, Stage, WithoutNull
+from iotdb_cluster.query.intervals import intersect
+from iotdb_cluster.query.operators.basic import Limit, LimitEach, Operator, Pick, Stage, WithoutNull
+from iotdb_cluster.query.operators.fill import Reread, filled, reread_all
+from iotdb_cluster.query.operators.output import Calculate
+from iotdb_cluster.query.operators.row_groups import GroupRows, rule_of
+from iotdb_cluster.query.operators.sorting import Sort, SortKey
+from iotdb_cluster.query.operators.sources import Condition, leaf_rows
+from iotdb_cluster.query.operators.stored_fill import FillPoint, FillWindows
+from iotdb_cluster.query.operators.window_aggregation import WindowRows
 from iotdb_cluster.query.plan import Header, Plan, QueryContext, header_of, in_memory
-from iotdb_cluster.query.requests import MatchSeries, SeriesInfo, Steps
-from iotdb_cluster.query.tree.conditions import all_of, check_boolean, condition_of
-from iotdb_cluster.query.tree.filling import Reread, filled, reread_all
-from iotdb_cluster.query.tree.groups import GroupRows, rule_of
-from iotdb_cluster.query.tree.output import Calculate
-from iotdb_cluster.query.tree.plain import END_TIME, is_aggregation, plain_of
-from iotdb_cluster.query.tree.select_list import (
+from iotdb_cluster.query.planner.conditions import all_of, check_boolean, condition_of
+from iotdb_cluster.query.planner.plain import END_TIME, is_aggregation, plain_of
+from iotdb_cluster.query.planner.select_list import (
     COLUMN_BYTES,
     ResultColumn,
     ambiguous_alias,
@@ -52,10 +55,7 @@ from iotdb_cluster.query.tree.select_list import (
     series_columns,
     sliced,
 )
-from iotdb_cluster.query.tree.sorting import Sort, SortKey
-from iotdb_cluster.query.tree.sources import Condition, leaf_rows
-from iotdb_cluster.query.tree.stored_fill import FillPoint, FillWindows
-from iotdb_cluster.query.tree.windows import WindowRows
+from iotdb_cluster.query.requests import MatchSeries, SeriesInfo, Steps
 from iotdb_cluster.query.windows import WholeWindow, windows_of
 from iotdb_cluster.schema import join_path, split_path
 from iotdb_cluster.sql.ast.expressions import (

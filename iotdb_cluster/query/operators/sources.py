@@ -10,9 +10,9 @@ import numpy as np
 from iotdb_cluster.columns import BoolArray, RowBatch
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.query.expressions.values import Frame, Leaf, Value
-from iotdb_cluster.query.filters import EVER, Intervals, complement, intersect, times_within, unite
 from iotdb_cluster.query.functions.series import SeriesCall
-from iotdb_cluster.query.operators import (
+from iotdb_cluster.query.intervals import EVER, Intervals, complement, intersect, times_within, unite
+from iotdb_cluster.query.operators.basic import (
     BATCH_ROWS_MIN,
     Chain,
     Operator,

@@ -16,10 +16,10 @@ from iotdb_cluster.query.expressions.arithmetic import compare
 from iotdb_cluster.query.expressions.values import Value, compute_all, doubles
 from iotdb_cluster.query.functions.accumulators import Accumulator
 from iotdb_cluster.query.functions.aggregates import AggregateCall
-from iotdb_cluster.query.operators import Operator
+from iotdb_cluster.query.operators.basic import Operator
+from iotdb_cluster.query.operators.sorting import gathered
+from iotdb_cluster.query.operators.sources import Condition, frame_of, leaf_rows
 from iotdb_cluster.query.requests import Steps
-from iotdb_cluster.query.tree.sorting import gathered
-from iotdb_cluster.query.tree.sources import Condition, frame_of, leaf_rows
 from iotdb_cluster.sql.ast.queries import ByCondition, ByCount, BySession, ByVariation
 
 Array: TypeAlias = npt.NDArray[Any]

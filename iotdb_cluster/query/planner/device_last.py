@@ -11,12 +11,12 @@ from iotdb_cluster.limits import INT64_MAX, SCAN_BATCH_ROWS
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
 from iotdb_cluster.query.device_sets import MeasurementSet
 from iotdb_cluster.query.device_states import StatesByKind, run_starts
-from iotdb_cluster.query.filters import Intervals
-from iotdb_cluster.query.operators import Operator
+from iotdb_cluster.query.intervals import Intervals
+from iotdb_cluster.query.operators.basic import Operator
+from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX, Matched, shown_devices
+from iotdb_cluster.query.planner.merged_states import states_of_windows
+from iotdb_cluster.query.planner.series import by_alias
 from iotdb_cluster.query.requests import AggregateDevices, DevicePart, Needs, Output, Steps
-from iotdb_cluster.query.tree.matching import CHUNK_DEVICES_MAX, Matched, shown_devices
-from iotdb_cluster.query.tree.merged_states import states_of_windows
-from iotdb_cluster.query.tree.planner import by_alias
 from iotdb_cluster.schema.java_columns import java_column
 from iotdb_cluster.sql.tree.names import shown_node
 

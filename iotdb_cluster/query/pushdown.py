@@ -26,10 +26,11 @@ from iotdb_cluster.query.device_states import (
     states_of,
 )
 from iotdb_cluster.query.expressions.values import Frame
-from iotdb_cluster.query.filters import Intervals, intersect, times_within
 from iotdb_cluster.query.fragments import WINDOWS_TOGETHER, Unit
-from iotdb_cluster.query.joining import row_sizes
+from iotdb_cluster.query.intervals import Intervals, intersect, times_within
+from iotdb_cluster.query.operators.joining import row_sizes
 from iotdb_cluster.query.partials import Partials
+from iotdb_cluster.query.planner.conditions import condition_of, expression_from_json
 from iotdb_cluster.query.requests import (
     AggregateDevices,
     DevicePart,
@@ -38,7 +39,6 @@ from iotdb_cluster.query.requests import (
     ScanDevices,
     SeriesInfo,
 )
-from iotdb_cluster.query.tree.conditions import condition_of, expression_from_json
 from iotdb_cluster.storage import DeviceRows, has_long_history, latest_points, round_values, scan_devices
 from iotdb_cluster.storage.device_scan import SLICE_CELLS
 

@@ -9,16 +9,16 @@ import numpy as np
 from iotdb_cluster.columns import Column, Int64Array, RowBatch, concat_columns
 from iotdb_cluster.limits import KIB
 from iotdb_cluster.query import partials
-from iotdb_cluster.query.aggregation import over_windows, stored_states, windows_per_run
 from iotdb_cluster.query.budget import Reservation, column_bytes
 from iotdb_cluster.query.expressions.values import Frame, Leaf, compute_all
 from iotdb_cluster.query.functions.accumulators import Accumulator
 from iotdb_cluster.query.functions.aggregates import AggregateCall
-from iotdb_cluster.query.operators import Operator
+from iotdb_cluster.query.operators.basic import Operator
+from iotdb_cluster.query.operators.sources import Condition, frame_of, leaf_rows
+from iotdb_cluster.query.operators.states import over_windows, stored_states, windows_per_run
 from iotdb_cluster.query.panes import Panes
 from iotdb_cluster.query.partials import Partials
 from iotdb_cluster.query.requests import Needs, SeriesInfo, Steps
-from iotdb_cluster.query.tree.sources import Condition, frame_of, leaf_rows
 from iotdb_cluster.query.windows import WindowRuns, Windows
 
 FINISH_BYTES = 256 * KIB  # of one aggregation's states; beyond it, complete windows are reduced to their results

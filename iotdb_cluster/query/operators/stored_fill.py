@@ -9,10 +9,10 @@ import numpy as np
 
 from iotdb_cluster.columns import Column, DataType, RowBatch
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.query.operators import Operator
+from iotdb_cluster.query.expressions.untyped import parse_literal
+from iotdb_cluster.query.operators.basic import Operator
+from iotdb_cluster.query.operators.fill import FillPrevious
 from iotdb_cluster.query.requests import Last, Nearest, Point, SeriesInfo, Steps
-from iotdb_cluster.query.tree.filling import FillPrevious
-from iotdb_cluster.query.tree.untyped import parse_literal
 from iotdb_cluster.sql.ast.queries import Fill
 
 

@@ -11,18 +11,21 @@ from typing import TypeAlias
 
 from iotdb_cluster.columns import Column, DataType, RowBatch, TextColumn
 from iotdb_cluster.errors import CallerError
-from iotdb_cluster.query.aggregation import STATES_MAX, windows_per_run
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
 from iotdb_cluster.query.expressions.compiler import Compiler, Find
 from iotdb_cluster.query.expressions.values import TEXT, Kind, Value, refuse
 from iotdb_cluster.query.functions.aggregates import AggregateCall
-from iotdb_cluster.query.operators import Memory, Operator, SlicedStage, rows_for_width
+from iotdb_cluster.query.operators.basic import Memory, Operator, SlicedStage, rows_for_width
+from iotdb_cluster.query.operators.output import Calculate
+from iotdb_cluster.query.operators.sorting import Sort, SortKey
+from iotdb_cluster.query.operators.sources import times_of
+from iotdb_cluster.query.operators.states import STATES_MAX, windows_per_run
+from iotdb_cluster.query.operators.window_aggregation import WindowRows, is_direct
 from iotdb_cluster.query.plan import QueryContext
-from iotdb_cluster.query.requests import Steps
-from iotdb_cluster.query.tree.conditions import condition_of
-from iotdb_cluster.query.tree.output import Calculate
-from iotdb_cluster.query.tree.plain import END_TIME, is_aggregation
-from iotdb_cluster.query.tree.planner import (
+from iotdb_cluster.query.planner.conditions import condition_of
+from iotdb_cluster.query.planner.plain import END_TIME, is_aggregation
+from iotdb_cluster.query.planner.select_list import ResultColumn, sliced
+from iotdb_cluster.query.planner.series import (
     END,
     Ordering,
     WithEnds,
@@ -30,10 +33,7 @@ from iotdb_cluster.query.tree.planner import (
     end_column,
     raw_rows,
 )
-from iotdb_cluster.query.tree.select_list import ResultColumn, sliced
-from iotdb_cluster.query.tree.sorting import Sort, SortKey
-from iotdb_cluster.query.tree.sources import times_of
-from iotdb_cluster.query.tree.windows import WindowRows, is_direct
+from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.query.windows import WholeWindow, Windows, windows_of
 from iotdb_cluster.sql.ast.expressions import Path
 from iotdb_cluster.sql.ast.queries import Query

@@ -9,9 +9,9 @@ import numpy as np
 from iotdb_cluster.columns import BoolArray, RowBatch
 from iotdb_cluster.query.expressions.values import Leaf, Value, compute_all
 from iotdb_cluster.query.functions.series import SeriesCall
-from iotdb_cluster.query.operators import Operator, SlicedStage, rows_for_width
+from iotdb_cluster.query.operators.basic import Operator, SlicedStage, rows_for_width
+from iotdb_cluster.query.operators.sources import frame_of
 from iotdb_cluster.query.requests import Steps
-from iotdb_cluster.query.tree.sources import frame_of
 
 
 class Calculate(SlicedStage):

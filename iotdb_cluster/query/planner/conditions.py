@@ -9,12 +9,12 @@ from msgspec import structs
 
 from iotdb_cluster.columns import Column
 from iotdb_cluster.query.expressions import arithmetic
+from iotdb_cluster.query.expressions.absent import settled
 from iotdb_cluster.query.expressions.compiler import Compiler, Find
+from iotdb_cluster.query.expressions.untyped import UntypedCompiler
 from iotdb_cluster.query.expressions.values import BOOLEAN, EXECUTE_ERROR, SEMANTIC_ERROR, Frame, Value, refuse
 from iotdb_cluster.query.functions.series import SeriesCall
-from iotdb_cluster.query.tree.absent import settled
-from iotdb_cluster.query.tree.sources import Condition, times_of
-from iotdb_cluster.query.tree.untyped import UntypedCompiler
+from iotdb_cluster.query.operators.sources import Condition, times_of
 from iotdb_cluster.sql.ast.expressions import Binary, Call, Constant, ConstantKind, Expression, Untyped, children_of
 
 _NODES = {kind.__name__: kind for kind in get_args(Expression)}

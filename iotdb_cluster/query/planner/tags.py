@@ -11,14 +11,14 @@ from iotdb_cluster.interruption import interruptible
 from iotdb_cluster.query.device_sets import fleet_of_series
 from iotdb_cluster.query.expressions.compiler import Compiler, Find
 from iotdb_cluster.query.expressions.values import TEXT, refuse
-from iotdb_cluster.query.operators import Limit
+from iotdb_cluster.query.operators.basic import Limit
+from iotdb_cluster.query.operators.fill import filled
+from iotdb_cluster.query.operators.sorting import Sort, SortKey
 from iotdb_cluster.query.plan import Plan, QueryContext, header_of, in_memory
-from iotdb_cluster.query.requests import SeriesInfo, Steps
-from iotdb_cluster.query.tree.filling import filled
-from iotdb_cluster.query.tree.levels import MergedSeries, OverMergedSeries, compares_strings, is_reducible
-from iotdb_cluster.query.tree.matching import Matched
-from iotdb_cluster.query.tree.parts import ENDS, Layout, Part, common_columns, held_columns, rows_of_parts
-from iotdb_cluster.query.tree.planner import (
+from iotdb_cluster.query.planner.levels import MergedSeries, OverMergedSeries, compares_strings, is_reducible
+from iotdb_cluster.query.planner.matching import Matched
+from iotdb_cluster.query.planner.parts import ENDS, Layout, Part, common_columns, held_columns, rows_of_parts
+from iotdb_cluster.query.planner.series import (
     columns_of,
     descending_by_time,
     header_of_kinds,
@@ -27,7 +27,7 @@ from iotdb_cluster.query.tree.planner import (
     rows_wanted,
     written_paths,
 )
-from iotdb_cluster.query.tree.sorting import Sort, SortKey
+from iotdb_cluster.query.requests import SeriesInfo, Steps
 from iotdb_cluster.schema import split_path
 from iotdb_cluster.sql.ast.expressions import Call
 from iotdb_cluster.sql.ast.queries import Item, Query

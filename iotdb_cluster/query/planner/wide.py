@@ -10,26 +10,26 @@ import numpy as np
 from iotdb_cluster.columns import Column, DataType, Int64Array, RowBatch
 from iotdb_cluster.interruption import interruptible
 from iotdb_cluster.query import partials
-from iotdb_cluster.query.aggregation import windows_per_run
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.device_sets import Fleet
 from iotdb_cluster.query.device_states import StateKind, dense, state_kind
 from iotdb_cluster.query.expressions.values import Kind
-from iotdb_cluster.query.filters import EVER
 from iotdb_cluster.query.functions.aggregates import AggregateCall
 from iotdb_cluster.query.functions.definitions import AggregateFunction
-from iotdb_cluster.query.operators import Limit, Operator
+from iotdb_cluster.query.intervals import EVER
+from iotdb_cluster.query.operators.basic import Limit, Operator
+from iotdb_cluster.query.operators.fill import filled
+from iotdb_cluster.query.operators.sources import times_of
+from iotdb_cluster.query.operators.states import windows_per_run
 from iotdb_cluster.query.panes import Panes
 from iotdb_cluster.query.plan import Plan, QueryContext, in_memory
+from iotdb_cluster.query.planner.levels import aggregate_calls, is_reducible
+from iotdb_cluster.query.planner.matching import Matched, shown_devices
+from iotdb_cluster.query.planner.merged_states import Member, Merging
+from iotdb_cluster.query.planner.plain import plain_of
+from iotdb_cluster.query.planner.select_list import compiler_for
+from iotdb_cluster.query.planner.series import by_alias, check_columns, descending_by_time, header_of_kinds, rows_wanted
 from iotdb_cluster.query.requests import Steps
-from iotdb_cluster.query.tree.filling import filled
-from iotdb_cluster.query.tree.levels import aggregate_calls, is_reducible
-from iotdb_cluster.query.tree.matching import Matched, shown_devices
-from iotdb_cluster.query.tree.merged_states import Member, Merging
-from iotdb_cluster.query.tree.plain import plain_of
-from iotdb_cluster.query.tree.planner import by_alias, check_columns, descending_by_time, header_of_kinds, rows_wanted
-from iotdb_cluster.query.tree.select_list import compiler_for
-from iotdb_cluster.query.tree.sources import times_of
 from iotdb_cluster.query.windows import WholeWindow, WindowRuns, Windows, windows_of
 from iotdb_cluster.sql.ast.expressions import TimeOperand, paths_of
 from iotdb_cluster.sql.ast.queries import Query

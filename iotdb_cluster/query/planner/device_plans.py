@@ -23,20 +23,20 @@ from iotdb_cluster.query.device_states import (
     state_kind,
     states_of,
 )
+from iotdb_cluster.query.expressions.absent import settled
 from iotdb_cluster.query.expressions.compiler import Find, Named, keeps_state
 from iotdb_cluster.query.expressions.values import Leaf, compute_all
 from iotdb_cluster.query.functions.aggregates import AggregateCall
 from iotdb_cluster.query.functions.series import SeriesCall
+from iotdb_cluster.query.operators.sources import frame_of, times_of
 from iotdb_cluster.query.panes import Panes
 from iotdb_cluster.query.plan import QueryContext
+from iotdb_cluster.query.planner.conditions import condition_of, expression_to_json
+from iotdb_cluster.query.planner.parts import Layout, Part
+from iotdb_cluster.query.planner.plain import is_aggregation
+from iotdb_cluster.query.planner.select_list import compiler_for
+from iotdb_cluster.query.planner.series import END, columns_of, expressions_of, having_of, key_value
 from iotdb_cluster.query.requests import DevicePart, Needs, Output, SeriesInfo
-from iotdb_cluster.query.tree.absent import settled
-from iotdb_cluster.query.tree.conditions import condition_of, expression_to_json
-from iotdb_cluster.query.tree.parts import Layout, Part
-from iotdb_cluster.query.tree.plain import is_aggregation
-from iotdb_cluster.query.tree.planner import END, columns_of, expressions_of, having_of, key_value
-from iotdb_cluster.query.tree.select_list import compiler_for
-from iotdb_cluster.query.tree.sources import frame_of, times_of
 from iotdb_cluster.query.windows import Bounds
 from iotdb_cluster.sql.ast.expressions import Expression, Path, TimeOperand, paths_of
 from iotdb_cluster.sql.ast.queries import OrderKey, Query

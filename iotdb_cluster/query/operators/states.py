@@ -9,7 +9,7 @@ import numpy as np
 from iotdb_cluster.columns import Int64Array
 from iotdb_cluster.query import partials
 from iotdb_cluster.query.budget import Reservation, scaled
-from iotdb_cluster.query.filters import Intervals, cut_windows
+from iotdb_cluster.query.intervals import Intervals, cut_windows
 from iotdb_cluster.query.panes import Panes
 from iotdb_cluster.query.partials import Partials
 from iotdb_cluster.query.requests import Aggregate, Needs, SeriesInfo, Steps

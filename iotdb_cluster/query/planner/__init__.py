@@ -8,13 +8,13 @@ from iotdb_cluster.dialects.queries import QueryOptions
 from iotdb_cluster.errors import CallerError
 from iotdb_cluster.query.expressions.values import SEMANTIC_ERROR, refuse
 from iotdb_cluster.query.plan import Header, Plan, QueryContext
+from iotdb_cluster.query.planner.by_time import prepare_by_time
+from iotdb_cluster.query.planner.checks import check_query, computes_on_time, operation_of
+from iotdb_cluster.query.planner.devices import prepare_by_device
+from iotdb_cluster.query.planner.into import prepare_into
+from iotdb_cluster.query.planner.last import prepare_last
+from iotdb_cluster.query.planner.tags import prepare_by_tags
 from iotdb_cluster.query.requests import Steps
-from iotdb_cluster.query.tree.by_time import prepare_by_time
-from iotdb_cluster.query.tree.checks import check_query, computes_on_time, operation_of
-from iotdb_cluster.query.tree.devices import prepare_by_device
-from iotdb_cluster.query.tree.into import prepare_into
-from iotdb_cluster.query.tree.last import prepare_last
-from iotdb_cluster.query.tree.tags import prepare_by_tags
 from iotdb_cluster.sql.ast.expressions import Untyped, has_paths
 from iotdb_cluster.sql.ast.queries import Query
 

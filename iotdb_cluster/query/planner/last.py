@@ -15,18 +15,18 @@ from iotdb_cluster.columns import Column, DataType, RowBatch, TextColumn, bytes_
 from iotdb_cluster.interruption import interruptible
 from iotdb_cluster.limits import INT64_MAX
 from iotdb_cluster.query.expressions.values import refuse
-from iotdb_cluster.query.filters import EVER, Intervals
-from iotdb_cluster.query.operators import Operator
+from iotdb_cluster.query.intervals import EVER, Intervals
+from iotdb_cluster.query.operators.basic import Operator
+from iotdb_cluster.query.operators.sorting import Sort, SortKey
+from iotdb_cluster.query.operators.sources import InIntervals, times_of
 from iotdb_cluster.query.plan import Header, Plan, QueryContext, header_of
+from iotdb_cluster.query.planner.by_time import match_few
+from iotdb_cluster.query.planner.device_last import LastOfDevices
+from iotdb_cluster.query.planner.matching import Matched, in_from_order, match_sets, reads_sets, spans_devices
+from iotdb_cluster.query.planner.parts import Chained
+from iotdb_cluster.query.planner.select_list import listed_series, sliced
+from iotdb_cluster.query.planner.series import finder, match_all, paged, rows_wanted
 from iotdb_cluster.query.requests import Aggregate, Last, Needs, Point, SeriesInfo, Steps
-from iotdb_cluster.query.tree.by_time import match_few
-from iotdb_cluster.query.tree.device_last import LastOfDevices
-from iotdb_cluster.query.tree.matching import Matched, in_from_order, match_sets, reads_sets, spans_devices
-from iotdb_cluster.query.tree.parts import Chained
-from iotdb_cluster.query.tree.planner import finder, match_all, paged, rows_wanted
-from iotdb_cluster.query.tree.select_list import listed_series, sliced
-from iotdb_cluster.query.tree.sorting import Sort, SortKey
-from iotdb_cluster.query.tree.sources import InIntervals, times_of
 from iotdb_cluster.schema import java_text, split_path
 from iotdb_cluster.sql.ast.expressions import Path, TimeOperand
 from iotdb_cluster.sql.ast.queries import OrderKey, Query

@@ -9,13 +9,13 @@ from typing import NamedTuple
 import numpy as np
 
 from iotdb_cluster.columns import Int64Array
-from iotdb_cluster.query.aggregation import STATES_MAX
 from iotdb_cluster.query.budget import Reservation, scaled
 from iotdb_cluster.query.device_sets import Fleet
 from iotdb_cluster.query.device_states import Collector, States, StatesByKind, reduced, states_bytes
-from iotdb_cluster.query.filters import Intervals, cut_windows
+from iotdb_cluster.query.intervals import Intervals, cut_windows
+from iotdb_cluster.query.operators.states import STATES_MAX
+from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX
 from iotdb_cluster.query.requests import AggregateDevices, DevicePart, Needs, Output, Steps
-from iotdb_cluster.query.tree.matching import CHUNK_DEVICES_MAX
 
 
 def states_of_windows(

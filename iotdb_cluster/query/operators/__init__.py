@@ -1,0 +1,5 @@
+"""The operators that a plan consists of. Each pulls batches of rows from the operators below it.
+
+`basic` has the interface, scans and limits; `sources` and `joining` read and join series; `output` computes
+expressions; `window_aggregation`, `states` and `row_groups` aggregate; `sorting`, `fill` and `stored_fill` do the rest.
+"""
