@@ -1,9 +1,8 @@
-"""The query room: from a statement to the rows of its answer, without input or output of its own.
+"""The query engine: turns a statement into result rows, without I/O.
 
-`prepare(statement, context)` gives a `Plan`: its header at once, its rows by `fetch`. Both are generators (`Steps`)
-that yield the requests of `requests` and are sent their answers; `drive` runs them with a function that answers. What
-the answers need of the points is computed by `fragments` on the storage of a data group; `codec` brings requests and
-answers over the wire.
+`prepare(statement, context)` returns a `Plan` with a header, and rows on demand. Both are generators (`Steps`) that
+yield the requests of `requests` and are sent the responses. `planner` builds plans from `expressions`, `functions` and
+`operators`. Data groups serve the requests with `fragments` and `pushdown`; `codec` encodes them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The planner of SELECT for all client versions: `prepare_query(query, context)` returns the plan."""
+"""The planner of SELECT for all client versions: `prepare_query(query, context)` returns the plan.
+
+After the `checks`, one of `by_time`, `devices`, `last`, `tags` and `into` plans the statement. `series` has the general
+plan, series by series; `matching`, `levels`, `wide` and the `device_*` modules plan many devices by measurement set.
+"""
 
 from dataclasses import replace
 
