@@ -6,6 +6,8 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
+from msgspec import structs
+
 from iotdb_cluster.columns import DataType
 from iotdb_cluster.limits import SCAN_BATCH_ROWS
 from iotdb_cluster.query.operators.basic import Operator
@@ -20,8 +22,9 @@ DEPTH_MAX = 20  # of what one operator holds
 
 
 def prepare_explain(statement: Explain, context: QueryContext) -> Steps[Plan]:
-    """The plan of the query; with ANALYZE it is run too, and its rows are counted."""
-    plan = yield from prepare_query(statement.query, context)
+    """Describe the query's plan. ANALYZE also runs the query and counts its rows; otherwise INTO writes nothing."""
+    query = statement.query if statement.analyze else structs.replace(statement.query, into=())
+    plan = yield from prepare_query(query, context)
     lines = [f"Columns: {', '.join(plan.header.columns)}", *_lines(plan.source, 0)]
     if statement.analyze:
         rows = 0

@@ -8,15 +8,16 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
-from functools import cached_property, lru_cache
+from functools import cached_property
 
+from iotdb_cluster.common.cache import cached
 from iotdb_cluster.schema.paths import PathPattern, join_path, split_path
 
 ANY = "*"
 ANY_DEPTH = "**"
 
 
-@lru_cache(maxsize=4_096)
+@cached("paths", 4_096)
 def _node_pattern(node: str) -> re.Pattern[str]:
     return re.compile("(?s:" + ".*".join(map(re.escape, node.split("*"))) + ")")
 

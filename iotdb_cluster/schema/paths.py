@@ -13,9 +13,9 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from functools import lru_cache
 
 from iotdb_cluster import limits
+from iotdb_cluster.common.cache import cached
 from iotdb_cluster.errors import CallerError, Status
 
 ROOT = "root"
@@ -133,7 +133,7 @@ def _check_series_nodes(path: str, nodes: Sequence[str]) -> None:
             raise illegal_path(path, "The timeseries name contains unsupported character.")
 
 
-@lru_cache(maxsize=65_536)
+@cached("paths", 65_536)
 def _is_series_node(node: str) -> bool:
     if node.startswith('"'):
         return "\n" not in node and "\x00" not in node

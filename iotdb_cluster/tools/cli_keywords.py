@@ -13,15 +13,15 @@ from iotdb_cluster.sql.tree import lexer
 _CONTEXTUAL = """
 COMPRESSOR CONDITION DATATYPE ENCODING KEEP LINEAR PREVIOUS SESSION VARIATION
 READ READ_DATA READ_SCHEMA WRITE WRITE_DATA WRITE_SCHEMA MAINTAIN MANAGE_DATABASE MANAGE_ROLE MANAGE_USER USE_CQ
-AVG COUNT_IF COUNT_TIME EXTREME FIRST_VALUE LAST_VALUE MAX_BY MAX_TIME MAX_VALUE MIN_BY MIN_TIME MIN_VALUE MODE STDDEV
-SUM TIME_DURATION VARIANCE
 """
 
 
 @cache
 def keywords(dialect: Dialect) -> list[str]:
     """Return the sorted keywords of a dialect. 0.12 also gets the current ones, which its fallback accepts."""
-    words = {*lexer.KEYWORDS, *_CONTEXTUAL.split()}
+    from iotdb_cluster.query.functions.registry import FUNCTIONS  # slow to import
+
+    words = {*lexer.KEYWORDS, *FUNCTIONS, *_CONTEXTUAL.split()}
     words.update(ClientType.__members__, Encoding.__members__, Compressor.__members__)
     if dialect.grammar.legacy_keywords:
         words.update(old_lexer.KEYWORDS)

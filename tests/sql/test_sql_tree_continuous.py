@@ -83,10 +83,9 @@ def test_the_words_of_0_13() -> None:
     found = created(text.format("mx"), Release.V0_13)
     assert (found.every, found.start_offset) == (20_000, 40_000)
     path = created(text.format("root.o.${2}.mx"), Release.V0_13)
-    # Earlier releases stored these in the form on the right.
     for stored, current in (
         (found.select, "SELECT max_value(d) INTO root.::(mx) FROM root.ex.* GROUP BY (10s) ALIGN BY DEVICE"),
-        (path.select, "SELECT max_value(d) INTO root.o.${2}(mx) FROM root.ex.* GROUP BY (10s)"),
+        (path.select, "SELECT max_value(d) INTO root.o.${2}(mx) FROM root.ex.* GROUP BY (10s) ALIGN BY DEVICE"),
     ):
         assert stored in text.format("mx") + text.format("root.o.${2}.mx")
         assert parse_window(stored, CONTEXT, (5, 25)) == parse_window(current, CONTEXT, (5, 25))

@@ -18,7 +18,7 @@ from iotdb_cluster.cluster.coordinator.list_tables import later_list_result, lis
 from iotdb_cluster.cluster.coordinator.privileges import Privileges
 from iotdb_cluster.cluster.coordinator.queries import Queries, StatementCall
 from iotdb_cluster.cluster.coordinator.schema_changes import SchemaChanges
-from iotdb_cluster.cluster.coordinator.series_specs import statement_spec
+from iotdb_cluster.cluster.coordinator.series_specs import lossless_notice, statement_spec
 from iotdb_cluster.cluster.coordinator.templates import Templates
 from iotdb_cluster.cluster.coordinator.write_service import WriteService
 from iotdb_cluster.cluster.replicas import NodeContext
@@ -278,15 +278,17 @@ class Statements:
     async def _delete_storage_groups(self, statement: DeleteStorageGroups, deadline: Deadline) -> None:
         await self._changes.delete_storage_groups(statement.paths, statement.exact, deadline)
 
-    async def _create_timeseries(self, statement: CreateTimeseries, deadline: Deadline) -> None:
+    async def _create_timeseries(self, statement: CreateTimeseries, deadline: Deadline) -> Done | None:
         (error,) = await self._changes.create_series([statement_spec(statement)], deadline)
         if error is not None:
             raise error
+        return lossless_notice([statement.properties])
 
-    async def _create_together(self, statement: tree.CreateSeries, deadline: Deadline) -> None:
+    async def _create_together(self, statement: tree.CreateSeries, deadline: Deadline) -> Done | None:
         series = statement.series
         names = [(one.path, one.alias) for one in series]
         await self._changes.create_together(names, lambda: list(map(_spec, series)), deadline)
+        return lossless_notice(created.properties for created in series)
 
     async def _alter_database(self, statement: tree.AlterDatabase, deadline: Deadline) -> None:
         await self._changes.alter_database(statement.path, statement.options, deadline)

@@ -149,6 +149,8 @@ class ExpressionRules:
 
     def member(self, child: Expression, *rest: Any) -> Member:
         negated = rest[0] is True
+        if any(isinstance(value, Unary) for value in rest):  # a minus before anything but a number
+            no_syntax()
         return Member(child, tuple(rest[negated:]), negated)
 
     def is_null(self, child: Expression, *rest: Any) -> IsNull:
@@ -415,7 +417,7 @@ class SelectRules:
 
 
 def _with_series_targets(query: Query) -> Query:
-    """Resolve the INTO of a continuous query that lists series paths. A bare name is below each source device."""
+    """Resolve the series paths after a continuous query's INTO. Bare names and placeholders apply to each device."""
     targets, by_device = [], query.by_device
     for target in query.into:
         if target.names:
@@ -423,7 +425,7 @@ def _with_series_targets(query: Query) -> Query:
         *nodes, name = split_path(target.device)
         device = ".".join(nodes) or "root.::"
         require_root(device)
-        by_device = by_device or not nodes
+        by_device = by_device or not nodes or ("${" in target.device and not query.levels)
         targets.append(Target(device, (name,), query.into[0].aligned))
     return structs.replace(query, into=tuple(targets), by_device=by_device)
 
