@@ -303,7 +303,7 @@ def _level_order(databases: list[StorageGroupInfo]) -> list[str]:
 
 # --- the server -------------------------------------------------------------------------------------------------------
 def _show_system(statement: Statement, context: QueryContext) -> Steps[Plan]:
-    name = statement.what if isinstance(statement, tree.ShowSystem) else _SYSTEM_TABLES[type(statement)]
+    name = statement.what if isinstance(statement, st.ShowSystem) else "merges"
     if name not in context.dialect.show_columns:
         name = _SYNONYMS[name]
     rows: Rows = []
@@ -316,7 +316,7 @@ def _show_system(statement: Statement, context: QueryContext) -> Steps[Plan]:
             rows = [(from_ms(context.now_ms, context.precision),)]
         case "current_user":
             rows = [(context.user,)]
-        case "functions" if not (isinstance(statement, st.ShowFunctions) and statement.temporary):
+        case "functions" if statement != st.ShowSystem("temporary functions"):
             rows = list_functions(legacy=not context.dialect.lists_all_functions)
         case "flush tasks":
             tasks = yield requests.FlushTasks()
@@ -427,15 +427,7 @@ _CLUSTER_TABLES: dict[str, Callable[[ClusterInfo, QueryContext], Rows]] = {
     "regions": _regions,
 }
 _SYNONYMS = {"data regions": "regions", "schema regions": "regions", "query processlist": "queries"}
-_SYSTEM_TABLES: dict[type[Statement], str] = {
-    st.ShowVersion: "version",
-    st.ShowFunctions: "functions",
-    st.ShowQueryProcesslist: "query processlist",
-    st.ShowFlushTaskInfo: "flush tasks",
-    st.ShowMerge: "merges",
-    st.ShowLockInfo: "locks",
-    st.ShowTriggers: "triggers",
-}
+_SYNONYMS |= {"temporary functions": "functions"}
 _STATEMENTS: dict[type[Statement], Callable[[Any, QueryContext], Steps[Plan]]] = {
     st.ShowTimeseries: _show_timeseries,
     st.CountTimeseries: _count_timeseries,
@@ -447,5 +439,5 @@ _STATEMENTS: dict[type[Statement], Callable[[Any, QueryContext], Steps[Plan]]] =
     st.ShowStorageGroups: _show_databases,
     st.CountStorageGroups: _count_databases,
     st.ShowTtl: _show_ttl,
-    **dict.fromkeys((tree.ShowSystem, *_SYSTEM_TABLES), _show_system),
+    **dict.fromkeys((st.ShowSystem, st.ShowMerge), _show_system),
 }

@@ -1,46 +1,105 @@
-"""The fast way of INSERT: a scanner for its plain form.
+"""The INSERT fast path: regular expressions for the common form of the statement.
 
-It takes lower-case `root`, ASCII names that begin with a letter, a time in digits, and plain constants; anything else,
-also everything wrong, it leaves to the grammar. What it takes means the same there (tested).
+It accepts lower-case `root`, ASCII names, and plain times and constants. Anything else, including every error, is left
+to the grammar. Property tests check that both produce the same statement.
 """
 
 from __future__ import annotations
 
 import re
+from typing import NamedTuple
 
-from iotdb_cluster.limits import INT64_MAX
+from iotdb_cluster.common.cache import cached
+from iotdb_cluster.errors import CallerError
+from iotdb_cluster.limits import INT64_MAX, INT64_MIN, STATEMENT_CACHE_CHARS_MAX, STATEMENT_CHARS_MAX
+from iotdb_cluster.schema import Cell
 from iotdb_cluster.sql.lexer import KEYWORDS, NAME_KEYWORDS
 from iotdb_cluster.sql.statements import Insert
+from iotdb_cluster.sql.times import DATE, ParseContext, time_of
 
+LAYOUTS_CACHED_MAX = 1_000
 _BLANK = r"[ \t\r\n]*+"
+_COMMA = f"{_BLANK},{_BLANK}"
 _NAME = r"[A-Za-z_][A-Za-z0-9_]*+"
-_VALUE = (
-    r"(?:-?[0-9]++(?:\.(?:[0-9]++(?:[eE][+-]?[0-9]++)?)?|[eE][+-]?[0-9]++)?"
-    r"|'[^'\\]*+'|\"[^\"\\]*+\"|(?i:true|false)|NaN)"
+_HEAD = re.compile(
+    rf"{_BLANK}(?i:insert)[ \t\r\n]++(?i:into)[ \t\r\n]++(root(?:\.[0-9]*+{_NAME})++){_BLANK}"
+    rf"\(([^)]*+)\){_BLANK}((?i:aligned)[ \t\r\n]++)?(?i:values){_BLANK}"
 )
-_INSERT = re.compile(
-    rf"{_BLANK}(?i:insert)[ \t\r\n]++(?i:into)[ \t\r\n]++(root(?:\.{_NAME})++){_BLANK}"
-    rf"\({_BLANK}(?i:timestamp|time){_BLANK}((?:,{_BLANK}{_NAME}{_BLANK})++)\){_BLANK}"
-    rf"(?i:values){_BLANK}\({_BLANK}([0-9]++){_BLANK}((?:,{_BLANK}{_VALUE}{_BLANK})++)\){_BLANK};?{_BLANK}"
-)
-_NAMES = re.compile(_NAME)
-_VALUES = re.compile(_VALUE)
-_TIME_DIGITS_MAX = len(str(INT64_MAX))
-_NOT_NAMES = KEYWORDS - NAME_KEYWORDS
+_NAME_LIST = re.compile(f"{_BLANK}{_NAME}(?:{_COMMA}{_NAME})++{_BLANK}")
+_NUMBER = r"[0-9]++(?:\.(?:[0-9]++(?:[eE][+-]?[0-9]++)?)?|[eE][+-]?[0-9]++)?"
+_VALUE = rf"""(?:[+-]?{_NUMBER}|'[^']*+'|"[^"]*+"|true|TRUE|false|FALSE|NaN|null|NULL)"""
+_LEGACY_VALUE = rf"""(?:-?{_NUMBER}|'[^'\\]*+'|"[^"\\]*+"|(?i:true|false)|NaN)"""
+_NULLS = ("null", "NULL")
+_TIME_NAMES = ("TIME", "TIMESTAMP")
+# Names for which the grammar has rules of its own.
+_SPECIAL = frozenset(("ROOT", "TRUE", "FALSE", "NULL", "NAN", *_TIME_NAMES))
+_LEGACY_SPECIAL = KEYWORDS - NAME_KEYWORDS | {"NAN"}
 
 
-def scan_insert(text: str) -> Insert | None:
-    """The statement if the text is an INSERT of the plain form and right, else None."""
-    match = _INSERT.fullmatch(text)
-    if match is None:
+class _Layout(NamedTuple):
+    """What follows from a column list."""
+
+    measurements: tuple[str, ...]
+    time_index: int
+    rows: re.Pattern[str]  # matches everything after VALUES
+    cells: re.Pattern[str]
+
+
+@cached("insert_columns", LAYOUTS_CACHED_MAX)
+def _layout(column_list: str, legacy: bool) -> _Layout | None:
+    """A `legacy` INSERT has one row, which starts with the time in digits."""
+    names = column_list.replace(",", " ").split()
+    index = next((index for index, name in enumerate(names) if name.upper() in _TIME_NAMES), None)
+    if index is None or (legacy and index) or not _NAME_LIST.fullmatch(column_list):
         return None
-    device, name_list, time_text, value_list = match.groups()
-    names: list[str] = _NAMES.findall(name_list)
-    values: list[str] = _VALUES.findall(value_list)
-    if len(names) != len(values) or len(time_text) > _TIME_DIGITS_MAX or int(time_text) > INT64_MAX:
+    del names[index]
+    if (not legacy and len(set(names)) < len(names)) or (_LEGACY_SPECIAL if legacy else _SPECIAL) & set(
+        map(str.upper, names)
+    ):
         return None
-    nodes = device.split(".")[1:]
-    for name in (*nodes, *names):
-        if name.upper() in _NOT_NAMES or name == "NaN":
+    time, value = ("[0-9]++", _LEGACY_VALUE) if legacy else (f"(?:{DATE}|-?[0-9]++)", _VALUE)
+    row = rf"\({_BLANK}(?:{value}{_COMMA}){{{index}}}+{time}(?:{_COMMA}{value}){{{len(names) - index}}}+{_BLANK}\)"
+    rows = row if legacy else f"{row}(?:{_COMMA}{row})*+"
+    cells = value if legacy else f"{DATE}|{value}"
+    return _Layout(tuple(names), index, re.compile(f"{rows}{_BLANK};?{_BLANK}"), re.compile(cells))
+
+
+def scan_insert(text: str, context: ParseContext, legacy: bool) -> Insert | None:
+    """Return the statement if the text is a valid INSERT of the common form. `legacy` selects the 0.12 grammar."""
+    head = _HEAD.match(text)
+    if head is None or len(text) > STATEMENT_CHARS_MAX:
+        return None
+    device, column_list, aligned = head.groups()
+    layout = (_layout if len(column_list) <= STATEMENT_CACHE_CHARS_MAX else _layout.__wrapped__)(column_list, legacy)
+    if layout is None or (legacy and aligned):
+        return None
+    names, index, rows, cell_pattern = layout
+    special = _LEGACY_SPECIAL if legacy else _SPECIAL
+    if not special.isdisjoint(device[5:].upper().split(".")) or rows.fullmatch(text, head.end()) is None:
+        return None
+    cells: list[str] = cell_pattern.findall(text, head.end())
+    width = len(names) + 1
+    times = _times(cells[index::width], context)
+    if times is None:
+        return None
+    del cells[index::width]
+    values = cells if legacy or not ('"' in text or "null" in text or "NULL" in text) else list(map(_cell, cells))
+    if len(times) == 1:
+        return Insert(device, names, times, tuple(zip(values)), aligned is not None)
+    columns = tuple([tuple(values[column :: width - 1]) for column in range(width - 1)])
+    return Insert(device, names, times, columns, aligned is not None)
+
+
+def _cell(text: str) -> Cell:
+    return None if text in _NULLS else f"'{text[1:-1]}'" if text[0] == '"' else text
+
+
+def _times(texts: list[str], context: ParseContext) -> tuple[int, ...] | None:
+    try:
+        times = tuple(map(int, texts))
+    except ValueError:
+        try:
+            times = tuple([int(t) if t.lstrip("-").isdecimal() else time_of(t, context, lenient=True) for t in texts])
+        except (CallerError, ValueError):
             return None
-    return Insert(device, int(time_text), tuple(names), tuple(values))
+    return times if min(times) >= INT64_MIN and max(times) <= INT64_MAX else None

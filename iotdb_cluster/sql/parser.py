@@ -7,7 +7,6 @@ from importlib.resources import files
 
 from lark import Lark
 
-from iotdb_cluster.limits import STATEMENT_CHARS_MAX
 from iotdb_cluster.sql.cache import StatementCache
 from iotdb_cluster.sql.grammars import Builder, grammar_of, run_parser
 from iotdb_cluster.sql.inserts import scan_insert
@@ -51,9 +50,7 @@ def parse(text: str, context: ParseContext, cache: StatementCache = _CACHE) -> S
     known = cache.find(text, context)
     if known is not None:
         return known
-    if len(text) > STATEMENT_CHARS_MAX:
-        return parse_by_grammar(text, context)
-    insert = scan_insert(text)
+    insert = scan_insert(text, context, legacy=True)
     if insert is not None:
         return insert
     source = Source(text, context)

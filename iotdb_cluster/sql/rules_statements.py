@@ -28,15 +28,6 @@ _DELETE_NOT_ATOMIC = (
 )
 
 
-def insert_of(device: str, time: int, measurements: tuple[str, ...], values: tuple[str, ...]) -> st.Insert:
-    """The statement, or CallerError (303) where names and values differ in number."""
-    if len(measurements) != len(values):
-        raise semantic_error(
-            f"the measurementList's size {len(measurements)} is not consistent with the valueList's size {len(values)}"
-        )
-    return st.Insert(device, time, measurements, values)
-
-
 def _bounds(condition: Expression | IndexPredicate) -> tuple[int, int]:
     """The inclusive range of one comparison with time."""
     if not isinstance(condition, Binary) or not isinstance(condition.right, Constant):
@@ -106,6 +97,12 @@ BY_NAME: Final[dict[str, Rule]] = {
 }
 TABLE: Final[dict[str, Rule]] = {
     "show_all_ttl": lambda: show.ShowTtl(None),
+    "show_version": lambda: show.ShowSystem("version"),
+    "show_functions": lambda temporary=False: show.ShowSystem("temporary functions" if temporary else "functions"),
+    "show_query_processlist": lambda: show.ShowSystem("query processlist"),
+    "show_flush_task_info": lambda: show.ShowSystem("flush tasks"),
+    "show_lock_info": lambda *_: show.ShowSystem("locks"),
+    "show_triggers": lambda *_: show.ShowSystem("triggers"),
     "full_merge": lambda: st.Merge(full=True),
     "grant_role": _of(st.GrantRoleToUser),
     "revoke_role": _of(st.RevokeRoleFromUser),
@@ -136,7 +133,12 @@ class StatementRules:
         return tuple(literal.text for literal in literals)
 
     def insert(self, device: str, measurements: tuple[str, ...], time: int, values: tuple[str, ...]) -> st.Insert:
-        return insert_of(device, time, measurements, values)
+        if len(measurements) != len(values):
+            raise semantic_error(
+                f"the measurementList's size {len(measurements)} is not consistent with the valueList's size "
+                f"{len(values)}"
+            )
+        return st.Insert(device, measurements, (time,), tuple(zip(values)))
 
     def delete(self, paths: tuple[str, ...], where: Clause | None = None) -> st.Delete:
         return st.Delete(paths, *delete_range(where["where"] if where else None))

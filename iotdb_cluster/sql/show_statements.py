@@ -81,24 +81,12 @@ class CountNodes(_Show, frozen=True):
     level: int
 
 
-class ShowVersion(_Show, frozen=True): ...
+class ShowSystem(_Show, frozen=True):
+    """A table about the server. `what` is its name in lower case, such as "cluster details"."""
 
-
-class ShowFlushTaskInfo(_Show, frozen=True): ...
-
-
-class ShowLockInfo(_ShowBelow, frozen=True): ...
+    what: str
+    needs_maintain: bool = False
 
 
 class ShowMerge(_Show, frozen=True):
     OPERATION: ClassVar = "SHOW_MERGE_STATUS"
-
-
-class ShowQueryProcesslist(_Show, frozen=True): ...
-
-
-class ShowFunctions(_Show, frozen=True):
-    temporary: bool = False
-
-
-class ShowTriggers(_ShowBelow, frozen=True): ...

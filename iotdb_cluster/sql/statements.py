@@ -15,6 +15,7 @@ import msgspec
 from iotdb_cluster.columns import ClientType, Compressor, DataType, Encoding
 from iotdb_cluster.errors import Status
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.schema import Cell
 
 Pairs: TypeAlias = tuple[tuple[str, str], ...]
 
@@ -65,13 +66,14 @@ class GroupByTime(msgspec.Struct, frozen=True):
 
 
 class Insert(Statement, frozen=True):
-    """One row. `values` are texts in the form that the type conversion takes: strings keep their outer quotes."""
+    """Rows of one device. `columns[j][i]` is measurement j of row i, as typed; a string keeps its outer quotes."""
 
     OPERATION: ClassVar = "INSERT"
     device: str
-    time: int
     measurements: tuple[str, ...]
-    values: tuple[str, ...]
+    times: tuple[int, ...]
+    columns: tuple[tuple[Cell, ...], ...]
+    aligned: bool = False
 
 
 class OfPatterns(Statement, frozen=True, kw_only=True):
@@ -160,16 +162,18 @@ class AlterTimeseries(Statement, frozen=True):
 
 
 class SetTtl(Statement, frozen=True):
-    """`ttl` is in milliseconds, >= 0."""
+    """`ttl` is in milliseconds, None for INF. With `any_path`, the path may also be a device or end in `**`."""
 
     OPERATION: ClassVar = "TTL"
     path: str
-    ttl: int
+    ttl: int | None
+    any_path: bool = False
 
 
 class UnsetTtl(Statement, frozen=True):
     OPERATION: ClassVar = "TTL"
     path: str
+    any_path: bool = False
 
 
 class DeletePartition(OfPatterns, frozen=True):

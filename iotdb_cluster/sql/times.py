@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from calendar import monthrange
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, tzinfo
 
@@ -13,9 +14,9 @@ from iotdb_cluster.sql.statements import Duration
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _DAY_NS = 86_400_000_000_000
-_MONTH_DAYS = 30
 _UNIT_NS = {
     "y": 365 * _DAY_NS,
+    "mo": 30 * _DAY_NS,
     "w": 7 * _DAY_NS,
     "d": _DAY_NS,
     "h": 3_600_000_000_000,
@@ -27,9 +28,15 @@ _UNIT_NS = {
 }
 _INTEGER = re.compile(r"([+-]?)([0-9]+)")
 _GROUP = re.compile(r"([0-9]+)(mo|ms|us|ns|[ywdhms])")
+_DURATION = re.compile(f"(?:{_GROUP.pattern})+", re.IGNORECASE)
+# What is shaped like a date literal; `time_of` checks the rest.
+DATE = (
+    r"[0-9]++(?:-[0-9]++-|/[0-9]++/|\.[0-9]++\.)[0-9]++"
+    r"(?:(?:[tT]|[ \t\r\n]++)[0-9]++:[0-9]++:[0-9]++(?:\.[0-9]++)?(?:[+-][0-9]++:[0-9]++)?)?"
+)
 _DATETIME = re.compile(
-    r"([0-9]{4})([-/])([0-9]{1,2})\2([0-9]{1,2})"
-    r"(?:[tT ]([0-9]{2}):([0-9]{2}):([0-9]{2})(?:\.([0-9]{3}|[0-9]{6}|[0-9]{9}))?(?:([+-])([0-9]{1,2}):([0-9]{1,2}))?)?"
+    r"([0-9]{4})([-/.])([0-9]{1,2})\2([0-9]{1,2})"
+    r"(?:([tT\s]++)([0-9]{2}):([0-9]{2}):([0-9]{2})(?:\.([0-9]{1,9}))?(?:([+-])([0-9]{1,2}):([0-9]{1,2}))?)?"
 )
 # Messages repeat what the caller wrote, which may be megabytes.
 _MESSAGE_CHARS_MAX = 800
@@ -96,12 +103,20 @@ def int64_of(text: str) -> int:
     raise semantic_error(f"{text[:_INT_DIGITS_MAX]} is out of the range of a 64-bit integer.")
 
 
-def time_of(text: str, context: ParseContext) -> int:
-    """A date literal in units of the precision; raises CallerError (303) if it is none, or too far away."""
+def time_of(text: str, context: ParseContext, *, lenient: bool = False) -> int:
+    """Return a date literal as a timestamp. Raises CallerError if it is invalid or out of range.
+
+    `lenient` also accepts dots in the date, several spaces and any number of decimals, and reads February 30 as the
+    last day of that month.
+    """
     match = _DATETIME.fullmatch(text)
     if match is None:
         raise _format_error(text)
-    year, _, month, day, hour, minute, second, fraction, sign, offset_hours, offset_minutes = match.groups()
+    year, dash, month, day, gap, hour, minute, second, fraction, sign, offset_hours, offset_minutes = match.groups()
+    if not lenient and (dash == "." or gap not in (None, "t", "T", " ") or len(fraction or "") % 3):
+        raise _format_error(text)
+    if lenient and day in ("29", "30", "31") and 1 <= int(month) <= 12:
+        day = min(int(day), monthrange(int(year), int(month))[1])
     offset = timedelta()
     if sign is not None:
         offset = timedelta(hours=int(offset_hours), minutes=int(offset_minutes))
@@ -129,18 +144,22 @@ def time_of(text: str, context: ParseContext) -> int:
     return units
 
 
-def duration_of(text: str, precision: str) -> Duration:
-    """A duration literal; each group is converted with truncation. Raises CallerError (303) beyond int64."""
+def is_duration(text: str) -> bool:
+    return _DURATION.fullmatch(text) is not None
+
+
+def duration_of(text: str, precision: str, *, calendar_years: bool = False) -> Duration:
+    """Return a duration literal; each part is truncated to the precision. Raises CallerError if it is out of range."""
     unit_ns = 1_000_000 // PER_MS[precision]
-    months = 0
-    fixed = 0
+    months = fixed = total = 0
     for digits, unit in _GROUP.findall(text.lower()):
         count = int64_of(digits)
-        if unit == "mo":
-            months += count
+        length = count * _UNIT_NS[unit] // unit_ns
+        total += length
+        if unit == "mo" or (unit == "y" and calendar_years):
+            months += count if unit == "mo" else 12 * count
         else:
-            fixed += count * _UNIT_NS[unit] // unit_ns
-    total = fixed + months * _MONTH_DAYS * _DAY_NS // unit_ns
+            fixed += length
     if total > INT64_MAX:
         raise semantic_error(f"the duration {text[:_INT_DIGITS_MAX]} is out of range.")
     return Duration(months, fixed, total)

@@ -342,7 +342,7 @@ class Naive:
             self.alter(statement)
 
     def insert(self, statement: st.Insert) -> None:
-        for name, text in zip(statement.measurements, statement.values, strict=True):
+        for name, (text,) in zip(statement.measurements, statement.columns, strict=True):
             found = self.match(f"{statement.device}.{name}")
             kind = found[0].type if found else DataType.FLOAT
             info = found[0] if found else self.create(f"{statement.device}.{name}", kind)
@@ -353,7 +353,7 @@ class Naive:
                 value = text.lower() in ("true", "1")
             else:
                 value = float(text) if kind in (DataType.FLOAT, DataType.DOUBLE) else int(text)
-            self.put(info.path, statement.time, value)
+            self.put(info.path, statement.times[0], value)
 
     def alter(self, statement: st.AlterTimeseries) -> None:
         info, change = self.series[statement.path], statement.change

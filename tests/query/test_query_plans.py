@@ -16,7 +16,7 @@ from iotdb_cluster.query import codec, drive, is_planned, prepare
 from iotdb_cluster.query import requests as ask
 from iotdb_cluster.query.plan import QueryContext
 from iotdb_cluster.query.windows import FixedWindows, MonthWindows, add_months
-from iotdb_cluster.sql.show_statements import ShowQueryProcesslist
+from iotdb_cluster.sql.show_statements import ShowSystem
 
 
 @pytest.fixture
@@ -229,7 +229,7 @@ def at(*parts: int, zone: Any = UTC) -> int:
 def test_the_process_list_has_the_unit_of_the_timestamps() -> None:
     for precision, begun in (("ms", 5), ("us", 5_000), ("ns", 5_000_000)):
         context = QueryContext(precision=precision)
-        plan = drive(prepare(ShowQueryProcesslist(), context), lambda _: [ask.RunningQuery(5, 1, "SELECT")])
+        plan = drive(prepare(ShowSystem("query processlist"), context), lambda _: [ask.RunningQuery(5, 1, "SELECT")])
         assert drive(plan.fetch(9), lambda _: None).times.tolist() == [begun]
 
 

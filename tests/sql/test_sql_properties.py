@@ -251,7 +251,7 @@ def test_each_piece_alone(text: str) -> None:
 def test_the_fast_way_means_the_same(text: str) -> None:
     expected = outcome(text, fast=False)
     assert outcome(text, fast=True) == expected
-    scanned = scan_insert(text)
+    scanned = scan_insert(text, CONTEXT, legacy=True)
     if scanned is not None:
         assert scanned == expected
 
@@ -265,6 +265,6 @@ def test_plain_inserts_take_the_fast_way(pairs: list[tuple[str, str]], time: int
     names = tuple(name for name, _ in pairs)
     values = tuple(value for _, value in pairs)
     text = f"insert into {device}(time, {', '.join(names)}) values ({time}, {', '.join(values)})"
-    expected = Insert(device, time, names, values)
-    assert scan_insert(text) == expected
+    expected = Insert(device, names, (time,), tuple(zip(values)))
+    assert scan_insert(text, CONTEXT, legacy=True) == expected
     assert parse_by_grammar(text, CONTEXT) == expected

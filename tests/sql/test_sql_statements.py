@@ -277,8 +277,10 @@ def test_fill_values(context: ParseContext) -> None:
         ("DELETE FROM root.a WHERE time >= 5 AND time < 9", Delete(("root.a",), 5, 8)),
         ("DELETE FROM root.a WHERE (time <= -5)", Delete(("root.a",), INT64_MIN, -5)),
         ("DELETE FROM root.a WHERE time = 1970-01-02", Delete(("root.a",), 86_400_000, 86_400_000)),
-        ("INSERT INTO root.a(time, s) VALUES (1970-01-02, 1970-01-01 + 1s)", Insert("root.a", DAY, ("s",), ("1000",))),
-        ("INSERT INTO root.a(TIME, s) VALUES (now(), NaN)", Insert("root.a", 1_622_505_600_000, ("s",), ("NaN",))),
+        ("INSERT INTO root.a(time, s) VALUES (1970-01-02, 1970-01-01 + 1s)",
+         Insert("root.a", ("s",), (DAY,), (("1000",),))),
+        ("INSERT INTO root.a(TIME, s) VALUES (now(), NaN)",
+         Insert("root.a", ("s",), (1_622_505_600_000,), (("NaN",),))),
         (
             "CREATE TIMESERIES root.a.b(c) WITH DATATYPE=float, ENCODING=rle, COMPRESSION=lz4, p=-1.50 "
             "TAGS(t='x y') ATTRIBUTES(u=v, w=2021-01-01)",

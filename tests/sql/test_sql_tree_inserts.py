@@ -8,9 +8,8 @@ from hypothesis import strategies as st
 
 from iotdb_cluster.errors import CallerError
 from iotdb_cluster.sql import ParseContext, tree
-from iotdb_cluster.sql.ast.queries import InsertRows
-from iotdb_cluster.sql.statements import Statement
-from iotdb_cluster.sql.tree.inserts import scan_rows
+from iotdb_cluster.sql.inserts import scan_insert
+from iotdb_cluster.sql.statements import Insert, Statement
 from iotdb_cluster.sql.tree.parser import parse_by_grammar
 
 CONTEXT = ParseContext(now_ms=1_622_505_600_000)
@@ -82,26 +81,26 @@ def test_every_piece_in_every_place(text: str) -> None:
 
 def test_plain_rows_take_the_fast_way() -> None:
     text = "insert into root.sg.d1(a, time, b) aligned values (1, 2024-01-01, \"x,)\"), (null, -5, 'y') ;"
-    expected = InsertRows("root.sg.d1", ("a", "b"), (DAY, -5), (("1", None), ("'x,)'", "'y'")), aligned=True)
-    assert scan_rows(text, CONTEXT) == expected
+    expected = Insert("root.sg.d1", ("a", "b"), (DAY, -5), (("1", None), ("'x,)'", "'y'")), aligned=True)
+    assert scan_insert(text, CONTEXT, legacy=False) == expected
     assert parse_by_grammar(text, CONTEXT) == expected
 
 
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
-        ("(s) VALUES (1)", InsertRows("root.d", ("s",), (CONTEXT.now,), (("1",),))),
-        ("(time, s) VALUES (now(), now())", InsertRows("root.d", ("s",), (CONTEXT.now,), ((CONTEXT.now,),))),
+        ("(s) VALUES (1)", Insert("root.d", ("s",), (CONTEXT.now,), (("1",),))),
+        ("(time, s) VALUES (now(), now())", Insert("root.d", ("s",), (CONTEXT.now,), ((CONTEXT.now,),))),
         (
             "(time, s) VALUES (2024-01-01 + 1d, 'it''s')",
-            InsertRows("root.d", ("s",), (DAY + 86_400_000,), (("'it's'",),)),
+            Insert("root.d", ("s",), (DAY + 86_400_000,), (("'it's'",),)),
         ),
-        ("(time, `a.b`) VALUES (1, - 5)", InsertRows("root.d", ('"a.b"',), (1,), (("-5",),))),
-        ("(time, s) VALUES (1, nan)", InsertRows("root.d", ("s",), (1,), (("nan",),))),
-        ("(time, s) VALUES (1, 2024-01-01)", InsertRows("root.d", ("s",), (1,), ((DAY,),))),
+        ("(time, `a.b`) VALUES (1, - 5)", Insert("root.d", ('"a.b"',), (1,), (("-5",),))),
+        ("(time, s) VALUES (1, nan)", Insert("root.d", ("s",), (1,), (("nan",),))),
+        ("(time, s) VALUES (1, 2024-01-01)", Insert("root.d", ("s",), (1,), ((DAY,),))),
     ],
 )
-def test_other_forms(text: str, expected: InsertRows) -> None:
+def test_other_forms(text: str, expected: Insert) -> None:
     assert tree.parse(f"INSERT INTO root.d{text}", CONTEXT) == expected
 
 
@@ -152,4 +151,4 @@ def test_a_cell_is_a_constant(text: str) -> None:
 
 def test_bytes_and_names_that_are_words() -> None:
     found = tree.parse("INSERT INTO root.d(time, null, true) VALUES (1, X'0aff', 5)", CONTEXT)
-    assert found == InsertRows("root.d", ("null", "true"), (1,), (("X'0aff'",), ("5",)))
+    assert found == Insert("root.d", ("null", "true"), (1,), (("X'0aff'",), ("5",)))

@@ -12,13 +12,12 @@ from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import LOGGED_STATEMENT_CHARS_MAX
 from iotdb_cluster.rpc.handler import Session
-from iotdb_cluster.sql.ast.queries import InsertRows
 from iotdb_cluster.sql.statements import AlterTimeseries, CreateTimeseries, Insert, Statement
 from iotdb_cluster.sql.tree import CreateSeries
 
 logger = logging.getLogger("iotdb_cluster.audit")
 T = TypeVar("T")
-_DAILY_WORK = (Insert, InsertRows, CreateTimeseries, CreateSeries, AlterTimeseries)
+_DAILY_WORK = (Insert, CreateTimeseries, CreateSeries, AlterTimeseries)
 
 
 class Audit:

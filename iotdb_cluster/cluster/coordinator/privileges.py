@@ -39,8 +39,6 @@ from iotdb_cluster.sql.tree import (
     ChangePrivileges,
     CreateSeries,
     DeactivateTemplate,
-    SetPathTtl,
-    UnsetPathTtl,
 )
 
 SUBTREE_MISSES_MAX = 16  # devices of a call without a granted subtree, after which all others are checked singly
@@ -73,7 +71,7 @@ class Privileges:
         paths = _PATHS.get(type(statement), _none)(statement)
         if isinstance(statement, ChangePrivileges):
             await self._require_passing_on(session, statement, deadline)
-        elif isinstance(statement, SetTtl | UnsetTtl | SetPathTtl | UnsetPathTtl):
+        elif isinstance(statement, SetTtl | UnsetTtl):
             expiring = self._expiring(statement.path)
             await self.require(session, statement.operation, statement.path, expiring, deadline=deadline)
         elif isinstance(statement, AlterUser):

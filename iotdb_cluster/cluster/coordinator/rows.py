@@ -35,7 +35,7 @@ from iotdb_cluster.schema import (
     rules_for,
 )
 from iotdb_cluster.sql import ParseContext
-from iotdb_cluster.sql.tree.times import moment_of
+from iotdb_cluster.sql.times import time_of
 from iotdb_cluster.world import Pool
 
 CELLS_INLINE_MAX = 20_000  # more are converted on a worker thread
@@ -189,7 +189,9 @@ class RowsWriter:
 
     async def _convert(self, inserts: Sequence[_Typed], literals: Literals, zone: str) -> _Converted:
         def moment(text: str) -> int:
-            return moment_of(text, ParseContext(zone_info(zone), 0, self._node.settings.timestamp_precision))
+            return time_of(
+                text, ParseContext(zone_info(zone), 0, self._node.settings.timestamp_precision), lenient=True
+            )
 
         def convert() -> _Converted:
             converted = _Converted([], [], {})

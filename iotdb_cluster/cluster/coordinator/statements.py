@@ -34,7 +34,8 @@ from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.schema import EVERYTHING, Alter, SeriesSpec, split_path
 from iotdb_cluster.schema.globs import is_glob_node
 from iotdb_cluster.sql import ParseContext, parse, tree
-from iotdb_cluster.sql.ast.queries import InsertRows, Query
+from iotdb_cluster.sql.ast.queries import Query
+from iotdb_cluster.sql.show_statements import ShowSystem
 from iotdb_cluster.sql.statements import (
     AlterAddAttributes,
     AlterAddTags,
@@ -99,8 +100,6 @@ class Statements:
             CreateTimeseries: self._create_timeseries,
             tree.CreateSeries: self._create_together,
             tree.AlterDatabase: self._alter_database,
-            tree.SetPathTtl: self._set_path_ttl,
-            tree.UnsetPathTtl: self._unset_path_ttl,
             DeleteTimeseries: self._delete_timeseries,
             AlterTimeseries: self._alter_timeseries,
             SetTtl: self._set_ttl,
@@ -132,7 +131,7 @@ class Statements:
             raise CallerError(statement.code, statement.message)
         if isinstance(statement, tree.ShowContinuousQueries | tree.ShowTemplates):
             await self._privileges.require(call.session, statement.operation, deadline=self._deadline())
-        if isinstance(statement, tree.ShowSystem) and statement.needs_maintain:
+        if isinstance(statement, ShowSystem) and statement.needs_maintain:
             await self._privileges.require(call.session, "SHOW_NODES", deadline=self._deadline())
         if isinstance(statement, tree.ShowContinuousQueries):
             return await self._continuous.show(call.session.dialect, self._deadline())
@@ -166,7 +165,7 @@ class Statements:
         """Execute the statements in order; queries are refused, consecutive INSERTs are written together."""
         outcomes: list[CallerError | None] = [None] * len(texts)
         zone = zone_info(session.zone)
-        inserts: dict[int, Insert | InsertRows] = {}
+        inserts: dict[int, Insert] = {}
         for place, text in enumerate(texts):
             try:
                 statement = await self._parse(text, zone, session.dialect)
@@ -175,7 +174,7 @@ class Statements:
                         Status.QUERY_NOT_ALLOWED,
                         f"The query statement is not allowed in batch: Query statement not allowed in batch: [{text}]",
                     )
-                if isinstance(statement, Insert | InsertRows):
+                if isinstance(statement, Insert):
                     inserts[place] = statement
                     continue
                 await self._write_together(session, inserts, outcomes)
@@ -186,7 +185,7 @@ class Statements:
         return outcomes
 
     async def _write_together(
-        self, session: Session, inserts: dict[int, Insert | InsertRows], outcomes: list[CallerError | None]
+        self, session: Session, inserts: dict[int, Insert], outcomes: list[CallerError | None]
     ) -> None:
         """Write the collected INSERTs of a batch, and clear `inserts`."""
         places = list(inserts)
@@ -211,7 +210,7 @@ class Statements:
     async def update(self, session: Session, statement: Statement) -> Done | None:
         """Execute a statement without a result set. All of them go through this privilege check."""
         deadline = self._deadline()
-        if isinstance(statement, Insert | InsertRows):
+        if isinstance(statement, Insert):
             (error,) = await self._writes.write_statements(session, [statement], deadline)
             if error is not None:
                 raise error
@@ -305,16 +304,14 @@ class Statements:
         await self._changes.alter(statement.path, _alteration(statement.change), deadline)
 
     async def _set_ttl(self, statement: SetTtl, deadline: Deadline) -> None:
-        await self._changes.set_ttl(statement.path, min(statement.ttl, INT64_MAX), deadline)
+        change = self._changes.set_path_ttl if statement.any_path else self._changes.set_ttl
+        await change(statement.path, statement.ttl, deadline)
 
     async def _unset_ttl(self, statement: UnsetTtl, deadline: Deadline) -> None:
-        await self._changes.set_ttl(statement.path, None, deadline)
-
-    async def _set_path_ttl(self, statement: tree.SetPathTtl, deadline: Deadline) -> None:
-        await self._changes.set_path_ttl(statement.path, statement.ttl, deadline)
-
-    async def _unset_path_ttl(self, statement: tree.UnsetPathTtl, deadline: Deadline) -> None:
-        await self._changes.unset_path_ttl(statement.path, deadline)
+        if statement.any_path:
+            await self._changes.unset_path_ttl(statement.path, deadline)
+        else:
+            await self._changes.set_ttl(statement.path, None, deadline)
 
     # --- utilities ----------------------------------------------------------------------------------------------------
 

@@ -35,7 +35,6 @@ from iotdb_cluster.query.requests import Write
 from iotdb_cluster.rpc.handler import Session, TextRow
 from iotdb_cluster.rpc.values import NOTHING_NAMED
 from iotdb_cluster.schema import split_path
-from iotdb_cluster.sql.ast.queries import InsertRows
 from iotdb_cluster.sql.statements import Insert
 from iotdb_cluster.sql.times import semantic_error
 from iotdb_cluster.sql.tree.request_names import (
@@ -115,21 +114,11 @@ class WriteService:
         self._privileges.require_writable()
         return await self._write_each(session, inserts, deadline, authorized=True)
 
-    async def write_statements(
-        self, session: Session, statements: Sequence[Insert | InsertRows], deadline: Deadline
-    ) -> Errors:
+    async def write_statements(self, session: Session, statements: Sequence[Insert], deadline: Deadline) -> Errors:
         """Write INSERT statements, each with its own outcome."""
         inserts = [
             UntypedRows(
                 insert.device, insert.measurements, insert.times, insert.columns, _options(session, insert.aligned)
-            )
-            if isinstance(insert, InsertRows)
-            else UntypedRows(
-                insert.device,
-                insert.measurements,
-                (insert.time,),
-                [(value,) for value in insert.values],
-                WriteOptions(user=session.user),
             )
             for insert in statements
         ]

@@ -26,7 +26,7 @@ from iotdb_cluster.query.expressions.values import (
 )
 from iotdb_cluster.schema import java_texts, read_date
 from iotdb_cluster.sql import ParseContext
-from iotdb_cluster.sql.tree.times import moment_of
+from iotdb_cluster.sql.times import time_of
 
 RECODING_BYTES = 12  # working memory for each byte that is converted to or from BLOB
 _LIMITS = {DataType.INT32: 31, DataType.INT64: 63}
@@ -153,7 +153,7 @@ def _from_texts(column: Column, target: Kind, precision: str, *, strict: bool = 
         "INT64": int,
         "BOOLEAN": _boolean,
         "DATE": lambda text: read_date(text.decode()),
-        "TIMESTAMP": lambda text: moment_of(text.decode(), ParseContext(UTC, 0, precision)),
+        "TIMESTAMP": lambda text: time_of(text.decode(), ParseContext(UTC, 0, precision), lenient=True),
     }
     read = readers.get(target.name, float)
     cells = []

@@ -6,7 +6,6 @@ from typing import ClassVar, TypeAlias
 
 import msgspec
 
-from iotdb_cluster.schema import Cell
 from iotdb_cluster.sql.ast.expressions import Constant, Expression
 from iotdb_cluster.sql.statements import Duration, GroupByTime, Statement
 
@@ -108,14 +107,3 @@ class Query(Statement, frozen=True):
     @property
     def operation(self) -> str:
         return "LAST" if self.last else "QUERY"
-
-
-class InsertRows(Statement, frozen=True):
-    """Rows of one device. `columns[j][i]`: what row i has for measurement j."""
-
-    OPERATION: ClassVar = "INSERT"
-    device: str
-    measurements: tuple[str, ...]
-    times: tuple[int, ...]
-    columns: tuple[tuple[Cell, ...], ...]
-    aligned: bool = False

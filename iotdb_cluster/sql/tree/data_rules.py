@@ -12,10 +12,9 @@ from iotdb_cluster.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.schema import Cell
 from iotdb_cluster.sql.ast.expressions import Binary, Constant, ConstantKind, Expression, Path, TimeOperand, Unary
 from iotdb_cluster.sql.ast.nesting import check_nesting
-from iotdb_cluster.sql.ast.queries import InsertRows
 from iotdb_cluster.sql.grammars import SOURCE
 from iotdb_cluster.sql.lexer import syntax_error
-from iotdb_cluster.sql.statements import Delete
+from iotdb_cluster.sql.statements import Delete, Insert
 from iotdb_cluster.sql.times import int64_of, semantic_error
 from iotdb_cluster.sql.tree.names import first_duplicate, node_of, unquoted
 from iotdb_cluster.sql.tree.rules import check_names, no_syntax, require_root, timestamp_of
@@ -47,7 +46,7 @@ class DataRules:
             no_syntax()
         return Constant(ConstantKind.NUMBER, cell.text)  # any other spelling than NaN is stored as text
 
-    def insert(self, device: str, *parts: Any) -> InsertRows:
+    def insert(self, device: str, *parts: Any) -> Insert:
         require_root(device)
         columns = [part for part in parts if isinstance(part, Token)]
         rows = [part for part in parts if isinstance(part, tuple)]
@@ -75,7 +74,7 @@ class DataRules:
             moments.append(self._time(row[times[0]]) if times else self._now())
             values.append([_cell(cell) for at, cell in enumerate(row) if at not in times])
         aligned = any(part is True for part in parts)
-        return InsertRows(device, tuple(names), tuple(moments), tuple(zip(*values, strict=True)), aligned)
+        return Insert(device, tuple(names), tuple(moments), tuple(zip(*values, strict=True)), aligned)
 
     @staticmethod
     def _now() -> int:

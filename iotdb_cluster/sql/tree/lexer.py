@@ -16,6 +16,7 @@ from lark.lexer import Lexer, Token
 
 from iotdb_cluster.limits import STATEMENT_DEPTH_MAX, STATEMENT_TOKENS_MAX
 from iotdb_cluster.sql.lexer import Source, syntax_error
+from iotdb_cluster.sql.times import DATE
 
 # Read at import: the first statement may be parsed on an event loop, which must not open files.
 GRAMMAR = files("iotdb_cluster.sql.tree").joinpath("grammar.lark").read_text(encoding="utf-8")
@@ -66,10 +67,6 @@ _AFTER_OPERAND = frozenset(_AFTER_OPERAND_WORDS.split())
 
 _NAME = "[A-Za-z0-9_:@#${}\u2e80-\u9fff]"
 _BLANK = r"[ \t\r\n]*+"
-DATE = (
-    r"[0-9]++(?:-[0-9]++-|/[0-9]++/|\.[0-9]++\.)[0-9]++"
-    r"(?:(?:[tT]|[ \t\r\n]++)[0-9]++:[0-9]++:[0-9]++(?:\.[0-9]++)?(?:[+-][0-9]++:[0-9]++)?)?"
-)
 _ANY = (
     rf"(?P<date>{DATE})|(?P<binary>X'[^']*+')"
     r"|(?P<real>[0-9]++\.(?:[0-9]++(?:[eE][+-]?[0-9]++)?)?|\.[0-9]++(?:[eE][+-]?[0-9]++)?"

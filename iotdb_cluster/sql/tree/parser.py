@@ -13,13 +13,13 @@ from iotdb_cluster.sql.ast.expressions import Expression
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.cache import StatementCache
 from iotdb_cluster.sql.grammars import Builder, grammar_of, run_parser
+from iotdb_cluster.sql.inserts import scan_insert
 from iotdb_cluster.sql.lexer import Source
 from iotdb_cluster.sql.parser import parse as parse_legacy
 from iotdb_cluster.sql.statements import Statement
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.sql.tree.continuous import ANY_WINDOW, ContinuousRules, within_window
 from iotdb_cluster.sql.tree.data_rules import DataRules
-from iotdb_cluster.sql.tree.inserts import scan_rows
 from iotdb_cluster.sql.tree.lexer import GRAMMAR, TERMINALS, ContextualLexer
 from iotdb_cluster.sql.tree.release_0_13 import parse_select
 from iotdb_cluster.sql.tree.rules import ExpressionRules, GroupRules, SelectRules
@@ -66,11 +66,11 @@ def parse(text: str, context: ParseContext, dialect: Dialect = CURRENT_DIALECT) 
         return parse_select(text, context, parse_query)
     if _LEGACY_STATEMENT.match(text):
         return parse_legacy(text, context)
-    return scan_rows(text, context) or parse_by_grammar(text, context, dialect)
+    return scan_insert(text, context, legacy=False) or parse_by_grammar(text, context, dialect)
 
 
 def parse_query(text: str, context: ParseContext) -> Statement:
-    statement = _CACHE.find(text, context) or scan_rows(text, context)
+    statement = _CACHE.find(text, context) or scan_insert(text, context, legacy=False)
     if statement is None:
         source = Source(text, context, CURRENT_DIALECT)
         statement = run_parser(_parser(), source, Statement)

@@ -40,10 +40,9 @@ from iotdb_cluster.sql.ast.queries import (
 from iotdb_cluster.sql.grammars import SOURCE
 from iotdb_cluster.sql.lexer import syntax_error
 from iotdb_cluster.sql.statements import Duration, GroupByTime
-from iotdb_cluster.sql.times import int64_of, semantic_error
+from iotdb_cluster.sql.times import duration_of, int64_of, is_duration, semantic_error, time_of
 from iotdb_cluster.sql.tree.names import IDENTIFIER, check_plain, node_of, unquoted
 from iotdb_cluster.sql.tree.schema_statements import Explain
-from iotdb_cluster.sql.tree.times import maybe_duration, moment_of
 
 Clause = dict[str, Any]
 
@@ -77,8 +76,9 @@ def fields_of(parts: Iterable[Any]) -> Clause:
 
 
 def _duration(word: Any) -> Duration:
-    found = maybe_duration(str(word), SOURCE.get().context.precision)
-    return no_syntax(word) if found is None else found
+    if not is_duration(word):
+        no_syntax(word)
+    return duration_of(word, SOURCE.get().context.precision, calendar_years=True)
 
 
 def _whole(constant: Expression) -> int:
@@ -114,7 +114,7 @@ class ExpressionRules:
             case "DATETIME":
                 source = SOURCE.get()
                 source.used_zone = True
-                return Constant(ConstantKind.TIME, str(moment_of(str(token), source.context)))
+                return Constant(ConstantKind.TIME, str(time_of(token, source.context, lenient=True)))
         return Constant(ConstantKind.NUMBER, str(token))
 
     def time(self, _: Token) -> TimeOperand:
@@ -137,11 +137,11 @@ class ExpressionRules:
 
     def binary(self, left: Expression, operator: Token, right: Expression) -> Expression:
         op = _KEYS[operator.type]
-        if op in "+-" and isinstance(left, Constant) and left.kind is ConstantKind.TIME and isinstance(right, Path):
-            shift = maybe_duration(right.text, SOURCE.get().context.precision)
-            if shift is not None:
-                moment = int(left.text) + (shift.total if op == "+" else -shift.total)
-                return Constant(ConstantKind.TIME, str(int64_of(str(moment))))
+        is_time = isinstance(left, Constant) and left.kind is ConstantKind.TIME
+        if is_time and op in "+-" and isinstance(right, Path) and is_duration(right.text):
+            shift = _duration(right.text).total
+            time = timestamp_of(left) + (shift if op == "+" else -shift)
+            return Constant(ConstantKind.TIME, str(int64_of(str(time))))
         return chained(op, left, right) if op in "&|" else Binary(op, left, right)
 
     def not_(self) -> bool:

@@ -17,7 +17,7 @@ from iotdb_cluster.sql.show_statements import ShowTtl
 from iotdb_cluster.sql.times import int64_of, semantic_error
 from iotdb_cluster.sql.tree.names import RESERVED_NAMES, first_duplicate, node_named, node_of, unquoted
 from iotdb_cluster.sql.tree.rules import Clause, check_names, fields_of, no_syntax
-from iotdb_cluster.sql.tree.schema_statements import AlterDatabase, CreateSeries, SetPathTtl, UnsetPathTtl
+from iotdb_cluster.sql.tree.schema_statements import AlterDatabase, CreateSeries
 
 Code = TypeVar("Code", bound=IntEnum)
 _FORMER = ("PLAIN_DICTIONARY", "LZO", "SDT", "PAA", "PLA")  # names that 1.0 dropped
@@ -115,11 +115,11 @@ class SchemaRules:
     def inf(self, _: Token) -> None:
         return None
 
-    def set_ttl(self, path: str, ttl: Token | None) -> SetPathTtl:
-        return SetPathTtl(self._ttl_path(path), None if ttl is None else int64_of(ttl))
+    def set_ttl(self, path: str, ttl: Token | None) -> st.SetTtl:
+        return st.SetTtl(self._ttl_path(path), None if ttl is None else int64_of(ttl), any_path=True)
 
-    def unset_ttl(self, path: str) -> UnsetPathTtl:
-        return UnsetPathTtl(self._ttl_path(path))
+    def unset_ttl(self, path: str) -> st.UnsetTtl:
+        return st.UnsetTtl(self._ttl_path(path), any_path=True)
 
     def show_ttl(self, *paths: str) -> ShowTtl:
         return ShowTtl(paths or None)

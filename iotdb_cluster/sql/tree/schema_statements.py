@@ -23,38 +23,6 @@ class AlterDatabase(Statement, frozen=True):
     options: tuple[str, ...]
 
 
-# These need MAINTAIN. DATANODES and VARIABLES do not: clients find the other nodes and the time unit through them.
-_FOR_OPERATORS = frozenset(
-    {"cluster", "cluster details", "clusterid", "confignodes", "queries", "query processlist"}
-    | {"regions", "data regions", "schema regions"}
-)
-
-
-class ShowSystem(Statement, frozen=True):
-    """A table about the server: `what` is its words in lower case, such as "cluster details"."""
-
-    is_query: ClassVar = True
-    OPERATION: ClassVar = "SHOW"
-    what: str
-
-    @property
-    def needs_maintain(self) -> bool:
-        return self.what in _FOR_OPERATORS
-
-
-class SetPathTtl(Statement, frozen=True):
-    """`path`: a database, a device, or all below a path (`root.a.**`); `ttl` in ms, None for INF."""
-
-    OPERATION: ClassVar = "TTL"
-    path: str
-    ttl: int | None
-
-
-class UnsetPathTtl(Statement, frozen=True):
-    OPERATION: ClassVar = "TTL"
-    path: str
-
-
 class ChangePrivileges(Statement, frozen=True):
     """GRANT or REVOKE in the form of later releases; `privileges`: the words; `option`: they may be passed on."""
 

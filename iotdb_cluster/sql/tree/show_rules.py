@@ -14,10 +14,14 @@ from iotdb_cluster.sql.ast.nesting import check_nesting
 from iotdb_cluster.sql.grammars import SOURCE
 from iotdb_cluster.sql.times import int64_of, semantic_error
 from iotdb_cluster.sql.tree.rules import Clause, fields_of
-from iotdb_cluster.sql.tree.schema_statements import ShowSystem
 from iotdb_cluster.sql.tree.show_times import time_ranges
 
 ANYWHERE = "root.**"
+# These need MAINTAIN. DATANODES and VARIABLES do not: clients find the other nodes and the time unit through them.
+_FOR_OPERATORS = frozenset(
+    {"cluster", "cluster details", "clusterid", "confignodes", "queries", "query processlist"}
+    | {"regions", "data regions", "schema regions"}
+)
 
 
 def _below(parts: tuple[Any, ...]) -> Clause:
@@ -116,5 +120,6 @@ class ShowRules:
     def count_nodes(self, path: str, _: Token, level: Token) -> show.CountNodes:
         return show.CountNodes(path, int64_of(level))
 
-    def show_system(self, _: Token, *words: Token) -> ShowSystem:
-        return ShowSystem(" ".join(words).lower())
+    def show_system(self, _: Token, *words: Token) -> show.ShowSystem:
+        what = " ".join(words).lower()
+        return show.ShowSystem(what, needs_maintain=what in _FOR_OPERATORS)
