@@ -13,7 +13,8 @@ import json
 import os
 import time
 
-from iotdb_cluster.sql import ParseContext, parse, parse_by_grammar, warm_up
+from iotdb_cluster.sql import ParseContext, parse, warm_up
+from iotdb_cluster.sql.parser import parse_by_grammar
 
 CONTEXT = ParseContext()
 STATEMENTS = {

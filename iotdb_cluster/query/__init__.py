@@ -13,9 +13,8 @@ from iotdb_cluster.query.plan import Header, Plan, QueryContext, drive
 from iotdb_cluster.query.planner import prepare_query
 from iotdb_cluster.query.requests import Request, SeriesInfo, Steps
 from iotdb_cluster.query.show import prepare_show
-from iotdb_cluster.sql.ast.queries import Query
+from iotdb_cluster.sql.ast.queries import Explain, Query
 from iotdb_cluster.sql.statements import Statement
-from iotdb_cluster.sql.tree import Explain
 
 __all__ = ["Header", "Plan", "QueryContext", "Request", "SeriesInfo", "Steps", "drive", "is_planned", "prepare"]
 

@@ -25,9 +25,8 @@ from iotdb_cluster.query.requests import ClusterInfo, DeviceInfo, SeriesInfo, St
 from iotdb_cluster.schema import SeriesSpec, java_map_json, split_path
 from iotdb_cluster.schema.javatext import java_map_order
 from iotdb_cluster.sql import show_statements as st
-from iotdb_cluster.sql import tree
 from iotdb_cluster.sql.statements import Statement
-from iotdb_cluster.sql.tree.names import shown_node
+from iotdb_cluster.sql.tree.names import shown_node, shown_path
 
 SERIES_PER_REQUEST = 1_000  # whose points are counted, or whose latest points are read
 
@@ -68,7 +67,7 @@ def _result(
 
 
 def _shown(context: QueryContext, path: str) -> str:
-    return tree.shown_path(path) if context.dialect.backquoted_names else path
+    return shown_path(path) if context.dialect.backquoted_names else path
 
 
 def _end(statement: st.ShowTimeseries | st.ShowDevices | st.ShowChildPaths) -> int | None:

@@ -1,22 +1,11 @@
-"""The SQL room: text of the 0.12 dialect to statements. It knows no server.
+"""Parses SQL text into a syntax tree. It knows nothing about schemas, sessions or servers.
 
-`parse(text, context)` gives a `Statement`, a frozen value of one of the classes of `statements`, or raises CallerError
-with 401 (syntax, with line and column) or 303 (meaning). `ParseContext` holds what the meaning of a text depends on:
-the session's zone, the moment, the server's precision.
+`parse(text, context, dialect)` returns a frozen `Statement` of the `ast` package, the same for every dialect. `lexer`,
+`grammar.lark` and `rules` read the SQL of 0.13 and later, and `v012` that of 0.12. `inserts` is a fast path, `cache`
+holds parsed queries, and `names` and `request_names` convert between quoted and internal names.
 """
 
-from iotdb_cluster.sql import tree  # first, so that the 0.12 rules can import its syntax tree nodes
-from iotdb_cluster.sql.cache import StatementCache
-from iotdb_cluster.sql.parser import parse, parse_by_grammar, warm_up
-from iotdb_cluster.sql.times import ParseContext, duration_of, time_of
+from iotdb_cluster.sql.parser import is_warm, outline, parse, parse_expression, parse_window, warm_up
+from iotdb_cluster.sql.times import ParseContext
 
-__all__ = [
-    "ParseContext",
-    "StatementCache",
-    "duration_of",
-    "parse",
-    "parse_by_grammar",
-    "time_of",
-    "tree",
-    "warm_up",
-]
+__all__ = ["ParseContext", "is_warm", "outline", "parse", "parse_expression", "parse_window", "warm_up"]

@@ -1,129 +1,148 @@
-"""Parsed statements by their text."""
+"""The cache of parsed queries.
+
+Dashboards repeat a SELECT with other timestamps or device numbers. Such texts share one entry, a template: the key is
+the text around those numbers, and a lookup substitutes the new ones in the syntax tree, at a tenth of a parse's cost.
+"""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from datetime import tzinfo
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 
+from msgspec import structs
+
+from iotdb_cluster.common.cache import Cache
+from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.limits import INT64_MAX, STATEMENT_CACHE_CHARS_MAX, STATEMENT_CACHE_ENTRIES_MAX
-from iotdb_cluster.sql.lexer import Source
-from iotdb_cluster.sql.moments import LONG_DIGITS, NUMBERED, Fixed, Take, named_query_with, query_with
-from iotdb_cluster.sql.statements import Statement
+from iotdb_cluster.sql.ast.expressions import Binary, Call, Constant, ConstantKind, Expression, Path, TimeOperand
+from iotdb_cluster.sql.ast.queries import Item, Query
+from iotdb_cluster.sql.source import Source
+from iotdb_cluster.sql.statements import GroupByTime, Statement
 from iotdb_cluster.sql.times import ParseContext
 
-LONG = re.compile(rf"\d{{{LONG_DIGITS},}}")
-ANY = re.compile(f"{NUMBERED.pattern}|{LONG.pattern}")
+_TIMESTAMP_DIGITS_MIN = 10
+_TIMESTAMP = re.compile(rf"[0-9]{{{_TIMESTAMP_DIGITS_MIN},}}")
+_IN_NAME = re.compile(r"(?<=[A-Za-z_])[0-9]+")
+_TEMPLATES = (re.compile(f"{_IN_NAME.pattern}|{_TIMESTAMP.pattern}"), _TIMESTAMP)  # what may vary, most general first
+_Replace: TypeAlias = Callable[[str], str]  # called with each variable number of a statement, in the order of the text
 
 
-class Shape(NamedTuple):
-    """Numbers of a text for which others may stand, and what puts these into its statement."""
-
-    numbers: re.Pattern[str]
-    rebuilt: Callable[[Statement, Take], Statement]
-
-
-SELECTS = (Shape(ANY, named_query_with), Shape(LONG, query_with))
+class _NoTemplate(Exception):
+    """The statement may depend on its numbers in a way that substitution does not cover."""
 
 
 class _Entry(NamedTuple):
     statement: Statement
-    zone: tzinfo | None  # in which it was read, where that matters
-    shape: Shape | None  # None: it has this text alone
-    holes: int  # numbers for which others may stand
+    zone: tzinfo | None
 
 
 class StatementCache:
-    """The statements of one dialect, at most `STATEMENT_CACHE_ENTRIES_MAX`; the oldest goes first.
+    """A statement with now() is not cached, and one with a date is valid only in the time zone it was parsed in."""
 
-    A statement with now() is not kept; one with a date is kept with the zone that it was read in. Of SELECTs that
-    differ in their times alone, or in the numbers within names too, one is kept: the first of `shapes` that fits gives
-    the others.
-    """
-
-    def __init__(
-        self,
-        entries_max: int = STATEMENT_CACHE_ENTRIES_MAX,
-        shapes: Sequence[Shape] = SELECTS,
-    ) -> None:
-        self._entries_max = entries_max
-        self._shapes = shapes
-        self._entries: dict[tuple[str, str], _Entry] = {}
+    def __init__(self, entries_max: int = STATEMENT_CACHE_ENTRIES_MAX) -> None:
+        self._entries = Cache[tuple[object, ...], _Entry]("statements", entries_max=entries_max)
 
     def __len__(self) -> int:
         return len(self._entries)
 
-    def find(self, text: str, context: ParseContext) -> Statement | None:
-        known = self._entry(text, context, None, 0)
-        if known is not None:
-            return known.statement
-        for shape in self._shapes_of(text):
-            numbers = shape.numbers.findall(text)
-            if not numbers:
-                continue
-            entry = self._entry(shape.numbers.sub("#", text), context, shape, len(numbers))
-            if entry is not None and all(len(one) < 19 or int(one) <= INT64_MAX for one in numbers):
-                return self._other(text, context, entry, iter(numbers))
+    def get(self, text: str, context: ParseContext, dialect: Dialect) -> Statement | None:
+        if len(text) > STATEMENT_CACHE_CHARS_MAX:
+            return None
+        key = (text, context.precision, dialect)
+        entry = self._entries.get(key)
+        if entry is not None and (entry.zone is None or entry.zone == context.zone):
+            return entry.statement
+        for pattern in _TEMPLATES if text[:1] in ("s", "S") else ():
+            numbers = pattern.findall(text)
+            entry = self._entries.get(_template_key(text, pattern, context, dialect)) if numbers else None
+            if entry is not None and all(len(n) < 19 or (len(n) == 19 and int(n) <= INT64_MAX) for n in numbers):
+                statement = _instance(entry.statement, pattern, iter(numbers))
+                if statement is not None and _TIMESTAMP.search(text) is None:  # this very text is likely to recur
+                    self._entries.put(key, _Entry(statement, None))
+                return statement
         return None
 
-    def _shapes_of(self, text: str) -> Sequence[Shape]:
-        """Those of SELECTs; an INSERT is parsed in less time than it takes to look at its numbers."""
-        return self._shapes if text[:1] in ("s", "S") and len(text) <= STATEMENT_CACHE_CHARS_MAX else ()
-
-    def _other(self, text: str, context: ParseContext, entry: _Entry, numbers: Iterator[str]) -> Statement | None:
-        """The entry's statement with other numbers. Without times the same text will come again: it is kept."""
-        if entry.shape is None:
-            return None
-        try:
-            statement = entry.shape.rebuilt(entry.statement, lambda _: next(numbers))
-        except Fixed:
-            return None
-        if LONG.search(text) is None:
-            self._keep(text, context, _Entry(statement, entry.zone, None, 0))
-        return statement
-
-    def _entry(self, text: str, context: ParseContext, shape: Shape | None, holes: int) -> _Entry | None:
-        """`holes` tells a number from a # that somebody typed."""
-        entry = self._entries.get((text, context.precision))
-        if (
-            entry is None
-            or entry.shape is not shape
-            or entry.holes != holes
-            or (entry.zone is not None and entry.zone != context.zone)
-        ):
-            return None
-        return entry
-
-    def keep(self, source: Source, statement: Statement) -> None:
-        """Remember what a source means, unless its meaning is that of a moment or the text is long."""
+    def put(self, source: Source, statement: Statement) -> None:
         text, context = source.text, source.context
         if source.used_now or len(text) > STATEMENT_CACHE_CHARS_MAX:
             return
-        fitting, holes = None, 0
-        for shape in () if source.used_zone else self._shapes_of(text):  # a date gives a number that is not in the text
-            numbers = shape.numbers.findall(text)
-            if numbers and _in_places(statement, shape) == numbers:
-                fitting, holes, text = shape, len(numbers), shape.numbers.sub("#", text)
+        key: tuple[object, ...] = (text, context.precision, source.dialect)
+        # A date becomes a number that is not in the text.
+        for pattern in _TEMPLATES if text[:1] in ("s", "S") and not source.used_zone else ():
+            numbers = pattern.findall(text)
+            if numbers and _variables(statement, pattern) == numbers:
+                key = _template_key(text, pattern, context, source.dialect)
                 break
-        self._keep(text, context, _Entry(statement, context.zone if source.used_zone else None, fitting, holes))
-
-    def _keep(self, text: str, context: ParseContext, entry: _Entry) -> None:
-        if len(self._entries) >= self._entries_max:
-            self._entries.pop(next(iter(self._entries)), None)
-        self._entries[text, context.precision] = entry
+        self._entries.put(key, _Entry(statement, context.zone if source.used_zone else None))
 
 
-def _in_places(statement: Statement, shape: Shape) -> list[str]:
-    """The numbers for which others may stand; where the text has no more of them, each is one of these."""
-    found: list[str] = []
+def _template_key(text: str, pattern: re.Pattern[str], context: ParseContext, dialect: Dialect) -> tuple[object, ...]:
+    return context.precision, dialect, pattern is _TIMESTAMP, *pattern.split(text)
 
-    def note(number: str) -> str:
-        found.append(number)
+
+def _instance(template: Statement, pattern: re.Pattern[str], numbers: Iterator[str]) -> Statement | None:
+    try:
+        return _substitute(template, pattern, lambda _: next(numbers))
+    except _NoTemplate:
+        return None
+
+
+def _variables(statement: Statement, pattern: re.Pattern[str]) -> list[str]:
+    """Return the numbers that can be substituted. The statement is a template if the text has no others."""
+    numbers: list[str] = []
+
+    def record(number: str) -> str:
+        numbers.append(number)
         return number
 
     try:
-        shape.rebuilt(statement, note)
-    except Fixed:
+        _substitute(statement, pattern, record)
+    except _NoTemplate:
         return []
-    return found
+    return numbers
+
+
+def _substitute(query: Statement, pattern: re.Pattern[str], replace: _Replace) -> Query:
+    if not isinstance(query, Query) or query.into:  # a target can be derived from the FROM path
+        raise _NoTemplate
+    items, from_, where, grouping = query.items, query.from_, query.where, query.grouping
+    if pattern is not _TIMESTAMP:
+        items = tuple([_item(item, replace) for item in items])
+        from_ = tuple([_path(path, replace) for path in from_])
+    if where is not None:
+        where = _condition(where, replace)
+    if isinstance(grouping, GroupByTime):
+        start, end = int(_number(str(grouping.start), replace)), int(_number(str(grouping.end), replace))
+        if start >= end:
+            raise _NoTemplate
+        grouping = structs.replace(grouping, start=start, end=end)
+    return structs.replace(query, items=items, from_=from_, where=where, grouping=grouping)
+
+
+def _item(item: Item, replace: _Replace) -> Item:
+    match item:
+        case Item(Path(path), None):
+            return Item(Path(_path(path, replace)))
+        case Item(Call(name, (Path(path),), (), False), None):
+            return Item(Call(name, (Path(_path(path, replace)),)))
+    raise _NoTemplate
+
+
+def _path(path: str, replace: _Replace) -> str:
+    return _IN_NAME.sub(lambda match: replace(match[0]), path)
+
+
+def _number(text: str, replace: _Replace) -> str:
+    return replace(text) if len(text) >= _TIMESTAMP_DIGITS_MIN and text.isdecimal() else text
+
+
+def _condition(node: Expression, replace: _Replace) -> Expression:
+    if isinstance(node, Binary):
+        return Binary(node.op, _condition(node.left, replace), _condition(node.right, replace))
+    if isinstance(node, Constant) and node.kind is ConstantKind.NUMBER:
+        return Constant(ConstantKind.NUMBER, _number(node.text, replace))
+    if isinstance(node, TimeOperand | Path):
+        return node
+    raise _NoTemplate

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from contextvars import ContextVar
 from typing import Any, TypeAlias, TypeVar
 
 from lark import Lark
@@ -13,12 +12,11 @@ from lark.lexer import Lexer
 from iotdb_cluster.common.parser_tables import lalr_parser
 from iotdb_cluster.errors import CallerError, InvariantViolation, check
 from iotdb_cluster.limits import STATEMENT_CHARS_MAX
-from iotdb_cluster.sql.lexer import Source, shown, syntax_error
+from iotdb_cluster.sql.source import SOURCE, Source, shown, syntax_error
 from iotdb_cluster.sql.times import too_deep
 
 T = TypeVar("T")
 Rule: TypeAlias = Callable[..., Any]
-SOURCE: ContextVar[Source] = ContextVar("the text being parsed")
 
 _EXPECTED_SHOWN_MAX = 16
 _TERMINAL_NAMES = {

@@ -53,9 +53,9 @@ def _layout(column_list: str, legacy: bool) -> _Layout | None:
     if index is None or (legacy and index) or not _NAME_LIST.fullmatch(column_list):
         return None
     del names[index]
-    if (not legacy and len(set(names)) < len(names)) or (_LEGACY_SPECIAL if legacy else _SPECIAL) & set(
-        map(str.upper, names)
-    ):
+    if not legacy and len(set(names)) < len(names):
+        return None
+    if (_LEGACY_SPECIAL if legacy else _SPECIAL) & set(map(str.upper, names)):
         return None
     time, value = ("[0-9]++", _LEGACY_VALUE) if legacy else (f"(?:{DATE}|-?[0-9]++)", _VALUE)
     row = rf"\({_BLANK}(?:{value}{_COMMA}){{{index}}}+{time}(?:{_COMMA}{value}){{{len(names) - index}}}+{_BLANK}\)"

@@ -9,15 +9,17 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from importlib.resources import files
 
 from lark.common import LexerConf
 from lark.lexer import Lexer, Token
 
-from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
-from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.errors import CallerError
 from iotdb_cluster.limits import STATEMENT_DEPTH_MAX, STATEMENT_TOKENS_MAX
-from iotdb_cluster.sql.times import ParseContext
+from iotdb_cluster.sql.source import Source, shown, syntax_error
 
+# Read at import: the first statement may be parsed on an event loop, which must not open files.
+GRAMMAR = files("iotdb_cluster.sql").joinpath("grammar.lark").read_text(encoding="utf-8")
 # Keywords that may be a node of a path.
 _NAME_WORDS = """
 CREATE INSERT UPDATE DELETE SELECT SHOW GRANT INTO SET WHERE FROM TO BY DEVICE CONFIGURATION DESCRIBE SLIMIT LIMIT
@@ -85,57 +87,6 @@ _DURATION = re.compile(r"(?:[0-9]++(?:mo|ms|us|ns|[ywdhms]))++", re.IGNORECASE)
 _EXPONENT = re.compile(r"[0-9]+[eE][+-]?[0-9]+")
 _INT = re.compile(r"[0-9]+")
 _CALL = re.compile(r"[ \t\r\n]*\([ \t\r\n]*\)")
-_SHOWN_CHARS_MAX = 100
-
-
-class Source:
-    """A text being parsed, the inputs that its meaning depends on, and what the parser has noted about it."""
-
-    __slots__ = (
-        "clauses",
-        "context",
-        "dialect",
-        "grammar",
-        "interval",
-        "start",
-        "text",
-        "used_now",
-        "used_zone",
-        "window",
-    )
-
-    def __init__(self, text: str, context: ParseContext, dialect: Dialect = DEFAULT_DIALECT, start: str = "") -> None:
-        self.text = text
-        self.context = context
-        self.dialect = dialect
-        self.grammar = dialect.grammar
-        self.start = start  # a pseudo-token that selects another start rule than a statement
-        self.window: tuple[int, int] | None = None  # the time range, within a continuous query
-        self.interval = ""  # of its GROUP BY, as typed
-        self.clauses: dict[str, int] = {}  # the position of each clause keyword
-        self.used_now = False
-        self.used_zone = False
-
-
-class TimeToken(Token):
-    """A date, a duration, or NOW: knows the source, because its value depends on it."""
-
-    source: Source
-
-
-def syntax_error(text: str, position: int, complaint: str) -> CallerError:
-    """The answer to a text that is no statement (401); lines count from 1, columns from 0."""
-    line = text.count("\n", 0, position) + 1
-    column = position - (text.rfind("\n", 0, position) + 1)
-    return CallerError(
-        Status.SQL_PARSE_ERROR,
-        f"Error occurred while parsing SQL to physical plan: line {line}:{column} {complaint}",
-    )
-
-
-def shown(text: str) -> str:
-    """A piece of the text as it stands in a message."""
-    return text if len(text) <= _SHOWN_CHARS_MAX else text[:_SHOWN_CHARS_MAX] + "..."
 
 
 def _word_type(word: str) -> str:
@@ -233,12 +184,7 @@ class StatementLexer(Lexer):
                 kind = "NOW"
             if count >= STATEMENT_TOKENS_MAX:
                 raise syntax_error(text, start, f"more than {STATEMENT_TOKENS_MAX} words and symbols")
-            if kind in ("DATETIME", "DURATION", "NOW"):
-                token: Token = TimeToken(kind, value, start)
-                token.source = source  # type: ignore[attr-defined]
-                yield token
-            else:
-                yield Token(kind, value, start)
+            yield Token(kind, value, start)
             if before != "_TOP" or kind != "INT":
                 before = kind
             else:

@@ -1,59 +1,117 @@
-"""From text to statement: a fast way for plain INSERTs, a cache, and the grammar."""
+"""The entry points of parsing: the INSERT fast path, then the cache, then the grammar of the client's dialect."""
 
 from __future__ import annotations
 
+import re
+from dataclasses import replace
 from functools import cache as once
-from importlib.resources import files
 
 from lark import Lark
 
+from iotdb_cluster.dialects import CURRENT_DIALECT, DEFAULT_DIALECT, Dialect
+from iotdb_cluster.sql import lexer as legacy_lexer
+from iotdb_cluster.sql.ast.expressions import Expression
+from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.cache import StatementCache
 from iotdb_cluster.sql.grammars import Builder, grammar_of, run_parser
 from iotdb_cluster.sql.inserts import scan_insert
-from iotdb_cluster.sql.lexer import TERMINALS, Source, StatementLexer
-from iotdb_cluster.sql.rules_select import SelectRules
+from iotdb_cluster.sql.rules_select import SelectRules as LegacyGrammarSelectRules
 from iotdb_cluster.sql.rules_statements import BY_NAME, TABLE, StatementRules
 from iotdb_cluster.sql.rules_values import ValueRules
+from iotdb_cluster.sql.source import Source
 from iotdb_cluster.sql.statements import Statement
 from iotdb_cluster.sql.times import ParseContext
+from iotdb_cluster.sql.tree.continuous import ANY_WINDOW, ContinuousRules, within_window
+from iotdb_cluster.sql.tree.data_rules import DataRules
+from iotdb_cluster.sql.tree.legacy_select import LegacySelectRules
+from iotdb_cluster.sql.tree.lexer import GRAMMAR, TERMINALS, ContextualLexer
+from iotdb_cluster.sql.tree.rules import ExpressionRules, GroupRules, SelectRules
+from iotdb_cluster.sql.tree.schema_rules import SchemaRules
+from iotdb_cluster.sql.tree.show_rules import ShowRules
+from iotdb_cluster.sql.tree.system_rules import AccountRules, SystemRules
+from iotdb_cluster.sql.tree.template_rules import TemplateRules
 
-# Read at import: the first statement may be parsed on an event loop, where no file is opened.
-_GRAMMAR = files("iotdb_cluster.sql").joinpath("grammar.lark").read_text(encoding="utf-8")
+_CACHE = StatementCache()
+# The first keywords of the statements that 0.13 writes as 0.12 does, and that 1.0 changed or removed.
+_LEGACY_STATEMENT = re.compile(
+    r"\s*(?:show\s+(?:version|query|functions|triggers|(?:all\s+)?ttl|flush|lock|merge|temporary|metadata)"
+    r"|(?:un)?set\s+ttl|(?:create|drop|alter)\s+(?:user|role|index|snapshot|temporary)|delete\s+partition|set\s+system"
+    r"|(?:grant|revoke)(?!\s+(?:user|role)\s+\S+\s+privileges)|list(?!\s+privileges)"
+    r"|flush|merge|full|clear|kill|tracing|load|remove|move|update|describe|debug)\b",
+    re.IGNORECASE,
+)
+# A stored continuous query does not record its dialect, and must not fail a check that was added after its creation.
+_STORED_GRAMMAR = replace(CURRENT_DIALECT.grammar, strict_names=False, into_paths=True)
 
 
 @once
-def _lark() -> Lark:
-    return grammar_of(
-        _GRAMMAR, TERMINALS, StatementLexer, Builder(BY_NAME | TABLE, ValueRules(), SelectRules(), StatementRules())
-    )
+def current_parser() -> Lark:
+    queries = (ExpressionRules(), GroupRules(), SelectRules(), LegacySelectRules(), DataRules(), ContinuousRules())
+    others = (SchemaRules(), ShowRules(), TemplateRules(), AccountRules(), SystemRules())
+    return grammar_of(GRAMMAR, TERMINALS, ContextualLexer, Builder({}, *queries, *others))
 
 
-def warm_up() -> None:
-    """Build the parser's tables now (about 0.3 s) rather than at the first statement."""
-    _lark()
+@once
+def legacy_parser() -> Lark:
+    builder = Builder(BY_NAME | TABLE, ValueRules(), LegacyGrammarSelectRules(), StatementRules())
+    return grammar_of(legacy_lexer.GRAMMAR, legacy_lexer.TERMINALS, legacy_lexer.StatementLexer, builder)
 
 
-def parse_by_grammar(text: str, context: ParseContext) -> Statement:
-    """Parse with the grammar alone: neither the cache nor the fast way. Raises CallerError as `parse` does."""
-    return run_parser(_lark(), Source(text, context), Statement)
+def warm_up(dialect: Dialect = DEFAULT_DIALECT) -> None:
+    """Build the parser tables for this dialect, which takes up to a second unless they are cached on disk."""
+    (legacy_parser if dialect.grammar.legacy_parser else current_parser)()
 
 
-_CACHE = StatementCache()
+def is_warm(dialect: Dialect) -> bool:
+    return bool((legacy_parser if dialect.grammar.legacy_parser else current_parser).cache_info().currsize)
 
 
-def parse(text: str, context: ParseContext, cache: StatementCache = _CACHE) -> Statement:
-    """Parse one statement; DEBUG before it and one semicolon behind it are allowed.
+def parse(
+    text: str, context: ParseContext, dialect: Dialect = DEFAULT_DIALECT, cache: StatementCache = _CACHE
+) -> Statement:
+    """Parse one statement. May be called from any thread.
 
-    Raises CallerError: SQL_PARSE_ERROR (401) with line and column for what is no statement, METADATA_ERROR (303) for a
-    statement whose meaning is wrong whatever the schema.
+    Raises CallerError: SQL_PARSE_ERROR with line and column, or METADATA_ERROR if no schema could make it valid.
     """
-    known = cache.find(text, context)
-    if known is not None:
-        return known
-    insert = scan_insert(text, context, legacy=True)
-    if insert is not None:
-        return insert
-    source = Source(text, context)
-    statement = run_parser(_lark(), source, Statement)
-    cache.keep(source, statement)
+    statement = scan_insert(text, context, dialect.grammar.legacy_parser) or cache.get(text, context, dialect)
+    if statement is None:
+        source = Source(text, context, dialect)
+        statement = _parse(source)
+        if statement.is_query:
+            cache.put(source, statement)
     return statement
+
+
+def parse_by_grammar(text: str, context: ParseContext, dialect: Dialect = DEFAULT_DIALECT) -> Statement:
+    """Parse without the INSERT fast path and the cache."""
+    return _parse(Source(text, context, dialect))
+
+
+def _parse(source: Source) -> Statement:
+    grammar = source.grammar
+    legacy = grammar.legacy_parser or (grammar.legacy_keywords and _LEGACY_STATEMENT.match(source.text))
+    return run_parser(legacy_parser() if legacy else current_parser(), source, Statement)
+
+
+def parse_expression(text: str) -> Expression:
+    """Parse an expression that is not part of a statement. Raises CallerError."""
+    source = Source(text, ParseContext(), CURRENT_DIALECT, "_ONLY_EXPRESSION")
+    return run_parser(current_parser(), source, Query).items[0].expression
+
+
+def _parse_stored(select: str, context: ParseContext, window: tuple[int, int]) -> tuple[Query, Source]:
+    source = Source(select, context, CURRENT_DIALECT, "_ONLY_SELECT")
+    source.grammar, source.window = _STORED_GRAMMAR, window
+    return run_parser(current_parser(), source, Query), source
+
+
+def parse_window(select: str, context: ParseContext, window: tuple[int, int]) -> Query:
+    """Return the SELECT of a stored continuous query for the time range [start, end). Raises CallerError."""
+    return within_window(_parse_stored(select, context, window)[0], window)
+
+
+def outline(select: str, context: ParseContext) -> tuple[Query, str, str]:
+    """Return the SELECT of a stored continuous query, and its select list and GROUP BY interval as they were typed."""
+    query, source = _parse_stored(select, context, ANY_WINDOW)
+    items = select[source.clauses["_SELECT"] + len("SELECT") : source.clauses["_INTO"]]
+    return query, items.strip(), source.interval

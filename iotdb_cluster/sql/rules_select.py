@@ -9,28 +9,21 @@ from msgspec import structs
 
 from iotdb_cluster.errors import Status
 from iotdb_cluster.sql.ast.expressions import (
-    Binary,
     Call,
     Constant,
     ConstantKind,
-    Expression,
     Path,
     TimeOperand,
-    children_of,
 )
 from iotdb_cluster.sql.ast.nesting import check_nesting
 from iotdb_cluster.sql.ast.queries import Fill, Item, OrderKey, Query
 from iotdb_cluster.sql.rules_values import IndexPredicate, Literal, plain_string, plan_error_text
 from iotdb_cluster.sql.statements import Duration, GroupByTime, Statement, Unsupported
-from iotdb_cluster.sql.times import integer_of, semantic_error
-
-# A clause is the fields of the statement that it sets.
-Clause = dict[str, Any]
+from iotdb_cluster.sql.times import semantic_error
+from iotdb_cluster.sql.tree.common import Clause, fields_of
+from iotdb_cluster.sql.tree.legacy_select import check_legacy_clauses, is_legacy_aggregate
 
 _INT32_MAX = (1 << 31) - 1
-_AGGREGATES = (  # the keywords of the rule `function`
-    "MIN_TIME", "MAX_TIME", "MIN_VALUE", "MAX_VALUE", "COUNT", "AVG", "FIRST_VALUE", "SUM", "LAST_VALUE", "EXTREME",
-)  # fmt: skip
 
 
 def int32_of(text: str, complaint: str) -> int:
@@ -162,46 +155,11 @@ class SelectRules:
 
     # --- the statement
     def select(self, *clauses: Clause) -> Statement:
-        fields: Clause = {}
-        for clause in clauses:
-            fields |= clause
+        fields = fields_of(clauses)
         if isinstance(fields.get("where"), IndexPredicate):
             message = plan_error_text("Query index hasn't been supported yet")
             return Unsupported("QUERY_INDEX", Status.QUERY_PROCESS_ERROR, message)
         query = Query(**fields)
         check_nesting([] if query.where is None else [query.where])
-        check_legacy_select(query)
+        check_legacy_clauses(query, aggregates=any(is_legacy_aggregate(item.expression) for item in query.items))
         return query
-
-
-def check_legacy_select(query: Query) -> None:
-    """Raise CallerError (303) if GROUP BY or `FILL(type[method])` does not fit the other clauses."""
-    for fill in query.type_fills:
-        if fill.method == "linear" and fill.only in ("TEXT", "BOOLEAN"):
-            raise semantic_error(f"type {fill.only} cannot use linear fill function")
-    if (query.grouping is not None or query.levels) and not any(_aggregates(item.expression) for item in query.items):
-        raise semantic_error("There is no aggregation function with group by query")
-    if query.type_fills and query.grouping is None:
-        _check_point_fill(query.where)
-    elif query.type_fills:
-        _check_window_fill(query)
-
-
-def _aggregates(node: Expression) -> bool:
-    return (isinstance(node, Call) and node.name.upper() in _AGGREGATES) or any(map(_aggregates, children_of(node)))
-
-
-def _check_point_fill(where: Expression | None) -> None:
-    if not isinstance(where, Binary) or not isinstance(where.left, TimeOperand):
-        raise semantic_error("Slice query must select a single time point")
-    if where.op != "=" or not isinstance(where.right, Constant) or integer_of(where.right.text) is None:
-        raise semantic_error('Only "=" can be used in fill function')
-
-
-def _check_window_fill(query: Query) -> None:
-    # Apache IoTDB 0.12 compares the function's name as it was typed.
-    if not all(isinstance(item.expression, Call) and item.expression.name == "last_value" for item in query.items):
-        raise semantic_error("Group By Fill only support last_value function")
-    for fill in query.type_fills:
-        if fill.method in ("linear", "value"):
-            raise semantic_error(f"group by fill doesn't support {fill.method} fill")

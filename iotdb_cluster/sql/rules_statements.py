@@ -11,46 +11,14 @@ from lark.lexer import Token
 
 from iotdb_cluster.columns import Compressor, DataType, Encoding
 from iotdb_cluster.errors import Status
-from iotdb_cluster.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.sql import show_statements as show
 from iotdb_cluster.sql import statements as st
-from iotdb_cluster.sql.ast.expressions import Binary, Constant, Expression, TimeOperand
-from iotdb_cluster.sql.rules_select import Clause, int32_of
-from iotdb_cluster.sql.rules_values import IndexPredicate, Literal, Pair, Rule, plan_error_text
+from iotdb_cluster.sql.grammars import Rule
+from iotdb_cluster.sql.rules_select import int32_of
+from iotdb_cluster.sql.rules_values import IndexPredicate, Literal, Pair, plan_error_text
 from iotdb_cluster.sql.times import int64_of, semantic_error
-
-_DELETE_VALUE_FILTER = (
-    "For delete statement, where clause can only contain time expressions, value filter is not currently supported."
-)
-_DELETE_NOT_ATOMIC = (
-    "For delete statement, where clause can only contain atomic expressions like : time > XXX, time <= XXX, or two "
-    "atomic expressions connected by 'AND'"
-)
-
-
-def _bounds(condition: Expression | IndexPredicate) -> tuple[int, int]:
-    """The inclusive range of one comparison with time."""
-    if not isinstance(condition, Binary) or not isinstance(condition.right, Constant):
-        raise semantic_error(_DELETE_NOT_ATOMIC)
-    if not isinstance(condition.left, TimeOperand):
-        raise semantic_error(_DELETE_VALUE_FILTER)
-    op, time = condition.op, int(condition.right.text)
-    if op == "!=":
-        raise semantic_error(_DELETE_NOT_ATOMIC)
-    return INT64_MIN if "<" in op else time + (op == ">"), INT64_MAX if ">" in op else time - (op == "<")
-
-
-def delete_range(where: Expression | IndexPredicate | None) -> tuple[int, int]:
-    """The inclusive time range that the WHERE clause of a DELETE means; raises CallerError (303)."""
-    if where is None:
-        return INT64_MIN, INT64_MAX
-    atoms = (where.left, where.right) if isinstance(where, Binary) and where.op == "&" else (where,)
-    ranges = [_bounds(atom) for atom in atoms]
-    start = max(bounds[0] for bounds in ranges)
-    end = min(bounds[1] for bounds in ranges)
-    if start > end:
-        raise semantic_error(f"Invalid delete range: [{start}, {end}]")
-    return start, end
+from iotdb_cluster.sql.tree.common import Clause
+from iotdb_cluster.sql.tree.data_rules import delete_range
 
 
 def _fields(clauses: Iterable[Any]) -> Clause:
@@ -141,7 +109,10 @@ class StatementRules:
         return st.Insert(device, measurements, (time,), tuple(zip(values)))
 
     def delete(self, paths: tuple[str, ...], where: Clause | None = None) -> st.Delete:
-        return st.Delete(paths, *delete_range(where["where"] if where else None))
+        condition = where["where"] if where else None
+        if isinstance(condition, IndexPredicate):
+            raise semantic_error("For delete statement, where clause can only contain time expressions")
+        return st.Delete(paths, *delete_range(condition))
 
     # --- schema
     def alias(self, *parts: Token) -> Clause:

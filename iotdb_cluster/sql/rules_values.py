@@ -1,13 +1,11 @@
 """What the grammar's rules for paths, constants and conditions mean.
 
-A method has the name of its rule and takes the rule's children. It may raise CallerError (see `builder.Builder`).
+A method has the name of its rule and takes the rule's children. It may raise CallerError.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial, reduce
-from typing import Any, TypeAlias
 
 import msgspec
 from lark.lexer import Token
@@ -25,12 +23,11 @@ from iotdb_cluster.sql.ast.expressions import (
     Unary,
 )
 from iotdb_cluster.sql.ast.nesting import chained
-from iotdb_cluster.sql.lexer import TimeToken
+from iotdb_cluster.sql.source import SOURCE
 from iotdb_cluster.sql.statements import Duration
 from iotdb_cluster.sql.times import duration_of, int64_of, semantic_error, time_of
 
 Pair = tuple[str, str]
-Rule: TypeAlias = Callable[..., Any]
 _OPERATORS = {"EQ": "=", "NE": "!=", "GT": ">", "GE": ">=", "LT": "<", "LE": "<="}
 _TIME_NAMES = ("time", "timestamp")
 
@@ -79,8 +76,8 @@ class ValueRules:
     def date_shift_value(self, sign: Token, duration: Duration) -> int:
         return duration.total if sign.type == "PLUS" else -duration.total
 
-    def date_point(self, token: TimeToken) -> int:
-        source = token.source
+    def date_point(self, token: Token) -> int:
+        source = SOURCE.get()
         if token.type == "NOW":
             source.used_now = True
             return source.context.now
@@ -91,8 +88,8 @@ class ValueRules:
         time = base + sum(shifts)
         return int64_of(str(time))
 
-    def duration(self, token: TimeToken) -> Duration:
-        return duration_of(str(token), token.source.context.precision)
+    def duration(self, token: Token) -> Duration:
+        return duration_of(str(token), SOURCE.get().context.precision)
 
     def time_value(self, value: int | Token) -> int:
         return value if isinstance(value, int) else int64_of(value)

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.errors import CallerError
-from iotdb_cluster.sql import ParseContext, tree
+from iotdb_cluster.sql import ParseContext, parse
 from iotdb_cluster.sql.ast.expressions import paths_of
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.tools.cli_connection import Connection, Refused, Results
@@ -52,7 +52,7 @@ def _has_only_paths(text: str) -> bool:
 
 def _parsed(statement: str) -> Query | None:
     try:
-        parsed = tree.parse(statement, ParseContext(), CURRENT_DIALECT)
+        parsed = parse(statement, ParseContext(), CURRENT_DIALECT)
     except CallerError:
         return None  # the caller reports the server's refusal of the original query
     return parsed if isinstance(parsed, Query) else None

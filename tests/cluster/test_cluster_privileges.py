@@ -17,11 +17,12 @@ from iotdb_cluster.auth.privileges import (
     PATH_PRIVILEGES,
     Privilege,
 )
+from iotdb_cluster.dialects import CURRENT_DIALECT, DEFAULT_DIALECT
 from iotdb_cluster.query.planner.checks import operation_of
 from iotdb_cluster.rpc.idl import client
 from iotdb_cluster.rpc.inserts import HOT_CALLS
 from iotdb_cluster.rpc.methods import IGNORED, METHODS, NOT_SUPPORTED
-from iotdb_cluster.sql import ParseContext, parse, tree
+from iotdb_cluster.sql import ParseContext, parse
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.statements import Statement
 from iotdb_cluster.tools.cli_connection import Connection, Refused, Results, first_bad
@@ -164,7 +165,7 @@ def test_every_statement_and_every_rpc_has_a_row(rows: ModuleType) -> None:
 def test_the_rows_are_what_they_say_and_agree_with_the_programs_table(rows: ModuleType) -> None:
     operations = {"CREATE_TEMPLATE", "SET_SCHEMA_TEMPLATE", "CREATE_MULTI_TIMESERIES"}  # of typed calls alone
     for row in rows.STATEMENTS:
-        statement = (tree.parse if row.later else parse)(row.text, ParseContext())
+        statement = parse(row.text, ParseContext(), CURRENT_DIALECT if row.later else DEFAULT_DIALECT)
         assert type(statement).__name__ == row.kind
         operation = "SHOW_NODES" if getattr(statement, "needs_maintain", False) else statement.operation
         operation = operation_of(statement) if isinstance(statement, Query) else operation

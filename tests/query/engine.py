@@ -11,7 +11,7 @@ from iotdb_cluster.limits import MIB
 from iotdb_cluster.query import QueryContext, drive, prepare
 from iotdb_cluster.query.budget import Account, NodeBudget
 from iotdb_cluster.releases import Release
-from iotdb_cluster.sql import ParseContext, parse, tree
+from iotdb_cluster.sql import ParseContext, parse
 
 
 def limits(query_mb: int = 256, node_mb: int = 384) -> Any:
@@ -24,7 +24,7 @@ def batches(
     """Yield the result in blocks; no scan may be left open at the end."""
     settings = QueryContext(dialect=release, **context)
     parsing = ParseContext(settings.zone, 0, settings.precision)
-    statement = parse(text, parsing) if release is Release.V0_12 else tree.parse(text, parsing, release)
+    statement = parse(text, parsing, release)
     account = Account(NodeBudget(), limits(query_mb))
     database.streams.clear()
     plan = account.run(drive, prepare(statement, settings), database.answer)

@@ -8,12 +8,12 @@ import pytest
 from msgspec import structs
 
 from iotdb_cluster.columns import DataType
-from iotdb_cluster.dialects import V0_12, V1_0
+from iotdb_cluster.dialects import CURRENT_DIALECT, V0_12, V1_0
 from iotdb_cluster.errors import CallerError
 from iotdb_cluster.query import QueryContext, drive, prepare
 from iotdb_cluster.query.requests import Write
 from iotdb_cluster.schema.series import HIDDEN_TYPE
-from iotdb_cluster.sql import ParseContext, tree
+from iotdb_cluster.sql import ParseContext, parse
 from tests.query.engine import table
 
 
@@ -44,7 +44,7 @@ def test_an_expression_of_the_time_has_the_rows_of_the_series(database: Any) -> 
 
 
 def test_a_stored_query_without_a_target_for_the_time_still_runs(database: Any) -> None:
-    query = tree.parse("SELECT time + 1, w INTO root.p.copy(w) FROM root.p.e", ParseContext())
+    query = parse("SELECT time + 1, w INTO root.p.copy(w) FROM root.p.e", ParseContext(), CURRENT_DIALECT)
     written = []
 
     def answer(request: Any) -> Any:

@@ -20,8 +20,8 @@ from iotdb_cluster.query.planner.matching import shown_devices
 from iotdb_cluster.releases import Release
 from iotdb_cluster.schema import java_text
 from iotdb_cluster.schema.java_columns import java_column
-from iotdb_cluster.sql import ParseContext, tree
-from iotdb_cluster.sql.tree import shown_path
+from iotdb_cluster.sql import ParseContext, parse
+from iotdb_cluster.sql.tree.names import shown_path
 from tests.query.engine import table
 from tests.query.fleet_database import FleetDatabase
 
@@ -96,7 +96,7 @@ def nested_database(tmp_path_factory: pytest.TempPathFactory) -> FleetDatabase:
 
 def header(database: FleetDatabase, text: str, **context: Any) -> Any:
     settings = QueryContext(dialect=Release.V1_0, **context)
-    return drive(prepare(tree.parse(text, ParseContext(), Release.V1_0), settings), database.answer).header
+    return drive(prepare(parse(text, ParseContext(), Release.V1_0), settings), database.answer).header
 
 
 def kinds_requested(database: FleetDatabase, text: str) -> tuple[list[tuple[Any, ...]], Counter[type]]:

@@ -8,11 +8,12 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.columns import DataType
+from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.query import QueryContext, drive, prepare
 from iotdb_cluster.query.patterns import compile_regex
 from iotdb_cluster.releases import Release
-from iotdb_cluster.sql import ParseContext, parse, tree
+from iotdb_cluster.sql import ParseContext, parse
 from tests.query.engine import table
 
 DIALECTS = [Release.V0_12, Release.V0_13, Release.V1_0]
@@ -45,7 +46,7 @@ def test_long_chains_of_and_and_or_are_answered(database: Any, release: Release)
 
 def test_a_balanced_chain_keeps_its_name_and_a_long_sum_its_value(database: Any) -> None:
     ors = " OR ".join(f"v = {number}" for number in range(100))
-    statement = tree.parse(f"SELECT {ors} FROM root.p.d", ParseContext())
+    statement = parse(f"SELECT {ors} FROM root.p.d", ParseContext(), CURRENT_DIALECT)
     plan = drive(prepare(statement, QueryContext(dialect=Release.V1_0)), database.answer)
     assert plan.header.columns == (" | ".join(f"root.p.d.v = {number}" for number in range(100)),)
     assert table(database, f"SELECT {' + '.join('v' * 290)} FROM root.p.d LIMIT 1") == [(1, 290 * 7)]
@@ -158,7 +159,7 @@ def test_huge_numbers_never_cause_an_internal_error(database: Any, release: Rele
                 elif release is Release.V0_12:
                     parse(text, ParseContext())
                 else:
-                    tree.parse(text, ParseContext(), release)
+                    parse(text, ParseContext(), release)
         except (ValueError, OverflowError, RuntimeWarning) as error:
             failures.append(f"{template}: {error!r:.80}")
     assert not failures, "\n".join(failures)

@@ -9,12 +9,12 @@ import pytest
 from msgspec import structs
 
 from iotdb_cluster.columns import DataType, Encoding
-from iotdb_cluster.dialects import V1_0
+from iotdb_cluster.dialects import CURRENT_DIALECT, V1_0
 from iotdb_cluster.errors import CallerError
 from iotdb_cluster.query import QueryContext, drive, prepare
 from iotdb_cluster.query.requests import SeriesInfo, Write
 from iotdb_cluster.schema import Glob, split_path
-from iotdb_cluster.sql import ParseContext, tree
+from iotdb_cluster.sql import ParseContext, parse
 from tests.query.conftest import Naive
 
 SOURCES = {
@@ -46,7 +46,7 @@ class Database(Naive):
                     self.written.setdefault(f"{tablet.device}.{name}", {})[time] = value
 
     def run(self, text: str, *, stored: bool = False) -> dict[str, dict[int, Any]]:
-        query = structs.replace(tree.parse(text, ParseContext()), stored=stored)
+        query = structs.replace(parse(text, ParseContext(), CURRENT_DIALECT), stored=stored)
         drive(prepare(query, QueryContext(dialect=V1_0)), self.answer)
         return self.written
 

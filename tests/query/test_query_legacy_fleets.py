@@ -10,12 +10,12 @@ import pytest
 from iotdb_cluster.auth import AuthState
 from iotdb_cluster.auth.privileges import Privilege
 from iotdb_cluster.cluster.coordinator.query_privileges import QueryPrivileges
-from iotdb_cluster.dialects import V0_12, V1_0
+from iotdb_cluster.dialects import CURRENT_DIALECT, V0_12, V1_0
 from iotdb_cluster.errors import CallerError
 from iotdb_cluster.query import QueryContext, drive, prepare
 from iotdb_cluster.query import requests as ask
 from iotdb_cluster.query.planner import by_time
-from iotdb_cluster.sql import ParseContext, tree
+from iotdb_cluster.sql import ParseContext, parse
 from tests.query.fleet_database import FleetDatabase
 
 WINDOWS = "GROUP BY ([10, 290), 70ms)"
@@ -101,7 +101,7 @@ def test_every_device_must_be_readable(database: FleetDatabase, text: str, allow
 
 
 def test_explain_needs_the_privilege_of_its_query(database: FleetDatabase) -> None:
-    statement = tree.parse("EXPLAIN ANALYZE SELECT a FROM root.a.*", ParseContext())
+    statement = parse("EXPLAIN ANALYZE SELECT a FROM root.a.*", ParseContext(), CURRENT_DIALECT)
     series = database.select("root.a.*.a")
     privileges = QueryPrivileges(AuthState(), "user", V1_0, statement)
     assert privileges.asked(ask.OpenScan(tuple(series), 0, 9, True, 10)) == [one.path for one in series]

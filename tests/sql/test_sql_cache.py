@@ -9,14 +9,15 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from iotdb_cluster.dialects import DIALECTS, Dialect
 from iotdb_cluster.errors import CallerError
-from iotdb_cluster.sql import ParseContext, parse, parse_by_grammar
-from iotdb_cluster.sql.parser import _CACHE
+from iotdb_cluster.sql import ParseContext, parse
+from iotdb_cluster.sql.cache import StatementCache
+from iotdb_cluster.sql.parser import parse_by_grammar
 from iotdb_cluster.sql.statements import Statement
-from iotdb_cluster.sql.tree import parser as tree
 
 CONTEXT = ParseContext(now_ms=1_700_000_000_000)
-Parse = Callable[[str, ParseContext], Statement]
+Parse = Callable[[str, ParseContext, Dialect], Statement]
 FORMS = [  # % stands for a number
     "select s1, s2 from root.a.d1 where time >= % and time < %",
     "select s1 from root.a.d1 where time>=% and time<%;",
@@ -34,6 +35,7 @@ FORMS = [  # % stands for a number
     "select count(s%), max_value(s1.t%) from root.a.d% group by ([%, %), 5m)",
     "select int%, lz% from root.a.d% where time > 7",
     "select s% as t% from root.a",
+    "select s into t from root.a.d%",
     "select s% as t from root.a% where time > %",
     "select top_k(s%, 'k'='%') from root.a where time > %",
     "select last s% from root.a.%",
@@ -60,30 +62,30 @@ def filled(form: str, numbers: list[str]) -> str:
     return re.sub("%", lambda _: next(others), form)
 
 
-def outcome(read: Parse, text: str) -> object:
+def outcome(read: Parse, text: str, dialect: Dialect) -> object:
     try:
-        return read(text, CONTEXT)
+        return read(text, CONTEXT, dialect)
     except CallerError as error:
         return error.code, error.message
 
 
 @settings(max_examples=400, deadline=None)
 @given(form=st.sampled_from(FORMS), numbers=st.lists(NUMBERS.map(str), min_size=6, max_size=6))
-@pytest.mark.parametrize(("read", "grammar"), [(parse, parse_by_grammar), (tree.parse_query, tree.parse_by_grammar)])
-def test_other_numbers_in_the_same_words(read: Parse, grammar: Parse, form: str, numbers: list[str]) -> None:
+@pytest.mark.parametrize("dialect", DIALECTS, ids=repr)
+def test_other_numbers_in_the_same_words(dialect: Dialect, form: str, numbers: list[str]) -> None:
     first = filled(form, [str(1_600_000_000_000 + at) for at in range(6)])
     then = filled(form, numbers)
     for text in (first, then, first):
-        assert outcome(read, text) == outcome(grammar, text)
+        assert outcome(parse, text, dialect) == outcome(parse_by_grammar, text, dialect)
 
 
 def test_one_entry_serves_all_times_and_numbered_names() -> None:
-    before = len(_CACHE)
+    cache = StatementCache()
     for at in range(100):
         times = f"time >= {10**12 + at} and time < {10**12 + 2 * at + 1}"
         text = f"select one_entry{at % 7} from root.a.d{at} where {times}"
-        assert parse(text, CONTEXT) == parse_by_grammar(text, CONTEXT)
-    assert len(_CACHE) == min(before + 1, _CACHE._entries_max)
+        assert parse(text, CONTEXT, cache=cache) == parse_by_grammar(text, CONTEXT)
+    assert len(cache) == 1
 
 
 @pytest.mark.parametrize("text", ["time > #", "time > # and time < 1600000000000"])

@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.sql import ParseContext, parse, parse_by_grammar
+from iotdb_cluster.sql import ParseContext, parse
 from iotdb_cluster.sql.ast.expressions import (
     Binary,
     Call,
@@ -22,6 +22,7 @@ from iotdb_cluster.sql.ast.expressions import (
 )
 from iotdb_cluster.sql.ast.queries import Fill, Item, OrderKey, Query
 from iotdb_cluster.sql.inserts import scan_insert
+from iotdb_cluster.sql.parser import parse_by_grammar
 from iotdb_cluster.sql.statements import Duration, GroupByTime, Insert, Statement
 
 CONTEXT = ParseContext(now_ms=1_622_505_600_000)

@@ -13,10 +13,11 @@ import msgspec
 import pytest
 
 from iotdb_cluster.columns import Compressor, DataType, Encoding
+from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.query.planner.checks import operation_of
-from iotdb_cluster.sql import ParseContext, StatementCache, parse, parse_by_grammar, tree
+from iotdb_cluster.sql import ParseContext, parse
 from iotdb_cluster.sql.ast.expressions import (
     Binary,
     Call,
@@ -31,7 +32,8 @@ from iotdb_cluster.sql.ast.expressions import (
     Path as Series,
 )
 from iotdb_cluster.sql.ast.queries import Fill, Item, OrderKey, Query
-from iotdb_cluster.sql.parser import _lark
+from iotdb_cluster.sql.cache import StatementCache
+from iotdb_cluster.sql.parser import legacy_parser, parse_by_grammar
 from iotdb_cluster.sql.show_statements import CountNodes, CountTimeseries, ShowDevices, ShowTimeseries, ShowTtl
 from iotdb_cluster.sql.statements import (
     AlterRename,
@@ -122,7 +124,7 @@ def test_keywords_in_any_case(statements_ok: list[str], context: ParseContext) -
 
 def test_every_rule_of_the_grammar_has_its_method() -> None:
     grammar = files("iotdb_cluster.sql").joinpath("grammar.lark").read_text(encoding="utf-8")
-    builder = _lark().options.transformer
+    builder = legacy_parser().options.transformer
     rules = re.findall(r"^([!?]*)([a-z]\w*):", grammar, re.MULTILINE)
     aliases = re.findall(r"-> (\w+)", grammar)
     for name in [name for marks, name in rules if "?" not in marks] + aliases:
@@ -218,7 +220,7 @@ def test_select_values(context: ParseContext) -> None:
     ],
 )
 def test_both_grammars_build_the_same_tree(text: str, context: ParseContext) -> None:
-    assert parse(text, context) == tree.parse(text, context)
+    assert parse(text, context) == parse(text, context, CURRENT_DIALECT)
 
 
 def test_forms_of_columns(context: ParseContext) -> None:
@@ -351,7 +353,7 @@ def test_cache_knows_what_a_meaning_depends_on() -> None:
     nanos = ParseContext(now_ms=5, precision="ns")
 
     def time_of(text: str, context: ParseContext) -> int | None:
-        where = parse(f"SELECT s FROM root.a WHERE time = {text}", context, cache).where  # type: ignore[attr-defined]
+        where = parse(f"SELECT s FROM root.a WHERE time = {text}", context, cache=cache).where  # type: ignore[attr-defined]
         assert isinstance(where, Binary)
         assert isinstance(where.right, Constant)
         return int(where.right.text)
@@ -366,9 +368,9 @@ def test_cache_knows_what_a_meaning_depends_on() -> None:
     assert time_of("now()", ParseContext(now_ms=6, precision="us", beyond_ns=7_999)) == 6_007
     with pytest.raises(CallerError, match="2300-01-01 is beyond what timestamps in ns can say"):
         time_of("2300-01-01", nanos)
-    assert parse("SELECT s FROM root.a", utc, cache) is parse("SELECT s FROM root.a", east, cache)
+    assert parse("SELECT s FROM root.a", utc, cache=cache) is parse("SELECT s FROM root.a", east, cache=cache)
     for number in range(10):
-        parse(f"SELECT s{number} FROM root.a", utc, cache)
+        parse(f"SELECT s{number} FROM root.a", utc, cache=cache)
     assert len(cache) == 3
 
 

@@ -2,25 +2,26 @@
 
 import pytest
 
+from iotdb_cluster.dialects import V0_13, V1_0, Dialect
 from iotdb_cluster.errors import CallerError
-from iotdb_cluster.releases import Release, code_of
-from iotdb_cluster.sql import ParseContext
+from iotdb_cluster.sql import ParseContext, parse, parse_window
 from iotdb_cluster.sql.ast.queries import Query, Target
-from iotdb_cluster.sql.statements import CreateFunction, CreateTrigger, Duration, GroupByTime
-from iotdb_cluster.sql.tree import (
+from iotdb_cluster.sql.statements import (
     CreateContinuousQuery,
+    CreateFunction,
+    CreateTrigger,
     DropContinuousQuery,
+    Duration,
+    GroupByTime,
     ShowContinuousQueries,
-    parse,
-    parse_window,
 )
 
 CONTEXT = ParseContext(now_ms=1_000_005_000)
 BODY = "SELECT avg(v) INTO root.o(m) FROM root.d GROUP BY(10s)"
 
 
-def created(text: str, release: Release = Release.V1_0) -> CreateContinuousQuery:
-    found = parse(text, CONTEXT, release)
+def created(text: str, dialect: Dialect = V1_0) -> CreateContinuousQuery:
+    found = parse(text, CONTEXT, dialect)
     assert isinstance(found, CreateContinuousQuery)
     return found
 
@@ -72,17 +73,17 @@ def test_without_clauses() -> None:
 )
 def test_refused_as_by_a_real_server(code: int, text: str) -> None:
     with pytest.raises(CallerError) as caught:
-        parse(text, CONTEXT)
-    assert code_of(caught.value, Release.V1_0) == code
+        parse(text, CONTEXT, V1_0)
+    assert V1_0.status.code(caught.value) == code
 
 
 def test_the_words_of_0_13() -> None:
     text = (
         "CREATE CQ c RESAMPLE EVERY 20s FOR 40s BEGIN SELECT max_value(d) INTO {} FROM root.ex.* GROUP BY time(10s) END"
     )
-    found = created(text.format("mx"), Release.V0_13)
+    found = created(text.format("mx"), V0_13)
     assert (found.every, found.start_offset) == (20_000, 40_000)
-    path = created(text.format("root.o.${2}.mx"), Release.V0_13)
+    path = created(text.format("root.o.${2}.mx"), V0_13)
     for stored, current in (
         (found.select, "SELECT max_value(d) INTO root.::(mx) FROM root.ex.* GROUP BY (10s) ALIGN BY DEVICE"),
         (path.select, "SELECT max_value(d) INTO root.o.${2}(mx) FROM root.ex.* GROUP BY (10s) ALIGN BY DEVICE"),
@@ -97,13 +98,15 @@ def test_a_window() -> None:
     assert query.grouping == GroupByTime(5, 25, ten, ten, left_open=False)
     assert query.where is None
     raw = parse_window("SELECT v INTO root.o(m) FROM root.d WHERE v > 1", CONTEXT, (5, 25))
-    written = parse("SELECT v INTO root.o(m) FROM root.d WHERE (time >= 5 AND time < 25) AND v > 1", CONTEXT)
+    written = parse("SELECT v INTO root.o(m) FROM root.d WHERE (time >= 5 AND time < 25) AND v > 1", CONTEXT, V1_0)
     assert isinstance(written, Query)
     assert raw.into == written.into == (Target("root.o", ("m",)),)
 
 
 def test_the_other_statements() -> None:
-    assert parse("DROP CONTINUOUS QUERY `a b`", CONTEXT) == DropContinuousQuery("a b")
-    assert parse("show continuous queries;", CONTEXT) == parse("SHOW CQS", CONTEXT) == ShowContinuousQueries()
-    assert parse("CREATE STATELESS TRIGGER t BEFORE INSERT ON root.** AS 'a.B'", CONTEXT) == CreateTrigger()
-    assert parse("CREATE FUNCTION f AS 'a.B' USING URI 'x'", CONTEXT) == CreateFunction()
+    assert parse("DROP CONTINUOUS QUERY `a b`", CONTEXT, V1_0) == DropContinuousQuery("a b")
+    assert (
+        parse("show continuous queries;", CONTEXT, V1_0) == parse("SHOW CQS", CONTEXT, V1_0) == ShowContinuousQueries()
+    )
+    assert parse("CREATE STATELESS TRIGGER t BEFORE INSERT ON root.** AS 'a.B'", CONTEXT, V1_0) == CreateTrigger()
+    assert parse("CREATE FUNCTION f AS 'a.B' USING URI 'x'", CONTEXT, V1_0) == CreateFunction()

@@ -6,14 +6,15 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.errors import CallerError
-from iotdb_cluster.sql import ParseContext, tree
+from iotdb_cluster.sql import ParseContext, parse
 from iotdb_cluster.sql.inserts import scan_insert
+from iotdb_cluster.sql.parser import parse_by_grammar
 from iotdb_cluster.sql.statements import Insert, Statement
-from iotdb_cluster.sql.tree.parser import parse_by_grammar
 
 CONTEXT = ParseContext(now_ms=1_622_505_600_000)
-tree.parse("SELECT s FROM root.sg", CONTEXT)  # builds the parser's tables
+parse("SELECT s FROM root.sg", CONTEXT, CURRENT_DIALECT)  # builds the parser's tables
 DAY = 1_704_067_200_000  # 2024-01-01
 
 PIECES = [
@@ -55,7 +56,7 @@ def inserts(draw: st.DrawFn) -> str:
 
 def outcome(text: str, *, fast: bool) -> Statement | tuple[int, int]:
     try:
-        return tree.parse(text, CONTEXT) if fast else parse_by_grammar(text, CONTEXT)
+        return parse(text, CONTEXT, CURRENT_DIALECT) if fast else parse_by_grammar(text, CONTEXT, CURRENT_DIALECT)
     except CallerError as error:
         return error.code, error.later
 
@@ -83,7 +84,7 @@ def test_plain_rows_take_the_fast_way() -> None:
     text = "insert into root.sg.d1(a, time, b) aligned values (1, 2024-01-01, \"x,)\"), (null, -5, 'y') ;"
     expected = Insert("root.sg.d1", ("a", "b"), (DAY, -5), (("1", None), ("'x,)'", "'y'")), aligned=True)
     assert scan_insert(text, CONTEXT, legacy=False) == expected
-    assert parse_by_grammar(text, CONTEXT) == expected
+    assert parse_by_grammar(text, CONTEXT, CURRENT_DIALECT) == expected
 
 
 @pytest.mark.parametrize(
@@ -101,7 +102,7 @@ def test_plain_rows_take_the_fast_way() -> None:
     ],
 )
 def test_other_forms(text: str, expected: Insert) -> None:
-    assert tree.parse(f"INSERT INTO root.d{text}", CONTEXT) == expected
+    assert parse(f"INSERT INTO root.d{text}", CONTEXT, CURRENT_DIALECT) == expected
 
 
 # What a real 2.0.1 answers.
@@ -130,7 +131,7 @@ def test_other_forms(text: str, expected: Insert) -> None:
 )
 def test_errors(text: str, code: int) -> None:
     with pytest.raises(CallerError) as caught:
-        tree.parse(f"INSERT INTO root.d{text}", CONTEXT)
+        parse(f"INSERT INTO root.d{text}", CONTEXT, CURRENT_DIALECT)
     assert caught.value.later == code
 
 
@@ -145,10 +146,10 @@ def test_errors(text: str, code: int) -> None:
 )
 def test_a_cell_is_a_constant(text: str) -> None:
     with pytest.raises(CallerError) as caught:
-        tree.parse(f"INSERT INTO root.d{text}", CONTEXT)
+        parse(f"INSERT INTO root.d{text}", CONTEXT, CURRENT_DIALECT)
     assert caught.value.later == 0
 
 
 def test_bytes_and_names_that_are_words() -> None:
-    found = tree.parse("INSERT INTO root.d(time, null, true) VALUES (1, X'0aff', 5)", CONTEXT)
+    found = parse("INSERT INTO root.d(time, null, true) VALUES (1, X'0aff', 5)", CONTEXT, CURRENT_DIALECT)
     assert found == Insert("root.d", ("null", "true"), (1,), (("X'0aff'",), ("5",)))

@@ -6,13 +6,16 @@ from pathlib import Path
 import pytest
 
 from iotdb_cluster.columns import Compressor, DataType, Encoding
+from iotdb_cluster.dialects import V0_13, V1_0, Dialect
 from iotdb_cluster.errors import CallerError
-from iotdb_cluster.releases import Release, code_of
-from iotdb_cluster.sql import ParseContext, tree
+from iotdb_cluster.sql import ParseContext, parse
+from iotdb_cluster.sql.ast.queries import Explain
 from iotdb_cluster.sql.statements import (
     AlterRename,
     AlterTimeseries,
     AlterUpsert,
+    ChangePrivileges,
+    CreateSeries,
     CreateTimeseries,
     DeleteStorageGroups,
     DeleteTimeseries,
@@ -23,19 +26,19 @@ from iotdb_cluster.sql.statements import (
 )
 
 
-def read(text: str, release: Release = Release.V1_0) -> Statement:
-    return tree.parse(text, ParseContext(), release)
+def read(text: str, dialect: Dialect = V1_0) -> Statement:
+    return parse(text, ParseContext(), dialect)
 
 
 def code(text: str) -> int:
     with pytest.raises(CallerError) as caught:
         read(text)
-    return code_of(caught.value, Release.V1_0)
+    return V1_0.status.code(caught.value)
 
 
-def one(text: str, release: Release = Release.V1_0) -> CreateTimeseries:
-    statement = read(text, release)
-    assert isinstance(statement, tree.CreateSeries)
+def one(text: str, dialect: Dialect = V1_0) -> CreateTimeseries:
+    statement = read(text, dialect)
+    assert isinstance(statement, CreateSeries)
     (series,) = statement.series
     return series
 
@@ -57,7 +60,7 @@ def test_what_a_series_is_declared_as() -> None:
     assert one("CREATE TIMESERIES root.a.b.s INT32") == CreateTimeseries(
         "root.a.b.s", DataType.INT32, Encoding.TS_2DIFF, Compressor.LZ4
     )
-    assert one("CREATE TIMESERIES root.a.b.s INT32", Release.V0_13) == CreateTimeseries(
+    assert one("CREATE TIMESERIES root.a.b.s INT32", V0_13) == CreateTimeseries(
         "root.a.b.s", DataType.INT32, Encoding.RLE, Compressor.SNAPPY
     )
     wanted = CreateTimeseries(
@@ -82,7 +85,7 @@ def test_aligned_series_are_created_together() -> None:
     statement = read(
         "CREATE ALIGNED TIMESERIES root.a.b(s INT32, time_(t) TEXT ENCODING=PLAIN TAGS(a=b), `x y` DOUBLE)"
     )
-    assert isinstance(statement, tree.CreateSeries)
+    assert isinstance(statement, CreateSeries)
     assert [series.path for series in statement.series] == ["root.a.b.s", "root.a.b.time_", "root.a.b.x y"]
     assert all(series.aligned for series in statement.series)
     assert statement.series[1].alias == "t"
@@ -123,12 +126,12 @@ def test_refusals_have_the_codes_of_a_real_server(text: str, wanted: int) -> Non
 
 
 def test_names_of_digits_are_nodes_for_release_0_13() -> None:
-    assert one("CREATE TIMESERIES root.p.d3.111 WITH DATATYPE=BOOLEAN", Release.V0_13).path == "root.p.d3.111"
+    assert one("CREATE TIMESERIES root.p.d3.111 WITH DATATYPE=BOOLEAN", V0_13).path == "root.p.d3.111"
 
 
 def test_explain_reads_a_select_and_its_errors_keep_their_place() -> None:
     statement = read("EXPLAIN ANALYZE VERBOSE SELECT a FROM root.b.d")
-    assert isinstance(statement, tree.Explain)
+    assert isinstance(statement, Explain)
     assert (statement.analyze, statement.query) == (True, read("SELECT a FROM root.b.d"))
     with pytest.raises(CallerError, match="line 1:17"):
         read("EXPLAIN SELECT a WHERE")
@@ -137,11 +140,11 @@ def test_explain_reads_a_select_and_its_errors_keep_their_place() -> None:
 
 def test_each_release_has_its_own_form_of_grants() -> None:
     older = "GRANT USER someone PRIVILEGES INSERT_TIMESERIES, 'READ_TIMESERIES' ON root.a.**"
-    assert read(older, Release.V0_13) == PrivilegeChange(
+    assert read(older, V0_13) == PrivilegeChange(
         True, False, "someone", ("INSERT_TIMESERIES", "READ_TIMESERIES"), "root.a"
     )
     assert code(older) == 700
-    assert read("GRANT READ ON root.a.**, root.b TO ROLE some WITH GRANT OPTION") == tree.ChangePrivileges(
+    assert read("GRANT READ ON root.a.**, root.b TO ROLE some WITH GRANT OPTION") == ChangePrivileges(
         True, True, "some", ("READ",), ("root.a.**", "root.b"), True
     )
 

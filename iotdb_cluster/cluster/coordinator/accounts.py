@@ -16,6 +16,7 @@ from iotdb_cluster.meta import commands
 from iotdb_cluster.requests import RequestId
 from iotdb_cluster.sql.statements import (
     AlterUser,
+    ChangePrivileges,
     CreateRole,
     CreateUser,
     DropRole,
@@ -27,7 +28,6 @@ from iotdb_cluster.sql.statements import (
     RevokeWatermark,
     Statement,
 )
-from iotdb_cluster.sql.tree import ChangePrivileges
 from iotdb_cluster.world import Pool
 
 

@@ -35,9 +35,10 @@ from iotdb_cluster.precision import PER_MS, PER_SECOND, from_ms
 from iotdb_cluster.query.budget import is_over_budget
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.zones import zone_info
-from iotdb_cluster.sql import ParseContext
+from iotdb_cluster.sql import ParseContext, outline, parse_window
 from iotdb_cluster.sql.ast.queries import Query
-from iotdb_cluster.sql.tree import CreateContinuousQuery, DropContinuousQuery, outline, parse_window, shown_path
+from iotdb_cluster.sql.statements import CreateContinuousQuery, DropContinuousQuery
+from iotdb_cluster.sql.tree.names import shown_path
 from iotdb_cluster.tasks import completes
 
 logger = logging.getLogger(__name__)

@@ -14,11 +14,16 @@ from iotdb_cluster.errors import READ_ONLY_MESSAGE, CallerError, CreationDenied,
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.schema import join_path, split_path
 from iotdb_cluster.sql.statements import (
+    ActivateTemplate,
+    AlterDatabase,
     AlterTimeseries,
     AlterUser,
+    ChangePrivileges,
     ClearCache,
+    CreateSeries,
     CreateSnapshot,
     CreateTimeseries,
+    DeactivateTemplate,
     Delete,
     DeletePartition,
     DeleteStorageGroups,
@@ -32,13 +37,6 @@ from iotdb_cluster.sql.statements import (
     Statement,
     Tracing,
     UnsetTtl,
-)
-from iotdb_cluster.sql.tree import (
-    ActivateTemplate,
-    AlterDatabase,
-    ChangePrivileges,
-    CreateSeries,
-    DeactivateTemplate,
 )
 
 SUBTREE_MISSES_MAX = 16  # devices of a call without a granted subtree, after which all others are checked singly

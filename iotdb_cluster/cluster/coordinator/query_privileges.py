@@ -22,9 +22,8 @@ from iotdb_cluster.query.requests import (
     Request,
     ScanDevices,
 )
-from iotdb_cluster.sql.ast.queries import Query
+from iotdb_cluster.sql.ast.queries import Explain, Query
 from iotdb_cluster.sql.statements import Statement
-from iotdb_cluster.sql.tree import Explain
 
 
 class QueryPrivileges:

@@ -33,30 +33,36 @@ from iotdb_cluster.rpc.handler import Done, ResultSet, Session, StatementKind
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.schema import EVERYTHING, Alter, SeriesSpec, split_path
 from iotdb_cluster.schema.globs import is_glob_node
-from iotdb_cluster.sql import ParseContext, parse, tree
+from iotdb_cluster.sql import ParseContext, is_warm, parse, warm_up
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.show_statements import ShowSystem
 from iotdb_cluster.sql.statements import (
     AlterAddAttributes,
     AlterAddTags,
     AlterChange,
+    AlterDatabase,
     AlterDrop,
     AlterRename,
     AlterSet,
     AlterTimeseries,
     AlterUpsert,
     ClearCache,
+    CreateContinuousQuery,
+    CreateSeries,
     CreateTimeseries,
     Delete,
     DeletePartition,
     DeleteStorageGroups,
     DeleteTimeseries,
+    DropContinuousQuery,
     Flush,
     Insert,
     Merge,
     OfPatterns,
     SetStorageGroup,
     SetTtl,
+    ShowContinuousQueries,
+    ShowTemplates,
     Statement,
     UnsetTtl,
     Unsupported,
@@ -98,8 +104,8 @@ class Statements:
             SetStorageGroup: self._set_storage_group,
             DeleteStorageGroups: self._delete_storage_groups,
             CreateTimeseries: self._create_timeseries,
-            tree.CreateSeries: self._create_together,
-            tree.AlterDatabase: self._alter_database,
+            CreateSeries: self._create_together,
+            AlterDatabase: self._alter_database,
             DeleteTimeseries: self._delete_timeseries,
             AlterTimeseries: self._alter_timeseries,
             SetTtl: self._set_ttl,
@@ -110,7 +116,7 @@ class Statements:
             **self._templates.handlers,
             **accounts.handlers,
             **administration.handlers,
-            tree.DropContinuousQuery: continuous.drop,
+            DropContinuousQuery: continuous.drop,
         }
 
     # --- entry points -------------------------------------------------------------------------------------------------
@@ -129,13 +135,13 @@ class Statements:
             return await self.update(call.session, statement)
         if isinstance(statement, Unsupported):
             raise CallerError(statement.code, statement.message)
-        if isinstance(statement, tree.ShowContinuousQueries | tree.ShowTemplates):
+        if isinstance(statement, ShowContinuousQueries | ShowTemplates):
             await self._privileges.require(call.session, statement.operation, deadline=self._deadline())
         if isinstance(statement, ShowSystem) and statement.needs_maintain:
             await self._privileges.require(call.session, "SHOW_NODES", deadline=self._deadline())
-        if isinstance(statement, tree.ShowContinuousQueries):
+        if isinstance(statement, ShowContinuousQueries):
             return await self._continuous.show(call.session.dialect, self._deadline())
-        if isinstance(statement, tree.ShowTemplates):
+        if isinstance(statement, ShowTemplates):
             return await self._templates.show(statement, call.session.dialect, self._deadline())
         if is_planned(statement):
             return await self._queries.execute(call, statement)
@@ -155,11 +161,11 @@ class Statements:
     async def _parse(self, text: str, zone: tzinfo, dialect: Dialect) -> Statement:
         now_ms, beyond_ns = divmod(self._node.world.clock.wall_ns(), 1_000_000)
         context = ParseContext(zone, now_ms, self._node.settings.timestamp_precision, beyond_ns)
-        if not dialect.grammar.legacy_parser and not tree.is_ready():
-            await self._node.world.workers.run(tree.warm_up)
+        if not is_warm(dialect):
+            await self._node.world.workers.run(warm_up, dialect)
         if len(text) <= PARSE_INLINE_CHARS:
-            return _read(text, context, dialect)
-        return await self._node.world.workers.run(_read, text, context, dialect, pool=Pool.SHORT)
+            return parse(text, context, dialect)
+        return await self._node.world.workers.run(parse, text, context, dialect, pool=Pool.SHORT)
 
     async def batch(self, session: Session, texts: Sequence[str]) -> list[CallerError | None]:
         """Execute the statements in order; queries are refused, consecutive INSERTs are written together."""
@@ -222,7 +228,7 @@ class Statements:
         await self._privileges.require_statement(session, statement, deadline)
         if isinstance(statement, Unsupported):
             raise CallerError(statement.code, statement.message)
-        if isinstance(statement, tree.CreateContinuousQuery):
+        if isinstance(statement, CreateContinuousQuery):
             await self._audit.of_statement(session, statement, self._continuous.create(session, statement, deadline))
             return None
         return await self._audit.of_statement(session, statement, self._handlers[type(statement)](statement, deadline))
@@ -283,13 +289,13 @@ class Statements:
             raise error
         return lossless_notice([statement.properties])
 
-    async def _create_together(self, statement: tree.CreateSeries, deadline: Deadline) -> Done | None:
+    async def _create_together(self, statement: CreateSeries, deadline: Deadline) -> Done | None:
         series = statement.series
         names = [(one.path, one.alias) for one in series]
         await self._changes.create_together(names, lambda: list(map(_spec, series)), deadline)
         return lossless_notice(created.properties for created in series)
 
-    async def _alter_database(self, statement: tree.AlterDatabase, deadline: Deadline) -> None:
+    async def _alter_database(self, statement: AlterDatabase, deadline: Deadline) -> None:
         await self._changes.alter_database(statement.path, statement.options, deadline)
 
     async def _delete_timeseries(self, statement: DeleteTimeseries, deadline: Deadline) -> None:
@@ -329,10 +335,6 @@ def _spec(series: CreateTimeseries) -> SeriesSpec:
     """A series whose alias is its name has none."""
     own = series.alias is not None and series.path.endswith(f".{series.alias}")
     return statement_spec(structs.replace(series, alias=None) if own else series)
-
-
-def _read(text: str, context: ParseContext, dialect: Dialect) -> Statement:
-    return parse(text, context) if dialect.grammar.legacy_parser else tree.parse(text, context, dialect)
 
 
 def _alteration(change: AlterChange) -> Alter:

@@ -18,8 +18,19 @@ from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.meta import commands
 from iotdb_cluster.schema import EVERYTHING, Choice, Glob, join_path, split_path, template_facts, template_series
-from iotdb_cluster.sql import tree
-from iotdb_cluster.sql.statements import CreateTimeseries, Statement
+from iotdb_cluster.sql.statements import (
+    ActivateTemplate,
+    CreateTemplate,
+    CreateTimeseries,
+    DeactivateTemplate,
+    DropTemplate,
+    ExtendTemplate,
+    SetTemplate,
+    ShowTemplates,
+    Statement,
+    UnsetTemplate,
+)
+from iotdb_cluster.sql.tree.names import shown_path
 
 _NO_DATABASE, _ILLEGAL, _NOT_SET, _NOT_ACTIVE, _TAKEN = 500, 510, 513, 524, 527  # for clients of 1.0 and later
 ALL_TEMPLATES = "*"  # as the name in a list of paths
@@ -46,13 +57,13 @@ class Templates:
         self._node = node
         self._changes = changes
         self.handlers: dict[type[Statement], Callable[[Any, Deadline], Awaitable[None]]] = {
-            tree.CreateTemplate: self._create,
-            tree.ExtendTemplate: self._extend,
-            tree.DropTemplate: self._drop,
-            tree.SetTemplate: self._set,
-            tree.UnsetTemplate: self._unset,
-            tree.ActivateTemplate: self._activate,
-            tree.DeactivateTemplate: self._deactivate,
+            CreateTemplate: self._create,
+            ExtendTemplate: self._extend,
+            DropTemplate: self._drop,
+            SetTemplate: self._set,
+            UnsetTemplate: self._unset,
+            ActivateTemplate: self._activate,
+            DeactivateTemplate: self._deactivate,
         }
 
     @staticmethod
@@ -62,7 +73,7 @@ class Templates:
         template_series(name, False, columns, "root.template.device")
         return columns
 
-    async def _create(self, statement: tree.CreateTemplate, deadline: Deadline) -> None:
+    async def _create(self, statement: CreateTemplate, deadline: Deadline) -> None:
         name, aligned = statement.name, statement.aligned
         try:
             columns = self._columns(name, statement.series)
@@ -73,7 +84,7 @@ class Templates:
             2, lambda request: commands.create_template(request, name, aligned, columns), deadline
         )
 
-    async def _extend(self, statement: tree.ExtendTemplate, deadline: Deadline) -> None:
+    async def _extend(self, statement: ExtendTemplate, deadline: Deadline) -> None:
         await self._node.meta.barrier(deadline)
         known = {column.name for column in self._node.meta.state.templates.get(statement.name).columns}
         columns = self._columns(statement.name, statement.series)
@@ -87,10 +98,10 @@ class Templates:
         await self._node.meta.settle(deadline)
         await propagate_template(self._node, self._changes, statement.name, deadline)
 
-    async def _drop(self, statement: tree.DropTemplate, deadline: Deadline) -> None:
+    async def _drop(self, statement: DropTemplate, deadline: Deadline) -> None:
         await self._node.meta.propose_at(2, lambda request: commands.drop_template(request, statement.name), deadline)
 
-    async def _set(self, statement: tree.SetTemplate, deadline: Deadline) -> None:
+    async def _set(self, statement: SetTemplate, deadline: Deadline) -> None:
         name, path = statement.name, statement.path
         await self._node.meta.barrier(deadline)
         self._node.meta.state.templates.check_free(name, path)
@@ -108,7 +119,7 @@ class Templates:
         )
         await self._node.meta.settle(deadline)
 
-    async def _unset(self, statement: tree.UnsetTemplate, deadline: Deadline) -> None:
+    async def _unset(self, statement: UnsetTemplate, deadline: Deadline) -> None:
         name, path = statement.name, statement.path
         await self._node.meta.barrier(deadline)
         self._node.meta.state.templates.get(name)
@@ -141,7 +152,7 @@ class Templates:
                 if outcome is not None and outcome.code != Status.PATH_ALREADY_EXIST:
                     raise outcome
 
-    async def _activate(self, statement: tree.ActivateTemplate, deadline: Deadline) -> None:
+    async def _activate(self, statement: ActivateTemplate, deadline: Deadline) -> None:
         await self._node.meta.barrier(deadline)
         device = statement.path
         if self._node.meta.state.templates.of(device) is None:
@@ -150,7 +161,7 @@ class Templates:
             raise CallerError(Status.TEMPLATE_IN_USE, f"Template is in use on {device}")
         await self._give(device, deadline)
 
-    async def _deactivate(self, statement: tree.DeactivateTemplate, deadline: Deadline) -> None:
+    async def _deactivate(self, statement: DeactivateTemplate, deadline: Deadline) -> None:
         choice = Choice(template=statement.name or "*")
         await self._node.meta.barrier(deadline)
         places = self._node.meta.state.templates.paths.items()
@@ -166,7 +177,7 @@ class Templates:
 
     # --- tables -------------------------------------------------------------------------------------------------------
 
-    async def show(self, statement: tree.ShowTemplates, dialect: Dialect, deadline: Deadline) -> TableResult:
+    async def show(self, statement: ShowTemplates, dialect: Dialect, deadline: Deadline) -> TableResult:
         await self._node.meta.barrier(deadline)
         known = self._node.meta.state.templates
         rows: list[tuple[str, ...]]
@@ -174,13 +185,13 @@ class Templates:
             table, rows = "templates", [(name,) for name in known.names()]
         elif statement.what == "nodes":
             table = "template nodes"
-            rows = [(tree.shown_path(name), *rest) for name, *rest in known.get(statement.name).columns]
+            rows = [(shown_path(name), *rest) for name, *rest in known.get(statement.name).columns]
         else:
             table = "template paths"
-            rows = [(tree.shown_path(path),) for path in await self._paths(statement, deadline)]
+            rows = [(shown_path(path),) for path in await self._paths(statement, deadline)]
         return TableResult([title for title, _ in dialect.columns_of(table)], rows, "SHOW")
 
-    async def _paths(self, statement: tree.ShowTemplates, deadline: Deadline) -> list[str]:
+    async def _paths(self, statement: ShowTemplates, deadline: Deadline) -> list[str]:
         known = self._node.meta.state.templates
         name = None if statement.name == ALL_TEMPLATES else statement.name
         if statement.what != "set":

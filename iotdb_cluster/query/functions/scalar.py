@@ -28,8 +28,8 @@ from iotdb_cluster.query.functions.definitions import (
     number,
 )
 from iotdb_cluster.schema import read_binary, read_date
+from iotdb_cluster.sql import parse_expression
 from iotdb_cluster.sql.ast.expressions import Call, Constant, Expression
-from iotdb_cluster.sql.tree import parse_expression
 
 PLACES_MAX = 308  # a larger power of ten is not a DOUBLE
 _LAMBDA = re.compile(r"\s*\(?([\w\s,]*?)\)?\s*->\s*\{(.*)\}\s*", re.DOTALL)

@@ -107,3 +107,12 @@ class Query(Statement, frozen=True):
     @property
     def operation(self) -> str:
         return "LAST" if self.last else "QUERY"
+
+
+class Explain(Statement, frozen=True):
+    """The plan of a query; `analyze`: it is run, too."""
+
+    is_query: ClassVar = True
+    OPERATION: ClassVar = "SHOW"
+    query: Query
+    analyze: bool = False

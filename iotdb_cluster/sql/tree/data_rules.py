@@ -12,12 +12,12 @@ from iotdb_cluster.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.schema import Cell
 from iotdb_cluster.sql.ast.expressions import Binary, Constant, ConstantKind, Expression, Path, TimeOperand, Unary
 from iotdb_cluster.sql.ast.nesting import check_nesting
-from iotdb_cluster.sql.grammars import SOURCE
-from iotdb_cluster.sql.lexer import syntax_error
+from iotdb_cluster.sql.source import SOURCE, syntax_error
 from iotdb_cluster.sql.statements import Delete, Insert
 from iotdb_cluster.sql.times import int64_of, semantic_error
+from iotdb_cluster.sql.tree.common import check_names, no_syntax, require_root
 from iotdb_cluster.sql.tree.names import first_duplicate, node_of, unquoted
-from iotdb_cluster.sql.tree.rules import check_names, no_syntax, require_root, timestamp_of
+from iotdb_cluster.sql.tree.rules import timestamp_of
 
 _WHOLE = re.compile(r"[+-]?[0-9]+")
 _DELETE_ATOMS = (
@@ -93,7 +93,7 @@ class DataRules:
         for path in paths:
             require_root(path)
         clause = next((part for part in parts if isinstance(part, dict)), None)
-        return Delete(paths, *_range_of(clause["where"] if clause else None), exact=True)
+        return Delete(paths, *delete_range(clause["where"] if clause else None), exact=True)
 
 
 def _cell(constant: Constant) -> Cell:
@@ -113,7 +113,7 @@ def _atoms(condition: Expression) -> list[Expression]:
     return [condition]
 
 
-def _range_of(condition: Expression | None) -> tuple[int, int]:
+def delete_range(condition: Expression | None) -> tuple[int, int]:
     """The inclusive range of times that a DELETE names."""
     if condition is None:
         return INT64_MIN, INT64_MAX
@@ -131,5 +131,6 @@ def _range_of(condition: Expression | None) -> tuple[int, int]:
     if len(atoms) > 2:
         raise semantic_error(_DELETE_ATOMS)
     if low > high:
-        raise CallerError(Status.METADATA_ERROR, f"Invalid delete range: [{low}, {high}]", later=305)
+        message = semantic_error(f"Invalid delete range: [{low}, {high}]").message
+        raise CallerError(Status.METADATA_ERROR, message, later=305)
     return low, high

@@ -15,7 +15,7 @@ from lark.common import LexerConf
 from lark.lexer import Lexer, Token
 
 from iotdb_cluster.limits import STATEMENT_DEPTH_MAX, STATEMENT_TOKENS_MAX
-from iotdb_cluster.sql.lexer import Source, syntax_error
+from iotdb_cluster.sql.source import Source, syntax_error
 from iotdb_cluster.sql.times import DATE
 
 # Read at import: the first statement may be parsed on an event loop, which must not open files.
@@ -57,10 +57,11 @@ KEYWORDS = frozenset(_WORD_TYPES)
 
 _CLAUSES = frozenset(("_SELECT", "_INSERT", "_INTO", "_FROM", "_WHERE", "_GROUP", "_HAVING", "_FILL", "_ORDER", "_END"))
 _PATH_CLAUSES = ("", "_INSERT", "_INTO", "_FROM")  # in these a star is never a multiplication
+_BEFORE_PATH = ("_SELECT", "_LAST", "_WHERE", "_COMMA", "_LPAR", "AND", "OR")
 _NODES = ("ROOT", "ID", "PATTERN")
 # These words are assumed not to start an operand, where that decides what the preceding word or star is.
 _AFTER_OPERAND_WORDS = """
-SELECT LAST INTO FROM WHERE GROUP ORDER BY HAVING FILL LIMIT OFFSET SLIMIT SOFFSET ALIGN AS AND OR IN CONTAINS IS
+SELECT INTO FROM WHERE GROUP ORDER BY HAVING FILL LIMIT OFFSET SLIMIT SOFFSET ALIGN AS AND OR IN CONTAINS IS
 BETWEEN LIKE REGEXP WHEN THEN ELSE END ASC DESC NULLS FIRST FOR ALIGNED VALUES INSERT DELETE
 """
 _AFTER_OPERAND = frozenset(_AFTER_OPERAND_WORDS.split())
@@ -81,6 +82,8 @@ _AFTER_DOT = re.compile(rf"{_BLANK}(?:(?P<node>{_NAME}++)|{_ANY})", re.DOTALL)
 _WORD = re.compile(rf"{_NAME}++")
 _STARS = re.compile(rf"{_BLANK}(\*\*?)")
 _NEXT = re.compile(rf"{_BLANK}({_NAME}++|.|\Z)", re.DOTALL)
+_DOUBLE_QUOTED = re.compile(r'"(?:\\.|[^"\\])++"')
+_WITH_SIGNS = re.compile(rf"{_NAME}++(?:[-+/%]++{_NAME}*+)++\*?")
 _NUMBER_NEXT = re.compile(rf"{_BLANK}\.?[0-9]")
 
 
@@ -101,6 +104,8 @@ def _is_keyword(kind: str, text: str, end: int) -> bool:
         return _starts_operand(text, end) or _next(text, end) == "*"
     if kind == "CASE":
         return _starts_operand(text, end) or _next(text, end) == "WHEN"
+    if kind == "_TOP":
+        return _next(text, end).isdecimal()
     return kind != "CAST" or _next(text, end) == "("
 
 
@@ -150,6 +155,20 @@ def _read(source: Source, match: re.Match[str], expected: Container[str], clause
     return (kind, value, end) if stars is None else ("PATTERN", value + stars[1], stars.end())
 
 
+def _legacy_name(text: str, start: int, before: str, clause: str) -> re.Match[str] | None:
+    """Match a name in double quotes, or one such as `d-1` outside the select list, where it could be arithmetic."""
+    if before != "_DOT" and (
+        clause not in ("_SELECT", "_WHERE") or before not in _BEFORE_PATH or text[start].isdigit()
+    ):
+        return None
+    quoted = _DOUBLE_QUOTED.match(text, start)
+    if quoted is None:
+        return None if clause == "_SELECT" else _WITH_SIGNS.match(text, start)
+    # These are strings: f(s, "key"="value") and IN ("a", "b").
+    is_string = before != "_DOT" and _next(text, quoted.end()) in (("=",) if clause == "_SELECT" else (",", ")"))
+    return None if is_string else quoted
+
+
 class ContextualLexer(Lexer):
     """Lark's lexer interface; the input is a `Source`."""
 
@@ -175,7 +194,11 @@ class ContextualLexer(Lexer):
             if match is None:
                 return
             start = match.start(match.lastgroup or 0)
-            kind, value, position = _read(source, match, expected, clause)
+            legacy = source.grammar.legacy_select and "ID" in expected and _legacy_name(text, start, kind, clause)
+            if legacy:
+                kind, value, position = "PATTERN" if legacy[0][-1] == "*" else "ID", legacy[0], legacy.end()
+            else:
+                kind, value, position = _read(source, match, expected, clause)
             if kind in ("_LPAR", "_LSQUARE"):  # a time range mixes them: [0, 10)
                 depth += 1
                 if depth > STATEMENT_DEPTH_MAX:

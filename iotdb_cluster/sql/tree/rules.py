@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from typing import Any, NoReturn
+from collections.abc import Sequence
+from typing import Any
 
 from lark.lexer import Token
-from msgspec import structs
 
-from iotdb_cluster.schema import split_path
 from iotdb_cluster.sql.ast.expressions import (
     Between,
     Binary,
@@ -31,54 +29,29 @@ from iotdb_cluster.sql.ast.queries import (
     ByCount,
     BySession,
     ByVariation,
+    Explain,
     Fill,
     Item,
     OrderKey,
     Query,
     Target,
 )
-from iotdb_cluster.sql.grammars import SOURCE
-from iotdb_cluster.sql.lexer import syntax_error
+from iotdb_cluster.sql.source import SOURCE
 from iotdb_cluster.sql.statements import Duration, GroupByTime
 from iotdb_cluster.sql.times import duration_of, int64_of, is_duration, semantic_error, time_of
-from iotdb_cluster.sql.tree.names import IDENTIFIER, check_plain, node_of, unquoted
-from iotdb_cluster.sql.tree.schema_statements import Explain
-
-Clause = dict[str, Any]
+from iotdb_cluster.sql.tree.common import Clause, check_names, fields_of, no_syntax, require_root
+from iotdb_cluster.sql.tree.legacy_select import finish_legacy_select, with_continuous_targets
+from iotdb_cluster.sql.tree.names import IDENTIFIER, node_of, unquoted
 
 _KEYS = {"EQ": "=", "NE": "!=", "LT": "<", "LE": "<=", "GT": ">", "GE": ">=", "AND": "&", "OR": "|"}
 _KEYS |= {"PLUS": "+", "MINUS": "-", "STAR": "*", "DIV": "/", "MOD": "%"}
 
 
-def no_syntax(at: Any = None) -> NoReturn:
-    """What the grammar lets pass and the language does not."""
-    text = SOURCE.get().text
-    position = getattr(at, "start_pos", None) or 0
-    raise syntax_error(text, position, f"no viable alternative at input '{text[position : position + 40]}'")
-
-
-def check_names(*names: Token, what: str = "unquoted node name") -> None:
-    """Raise CallerError for a name that needs backquotes in this dialect."""
-    if SOURCE.get().grammar.strict_names:
-        for name in names:
-            if name.isdecimal():
-                no_syntax(name)
-        check_plain(*names, what=what)
-
-
-def fields_of(parts: Iterable[Any]) -> Clause:
-    """Merge the clauses among a rule's children."""
-    fields: Clause = {}
-    for part in parts:
-        if isinstance(part, dict):
-            fields |= part
-    return fields
-
-
 def _duration(word: Any) -> Duration:
     if not is_duration(word):
         no_syntax(word)
-    return duration_of(word, SOURCE.get().context.precision, calendar_years=True)
+    source = SOURCE.get()
+    return duration_of(word, source.context.precision, calendar_years=not source.grammar.legacy_select)
 
 
 def _whole(constant: Expression) -> int:
@@ -125,7 +98,9 @@ class ExpressionRules:
         return ".".join(map(node_of, nodes))
 
     def operand(self, path: str) -> Expression:
-        return Constant(ConstantKind.NULL, path) if path == "NaN" else Path(path)
+        if path != "NaN":
+            return Path(path)
+        return Constant(ConstantKind.NUMBER if SOURCE.get().grammar.legacy_select else ConstantKind.NULL, path)
 
     def signed(self, sign: Token, child: Expression) -> Expression:
         if isinstance(child, Constant) and child.kind is ConstantKind.NUMBER and child.text[0] not in "+-":
@@ -149,7 +124,7 @@ class ExpressionRules:
 
     def member(self, child: Expression, *rest: Any) -> Member:
         negated = rest[0] is True
-        if any(isinstance(value, Unary) for value in rest):  # a minus before anything but a number
+        if not all(isinstance(value, Constant) for value in rest[negated:]):
             no_syntax()
         return Member(child, tuple(rest[negated:]), negated)
 
@@ -200,7 +175,7 @@ class ExpressionRules:
         match kind:
             case Binary("=", Constant(ConstantKind.STRING, "type"), Constant(ConstantKind.STRING, name)):
                 return Cast(child, name, str(word))
-        no_syntax(word)
+        return no_syntax(word)
 
     def branch(self, condition: Expression, value: Expression) -> tuple[Expression, Expression]:
         return condition, value
@@ -301,7 +276,7 @@ class GroupRules:
                 return {"grouping": ByCondition(condition, ">=", _whole(keep), ignore_null)}
             case "COUNT", [key, size]:
                 return {"grouping": ByCount(key, _whole(size), ignore_null)}
-        no_syntax()
+        return no_syntax()
 
 
 def timestamp_of(expression: Expression) -> int:
@@ -336,17 +311,23 @@ class SelectRules:
     def having(self, condition: Expression) -> Clause:
         return {"having": condition}
 
-    def fill(self, method: Expression, bound: Duration | None = None) -> Clause:
-        if isinstance(method, Constant):
-            if method.kind is ConstantKind.NULL or bound is not None:
-                no_syntax()
-            return {"fill": Fill("value", method)}
+    def fill(self, fill: Fill) -> Clause:
+        return {"fill": fill}
+
+    def fill_method(self, method: Expression, *bounds: Duration) -> Fill:
+        if isinstance(method, Constant) and method.kind is not ConstantKind.NULL and not bounds:
+            return Fill("value", method)
         word = method.text.lower() if isinstance(method, Path) else ""
-        if word not in ("previous", "linear"):
-            no_syntax()
-        if word == "linear" and bound is not None:
-            raise semantic_error("Only FILL(PREVIOUS) support specifying the time duration threshold.")
-        return {"fill": Fill(word, None, bound)}
+        match word, bounds, SOURCE.get().grammar.legacy_select:
+            case "linear", (before, after), True:
+                return Fill(word, bound=before, after=after)
+            case "linear", (_,), _:
+                raise semantic_error("Only FILL(PREVIOUS) support specifying the time duration threshold.")
+            case "previous" | "linear", () | (_,), _:
+                return Fill(word, bound=next(iter(bounds), None))
+            case "previousuntillast", () | (_,), True:
+                return Fill("until_last", bound=next(iter(bounds), None))
+        return no_syntax()
 
     def order_key(self, expression: Expression, *rest: Any) -> OrderKey:
         descending = any(isinstance(one, Token) and one.type == "DESC" for one in rest)
@@ -400,12 +381,12 @@ class SelectRules:
     def select(self, *parts: Item | Clause) -> Query:
         items = tuple(part for part in parts if isinstance(part, Item))
         query = Query(items, **{"from_": (), **fields_of(parts)})
-        if not all(target.names for target in query.into):
-            query = _with_series_targets(query)
         keys = [getattr(query.grouping, name, None) for name in ("key", "condition")]
         clauses = [query.where, query.having, *keys, *(key.expression for key in query.order)]
         check_nesting([*(item.expression for item in query.items), *(node for node in clauses if node is not None)])
-        return query
+        if SOURCE.get().grammar.legacy_select:
+            return finish_legacy_select(query)
+        return query if all(target.names for target in query.into) else with_continuous_targets(query)
 
     def analyze(self) -> bool:
         return True
@@ -414,22 +395,3 @@ class SelectRules:
         if SOURCE.get().grammar.legacy_keywords:
             no_syntax()
         return Explain(parts[-1], analyze=len(parts) > 1)
-
-
-def _with_series_targets(query: Query) -> Query:
-    """Resolve the series paths after a continuous query's INTO. Bare names and placeholders apply to each device."""
-    targets, by_device = [], query.by_device
-    for target in query.into:
-        if target.names:
-            no_syntax()
-        *nodes, name = split_path(target.device)
-        device = ".".join(nodes) or "root.::"
-        require_root(device)
-        by_device = by_device or not nodes or ("${" in target.device and not query.levels)
-        targets.append(Target(device, (name,), query.into[0].aligned))
-    return structs.replace(query, into=tuple(targets), by_device=by_device)
-
-
-def require_root(path: str) -> None:
-    if path != "root" and not path.startswith("root."):
-        no_syntax()

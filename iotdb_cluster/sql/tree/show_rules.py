@@ -11,9 +11,9 @@ from iotdb_cluster.schema import Choice
 from iotdb_cluster.sql import show_statements as show
 from iotdb_cluster.sql.ast.expressions import Expression
 from iotdb_cluster.sql.ast.nesting import check_nesting
-from iotdb_cluster.sql.grammars import SOURCE
+from iotdb_cluster.sql.source import SOURCE
 from iotdb_cluster.sql.times import int64_of, semantic_error
-from iotdb_cluster.sql.tree.rules import Clause, fields_of
+from iotdb_cluster.sql.tree.common import Clause, fields_of
 from iotdb_cluster.sql.tree.show_times import time_ranges
 
 ANYWHERE = "root.**"

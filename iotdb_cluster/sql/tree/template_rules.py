@@ -8,7 +8,6 @@ from lark.lexer import Token
 
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.sql import statements as st
-from iotdb_cluster.sql.tree import schema_statements as schema
 from iotdb_cluster.sql.tree.names import first_duplicate, unquoted
 from iotdb_cluster.sql.tree.schema_rules import plain
 
@@ -23,37 +22,37 @@ def _series(columns: tuple[tuple[str, dict[str, Any]], ...]) -> tuple[st.CreateT
 class TemplateRules:
     """0.13 says SCHEMA TEMPLATE, later releases DEVICE TEMPLATE too."""
 
-    def create_template(self, name: Token, *parts: Any) -> schema.CreateTemplate:
+    def create_template(self, name: Token, *parts: Any) -> st.CreateTemplate:
         aligned = bool(parts) and parts[0] is True
-        return schema.CreateTemplate(unquoted(name), aligned, _series(parts[aligned:]))
+        return st.CreateTemplate(unquoted(name), aligned, _series(parts[aligned:]))
 
-    def extend_template(self, name: Token, *columns: Any) -> schema.ExtendTemplate:
-        return schema.ExtendTemplate(unquoted(name), _series(columns))
+    def extend_template(self, name: Token, *columns: Any) -> st.ExtendTemplate:
+        return st.ExtendTemplate(unquoted(name), _series(columns))
 
-    def drop_template(self, name: Token) -> schema.DropTemplate:
-        return schema.DropTemplate(unquoted(name))
+    def drop_template(self, name: Token) -> st.DropTemplate:
+        return st.DropTemplate(unquoted(name))
 
-    def set_template(self, name: Token, path: str) -> schema.SetTemplate:
-        return schema.SetTemplate(unquoted(name), plain(path))
+    def set_template(self, name: Token, path: str) -> st.SetTemplate:
+        return st.SetTemplate(unquoted(name), plain(path))
 
-    def unset_template(self, name: Token, path: str) -> schema.UnsetTemplate:
-        return schema.UnsetTemplate(unquoted(name), plain(path))
+    def unset_template(self, name: Token, path: str) -> st.UnsetTemplate:
+        return st.UnsetTemplate(unquoted(name), plain(path))
 
-    def activate_template(self, path: str) -> schema.ActivateTemplate:
-        return schema.ActivateTemplate(plain(path))
+    def activate_template(self, path: str) -> st.ActivateTemplate:
+        return st.ActivateTemplate(plain(path))
 
-    def deactivate_template(self, *parts: str) -> schema.DeactivateTemplate:
+    def deactivate_template(self, *parts: str) -> st.DeactivateTemplate:
         named = isinstance(parts[0], Token)
-        return schema.DeactivateTemplate(unquoted(parts[0]) if named else None, parts[named:])
+        return st.DeactivateTemplate(unquoted(parts[0]) if named else None, parts[named:])
 
-    def show_templates(self) -> schema.ShowTemplates:
-        return schema.ShowTemplates()
+    def show_templates(self) -> st.ShowTemplates:
+        return st.ShowTemplates()
 
-    def template_nodes(self, name: Token) -> schema.ShowTemplates:
-        return schema.ShowTemplates("nodes", unquoted(name))
+    def template_nodes(self, name: Token) -> st.ShowTemplates:
+        return st.ShowTemplates("nodes", unquoted(name))
 
-    def template_paths(self, name: Token) -> schema.ShowTemplates:
-        return schema.ShowTemplates("set", unquoted(name))
+    def template_paths(self, name: Token) -> st.ShowTemplates:
+        return st.ShowTemplates("set", unquoted(name))
 
-    def template_devices(self, name: Token) -> schema.ShowTemplates:
-        return schema.ShowTemplates("using", unquoted(name))
+    def template_devices(self, name: Token) -> st.ShowTemplates:
+        return st.ShowTemplates("using", unquoted(name))

@@ -1,0 +1,43 @@
+"""Helpers for the grammar rules."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, NoReturn, TypeAlias
+
+from lark.lexer import Token
+
+from iotdb_cluster.sql.source import SOURCE, syntax_error
+from iotdb_cluster.sql.tree.names import check_plain
+
+Clause: TypeAlias = dict[str, Any]  # the fields of a statement that one clause sets
+
+
+def no_syntax(at: Any = None) -> NoReturn:
+    """Raise a syntax error, at this token if given, for a form that the grammar is too general to exclude."""
+    text = SOURCE.get().text
+    position = getattr(at, "start_pos", None) or 0
+    raise syntax_error(text, position, f"no viable alternative at input '{text[position : position + 40]}'")
+
+
+def check_names(*names: Token, what: str = "unquoted node name") -> None:
+    """Raise CallerError for a name that needs backquotes in this dialect."""
+    if SOURCE.get().grammar.strict_names:
+        for name in names:
+            if name.isdecimal():
+                no_syntax(name)
+        check_plain(*names, what=what)
+
+
+def fields_of(parts: Iterable[Any]) -> Clause:
+    """Merge the clauses among a rule's children."""
+    fields: Clause = {}
+    for part in parts:
+        if isinstance(part, dict):
+            fields |= part
+    return fields
+
+
+def require_root(path: str) -> None:
+    if path != "root" and not path.startswith("root."):
+        no_syntax()
