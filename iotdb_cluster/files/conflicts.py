@@ -15,7 +15,7 @@ from iotdb_cluster.files.overwrites import Conflict, Location
 from iotdb_cluster.files.plan import Plan
 from iotdb_cluster.files.records import Cells, unmarked
 from iotdb_cluster.files.tags import is_value_name, tag_texts
-from iotdb_cluster.sql.tree.names import shown_path
+from iotdb_cluster.sql.names import shown_path
 
 CANDIDATES_MAX = 12  # columns that are tried as tags, alone and in pairs
 

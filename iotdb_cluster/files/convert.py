@@ -21,7 +21,7 @@ from iotdb_cluster.files.tags import Groups, group_rows
 from iotdb_cluster.files.values import flags, trimmed
 from iotdb_cluster.limits import INSERTED_TIME_MS_MAX
 from iotdb_cluster.precision import PER_MS
-from iotdb_cluster.sql.tree.names import shown_path
+from iotdb_cluster.sql.names import shown_path
 
 TABLET_ROWS = 250_000
 TABLET_COLUMNS = 1_000

@@ -10,7 +10,7 @@ from iotdb_cluster.files.convert import converted
 from iotdb_cluster.files.names import named
 from iotdb_cluster.files.plan import Known, Plan
 from iotdb_cluster.precision import PER_SECOND
-from iotdb_cluster.sql.tree.names import shown_path
+from iotdb_cluster.sql.names import shown_path
 
 SERIES_SHOWN_MAX = 40
 _SHOWN_VALUES = 3

@@ -22,7 +22,7 @@ from iotdb_cluster.files.convert import Batch, Replaced, converted
 from iotdb_cluster.files.options import Unclear
 from iotdb_cluster.files.plan import Known, Plan, keys_by_device
 from iotdb_cluster.files.tables import Progress
-from iotdb_cluster.sql.tree.names import shown_path
+from iotdb_cluster.sql.names import shown_path
 
 BUCKET_RECORDS = 1_000_000  # sorted in memory at once, on average
 BUFFERED_RECORDS_MAX = 500_000

@@ -9,9 +9,9 @@ from collections.abc import Iterable
 
 from iotdb_cluster.errors import CallerError
 from iotdb_cluster.schema import ROOT, check_series_path, join_path, split_path
-from iotdb_cluster.sql.lexer import KEYWORDS, NAME_KEYWORDS
-from iotdb_cluster.sql.tree.names import node_of, shown_node
-from iotdb_cluster.sql.tree.request_names import parse_path
+from iotdb_cluster.sql.names import node_of, shown_node
+from iotdb_cluster.sql.request_names import parse_path
+from iotdb_cluster.sql.v012.lexer import KEYWORDS, NAME_KEYWORDS
 
 _LETTERS = str.maketrans(
     {"ß": "ss", "æ": "ae", "Æ": "Ae", "ø": "o", "Ø": "O", "ł": "l", "Ł": "L", "đ": "d", "µ": "u", "μ": "u"}

@@ -17,7 +17,7 @@ from iotdb_cluster.files.tables import Part, Progress, Table
 from iotdb_cluster.files.tags import Key, TagColumns
 from iotdb_cluster.files.values import Reading
 from iotdb_cluster.schema import common_type, join_path, split_device
-from iotdb_cluster.sql.tree.names import shown_path
+from iotdb_cluster.sql.names import shown_path
 
 # What the server knows about a device: measurement or alias -> (measurement, type).
 Known: TypeAlias = Callable[[str], Mapping[str, tuple[str, ClientType]]]

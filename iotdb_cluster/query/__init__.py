@@ -14,7 +14,7 @@ from iotdb_cluster.query.planner import prepare_query
 from iotdb_cluster.query.requests import Request, SeriesInfo, Steps
 from iotdb_cluster.query.show import prepare_show
 from iotdb_cluster.sql.ast.queries import Explain, Query
-from iotdb_cluster.sql.statements import Statement
+from iotdb_cluster.sql.ast.statements import Statement
 
 __all__ = ["Header", "Plan", "QueryContext", "Request", "SeriesInfo", "Steps", "drive", "is_planned", "prepare"]
 

@@ -16,7 +16,7 @@ from iotdb_cluster.query.planner import prepare_query
 from iotdb_cluster.query.requests import OpenScan, SeriesInfo, Steps
 from iotdb_cluster.query.show import table
 from iotdb_cluster.sql.ast.queries import Explain
-from iotdb_cluster.sql.tree.names import shown_path
+from iotdb_cluster.sql.names import shown_path
 
 SERIES_SHOWN_MAX = 10  # of one operator
 DEPTH_MAX = 20  # of what one operator holds

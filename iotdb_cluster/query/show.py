@@ -24,9 +24,9 @@ from iotdb_cluster.query.plan import Plan, QueryContext, header_of, in_memory
 from iotdb_cluster.query.requests import ClusterInfo, DeviceInfo, SeriesInfo, Steps, StorageGroupInfo
 from iotdb_cluster.schema import SeriesSpec, java_map_json, split_path
 from iotdb_cluster.schema.javatext import java_map_order
-from iotdb_cluster.sql import show_statements as st
-from iotdb_cluster.sql.statements import Statement
-from iotdb_cluster.sql.tree.names import shown_node, shown_path
+from iotdb_cluster.sql.ast import show as st
+from iotdb_cluster.sql.ast.statements import Statement
+from iotdb_cluster.sql.names import shown_node, shown_path
 
 SERIES_PER_REQUEST = 1_000  # whose points are counted, or whose latest points are read
 

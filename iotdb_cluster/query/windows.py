@@ -13,7 +13,7 @@ from iotdb_cluster.interruption import interruptible
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.precision import PER_SECOND
 from iotdb_cluster.query.errors import refuse
-from iotdb_cluster.sql.statements import GroupByTime
+from iotdb_cluster.sql.ast.statements import GroupByTime
 
 Bounds: TypeAlias = tuple[Int64Array, Int64Array, Int64Array]
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)

@@ -18,8 +18,8 @@ from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.limits import INT64_MAX, STATEMENT_CACHE_CHARS_MAX, STATEMENT_CACHE_ENTRIES_MAX
 from iotdb_cluster.sql.ast.expressions import Binary, Call, Constant, ConstantKind, Expression, Path, TimeOperand
 from iotdb_cluster.sql.ast.queries import Item, Query
+from iotdb_cluster.sql.ast.statements import GroupByTime, Statement
 from iotdb_cluster.sql.source import Source
-from iotdb_cluster.sql.statements import GroupByTime, Statement
 from iotdb_cluster.sql.times import ParseContext
 
 _TIMESTAMP_DIGITS_MIN = 10

@@ -13,9 +13,9 @@ from iotdb_cluster.common.cache import cached
 from iotdb_cluster.errors import CallerError
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN, STATEMENT_CACHE_CHARS_MAX, STATEMENT_CHARS_MAX
 from iotdb_cluster.schema import Cell
-from iotdb_cluster.sql.lexer import KEYWORDS, NAME_KEYWORDS
-from iotdb_cluster.sql.statements import Insert
+from iotdb_cluster.sql.ast.statements import Insert
 from iotdb_cluster.sql.times import DATE, ParseContext, time_of
+from iotdb_cluster.sql.v012.lexer import KEYWORDS, NAME_KEYWORDS
 
 LAYOUTS_CACHED_MAX = 1_000
 _BLANK = r"[ \t\r\n]*+"

@@ -1,50 +1,27 @@
-"""Text to tokens, by the language's rule: the longest match wins, of equal ones a keyword before a name.
+"""The lexer for 0.13 and later.
 
-Identifiers may begin with a digit and hold `-`, `:`, `+`, `/`, `&`: so `a-b` is one name, `+1d` is one name, and
-`2021-01-01` is a date only because dates come before names. Every number, duration and date without a blank or a dot
-therefore is also the shape of a name; the scanner takes the name's extent first and then asks what it is.
+No word is reserved. The lexer asks the parser which terminals it accepts next, so a word is a keyword only where the
+grammar expects that keyword. The grammar therefore declares a keyword just by using it (`_DATABASE`).
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from importlib.resources import files
+from typing import Any, ClassVar
 
 from lark.common import LexerConf
 from lark.lexer import Lexer, Token
 
-from iotdb_cluster.errors import CallerError
 from iotdb_cluster.limits import STATEMENT_DEPTH_MAX, STATEMENT_TOKENS_MAX
-from iotdb_cluster.sql.source import Source, shown, syntax_error
+from iotdb_cluster.sql.source import Source, syntax_error
+from iotdb_cluster.sql.times import DATE
 
 # Read at import: the first statement may be parsed on an event loop, which must not open files.
 GRAMMAR = files("iotdb_cluster.sql").joinpath("grammar.lark").read_text(encoding="utf-8")
-# Keywords that may be a node of a path.
-_NAME_WORDS = """
-CREATE INSERT UPDATE DELETE SELECT SHOW GRANT INTO SET WHERE FROM TO BY DEVICE CONFIGURATION DESCRIBE SLIMIT LIMIT
-UNLINK OFFSET SOFFSET FILL LINEAR PREVIOUS PREVIOUSUNTILLAST METADATA TIMESERIES TIMESTAMP PROPERTY WITH DATATYPE
-COMPRESSOR STORAGE GROUP LABEL ADD UPSERT VALUES NOW LINK INDEX USING ON DROP MERGE LIST USER PRIVILEGES ROLE ALL OF
-ALTER PASSWORD REVOKE LOAD WATERMARK_EMBEDDING UNSET TTL FLUSH TASK INFO VERSION REMOVE MOVE CHILD PATHS DEVICES COUNT
-NODES LEVEL MIN_TIME MAX_TIME MIN_VALUE MAX_VALUE AVG FIRST_VALUE SUM LAST_VALUE LAST DISABLE ALIGN COMPRESSION TIME
-ATTRIBUTES TAGS RENAME FULL CLEAR CACHE SNAPSHOT FOR SCHEMA TRACING OFF SYSTEM READONLY WRITABLE GLOBAL PARTITION DESC
-ASC TRUE FALSE INT32 INT64 FLOAT DOUBLE BOOLEAN TEXT PLAIN PLAIN_DICTIONARY RLE DIFF TS_2DIFF GORILLA REGULAR
-UNCOMPRESSED SNAPPY GZIP LZO PAA PLA LZ4
-"""
-NAME_KEYWORDS = frozenset(_NAME_WORDS.split())
-# Keywords that may not.
-_RESERVED_WORDS = """
-AFTER ALIAS AND ANY AS AUTOREGISTER BEFORE BITMAP CONCAT CONTAIN CONTAINS DEBUG ENCODING EXPLAIN EXTREME FUNCTION
-FUNCTIONS IN KILL LATEST LIKE LOCK NOT NULL OR ORDER PROCESSLIST QUERY REGEXP ROOT SGLEVEL START STOP TEMPORARY
-TOLERANCE TOP TRIGGER TRIGGERS VERIFY WITHOUT
-"""
-KEYWORDS = NAME_KEYWORDS | frozenset(_RESERVED_WORDS.split())
-
-# The grammar drops the terminals whose name begins with an underscore; ROOT is kept.
-_WORD_TYPES = {word: f"_{word}" for word in KEYWORDS} | {"ROOT": "ROOT"}
-_WORD_TYPES |= {"G": "_GLOBAL", "&": "_AND", "&&": "_AND", "+": "PLUS"}
-
-_SYMBOLS = {
+TERMINALS = frozenset(re.findall(r"\b_?[A-Z][A-Z_]*\b", re.sub("//.*", "", GRAMMAR)))
+SYMBOLS = {
     ",": "_COMMA",
     ".": "_DOT",
     "(": "_LPAR",
@@ -52,8 +29,10 @@ _SYMBOLS = {
     "[": "_LSQUARE",
     "]": "_RSQUARE",
     ";": "_SEMICOLON",
-    "*": "STAR",
+    "+": "PLUS",
     "-": "MINUS",
+    "/": "DIV",
+    "%": "MOD",
     "=": "EQ",
     "==": "EQ",
     ">": "GT",
@@ -62,130 +41,173 @@ _SYMBOLS = {
     "<=": "LE",
     "!=": "NE",
     "<>": "NE",
-    "!": "_NOT",
-    "|": "_OR",
-    "||": "_OR",
+    "!": "_BANG",
+    "&": "AND",
+    "&&": "AND",
+    "|": "OR",
+    "||": "OR",
 }
-# All types that a token can have; the grammar declares them.
-_LITERALS = ("NAN", "INT", "EXPONENT", "DURATION", "DATETIME", "SINGLE_QUOTED", "DOUBLE_QUOTED")
-TERMINALS = frozenset((*_WORD_TYPES.values(), *_SYMBOLS.values(), *_LITERALS, "ID", "NOW", "_LAST_AS_NAME"))
-_NAME_START = "A-Za-z0-9_/@#$%&+\u2e80-\u9fff"
-_NAME = f"[{_NAME_START}][{_NAME_START}:\\-]*+"
-_TOKEN = re.compile(
-    rf"[ \t\r\n]*+(?:(?P<word>{_NAME})"
-    r"|(?P<symbol>[,.()\[\];*]|==?|>=?|<[=>]?|!=?|\|\|?|-)"
-    r"|(?P<single>'(?:\\.|[^'\\])*+')|(?P<double>\"(?:\\.|[^\"\\])*+\")"
-    r"|(?P<open>['\"])|(?P<other>.))",
-    re.DOTALL,
+_LITERALS = {"date": "DATETIME", "real": "REAL", "binary": "BINARY", "string": "STRING", "quoted": "ID"}
+_OTHERS = ("INT", "PATTERN", "STAR", "KEY", "REST", "_ONLY_SELECT", "_ONLY_EXPRESSION")
+_WORD_TYPES: dict[str, str] = {
+    name.lstrip("_"): name for name in TERMINALS - {*SYMBOLS.values(), *_LITERALS.values(), *_OTHERS}
+}
+_WORD_TYPES |= {"AND": "AND", "OR": "OR", "TIMESTAMP": "TIME"}
+KEYWORDS = frozenset(_WORD_TYPES)
+
+_CLAUSES = frozenset(("_SELECT", "_INSERT", "_INTO", "_FROM", "_WHERE", "_GROUP", "_HAVING", "_FILL", "_ORDER", "_END"))
+_PATH_CLAUSES = ("", "_INSERT", "_INTO", "_FROM")  # in these a star is never a multiplication
+_BEFORE_PATH = ("_SELECT", "_LAST", "_WHERE", "_COMMA", "_LPAR", "AND", "OR")
+_NODES = ("ROOT", "ID", "PATTERN")
+# These words are assumed not to start an operand, where that decides what the preceding word or star is.
+_AFTER_OPERAND_WORDS = """
+SELECT INTO FROM WHERE GROUP ORDER BY HAVING FILL LIMIT OFFSET SLIMIT SOFFSET ALIGN AS AND OR IN CONTAINS IS
+BETWEEN LIKE REGEXP WHEN THEN ELSE END ASC DESC NULLS FIRST FOR ALIGNED VALUES INSERT DELETE
+"""
+_AFTER_OPERAND = frozenset(_AFTER_OPERAND_WORDS.split())
+
+_NAME = "[A-Za-z0-9_:@#${}\u2e80-\u9fff]"
+_BLANK = r"[ \t\r\n]*+"
+_ANY = (
+    rf"(?P<date>{DATE})|(?P<binary>X'[^']*+')"
+    r"|(?P<real>[0-9]++\.(?:[0-9]++(?:[eE][+-]?[0-9]++)?)?|\.[0-9]++(?:[eE][+-]?[0-9]++)?"
+    rf"|[0-9]++[eE][+-]?[0-9]++(?!{_NAME}))"
+    rf"|(?P<word>{_NAME}++)|(?P<star>\*\*?)|(?P<symbol>[,.()\[\];+/%-]|==?|>=?|<[=>]?|!=?|&&?|\|\|?)"
+    r"|(?P<string>'(?:''|[^'])*+'|\"(?:\"\"|[^\"])*+\")|(?P<quoted>`(?:``|[^`])++`)|(?P<other>.)"
 )
-_DATE = re.compile(
-    r"[0-9]+[-/][0-9]+[-/][0-9]+"
-    r"(?:(?:[tT]|[ \t\r\n]+)[0-9]+:[0-9]+:[0-9]+(?:\.[0-9]+)?(?:[+-][0-9]+:[0-9]+)?)?"
-)
-_DATE_LIKE = re.compile(r"[0-9]++[-/][0-9]")
-_DURATION = re.compile(r"(?:[0-9]++(?:mo|ms|us|ns|[ywdhms]))++", re.IGNORECASE)
-_EXPONENT = re.compile(r"[0-9]+[eE][+-]?[0-9]+")
-_INT = re.compile(r"[0-9]+")
-_CALL = re.compile(r"[ \t\r\n]*\([ \t\r\n]*\)")
+_TOKEN = re.compile(rf"{_BLANK}(?:{_ANY})", re.DOTALL)
+# Within a path, a dot followed by digits is not a number: root.mill.2nd_floor.
+_AFTER_NODE = re.compile(rf"{_BLANK}(?:(?P<dot>\.)|{_ANY})", re.DOTALL)
+_AFTER_DOT = re.compile(rf"{_BLANK}(?:(?P<node>{_NAME}++)|{_ANY})", re.DOTALL)
+_WORD = re.compile(rf"{_NAME}++")
+_STARS = re.compile(rf"{_BLANK}(\*\*?)")
+_NEXT = re.compile(rf"{_BLANK}({_NAME}++|.|\Z)", re.DOTALL)
+_DOUBLE_QUOTED = re.compile(r'"(?:\\.|[^"\\])++"')
+_WITH_SIGNS = re.compile(rf"{_NAME}++(?:[-+/%]++{_NAME}*+)++\*?")
+_NUMBER_NEXT = re.compile(rf"{_BLANK}\.?[0-9]")
 
 
-def _word_type(word: str) -> str:
+def _next(text: str, position: int) -> str:
+    """Return the next word in upper case, or else the next character; "" at the end."""
+    match = _NEXT.match(text, position)
+    return match[1].upper() if match else ""
+
+
+def _starts_operand(text: str, position: int) -> bool:
+    following = _next(text, position)
+    return following not in _AFTER_OPERAND if _WORD.match(following) else following in ("'", '"', "`", "(", "!")
+
+
+def _is_keyword(kind: str, text: str, end: int) -> bool:
+    """Decide between a keyword and a name where the grammar accepts both."""
+    if kind in ("_NOT", "_LAST"):
+        return _starts_operand(text, end) or _next(text, end) == "*"
+    if kind == "CASE":
+        return _starts_operand(text, end) or _next(text, end) == "WHEN"
+    if kind == "_TOP":
+        return _next(text, end).isdecimal()
+    return kind != "CAST" or _next(text, end) == "("
+
+
+def _word_type(word: str, expected: Container[str], source: Source, end: int) -> str:
     kind = _WORD_TYPES.get(word.upper())
-    if kind is not None:
+    if kind is not None and kind in expected and ("ID" not in expected or _is_keyword(kind, source.text, end)):
         return kind
-    if "0" <= word[0] <= "9":
-        if _INT.fullmatch(word):
-            return "INT"
-        if _EXPONENT.fullmatch(word):
-            return "EXPONENT"
-        if _DURATION.fullmatch(word):
-            return "DURATION"
-        if _DATE.fullmatch(word):
-            return "DATETIME"
-    return "NAN" if word == "NaN" else "ID"
+    if kind in ("ROOT", "TIME") and ("_SELECT" in source.clauses or "_INSERT" in source.clauses):
+        return kind  # not valid as an alias or a measurement
+    if word.isdecimal():
+        return "INT"
+    return "KEY" if "KEY" in expected and _next(source.text, end) in ("=", "CONTAINS") else "ID"
 
 
-def _scan(text: str) -> Iterator[tuple[str, str, int]]:
-    """Yield (type, text, position) of each token."""
-    position = 0
-    end = len(text)
-    match_token = _TOKEN.match
-    while position < end:
-        match = match_token(text, position)
-        if match is None:  # only blanks are left
-            return
-        kind = match.lastgroup
-        value = match[kind] if kind else ""
-        start = match.end() - len(value)
-        position = match.end()
-        if kind == "word":
-            if "0" <= value[0] <= "9" and _DATE_LIKE.match(value):
-                date = _DATE.match(text, start)
-                # A date with a blank or a dot in it is longer than the name that begins at the same place.
-                if date is not None and date.end() > position:
-                    position = date.end()
-                    yield "DATETIME", date[0], start
-                    continue
-            yield _word_type(value), value, start
-        elif kind == "symbol":
-            yield _SYMBOLS[value], value, start
-        elif kind == "single":
-            yield "SINGLE_QUOTED", value, start
-        elif kind == "double":
-            yield "DOUBLE_QUOTED", value, start
-        else:
-            closing = text.rfind(value, position) if kind == "open" else -1
-            if closing < 0:
-                raise syntax_error(text, start, f"token recognition error at: '{shown(text[start:])}'")
-            # No quote ends the string but an escaped one: then the backslash is an ordinary character.
-            position = closing + 1
-            yield ("SINGLE_QUOTED" if value == "'" else "DOUBLE_QUOTED"), text[start:position], start
+def _trailing_wildcard(text: str, end: int, clause: str) -> re.Match[str] | None:
+    """Match the stars after a name, unless they are a multiplication."""
+    stars = _STARS.match(text, end)
+    if stars is None or clause in _PATH_CLAUSES:
+        return stars
+    if _NUMBER_NEXT.match(text, stars.end()) or (stars[1] == "*" and _starts_operand(text, stars.end())):
+        return None
+    return stars
 
 
-_AFTER_LAST_AS_NAME = frozenset(("_COMMA", "_DOT", "_AS", "_SEMICOLON"))
+def _read(source: Source, match: re.Match[str], expected: Container[str], clause: str) -> tuple[str, str, int]:
+    """Return the type, text and end of the token that starts with this match."""
+    text, group, end = source.text, match.lastgroup or "", match.end()
+    value = match[group]
+    if group in ("symbol", "dot"):
+        return SYMBOLS[value], value, end
+    if group == "word":
+        kind = _word_type(value, expected, source, end)
+    elif group == "node":
+        kind = "ROOT" if value.upper() == "ROOT" else "ID"
+    elif group == "star":
+        if value == "*" and "STAR" in expected:
+            return "STAR", value, end
+        name = _WORD.match(text, end)
+        if name is None:
+            return "PATTERN", value, end
+        kind, value, end = "PATTERN", value + name[0], name.end()
+    elif group == "other":
+        raise syntax_error(text, end - 1, f"token recognition error at: '{value}'")
+    else:
+        return _LITERALS[group], value, end
+    stars = _trailing_wildcard(text, end, clause) if kind in ("ID", "PATTERN") else None
+    return (kind, value, end) if stars is None else ("PATTERN", value + stars[1], stars.end())
 
 
-def _last_is_name(text: str, position: int) -> bool:
-    """Whether LAST right behind SELECT is a series of that name: decided by what follows it."""
-    following = _scan(text[position : position + 4096])
-    try:
-        first = next(following, None)
-        if first is None or first[0] in _AFTER_LAST_AS_NAME:
-            return True
-        if first[0] != "_FROM":
-            return False
-        second = next(following, None)
-        return second is not None and second[0] == "ROOT"
-    except CallerError:
-        return False
+def _legacy_name(text: str, start: int, before: str, clause: str) -> re.Match[str] | None:
+    """Match a name in double quotes, or one such as `d-1` outside the select list, where it could be arithmetic."""
+    if before != "_DOT" and (
+        clause not in ("_SELECT", "_WHERE") or before not in _BEFORE_PATH or text[start].isdigit()
+    ):
+        return None
+    quoted = _DOUBLE_QUOTED.match(text, start)
+    if quoted is None:
+        return None if clause == "_SELECT" else _WITH_SIGNS.match(text, start)
+    # These are strings: f(s, "key"="value") and IN ("a", "b").
+    is_string = before != "_DOT" and _next(text, quoted.end()) in (("=",) if clause == "_SELECT" else (",", ")"))
+    return None if is_string else quoted
 
 
-class StatementLexer(Lexer):
-    """The lexer that lark drives; what it lexes is a `Source`."""
+class ContextualLexer(Lexer):
+    """Lark's lexer interface; the input is a `Source`."""
+
+    __future_interface__: ClassVar = 2  # makes lark pass the parser's state
 
     def __init__(self, _configuration: LexerConf) -> None:
         pass
 
-    def lex(self, source: Source) -> Iterator[Token]:  # type: ignore[override]
-        """Yield the tokens; raises CallerError (401) at what is none, and where nesting or length pass the bounds."""
-        text = source.text
-        depth = 0
-        before = ""
-        for count, (kind, value, start) in enumerate(_scan(text)):
-            if kind == "_LPAR":
+    def lex(self, lexer_state: Any, parser_state: Any) -> Iterator[Token]:
+        """Yield the tokens. Raises CallerError at an invalid character or if a size limit is exceeded."""
+        source: Source = lexer_state.text
+        text, states, stack = source.text, parser_state.parse_conf.states, parser_state.state_stack
+        if source.start:
+            yield Token(source.start, "", 0)
+        position, depth, kind, clause = 0, 0, "", "_SELECT" if source.start else ""
+        for count in range(STATEMENT_TOKENS_MAX + 1):
+            expected = states[stack[-1]]
+            if "REST" in expected:
+                yield Token("REST", "", position)
+                return
+            pattern = _AFTER_DOT if kind == "_DOT" else _AFTER_NODE if kind in _NODES else _TOKEN
+            match = pattern.match(text, position)
+            if match is None:
+                return
+            start = match.start(match.lastgroup or 0)
+            legacy = source.grammar.legacy_select and "ID" in expected and _legacy_name(text, start, kind, clause)
+            if legacy:
+                kind, value, position = "PATTERN" if legacy[0][-1] == "*" else "ID", legacy[0], legacy.end()
+            else:
+                kind, value, position = _read(source, match, expected, clause)
+            if kind in ("_LPAR", "_LSQUARE"):  # a time range mixes them: [0, 10)
                 depth += 1
                 if depth > STATEMENT_DEPTH_MAX:
                     raise syntax_error(text, start, f"more than {STATEMENT_DEPTH_MAX} nested parentheses")
-            elif kind == "_RPAR":
+            elif kind in ("_RPAR", "_RSQUARE"):
                 depth -= 1
-            elif kind == "_LAST" and (before != "_SELECT" or _last_is_name(text, start + len(value))):
-                kind = "_LAST_AS_NAME"
-            elif kind == "_NOW" and _CALL.match(text, start + len(value)):
-                kind = "NOW"
-            if count >= STATEMENT_TOKENS_MAX:
+            elif kind in _CLAUSES and depth == 0:
+                source.clauses[kind] = start
+                clause = clause if kind == "_END" else kind  # END also closes a CASE
+            if count == STATEMENT_TOKENS_MAX:
                 raise syntax_error(text, start, f"more than {STATEMENT_TOKENS_MAX} words and symbols")
             yield Token(kind, value, start)
-            if before != "_TOP" or kind != "INT":
-                before = kind
-            else:
-                before = "_SELECT"

@@ -9,27 +9,27 @@ from functools import cache as once
 from lark import Lark
 
 from iotdb_cluster.dialects import CURRENT_DIALECT, DEFAULT_DIALECT, Dialect
-from iotdb_cluster.sql import lexer as legacy_lexer
 from iotdb_cluster.sql.ast.expressions import Expression
 from iotdb_cluster.sql.ast.queries import Query
+from iotdb_cluster.sql.ast.statements import Statement
 from iotdb_cluster.sql.cache import StatementCache
-from iotdb_cluster.sql.grammars import Builder, grammar_of, run_parser
 from iotdb_cluster.sql.inserts import scan_insert
-from iotdb_cluster.sql.rules_select import SelectRules as LegacyGrammarSelectRules
-from iotdb_cluster.sql.rules_statements import BY_NAME, TABLE, StatementRules
-from iotdb_cluster.sql.rules_values import ValueRules
+from iotdb_cluster.sql.lalr import Builder, grammar_of, run_parser
+from iotdb_cluster.sql.lexer import GRAMMAR, TERMINALS, ContextualLexer
+from iotdb_cluster.sql.rules.continuous import ANY_WINDOW, ContinuousRules, within_window
+from iotdb_cluster.sql.rules.data import DataRules
+from iotdb_cluster.sql.rules.legacy_select import LegacySelectRules
+from iotdb_cluster.sql.rules.schema import SchemaRules
+from iotdb_cluster.sql.rules.select import ExpressionRules, GroupRules, SelectRules
+from iotdb_cluster.sql.rules.show import ShowRules
+from iotdb_cluster.sql.rules.system import AccountRules, SystemRules
+from iotdb_cluster.sql.rules.templates import TemplateRules
 from iotdb_cluster.sql.source import Source
-from iotdb_cluster.sql.statements import Statement
 from iotdb_cluster.sql.times import ParseContext
-from iotdb_cluster.sql.tree.continuous import ANY_WINDOW, ContinuousRules, within_window
-from iotdb_cluster.sql.tree.data_rules import DataRules
-from iotdb_cluster.sql.tree.legacy_select import LegacySelectRules
-from iotdb_cluster.sql.tree.lexer import GRAMMAR, TERMINALS, ContextualLexer
-from iotdb_cluster.sql.tree.rules import ExpressionRules, GroupRules, SelectRules
-from iotdb_cluster.sql.tree.schema_rules import SchemaRules
-from iotdb_cluster.sql.tree.show_rules import ShowRules
-from iotdb_cluster.sql.tree.system_rules import AccountRules, SystemRules
-from iotdb_cluster.sql.tree.template_rules import TemplateRules
+from iotdb_cluster.sql.v012 import lexer as legacy_lexer
+from iotdb_cluster.sql.v012.select import SelectRules as LegacyGrammarSelectRules
+from iotdb_cluster.sql.v012.statements import BY_NAME, TABLE, StatementRules
+from iotdb_cluster.sql.v012.values import ValueRules
 
 _CACHE = StatementCache()
 # The first keywords of the statements that 0.13 writes as 0.12 does, and that 1.0 changed or removed.

@@ -10,7 +10,7 @@ from datetime import UTC, datetime, timedelta, tzinfo
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import EXPRESSION_DEPTH_MAX, INT64_MAX, INT64_MIN
 from iotdb_cluster.precision import PER_MS, PER_SECOND
-from iotdb_cluster.sql.statements import Duration
+from iotdb_cluster.sql.ast.statements import Duration
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _DAY_NS = 86_400_000_000_000

@@ -6,8 +6,8 @@ from functools import cache
 
 from iotdb_cluster.columns import ClientType, Compressor, Encoding
 from iotdb_cluster.dialects import Dialect
-from iotdb_cluster.sql import lexer as old_lexer
-from iotdb_cluster.sql.tree import lexer
+from iotdb_cluster.sql import lexer
+from iotdb_cluster.sql.v012 import lexer as old_lexer
 
 # Words that the current dialect recognizes by their position, so that its grammars do not list them.
 _CONTEXTUAL = """

@@ -20,7 +20,7 @@ from iotdb_cluster.schema import ROOT, join_path, split_path
 from iotdb_cluster.sql import ParseContext, parse
 from iotdb_cluster.sql.ast.expressions import Call, Constant, Path
 from iotdb_cluster.sql.ast.queries import Query
-from iotdb_cluster.sql.tree.names import shown_node, shown_path
+from iotdb_cluster.sql.names import shown_node, shown_path
 from iotdb_cluster.tools.cli_connection import Connection, PageColumn, Refused, ResultPage, Results
 from iotdb_cluster.tools.local_zone import zone_of
 

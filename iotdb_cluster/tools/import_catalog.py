@@ -8,8 +8,8 @@ from functools import cached_property
 
 from iotdb_cluster.columns import ClientType
 from iotdb_cluster.schema import split_device
-from iotdb_cluster.sql.tree.names import shown_path
-from iotdb_cluster.sql.tree.request_names import parse_path
+from iotdb_cluster.sql.names import shown_path
+from iotdb_cluster.sql.request_names import parse_path
 from iotdb_cluster.tools.import_session import ImportSession
 
 Series = Mapping[str, tuple[str, ClientType]]  # measurement or alias -> (measurement, type)

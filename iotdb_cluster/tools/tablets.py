@@ -18,7 +18,7 @@ from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import KIB, TABLET_COLUMNS_MAX
 from iotdb_cluster.rpc.idl import client
 from iotdb_cluster.rpc.results import pack_cells
-from iotdb_cluster.sql.tree.names import needs_backquotes, shown_node, shown_path
+from iotdb_cluster.sql.names import needs_backquotes, shown_node, shown_path
 from iotdb_cluster.tools.cli_connection import Refused, first_bad
 from iotdb_cluster.tools.import_session import CONNECTION_ERRORS, ImportSession
 

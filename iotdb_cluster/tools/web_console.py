@@ -13,8 +13,8 @@ from aiohttp import web
 from iotdb_cluster.durations import BOUNDS_MS
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.rpc import Session
-from iotdb_cluster.sql.lexer import KEYWORDS
-from iotdb_cluster.sql.tree.lexer import KEYWORDS as LATER_KEYWORDS
+from iotdb_cluster.sql.lexer import KEYWORDS as LATER_KEYWORDS
+from iotdb_cluster.sql.v012.lexer import KEYWORDS
 from iotdb_cluster.tools.findings import findings, group_findings
 from iotdb_cluster.web import Call, Clients
 from iotdb_cluster.web.console import CONSOLE_CALLS, FRONT, HEADERS, Page, pages

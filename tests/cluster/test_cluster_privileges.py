@@ -24,7 +24,7 @@ from iotdb_cluster.rpc.inserts import HOT_CALLS
 from iotdb_cluster.rpc.methods import IGNORED, METHODS, NOT_SUPPORTED
 from iotdb_cluster.sql import ParseContext, parse
 from iotdb_cluster.sql.ast.queries import Query
-from iotdb_cluster.sql.statements import Statement
+from iotdb_cluster.sql.ast.statements import Statement
 from iotdb_cluster.tools.cli_connection import Connection, Refused, Results, first_bad
 
 PRIVILEGES = list(Privilege)

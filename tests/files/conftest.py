@@ -23,7 +23,7 @@ from iotdb_cluster.files import (
     plan_of,
     sources_of,
 )
-from iotdb_cluster.sql.tree.names import shown_path
+from iotdb_cluster.sql.names import shown_path
 
 
 @dataclass

@@ -22,7 +22,7 @@ from iotdb_cluster.columns import ClientType, Column, Tablet, client_shape
 from iotdb_cluster.dialects import V1_0
 from iotdb_cluster.files import Options, records
 from iotdb_cluster.rpc.idl import client
-from iotdb_cluster.sql.tree.names import node_of
+from iotdb_cluster.sql.names import node_of
 from iotdb_cluster.tools.cli_connection import Connection, Disconnected, Results
 from iotdb_cluster.tools.export_files import export_command
 from iotdb_cluster.tools.import_files import import_command

@@ -22,7 +22,7 @@ from iotdb_cluster.query import requests as ask
 from iotdb_cluster.query.requests import SeriesInfo
 from iotdb_cluster.schema import Glob, PathPattern, split_device, split_path
 from iotdb_cluster.sql import ParseContext, parse
-from iotdb_cluster.sql import statements as st
+from iotdb_cluster.sql.ast import statements as st
 from iotdb_cluster.storage.merge import MemorySource
 from iotdb_cluster.storage.tables import Table
 from iotdb_cluster.storage.windows import BlockSource

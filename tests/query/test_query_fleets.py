@@ -21,7 +21,7 @@ from iotdb_cluster.releases import Release
 from iotdb_cluster.schema import java_text
 from iotdb_cluster.schema.java_columns import java_column
 from iotdb_cluster.sql import ParseContext, parse
-from iotdb_cluster.sql.tree.names import shown_path
+from iotdb_cluster.sql.names import shown_path
 from tests.query.engine import table
 from tests.query.fleet_database import FleetDatabase
 

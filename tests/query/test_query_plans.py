@@ -16,7 +16,7 @@ from iotdb_cluster.query import codec, drive, is_planned, prepare
 from iotdb_cluster.query import requests as ask
 from iotdb_cluster.query.plan import QueryContext
 from iotdb_cluster.query.windows import FixedWindows, MonthWindows, add_months
-from iotdb_cluster.sql.show_statements import ShowSystem
+from iotdb_cluster.sql.ast.show import ShowSystem
 
 
 @pytest.fixture

@@ -25,7 +25,7 @@ from iotdb_cluster.simulation.nodes import (
     until_serving,
 )
 from iotdb_cluster.simulation.world import SimulatedWorkers, Simulation
-from iotdb_cluster.sql.statements import Statement
+from iotdb_cluster.sql.ast.statements import Statement
 
 QUERIES = [
     "SELECT * FROM root.a.d",

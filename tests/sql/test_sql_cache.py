@@ -12,9 +12,9 @@ from hypothesis import strategies as st
 from iotdb_cluster.dialects import DIALECTS, Dialect
 from iotdb_cluster.errors import CallerError
 from iotdb_cluster.sql import ParseContext, parse
+from iotdb_cluster.sql.ast.statements import Statement
 from iotdb_cluster.sql.cache import StatementCache
 from iotdb_cluster.sql.parser import parse_by_grammar
-from iotdb_cluster.sql.statements import Statement
 
 CONTEXT = ParseContext(now_ms=1_700_000_000_000)
 Parse = Callable[[str, ParseContext, Dialect], Statement]

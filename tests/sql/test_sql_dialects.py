@@ -7,8 +7,8 @@ from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.sql import ParseContext, outline, parse, parse_expression, parse_window
 from iotdb_cluster.sql.ast.expressions import Binary, Constant, ConstantKind, Match, Path
 from iotdb_cluster.sql.ast.queries import Fill, Query, Target
-from iotdb_cluster.sql.statements import AlterTimeseries, AlterUpsert, Insert
-from iotdb_cluster.sql.tree.names import shown_path
+from iotdb_cluster.sql.ast.statements import AlterTimeseries, AlterUpsert, Insert
+from iotdb_cluster.sql.names import shown_path
 
 CONTEXT = ParseContext()
 
@@ -32,7 +32,7 @@ def test_a_string_literal_is_never_read_as_sql(dialect: Dialect, literal: str) -
     "text",
     [
         "SELECT TOP 2 s, \"a.b\" FROM root.sg.d-1.\"c.d\", root.sg.111 WITHOUT NULL ANY LIMIT 1",
-        "SELECT s FROM root.sg WHERE NOT (cpu-load > NaN OR \"a.b\" = \"x\") AND root.sg.d-1.s IN (\"y\") DISABLE ALIGN",
+        "SELECT s FROM root.sg WHERE NOT (a-b > NaN OR \"a.b\" = \"x\") AND root.sg.d-1.s IN (\"y\") DISABLE ALIGN",
         "SELECT s, 'label' FROM root.sg.d* GROUP BY DEVICE",
         "SELECT last, s FROM root.sg WHERE time IN (1, 2021-01-01, now() - 1d) AND t IN (\"a\") DISABLE ALIGN",
         "SELECT s FROM root.sg LIMIT 1 GROUP BY DEVICE",

@@ -15,8 +15,8 @@ from hypothesis import strategies as st
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import STATEMENT_CHARS_MAX, STATEMENT_DEPTH_MAX
 from iotdb_cluster.sql import ParseContext
+from iotdb_cluster.sql.ast.statements import Statement
 from iotdb_cluster.sql.parser import parse_by_grammar
-from iotdb_cluster.sql.statements import Statement
 
 CODES = (Status.SQL_PARSE_ERROR, Status.METADATA_ERROR)
 CONTEXT = ParseContext()

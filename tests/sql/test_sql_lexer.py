@@ -11,10 +11,10 @@ from hypothesis import strategies as st
 
 from iotdb_cluster.errors import CallerError
 from iotdb_cluster.sql import ParseContext
-from iotdb_cluster.sql.lexer import KEYWORDS, StatementLexer
+from iotdb_cluster.sql.ast.statements import Duration
 from iotdb_cluster.sql.source import Source
-from iotdb_cluster.sql.statements import Duration
 from iotdb_cluster.sql.times import duration_of, time_of
+from iotdb_cluster.sql.v012.lexer import KEYWORDS, StatementLexer
 
 START = "A-Za-z0-9_/@#$%&+\u2e80-\u9fff"
 SYMBOLS = {

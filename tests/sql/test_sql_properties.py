@@ -21,9 +21,9 @@ from iotdb_cluster.sql.ast.expressions import (
     Unary,
 )
 from iotdb_cluster.sql.ast.queries import Fill, Item, OrderKey, Query
+from iotdb_cluster.sql.ast.statements import Duration, GroupByTime, Insert, Statement
 from iotdb_cluster.sql.inserts import scan_insert
 from iotdb_cluster.sql.parser import parse_by_grammar
-from iotdb_cluster.sql.statements import Duration, GroupByTime, Insert, Statement
 
 CONTEXT = ParseContext(now_ms=1_622_505_600_000)
 

@@ -32,10 +32,8 @@ from iotdb_cluster.sql.ast.expressions import (
     Path as Series,
 )
 from iotdb_cluster.sql.ast.queries import Fill, Item, OrderKey, Query
-from iotdb_cluster.sql.cache import StatementCache
-from iotdb_cluster.sql.parser import legacy_parser, parse_by_grammar
-from iotdb_cluster.sql.show_statements import CountNodes, CountTimeseries, ShowDevices, ShowTimeseries, ShowTtl
-from iotdb_cluster.sql.statements import (
+from iotdb_cluster.sql.ast.show import CountNodes, CountTimeseries, ShowDevices, ShowTimeseries, ShowTtl
+from iotdb_cluster.sql.ast.statements import (
     AlterRename,
     AlterTimeseries,
     AlterUpsert,
@@ -54,6 +52,8 @@ from iotdb_cluster.sql.statements import (
     Unsupported,
     is_full_path,
 )
+from iotdb_cluster.sql.cache import StatementCache
+from iotdb_cluster.sql.parser import legacy_parser, parse_by_grammar
 
 DAY = 86_400_000
 
@@ -123,7 +123,7 @@ def test_keywords_in_any_case(statements_ok: list[str], context: ParseContext) -
 
 
 def test_every_rule_of_the_grammar_has_its_method() -> None:
-    grammar = files("iotdb_cluster.sql").joinpath("grammar.lark").read_text(encoding="utf-8")
+    grammar = files("iotdb_cluster.sql.v012").joinpath("grammar.lark").read_text(encoding="utf-8")
     builder = legacy_parser().options.transformer
     rules = re.findall(r"^([!?]*)([a-z]\w*):", grammar, re.MULTILINE)
     aliases = re.findall(r"-> (\w+)", grammar)

@@ -16,7 +16,7 @@ from iotdb_cluster.errors import READ_ONLY_MESSAGE, CallerError, CreationDenied,
 from iotdb_cluster.outcomes import Outcome, is_transient, most_severe, outcome_of, outcome_of_code
 from iotdb_cluster.rpc import InsertKind
 from iotdb_cluster.rpc.idl import client
-from iotdb_cluster.sql.tree.request_names import Quoting, parse_measurements, parse_path
+from iotdb_cluster.sql.request_names import Quoting, parse_measurements, parse_path
 from iotdb_cluster.tools.cli_connection import Connection
 from tests.writes.interfaces import Point, Target, connect, rows_of, unique
 

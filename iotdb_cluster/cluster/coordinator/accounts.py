@@ -14,7 +14,7 @@ from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.meta import commands
 from iotdb_cluster.requests import RequestId
-from iotdb_cluster.sql.statements import (
+from iotdb_cluster.sql.ast.statements import (
     AlterUser,
     ChangePrivileges,
     CreateRole,

@@ -19,7 +19,7 @@ from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.meta import commands
 from iotdb_cluster.query.functions.registry import FUNCTIONS
 from iotdb_cluster.rpc.handler import Done
-from iotdb_cluster.sql.statements import (
+from iotdb_cluster.sql.ast.statements import (
     CreateFunction,
     CreateSnapshot,
     CreateTrigger,

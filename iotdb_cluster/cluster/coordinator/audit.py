@@ -12,7 +12,7 @@ from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import LOGGED_STATEMENT_CHARS_MAX
 from iotdb_cluster.rpc.handler import Session
-from iotdb_cluster.sql.statements import AlterTimeseries, CreateSeries, CreateTimeseries, Insert, Statement
+from iotdb_cluster.sql.ast.statements import AlterTimeseries, CreateSeries, CreateTimeseries, Insert, Statement
 
 logger = logging.getLogger("iotdb_cluster.audit")
 T = TypeVar("T")

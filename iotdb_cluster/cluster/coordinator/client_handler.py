@@ -41,13 +41,8 @@ from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.schema import SeriesSpec
 from iotdb_cluster.sql.ast.expressions import Binary, Constant, ConstantKind, Path, TimeOperand
 from iotdb_cluster.sql.ast.queries import Item, Query
-from iotdb_cluster.sql.statements import (
-    Delete,
-    DeleteStorageGroups,
-    DeleteTimeseries,
-    SetStorageGroup,
-)
-from iotdb_cluster.sql.tree.request_names import parse_path, parse_series_path
+from iotdb_cluster.sql.ast.statements import Delete, DeleteStorageGroups, DeleteTimeseries, SetStorageGroup
+from iotdb_cluster.sql.request_names import parse_path, parse_series_path
 
 logger = logging.getLogger(__name__)
 

@@ -37,8 +37,8 @@ from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.sql import ParseContext, outline, parse_window
 from iotdb_cluster.sql.ast.queries import Query
-from iotdb_cluster.sql.statements import CreateContinuousQuery, DropContinuousQuery
-from iotdb_cluster.sql.tree.names import shown_path
+from iotdb_cluster.sql.ast.statements import CreateContinuousQuery, DropContinuousQuery
+from iotdb_cluster.sql.names import shown_path
 from iotdb_cluster.tasks import completes
 
 logger = logging.getLogger(__name__)

@@ -13,7 +13,7 @@ from iotdb_cluster.columns import Column, DataType, RowBatch
 from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.rpc.handler import ResultHeader
-from iotdb_cluster.sql.statements import (
+from iotdb_cluster.sql.ast.statements import (
     ListRolePrivileges,
     ListRoles,
     ListRolesOfUser,

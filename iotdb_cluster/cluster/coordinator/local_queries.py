@@ -25,7 +25,7 @@ from iotdb_cluster.query import Plan, QueryContext, Steps, prepare
 from iotdb_cluster.query.budget import Account
 from iotdb_cluster.query.requests import Request
 from iotdb_cluster.sql.ast.queries import Query
-from iotdb_cluster.sql.statements import Statement
+from iotdb_cluster.sql.ast.statements import Statement
 
 PLANS_MAX = 3  # of one statement, while schemas change
 CONFIRM_MS_MAX = 500  # for the responses of leaders; the distributed path also tries other nodes

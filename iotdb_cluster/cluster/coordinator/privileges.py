@@ -13,7 +13,7 @@ from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.errors import READ_ONLY_MESSAGE, CallerError, CreationDenied, Status
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.schema import join_path, split_path
-from iotdb_cluster.sql.statements import (
+from iotdb_cluster.sql.ast.statements import (
     ActivateTemplate,
     AlterDatabase,
     AlterTimeseries,

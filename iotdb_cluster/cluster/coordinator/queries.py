@@ -37,7 +37,7 @@ from iotdb_cluster.query.requests import (
 )
 from iotdb_cluster.rpc.handler import ResultHeader, ResultSet, Session
 from iotdb_cluster.sql.ast.queries import Query
-from iotdb_cluster.sql.statements import GroupByTime, Statement
+from iotdb_cluster.sql.ast.statements import GroupByTime, Statement
 from iotdb_cluster.sql.times import too_deep
 from iotdb_cluster.world import Pool, World
 

@@ -23,7 +23,7 @@ from iotdb_cluster.query.requests import (
     ScanDevices,
 )
 from iotdb_cluster.sql.ast.queries import Explain, Query
-from iotdb_cluster.sql.statements import Statement
+from iotdb_cluster.sql.ast.statements import Statement
 
 
 class QueryPrivileges:

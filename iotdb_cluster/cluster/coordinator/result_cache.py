@@ -15,7 +15,7 @@ from iotdb_cluster.columns import Column, RowBatch, TextColumn
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.limits import CACHED_RESULT_BYTES_MAX, RESULT_CACHE_BYTES
 from iotdb_cluster.rpc.handler import ResultHeader
-from iotdb_cluster.sql.statements import Statement
+from iotdb_cluster.sql.ast.statements import Statement
 
 OVERHEAD_BYTES = 2_000  # of a result, without its values
 COLUMN_BYTES = 600  # of each of its columns

@@ -14,8 +14,8 @@ from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.rpc.handler import Done, SeriesRequest
 from iotdb_cluster.schema import SeriesSpec, check_spec, check_tags, declared
-from iotdb_cluster.sql.statements import CreateTimeseries
-from iotdb_cluster.sql.tree.request_names import (
+from iotdb_cluster.sql.ast.statements import CreateTimeseries
+from iotdb_cluster.sql.request_names import (
     Quoting,
     parse_measurements,
     parse_path,

@@ -35,8 +35,8 @@ from iotdb_cluster.schema import EVERYTHING, Alter, SeriesSpec, split_path
 from iotdb_cluster.schema.globs import is_glob_node
 from iotdb_cluster.sql import ParseContext, is_warm, parse, warm_up
 from iotdb_cluster.sql.ast.queries import Query
-from iotdb_cluster.sql.show_statements import ShowSystem
-from iotdb_cluster.sql.statements import (
+from iotdb_cluster.sql.ast.show import ShowSystem
+from iotdb_cluster.sql.ast.statements import (
     AlterAddAttributes,
     AlterAddTags,
     AlterChange,

@@ -18,7 +18,7 @@ from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.meta import commands
 from iotdb_cluster.schema import EVERYTHING, Choice, Glob, join_path, split_path, template_facts, template_series
-from iotdb_cluster.sql.statements import (
+from iotdb_cluster.sql.ast.statements import (
     ActivateTemplate,
     CreateTemplate,
     CreateTimeseries,
@@ -30,7 +30,7 @@ from iotdb_cluster.sql.statements import (
     Statement,
     UnsetTemplate,
 )
-from iotdb_cluster.sql.tree.names import shown_path
+from iotdb_cluster.sql.names import shown_path
 
 _NO_DATABASE, _ILLEGAL, _NOT_SET, _NOT_ACTIVE, _TAKEN = 500, 510, 513, 524, 527  # for clients of 1.0 and later
 ALL_TEMPLATES = "*"  # as the name in a list of paths

@@ -35,13 +35,9 @@ from iotdb_cluster.query.requests import Write
 from iotdb_cluster.rpc.handler import Session, TextRow
 from iotdb_cluster.rpc.values import NOTHING_NAMED
 from iotdb_cluster.schema import split_path
-from iotdb_cluster.sql.statements import Insert
+from iotdb_cluster.sql.ast.statements import Insert
+from iotdb_cluster.sql.request_names import Quoting, parse_measurements, quoting_before_1_0
 from iotdb_cluster.sql.times import semantic_error
-from iotdb_cluster.sql.tree.request_names import (
-    Quoting,
-    parse_measurements,
-    quoting_before_1_0,
-)
 
 ROW_COLUMNS_MAX = 65_535  # a log entry counts the columns of a row in 16 bits
 Errors = list[CallerError | None]

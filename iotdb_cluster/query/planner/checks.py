@@ -12,7 +12,7 @@ from iotdb_cluster.query.planner.plain import END_TIME, is_aggregation, is_usual
 from iotdb_cluster.query.planner.series import descending_by_time, is_order_word
 from iotdb_cluster.sql.ast.expressions import Call, Constant, ConstantKind, Expression, Path, children_of, has_paths
 from iotdb_cluster.sql.ast.queries import ByCondition, ByCount, ByVariation, Query
-from iotdb_cluster.sql.statements import GroupByTime
+from iotdb_cluster.sql.ast.statements import GroupByTime
 
 
 def check_query(query: Query, options: QueryOptions) -> None:

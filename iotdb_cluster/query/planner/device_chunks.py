@@ -35,8 +35,8 @@ from iotdb_cluster.query.planner.plain import is_aggregation
 from iotdb_cluster.query.requests import Aggregate, CloseScan, OpenScan, Pull, Request, ScanDevices, Steps, Stream
 from iotdb_cluster.query.windows import Bounds, WholeWindow, Windows, windows_of
 from iotdb_cluster.sql.ast.queries import Query
-from iotdb_cluster.sql.statements import GroupByTime
-from iotdb_cluster.sql.tree.names import shown_path
+from iotdb_cluster.sql.ast.statements import GroupByTime
+from iotdb_cluster.sql.names import shown_path
 
 GROWTH = 4  # of a chunk, and of the response for a LIMIT, from one request to the next
 FIRST_BYTES = 32 * KIB  # of the first response for a small LIMIT

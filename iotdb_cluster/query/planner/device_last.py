@@ -18,7 +18,7 @@ from iotdb_cluster.query.planner.merged_states import states_of_windows
 from iotdb_cluster.query.planner.series import by_alias
 from iotdb_cluster.query.requests import AggregateDevices, DevicePart, Needs, Output, Steps
 from iotdb_cluster.schema.java_columns import java_column
-from iotdb_cluster.sql.tree.names import shown_node
+from iotdb_cluster.sql.names import shown_node
 
 CHUNK_SERIES_MAX = 50_000  # of one request
 CHUNK_SERIES_FIRST = 100  # of the first request for a small LIMIT

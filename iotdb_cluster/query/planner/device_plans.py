@@ -40,8 +40,8 @@ from iotdb_cluster.query.requests import DevicePart, Needs, Output, SeriesInfo
 from iotdb_cluster.query.windows import Bounds
 from iotdb_cluster.sql.ast.expressions import Expression, Path, TimeOperand, paths_of
 from iotdb_cluster.sql.ast.queries import OrderKey, Query
-from iotdb_cluster.sql.statements import GroupByTime
-from iotdb_cluster.sql.tree.names import shown_node, shown_path
+from iotdb_cluster.sql.ast.statements import GroupByTime
+from iotdb_cluster.sql.names import shown_node, shown_path
 from iotdb_cluster.storage import DeviceRows
 
 

@@ -49,7 +49,7 @@ from iotdb_cluster.sql.ast.expressions import (
     paths_of,
 )
 from iotdb_cluster.sql.ast.queries import OrderKey, Query
-from iotdb_cluster.sql.statements import is_full_path
+from iotdb_cluster.sql.ast.statements import is_full_path
 
 Others: TypeAlias = Mapping[str, Sequence[SeriesInfo]]
 """By path, the series of other devices that WHERE tests."""

@@ -26,9 +26,9 @@ from iotdb_cluster.query.requests import MatchSeries, SeriesInfo, Steps, Write
 from iotdb_cluster.schema import join_path, split_device, split_path, takes
 from iotdb_cluster.sql.ast.expressions import Path
 from iotdb_cluster.sql.ast.queries import Query, Target
+from iotdb_cluster.sql.names import node_of, shown_node, shown_path, unquoted
+from iotdb_cluster.sql.request_names import parse_path
 from iotdb_cluster.sql.times import integer_of
-from iotdb_cluster.sql.tree.names import node_of, shown_node, shown_path, unquoted
-from iotdb_cluster.sql.tree.request_names import parse_path
 
 COPY = "::"  # in a device, the rest of the source's device; as a measurement, the source's measurement
 _NODE = re.compile(r"\$\{([0-9]+)\}")  # one node of the source's path

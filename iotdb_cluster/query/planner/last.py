@@ -30,7 +30,7 @@ from iotdb_cluster.query.requests import Aggregate, Last, Needs, Point, SeriesIn
 from iotdb_cluster.schema import java_text, split_path
 from iotdb_cluster.sql.ast.expressions import Path, TimeOperand
 from iotdb_cluster.sql.ast.queries import OrderKey, Query
-from iotdb_cluster.sql.tree.names import shown_path
+from iotdb_cluster.sql.names import shown_path
 
 SERIES_MAX = 1_000  # of one request
 

@@ -33,7 +33,7 @@ from iotdb_cluster.query.requests import Aggregate, Needs, SeriesInfo, Steps
 from iotdb_cluster.schema import split_path
 from iotdb_cluster.sql.ast.expressions import Call, Expression, Path, children_of, paths_of
 from iotdb_cluster.sql.ast.queries import Query
-from iotdb_cluster.sql.statements import GroupByTime
+from iotdb_cluster.sql.ast.statements import GroupByTime
 
 NAMES_AT_ONCE = 16_384  # devices that one call of a C function processes
 

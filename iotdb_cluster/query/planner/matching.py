@@ -21,8 +21,8 @@ from iotdb_cluster.query.requests import MatchSeries, MatchSets, Steps
 from iotdb_cluster.schema import split_path
 from iotdb_cluster.schema.java_columns import split_terminated
 from iotdb_cluster.sql.ast.queries import Query
-from iotdb_cluster.sql.statements import is_full_path
-from iotdb_cluster.sql.tree.names import shown_path
+from iotdb_cluster.sql.ast.statements import is_full_path
+from iotdb_cluster.sql.names import shown_path
 
 PREFIXES_MIN = 4  # a statement that names fewer devices one by one is faster series by series
 CHUNK_DEVICES_MAX = 16_384  # devices of one request

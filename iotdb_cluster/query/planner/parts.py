@@ -37,7 +37,7 @@ from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.query.windows import WholeWindow, Windows, windows_of
 from iotdb_cluster.sql.ast.expressions import Path
 from iotdb_cluster.sql.ast.queries import Query
-from iotdb_cluster.sql.statements import GroupByTime
+from iotdb_cluster.sql.ast.statements import GroupByTime
 
 
 @dataclass(frozen=True, slots=True)

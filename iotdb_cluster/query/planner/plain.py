@@ -14,7 +14,7 @@ from iotdb_cluster.query.functions.registry import aggregate_of
 from iotdb_cluster.query.requests import SeriesInfo
 from iotdb_cluster.sql.ast.expressions import Call, Expression, Path
 from iotdb_cluster.sql.ast.queries import Item, Query
-from iotdb_cluster.sql.statements import GroupByTime, is_full_path
+from iotdb_cluster.sql.ast.statements import GroupByTime, is_full_path
 
 END_TIME = "__endTime"
 

@@ -68,8 +68,8 @@ from iotdb_cluster.sql.ast.expressions import (
     paths_of,
 )
 from iotdb_cluster.sql.ast.queries import ByCondition, ByCount, ByVariation, OrderKey, Query
-from iotdb_cluster.sql.statements import GroupByTime, is_full_path
-from iotdb_cluster.sql.tree.names import shown_node, shown_path
+from iotdb_cluster.sql.ast.statements import GroupByTime, is_full_path
+from iotdb_cluster.sql.names import shown_node, shown_path
 
 _ENDS = Path(END_TIME)
 END = "the last instant of a window"

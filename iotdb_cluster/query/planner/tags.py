@@ -31,7 +31,7 @@ from iotdb_cluster.query.requests import SeriesInfo, Steps
 from iotdb_cluster.schema import split_path
 from iotdb_cluster.sql.ast.expressions import Call
 from iotdb_cluster.sql.ast.queries import Item, Query
-from iotdb_cluster.sql.tree.names import shown_node
+from iotdb_cluster.sql.names import shown_node
 
 TAGGED_SERIES_MAX = 200_000  # tags belong to single series, so the planner holds an object for each
 MERGED_SERIES_MIN = 8  # fewer series are aggregated faster one by one

@@ -33,8 +33,8 @@ from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.query.windows import WholeWindow, WindowRuns, Windows, windows_of
 from iotdb_cluster.sql.ast.expressions import TimeOperand, paths_of
 from iotdb_cluster.sql.ast.queries import Query
-from iotdb_cluster.sql.statements import GroupByTime
-from iotdb_cluster.sql.tree.names import shown_node
+from iotdb_cluster.sql.ast.statements import GroupByTime
+from iotdb_cluster.sql.names import shown_node
 
 COLUMN_BYTES = 500  # the name, header entries and arrays of one column
 

@@ -7,7 +7,7 @@ from typing import ClassVar, TypeAlias
 import msgspec
 
 from iotdb_cluster.sql.ast.expressions import Constant, Expression
-from iotdb_cluster.sql.statements import Duration, GroupByTime, Statement
+from iotdb_cluster.sql.ast.statements import Duration, GroupByTime, Statement
 
 
 class Item(msgspec.Struct, frozen=True):

@@ -15,7 +15,7 @@ from iotdb_cluster.errors import CallerError
 from iotdb_cluster.limits import MIB
 from iotdb_cluster.rpc.caches import ComputedCache
 from iotdb_cluster.rpc.row_order import group_rows
-from iotdb_cluster.sql.tree.request_names import Quoting, parse_path, parse_shape, quoting_before_1_0
+from iotdb_cluster.sql.request_names import Quoting, parse_path, parse_shape, quoting_before_1_0
 
 QUOTED_PATHS_BYTES_MAX = 64 * MIB  # enough for 200,000 devices whose paths have backquotes
 

@@ -12,12 +12,12 @@ from iotdb_cluster.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.schema import Cell
 from iotdb_cluster.sql.ast.expressions import Binary, Constant, ConstantKind, Expression, Path, TimeOperand, Unary
 from iotdb_cluster.sql.ast.nesting import check_nesting
+from iotdb_cluster.sql.ast.statements import Delete, Insert
+from iotdb_cluster.sql.names import first_duplicate, node_of, unquoted
+from iotdb_cluster.sql.rules.common import check_names, no_syntax, require_root
+from iotdb_cluster.sql.rules.select import timestamp_of
 from iotdb_cluster.sql.source import SOURCE, syntax_error
-from iotdb_cluster.sql.statements import Delete, Insert
 from iotdb_cluster.sql.times import int64_of, semantic_error
-from iotdb_cluster.sql.tree.common import check_names, no_syntax, require_root
-from iotdb_cluster.sql.tree.names import first_duplicate, node_of, unquoted
-from iotdb_cluster.sql.tree.rules import timestamp_of
 
 _WHOLE = re.compile(r"[+-]?[0-9]+")
 _DELETE_ATOMS = (

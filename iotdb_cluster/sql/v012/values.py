@@ -23,8 +23,8 @@ from iotdb_cluster.sql.ast.expressions import (
     Unary,
 )
 from iotdb_cluster.sql.ast.nesting import chained
+from iotdb_cluster.sql.ast.statements import Duration
 from iotdb_cluster.sql.source import SOURCE
-from iotdb_cluster.sql.statements import Duration
 from iotdb_cluster.sql.times import duration_of, int64_of, semantic_error, time_of
 
 Pair = tuple[str, str]

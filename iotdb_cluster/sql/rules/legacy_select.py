@@ -24,9 +24,9 @@ from iotdb_cluster.sql.ast.expressions import (
     paths_of,
 )
 from iotdb_cluster.sql.ast.queries import Fill, Query, Target
+from iotdb_cluster.sql.rules.common import Clause, no_syntax, require_root
 from iotdb_cluster.sql.source import SOURCE, syntax_error
 from iotdb_cluster.sql.times import integer_of, semantic_error
-from iotdb_cluster.sql.tree.common import Clause, no_syntax, require_root
 
 _ARITHMETIC = ("+", "-", "*", "/", "%")
 _AGGREGATES = (  # these were keywords before 1.0

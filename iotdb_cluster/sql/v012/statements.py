@@ -11,14 +11,14 @@ from lark.lexer import Token
 
 from iotdb_cluster.columns import Compressor, DataType, Encoding
 from iotdb_cluster.errors import Status
-from iotdb_cluster.sql import show_statements as show
-from iotdb_cluster.sql import statements as st
-from iotdb_cluster.sql.grammars import Rule
-from iotdb_cluster.sql.rules_select import int32_of
-from iotdb_cluster.sql.rules_values import IndexPredicate, Literal, Pair, plan_error_text
+from iotdb_cluster.sql.ast import show
+from iotdb_cluster.sql.ast import statements as st
+from iotdb_cluster.sql.lalr import Rule
+from iotdb_cluster.sql.rules.common import Clause
+from iotdb_cluster.sql.rules.data import delete_range
 from iotdb_cluster.sql.times import int64_of, semantic_error
-from iotdb_cluster.sql.tree.common import Clause
-from iotdb_cluster.sql.tree.data_rules import delete_range
+from iotdb_cluster.sql.v012.select import int32_of
+from iotdb_cluster.sql.v012.values import IndexPredicate, Literal, Pair, plan_error_text
 
 
 def _fields(clauses: Iterable[Any]) -> Clause:

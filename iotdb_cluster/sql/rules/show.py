@@ -8,13 +8,13 @@ from lark.lexer import Token
 
 from iotdb_cluster.columns import ClientType
 from iotdb_cluster.schema import Choice
-from iotdb_cluster.sql import show_statements as show
+from iotdb_cluster.sql.ast import show
 from iotdb_cluster.sql.ast.expressions import Expression
 from iotdb_cluster.sql.ast.nesting import check_nesting
+from iotdb_cluster.sql.rules.common import Clause, fields_of
+from iotdb_cluster.sql.rules.time_ranges import time_ranges
 from iotdb_cluster.sql.source import SOURCE
 from iotdb_cluster.sql.times import int64_of, semantic_error
-from iotdb_cluster.sql.tree.common import Clause, fields_of
-from iotdb_cluster.sql.tree.show_times import time_ranges
 
 ANYWHERE = "root.**"
 # These need MAINTAIN. DATANODES and VARIABLES do not: clients find the other nodes and the time unit through them.

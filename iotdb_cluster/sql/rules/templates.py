@@ -7,9 +7,9 @@ from typing import Any
 from lark.lexer import Token
 
 from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.sql import statements as st
-from iotdb_cluster.sql.tree.names import first_duplicate, unquoted
-from iotdb_cluster.sql.tree.schema_rules import plain
+from iotdb_cluster.sql.ast import statements as st
+from iotdb_cluster.sql.names import first_duplicate, unquoted
+from iotdb_cluster.sql.rules.schema import plain
 
 
 def _series(columns: tuple[tuple[str, dict[str, Any]], ...]) -> tuple[st.CreateTimeseries, ...]:

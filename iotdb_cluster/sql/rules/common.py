@@ -7,8 +7,8 @@ from typing import Any, NoReturn, TypeAlias
 
 from lark.lexer import Token
 
+from iotdb_cluster.sql.names import check_plain
 from iotdb_cluster.sql.source import SOURCE, syntax_error
-from iotdb_cluster.sql.tree.names import check_plain
 
 Clause: TypeAlias = dict[str, Any]  # the fields of a statement that one clause sets
 

@@ -14,8 +14,8 @@ from iotdb_cluster.columns import Shape, shape_of
 from iotdb_cluster.common.cache import cached
 from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.sql.names import first_duplicate, needs_backquotes, node_of
 from iotdb_cluster.sql.times import semantic_error
-from iotdb_cluster.sql.tree.names import first_duplicate, needs_backquotes, node_of
 
 SHAPES_CACHED_MAX = 65_536
 _BACKQUOTED = r"`(?:``|[^`])+`"

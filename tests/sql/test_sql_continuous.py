@@ -6,7 +6,7 @@ from iotdb_cluster.dialects import V0_13, V1_0, Dialect
 from iotdb_cluster.errors import CallerError
 from iotdb_cluster.sql import ParseContext, parse, parse_window
 from iotdb_cluster.sql.ast.queries import Query, Target
-from iotdb_cluster.sql.statements import (
+from iotdb_cluster.sql.ast.statements import (
     CreateContinuousQuery,
     CreateFunction,
     CreateTrigger,

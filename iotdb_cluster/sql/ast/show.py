@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import ClassVar
 
 from iotdb_cluster.schema import EVERYTHING, Choice
-from iotdb_cluster.sql.statements import Statement
+from iotdb_cluster.sql.ast.statements import Statement
 
 
 class _Show(Statement, frozen=True):

@@ -17,11 +17,11 @@ from iotdb_cluster.sql.ast.expressions import (
 )
 from iotdb_cluster.sql.ast.nesting import check_nesting
 from iotdb_cluster.sql.ast.queries import Fill, Item, OrderKey, Query
-from iotdb_cluster.sql.rules_values import IndexPredicate, Literal, plain_string, plan_error_text
-from iotdb_cluster.sql.statements import Duration, GroupByTime, Statement, Unsupported
+from iotdb_cluster.sql.ast.statements import Duration, GroupByTime, Statement, Unsupported
+from iotdb_cluster.sql.rules.common import Clause, fields_of
+from iotdb_cluster.sql.rules.legacy_select import check_legacy_clauses, is_legacy_aggregate
 from iotdb_cluster.sql.times import semantic_error
-from iotdb_cluster.sql.tree.common import Clause, fields_of
-from iotdb_cluster.sql.tree.legacy_select import check_legacy_clauses, is_legacy_aggregate
+from iotdb_cluster.sql.v012.values import IndexPredicate, Literal, plain_string, plan_error_text
 
 _INT32_MAX = (1 << 31) - 1
 

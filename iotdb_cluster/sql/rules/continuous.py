@@ -13,18 +13,18 @@ from iotdb_cluster.limits import CONTINUOUS_CHARS_MAX, CONTINUOUS_EVERY_MS_MIN, 
 from iotdb_cluster.precision import from_ms
 from iotdb_cluster.sql.ast.expressions import Binary, Constant, ConstantKind, Expression, TimeOperand, children_of
 from iotdb_cluster.sql.ast.queries import Query
-from iotdb_cluster.sql.source import SOURCE
-from iotdb_cluster.sql.statements import (
+from iotdb_cluster.sql.ast.statements import (
     CreateContinuousQuery,
     DropContinuousQuery,
     Duration,
     GroupByTime,
     ShowContinuousQueries,
 )
+from iotdb_cluster.sql.names import RESERVED_NAMES, unquoted
+from iotdb_cluster.sql.rules.common import Clause, fields_of, no_syntax
+from iotdb_cluster.sql.rules.select import timestamp_of
+from iotdb_cluster.sql.source import SOURCE
 from iotdb_cluster.sql.times import semantic_error
-from iotdb_cluster.sql.tree.common import Clause, fields_of, no_syntax
-from iotdb_cluster.sql.tree.names import RESERVED_NAMES, unquoted
-from iotdb_cluster.sql.tree.rules import timestamp_of
 
 ANY_WINDOW = (INT64_MIN, INT64_MIN + 1)  # stands in for the time range while the query is not being run
 

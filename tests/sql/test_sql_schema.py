@@ -10,7 +10,7 @@ from iotdb_cluster.dialects import V0_13, V1_0, Dialect
 from iotdb_cluster.errors import CallerError
 from iotdb_cluster.sql import ParseContext, parse
 from iotdb_cluster.sql.ast.queries import Explain
-from iotdb_cluster.sql.statements import (
+from iotdb_cluster.sql.ast.statements import (
     AlterRename,
     AlterTimeseries,
     AlterUpsert,

@@ -11,13 +11,13 @@ from iotdb_cluster.columns import ClientType, Compressor, Encoding
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.schema import split_path
 from iotdb_cluster.schema.globs import is_glob_node
-from iotdb_cluster.sql import statements as st
-from iotdb_cluster.sql.show_statements import ShowTtl
+from iotdb_cluster.sql.ast import statements as st
+from iotdb_cluster.sql.ast.show import ShowTtl
+from iotdb_cluster.sql.ast.statements import AlterDatabase, CreateSeries
+from iotdb_cluster.sql.names import RESERVED_NAMES, first_duplicate, node_named, node_of, unquoted
+from iotdb_cluster.sql.rules.common import Clause, check_names, fields_of, no_syntax
 from iotdb_cluster.sql.source import SOURCE
-from iotdb_cluster.sql.statements import AlterDatabase, CreateSeries
 from iotdb_cluster.sql.times import int64_of, semantic_error
-from iotdb_cluster.sql.tree.common import Clause, check_names, fields_of, no_syntax
-from iotdb_cluster.sql.tree.names import RESERVED_NAMES, first_duplicate, node_named, node_of, unquoted
 
 Code = TypeVar("Code", bound=IntEnum)
 _FORMER = ("PLAIN_DICTIONARY", "LZO", "SDT", "PAA", "PLA")  # names that 1.0 dropped

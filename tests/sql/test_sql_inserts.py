@@ -9,9 +9,9 @@ from hypothesis import strategies as st
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.errors import CallerError
 from iotdb_cluster.sql import ParseContext, parse
+from iotdb_cluster.sql.ast.statements import Insert, Statement
 from iotdb_cluster.sql.inserts import scan_insert
 from iotdb_cluster.sql.parser import parse_by_grammar
-from iotdb_cluster.sql.statements import Insert, Statement
 
 CONTEXT = ParseContext(now_ms=1_622_505_600_000)
 parse("SELECT s FROM root.sg", CONTEXT, CURRENT_DIALECT)  # builds the parser's tables

@@ -7,12 +7,12 @@ from typing import Any
 from lark.lexer import Token
 
 from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.sql import statements as st
-from iotdb_cluster.sql.show_statements import ShowSystem
+from iotdb_cluster.sql.ast import statements as st
+from iotdb_cluster.sql.ast.show import ShowSystem
+from iotdb_cluster.sql.ast.statements import ChangePrivileges
+from iotdb_cluster.sql.names import IDENTIFIER, unquoted
+from iotdb_cluster.sql.rules.common import check_names, no_syntax
 from iotdb_cluster.sql.source import SOURCE
-from iotdb_cluster.sql.statements import ChangePrivileges
-from iotdb_cluster.sql.tree.common import check_names, no_syntax
-from iotdb_cluster.sql.tree.names import IDENTIFIER, unquoted
 
 NAME_CHARS_MIN = 4
 _ID_DIGITS_MAX = 20  # a longer number is not the id of a query

@@ -36,12 +36,12 @@ from iotdb_cluster.sql.ast.queries import (
     Query,
     Target,
 )
+from iotdb_cluster.sql.ast.statements import Duration, GroupByTime
+from iotdb_cluster.sql.names import IDENTIFIER, node_of, unquoted
+from iotdb_cluster.sql.rules.common import Clause, check_names, fields_of, no_syntax, require_root
+from iotdb_cluster.sql.rules.legacy_select import finish_legacy_select, with_continuous_targets
 from iotdb_cluster.sql.source import SOURCE
-from iotdb_cluster.sql.statements import Duration, GroupByTime
 from iotdb_cluster.sql.times import duration_of, int64_of, is_duration, semantic_error, time_of
-from iotdb_cluster.sql.tree.common import Clause, check_names, fields_of, no_syntax, require_root
-from iotdb_cluster.sql.tree.legacy_select import finish_legacy_select, with_continuous_targets
-from iotdb_cluster.sql.tree.names import IDENTIFIER, node_of, unquoted
 
 _KEYS = {"EQ": "=", "NE": "!=", "LT": "<", "LE": "<=", "GT": ">", "GE": ">=", "AND": "&", "OR": "|"}
 _KEYS |= {"PLUS": "+", "MINUS": "-", "STAR": "*", "DIV": "/", "MOD": "%"}
