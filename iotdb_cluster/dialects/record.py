@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import ClassVar
 
 from iotdb_cluster.columns import ClientType, Compressor, DataType, Encoding
 from iotdb_cluster.dialects.grammar import GrammarOptions
@@ -55,22 +54,7 @@ class Dialect:
     lists_all_functions: bool  # otherwise SHOW FUNCTIONS lists only those that every client can call
     path_ttls: bool  # SHOW TTL lists the TTLs of devices and paths, not only those of databases
     show_columns: Mapping[str, str]  # see `show_columns`
-    title_case_columns: bool  # SHOW results have columns such as `TemplateName` instead of `template name`
-
-    # For `releases.py` only.
-    V0_12: ClassVar[Dialect]
-    V0_13: ClassVar[Dialect]
-    V1_0: ClassVar[Dialect]
-
-    @property
-    def version(self) -> str:
-        return self.server_version
-
-    def __lt__(self, other: Dialect) -> bool:
-        return self.name < other.name
-
-    def __ge__(self, other: Dialect) -> bool:
-        return self.name >= other.name
+    lists_cq_intervals: bool  # SHOW CQS has columns for the intervals and the target, not the statement and its state
 
     def __repr__(self) -> str:
         return f"Dialect({self.name})"

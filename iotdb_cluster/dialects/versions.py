@@ -46,7 +46,7 @@ V0_12 = Dialect(
     lists_all_functions=False,
     path_ttls=False,
     show_columns=show_columns.COLUMNS_0_12,
-    title_case_columns=False,
+    lists_cq_intervals=True,
 )
 
 V0_13 = replace(
@@ -100,7 +100,7 @@ V1_0 = replace(
     lists_all_functions=True,
     path_ttls=True,
     show_columns=show_columns.COLUMNS_1_0,
-    title_case_columns=True,
+    lists_cq_intervals=False,
 )
 
 DIALECTS = (V0_12, V0_13, V1_0)

@@ -31,10 +31,6 @@ class Session:
     opened_ms: int = 0
     sent_version: bool = True  # False for 0.12 clients and for Go 1.x clients, which cannot be told apart
 
-    @property
-    def release(self) -> Dialect:
-        return self.dialect
-
 
 class InsertKind(Enum):
     """The client call that an insert came by; it decides how failures are reported."""

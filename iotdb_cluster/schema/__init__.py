@@ -49,8 +49,6 @@ from iotdb_cluster.schema.series import (
     check_spec,
     check_tags,
     check_type_and_encoding,
-    default_compressor,
-    default_encoding,
 )
 from iotdb_cluster.schema.series_scan import Memo, SelectedSet
 from iotdb_cluster.schema.tree import SchemaTree
@@ -96,8 +94,6 @@ __all__ = [
     "common_type",
     "convert",
     "declared",
-    "default_compressor",
-    "default_encoding",
     "devices_reached",
     "facts_of",
     "illegal_path",

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, fields
 from typing import Any, NoReturn, Self
 
-from iotdb_cluster.columns import ClientType, Compressor, DataType, Encoding
+from iotdb_cluster.columns import Compressor, DataType, Encoding
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
 from iotdb_cluster.errors import CallerError, CorruptData, Status
 from iotdb_cluster.limits import TAG_BYTES_MAX
@@ -30,14 +30,6 @@ _LEGAL: dict[DataType, frozenset[Encoding]] = {
 }
 _ROUNDING = frozenset({Encoding.RLE, Encoding.TS_2DIFF})
 _MAX_POINT_NUMBER = "max_point_number"
-
-
-def default_encoding(kind: DataType | ClientType, dialect: Dialect = DEFAULT_DIALECT) -> Encoding:
-    return dialect.default_encoding(kind)
-
-
-def default_compressor(dialect: Dialect) -> Compressor:
-    return dialect.default_compressor
 
 
 def is_legal(kind: DataType, encoding: Encoding) -> bool:

@@ -41,7 +41,7 @@ def parse_path(text: str) -> str:
     return ".".join(map(node_of, _NODE.findall(text)))
 
 
-def quoting_before_1_0(device: str) -> Quoting:
+def guess_quoting(device: str) -> Quoting:
     """Return how a client before 1.0 spells this device's measurements. Backquotes in the path show that it quotes."""
     quotes = "`" in device and any(node.startswith("`") for node in _NODE.findall(device))
     return Quoting.OPTIONAL if quotes else Quoting.LEGACY
@@ -54,7 +54,7 @@ def parse_series_path(text: str, dialect: Dialect) -> str:
         return path
     name = _NODE.findall(text)[-1]
     device = text[: -len(name)]
-    return parse_path(device[:-1]) + device[-1:] + _parse_measurement(name, quoting_before_1_0(device))
+    return parse_path(device[:-1]) + device[-1:] + _parse_measurement(name, guess_quoting(device))
 
 
 def parse_measurements(names: Iterable[str], quoting: Quoting) -> tuple[str, ...]:

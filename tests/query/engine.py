@@ -7,10 +7,10 @@ from types import SimpleNamespace
 from typing import Any
 
 from iotdb_cluster.columns import RowBatch
+from iotdb_cluster.dialects import V1_0, Dialect
 from iotdb_cluster.limits import MIB
 from iotdb_cluster.query import QueryContext, drive, prepare
 from iotdb_cluster.query.budget import Account, NodeBudget
-from iotdb_cluster.releases import Release
 from iotdb_cluster.sql import ParseContext, parse
 
 
@@ -19,12 +19,12 @@ def limits(query_mb: int = 256, node_mb: int = 384) -> Any:
 
 
 def batches(
-    database: Any, text: str, release: Release = Release.V1_0, query_mb: int = 256, **context: Any
+    database: Any, text: str, dialect: Dialect = V1_0, query_mb: int = 256, **context: Any
 ) -> Iterator[RowBatch]:
     """Yield the result in blocks; no scan may be left open at the end."""
-    settings = QueryContext(dialect=release, **context)
+    settings = QueryContext(dialect=dialect, **context)
     parsing = ParseContext(settings.zone, 0, settings.precision)
-    statement = parse(text, parsing, release)
+    statement = parse(text, parsing, dialect)
     account = Account(NodeBudget(), limits(query_mb))
     database.streams.clear()
     plan = account.run(drive, prepare(statement, settings), database.answer)
@@ -34,10 +34,10 @@ def batches(
     assert not database.streams
 
 
-def table(database: Any, text: str, release: Release = Release.V1_0, **options: Any) -> list[tuple[Any, ...]]:
+def table(database: Any, text: str, dialect: Dialect = V1_0, **options: Any) -> list[tuple[Any, ...]]:
     """Return all rows, each starting with its time."""
     return [
         row
-        for block in batches(database, text, release, **options)
+        for block in batches(database, text, dialect, **options)
         for row in zip(block.times.tolist(), *(column.tolist() for column in block.columns), strict=True)
     ]

@@ -10,6 +10,7 @@ import numpy as np
 import pytest
 
 from iotdb_cluster.columns import DataType
+from iotdb_cluster.dialects import V1_0
 from iotdb_cluster.errors import CallerError
 from iotdb_cluster.query import QueryContext, drive, fragments, prepare, pushdown
 from iotdb_cluster.query import requests as ask
@@ -17,7 +18,6 @@ from iotdb_cluster.query.expressions import compiler
 from iotdb_cluster.query.functions.registry import AGGREGATES
 from iotdb_cluster.query.planner import by_time, device_chunks, device_last, merged_states
 from iotdb_cluster.query.planner.matching import shown_devices
-from iotdb_cluster.releases import Release
 from iotdb_cluster.schema import java_text
 from iotdb_cluster.schema.java_columns import java_column
 from iotdb_cluster.sql import ParseContext, parse
@@ -95,8 +95,8 @@ def nested_database(tmp_path_factory: pytest.TempPathFactory) -> FleetDatabase:
 
 
 def header(database: FleetDatabase, text: str, **context: Any) -> Any:
-    settings = QueryContext(dialect=Release.V1_0, **context)
-    return drive(prepare(parse(text, ParseContext(), Release.V1_0), settings), database.answer).header
+    settings = QueryContext(dialect=V1_0, **context)
+    return drive(prepare(parse(text, ParseContext(), V1_0), settings), database.answer).header
 
 
 def kinds_requested(database: FleetDatabase, text: str) -> tuple[list[tuple[Any, ...]], Counter[type]]:

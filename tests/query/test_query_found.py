@@ -7,10 +7,9 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.columns import DataType
-from iotdb_cluster.dialects import CURRENT_DIALECT
+from iotdb_cluster.dialects import CURRENT_DIALECT, V1_0
 from iotdb_cluster.errors import CallerError
 from iotdb_cluster.query import QueryContext, drive, prepare
-from iotdb_cluster.releases import Release
 from iotdb_cluster.sql import ParseContext, parse
 
 
@@ -67,6 +66,6 @@ def test_a_null_stands_where_another_series_of_the_query_has_a_value(database: A
     database.put("root.a.d1.late", 2, 7)
     text = f"SELECT count_if(late IS NULL, 1){more} FROM root.a.d1"
     statement = parse(text, ParseContext(), CURRENT_DIALECT)
-    plan = drive(prepare(statement, QueryContext(dialect=Release.V1_0)), database.answer)
+    plan = drive(prepare(statement, QueryContext(dialect=V1_0)), database.answer)
     found = drive(plan.fetch(10), database.answer)
     assert found.columns[0].tolist() == [1 if more else 0]

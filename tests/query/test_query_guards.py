@@ -8,15 +8,14 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.columns import DataType
-from iotdb_cluster.dialects import CURRENT_DIALECT
+from iotdb_cluster.dialects import CURRENT_DIALECT, V0_12, V0_13, V1_0, Dialect
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.query import QueryContext, drive, prepare
 from iotdb_cluster.query.patterns import compile_regex
-from iotdb_cluster.releases import Release
 from iotdb_cluster.sql import ParseContext, parse
 from tests.query.engine import table
 
-DIALECTS = [Release.V0_12, Release.V0_13, Release.V1_0]
+DIALECTS = [V0_12, V0_13, V1_0]
 
 
 @pytest.fixture
@@ -33,10 +32,10 @@ def database(naive: Any) -> Any:
     return made
 
 
-@pytest.mark.parametrize("release", DIALECTS)
-def test_long_chains_of_and_and_or_are_answered(database: Any, release: Release) -> None:
+@pytest.mark.parametrize("dialect", DIALECTS)
+def test_long_chains_of_and_and_or_are_answered(database: Any, dialect: Dialect) -> None:
     def times(condition: str) -> list[int]:
-        return [row[0] for row in table(database, f"SELECT v FROM root.p.d WHERE {condition}", release)]
+        return [row[0] for row in table(database, f"SELECT v FROM root.p.d WHERE {condition}", dialect)]
 
     assert times(" OR ".join(f"v = {number}" for number in range(1000))) == [1, 2]
     assert times(" AND ".join(f"v != {number}" for number in range(1000))) == [4]
@@ -47,7 +46,7 @@ def test_long_chains_of_and_and_or_are_answered(database: Any, release: Release)
 def test_a_balanced_chain_keeps_its_name_and_a_long_sum_its_value(database: Any) -> None:
     ors = " OR ".join(f"v = {number}" for number in range(100))
     statement = parse(f"SELECT {ors} FROM root.p.d", ParseContext(), CURRENT_DIALECT)
-    plan = drive(prepare(statement, QueryContext(dialect=Release.V1_0)), database.answer)
+    plan = drive(prepare(statement, QueryContext(dialect=V1_0)), database.answer)
     assert plan.header.columns == (" | ".join(f"root.p.d.v = {number}" for number in range(100)),)
     assert table(database, f"SELECT {' + '.join('v' * 290)} FROM root.p.d LIMIT 1") == [(1, 290 * 7)]
 
@@ -72,11 +71,11 @@ DEEP = [
 ]
 
 
-@pytest.mark.parametrize("release", DIALECTS)
-def test_deep_expressions_are_refused_plainly(database: Any, release: Release) -> None:
+@pytest.mark.parametrize("dialect", DIALECTS)
+def test_deep_expressions_are_refused_plainly(database: Any, dialect: Dialect) -> None:
     for text in DEEP:
         with pytest.raises(CallerError) as refusal:
-            table(database, text, release)
+            table(database, text, dialect)
         assert refusal.value.code is not Status.INTERNAL_SERVER_ERROR
 
 
@@ -146,20 +145,20 @@ CREATE CQ c RESAMPLE BOUNDARY # BEGIN SELECT count(v) INTO x FROM root.p.d GROUP
 """
 
 
-@pytest.mark.parametrize("release", DIALECTS)
+@pytest.mark.parametrize("dialect", DIALECTS)
 @pytest.mark.parametrize("number", [str((1 << 63) - 1), "9" * 20, "9" * 400, "9" * 5000], ids=len)
-def test_huge_numbers_never_cause_an_internal_error(database: Any, release: Release, number: str) -> None:
+def test_huge_numbers_never_cause_an_internal_error(database: Any, dialect: Dialect, number: str) -> None:
     failures = []
     for template in (QUERIES + STATEMENTS).split("\n"):
         text = template.replace("#", number)
         try:
             with suppress(CallerError):
                 if template in QUERIES:
-                    table(database, text, release)
-                elif release is Release.V0_12:
+                    table(database, text, dialect)
+                elif dialect is V0_12:
                     parse(text, ParseContext())
                 else:
-                    parse(text, ParseContext(), release)
+                    parse(text, ParseContext(), dialect)
         except (ValueError, OverflowError, RuntimeWarning) as error:
             failures.append(f"{template}: {error!r:.80}")
     assert not failures, "\n".join(failures)
@@ -205,15 +204,15 @@ def test_ordinary_regular_expressions_match() -> None:
     assert not compile_regex("[[:alpha:]]+-a{1000}").search("b-" + "a" * 999)
 
 
-@pytest.mark.parametrize("release", DIALECTS)
+@pytest.mark.parametrize("dialect", DIALECTS)
 @pytest.mark.parametrize("pattern", ["((a{1000}){1000}){30}", "(?R)", "(a|(?1)b)"])
-def test_every_use_of_a_regular_expression_is_bounded(database: Any, release: Release, pattern: str) -> None:
+def test_every_use_of_a_regular_expression_is_bounded(database: Any, dialect: Dialect, pattern: str) -> None:
     for text in (
         f"SELECT t FROM root.p.d WHERE t REGEXP '{pattern}'",
         f"SELECT string_matches(t, 'regex'='{pattern}') FROM root.p.d",
     ):
         with pytest.raises(CallerError, match=r"expands to more than|is recursive"):
-            table(database, text, release)
+            table(database, text, dialect)
 
 
 @pytest.mark.parametrize(
@@ -234,6 +233,6 @@ def test_a_measurement_named_like_the_device_column(database: Any) -> None:
     database.create("root.q.d.Device", DataType.INT32)
     database.put("root.q.d.Device", 1, 5)
     with pytest.raises(CallerError, match="give the measurement an alias"):
-        table(database, "SELECT * FROM root.q.* ALIGN BY DEVICE", Release.V0_12)
-    assert table(database, "SELECT Device AS n FROM root.q.d ALIGN BY DEVICE", Release.V0_12) == [(1, b"root.q.d", 5)]
+        table(database, "SELECT * FROM root.q.* ALIGN BY DEVICE", V0_12)
+    assert table(database, "SELECT Device AS n FROM root.q.d ALIGN BY DEVICE", V0_12) == [(1, b"root.q.d", 5)]
     assert table(database, "SELECT * FROM root.q.* ALIGN BY DEVICE") == [(1, b"root.q.d", 5)]

@@ -15,8 +15,8 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from iotdb_cluster.columns import DataType
+from iotdb_cluster.dialects import V0_12, V1_0
 from iotdb_cluster.precision import PER_SECOND
-from iotdb_cluster.releases import Release
 from tests.query.engine import table
 
 DAY_S = 86_400
@@ -76,9 +76,9 @@ def test_calendar_windows(naive: Any, precision: str, zone_name: str) -> None:
     midnights = (datetime(2017, 11, 20, tzinfo=zone) + timedelta(days) for days in range(560))
     points = {int(day.timestamp()) * unit + random.choice((-1, 0, 1)): random.randrange(1000) for day in midnights}
     database.points["root.m.d.v"] = points
-    cases = [(interval, step, Release.V1_0) for interval in DURATIONS for step in DURATIONS]
-    cases = [*random.sample(cases, 16), ("1mo", "30d", Release.V0_12), ("30d", "1mo", Release.V0_12)]
-    for interval, step, release in cases:
+    cases = [(interval, step, V1_0) for interval in DURATIONS for step in DURATIONS]
+    cases = [*random.sample(cases, 16), ("1mo", "30d", V0_12), ("30d", "1mo", V0_12)]
+    for interval, step, dialect in cases:
         shift, where = random.randrange(2), random.choice(("", "WHERE v >= 0"))
         bounds = f"({start * unit}, {end * unit}]" if shift else f"[{start * unit}, {end * unit})"
         text = f"SELECT count(v), max_value(v) FROM root.m.d {where} GROUP BY ({bounds}, {interval}, {step})"
@@ -86,7 +86,7 @@ def test_calendar_windows(naive: Any, precision: str, zone_name: str) -> None:
         for begin, stop in calendar_windows(start, end, interval, step, zone):
             values = [value for time, value in points.items() if begin * unit <= time - shift < stop * unit]
             expected.append(((stop if shift else begin) * unit, len(values), max(values, default=None)))
-        assert table(database, text, release, zone=zone, precision=precision) == expected, text
+        assert table(database, text, dialect, zone=zone, precision=precision) == expected, text
 
 
 Row = dict[str, Any]

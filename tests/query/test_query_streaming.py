@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.columns import DataType
+from iotdb_cluster.dialects import V0_13
 from iotdb_cluster.query.budget import Account
-from iotdb_cluster.releases import Release
 from tests.query.engine import table
 
 Rows = list[tuple[Any, ...]]
@@ -69,7 +69,7 @@ def test_fill_until_last(naive: Any, monkeypatch: pytest.MonkeyPatch, buffered: 
     monkeypatch.setattr("iotdb_cluster.query.operators.states.WINDOWS_MAX", 5)
     database, select = sparse(naive, 1), "SELECT last_value(*) FROM root.f.d1 GROUP BY ([0, 200), 3ms)"
     expected = naive_fill(table(database, select), linear=False)
-    assert table(database, f"{select} FILL(PREVIOUSUNTILLAST)", Release.V0_13) == expected
+    assert table(database, f"{select} FILL(PREVIOUSUNTILLAST)", V0_13) == expected
 
 
 @pytest.mark.parametrize("limit", [1, 7, 40, 1000])

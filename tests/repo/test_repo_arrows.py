@@ -19,7 +19,6 @@ VOCABULARY = {
     "precision",
     "places",
     "tls",
-    "releases",
     "outcomes",
     "durations",
 }

@@ -12,6 +12,7 @@ from hypothesis.stateful import Bundle, RuleBasedStateMachine, invariant, rule
 from msgspec import to_builtins
 
 from iotdb_cluster.columns import DataType, Encoding
+from iotdb_cluster.dialects import V0_12
 from iotdb_cluster.errors import CallerError, CorruptData, Status
 from iotdb_cluster.packing import typed
 from iotdb_cluster.schema import (
@@ -22,7 +23,6 @@ from iotdb_cluster.schema import (
     SeriesSpec,
     TagFilter,
     check_spec,
-    default_encoding,
     split_path,
 )
 
@@ -54,7 +54,7 @@ class TreeMachine(RuleBasedStateMachine):
 
     @rule(target=paths, path=PATHS, kind=KINDS, tag=st.sampled_from(["", "x", "y"]))
     def create(self, path: str, kind: DataType, tag: str) -> str:
-        spec = SeriesSpec(path, kind, default_encoding(kind), tags={tag: path[-1]} if tag else {})
+        spec = SeriesSpec(path, kind, V0_12.default_encoding(kind), tags={tag: path[-1]} if tag else {})
         if path in self.model:
             with pytest.raises(CallerError) as caught:
                 self.tree.create_series(spec)

@@ -119,6 +119,9 @@ def test_the_response_says_that_lossy_compression_has_no_effect(target: Target, 
 
         assert "not supported" in create("lossy", {"LOSS": "SDT", "COMPDEV": "2"})
         assert "not supported" not in create("plain", None)
+        statement = f"CREATE TIMESERIES {device}.{{}} WITH DATATYPE=INT32, ENCODING=PLAIN"
+        assert "not supported" in str(connection.execute(statement.format("a") + ", LOSS=SDT, COMPDEV=2"))
+        assert "not supported" not in str(connection.execute(statement.format("b")))
     target.run(*(f"INSERT INTO {device}(time, lossy) VALUES ({time}, 7)" for time in range(5)), "FLUSH")
     assert text_rows(target.admin, f"SELECT count(lossy) FROM {device}") == [(5,)]
 

@@ -118,10 +118,10 @@ class Continuous:
         await self._node.meta.propose(lambda request: commands.drop_continuous_query(request, statement.name), deadline)
 
     async def show(self, dialect: Dialect, deadline: Deadline) -> TableResult:
-        """The table of SHOW CQS, as that release has it."""
+        """Return the result of SHOW CQS."""
         await self._node.meta.barrier(deadline)
         queries = self._node.meta.state.continuous.all()
-        if not dialect.title_case_columns:
+        if dialect.lists_cq_intervals:
             rows = [_legacy_row(query, self._node.settings.timestamp_precision) for query in queries]
             return TableResult(tuple(_LEGACY_COLUMNS), rows, "SHOW", tuple(_LEGACY_COLUMNS.values()))
         rows = [(query.name, query.statement, "ACTIVE") for query in queries]

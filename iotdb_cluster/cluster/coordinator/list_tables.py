@@ -39,7 +39,12 @@ class TableResult(ReadyResult):
 
 
 def list_result(auth: AuthState, user: str, statement: Statement, dialect: Dialect) -> TableResult:
-    """The table; empty if the user may not see it. 411 for a user or role that does not exist."""
+    """Return the result of a LIST statement. Raises CallerError for a user or role that does not exist.
+
+    A user without the privilege gets an error in dialects with grouped privileges, and otherwise no rows.
+    """
+    if dialect.grouped_privileges:
+        return _grouped_result(auth, user, statement)
     operation = statement.operation
     users = auth.permits(user, "LIST_USER")
     roles = auth.permits(user, "LIST_ROLE")
@@ -71,8 +76,7 @@ def _shown(text: str, dialect: Dialect) -> str:
 _PRIVILEGES = ("Role", "Path", "Privileges", "GrantOption")
 
 
-def later_list_result(auth: AuthState, user: str, statement: Statement) -> TableResult:
-    """As `list_result` for clients of 1.0 and later: who may not see it is refused (602)."""
+def _grouped_result(auth: AuthState, user: str, statement: Statement) -> TableResult:
     operation = statement.operation
     own = isinstance(statement, ListUserPrivileges | ListRolesOfUser) and statement.user == user
     own |= isinstance(statement, ListRolePrivileges) and statement.role in auth.roles_of(user)

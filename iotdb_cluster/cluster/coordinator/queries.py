@@ -329,7 +329,7 @@ class _Runner:
             if self._entry.trace is not None:
                 self._entry.trace.asked(request, answer, self._world.clock.monotonic_ms() - began_ms)
             await self._check(self._privileges.answered(request, answer))
-            if isinstance(request, ListQueries) and not self._reads.of_later_client:  # these list themselves, too
+            if isinstance(request, ListQueries) and not self._reads.has_exact_patterns:  # these list themselves, too
                 answer = [query for query in answer if query.id != self._entry.info.id]
             heavy = long_text or isinstance(request, HEAVY) or _items(answer) > ITEMS_INLINE_MAX
             ended, found = await self._advance(steps, answer, heavy)

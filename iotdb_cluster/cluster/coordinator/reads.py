@@ -155,8 +155,8 @@ class StatementReads:
         return found
 
     @property
-    def of_later_client(self) -> bool:
-        """Whether the statement is of a client from release 0.13 on."""
+    def has_exact_patterns(self) -> bool:
+        """Whether the statement's dialect has exact patterns."""
         return bool(self._reader)
 
     @property

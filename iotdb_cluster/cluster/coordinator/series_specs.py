@@ -17,10 +17,10 @@ from iotdb_cluster.schema import SeriesSpec, check_spec, check_tags, declared
 from iotdb_cluster.sql.ast.statements import CreateTimeseries
 from iotdb_cluster.sql.request_names import (
     Quoting,
+    guess_quoting,
     parse_measurements,
     parse_path,
     parse_series_path,
-    quoting_before_1_0,
 )
 
 Code = TypeVar("Code", bound=IntEnum)
@@ -28,7 +28,7 @@ Code = TypeVar("Code", bound=IntEnum)
 
 def parse_request(request: SeriesRequest, dialect: Dialect) -> SeriesRequest:
     """Return the request with its full path and its alias in internal form."""
-    quoting = Quoting.OPTIONAL if dialect.backquoted_names else quoting_before_1_0(request.path)
+    quoting = Quoting.OPTIONAL if dialect.backquoted_names else guess_quoting(request.path)
     path, alias = request.path, request.alias
     with suppress(CallerError):  # the check of the series' path reports it, for this series only
         path = parse_series_path(path, dialect) if request.measurement is None else parse_path(path)

@@ -14,7 +14,7 @@ from iotdb_cluster.cluster.coordinator.administration import Administration
 from iotdb_cluster.cluster.coordinator.audit import Audit
 from iotdb_cluster.cluster.coordinator.cluster_wide import ClusterWide
 from iotdb_cluster.cluster.coordinator.continuous import Continuous
-from iotdb_cluster.cluster.coordinator.list_tables import later_list_result, list_result
+from iotdb_cluster.cluster.coordinator.list_tables import list_result
 from iotdb_cluster.cluster.coordinator.privileges import Privileges
 from iotdb_cluster.cluster.coordinator.queries import Queries, StatementCall
 from iotdb_cluster.cluster.coordinator.schema_changes import SchemaChanges
@@ -146,10 +146,7 @@ class Statements:
         if is_planned(statement):
             return await self._queries.execute(call, statement)
         await self._node.meta.barrier(self._deadline())
-        auth, user, dialect = self._node.meta.state.auth, call.session.user, call.session.dialect
-        if dialect.grouped_privileges:
-            return later_list_result(auth, user, statement)
-        return list_result(auth, user, statement, dialect)
+        return list_result(self._node.meta.state.auth, call.session.user, statement, call.session.dialect)
 
     async def _copy(self, call: StatementCall, statement: Query, kind: StatementKind) -> None:
         """SELECT INTO of release 0.13, where it is no query: nothing says how much was written."""

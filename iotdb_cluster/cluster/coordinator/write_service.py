@@ -36,7 +36,7 @@ from iotdb_cluster.rpc.handler import Session, TextRow
 from iotdb_cluster.rpc.values import NOTHING_NAMED
 from iotdb_cluster.schema import split_path
 from iotdb_cluster.sql.ast.statements import Insert
-from iotdb_cluster.sql.request_names import Quoting, parse_measurements, quoting_before_1_0
+from iotdb_cluster.sql.request_names import Quoting, guess_quoting, parse_measurements
 from iotdb_cluster.sql.times import semantic_error
 
 ROW_COLUMNS_MAX = 65_535  # a log entry counts the columns of a row in 16 bits
@@ -186,7 +186,7 @@ def _options(session: Session, aligned: bool) -> WriteOptions:
 
 
 def _text_quoting(session: Session, device: str) -> Quoting:
-    return Quoting.OPTIONAL if session.dialect.backquoted_names else quoting_before_1_0(device)
+    return Quoting.OPTIONAL if session.dialect.backquoted_names else guess_quoting(device)
 
 
 def _parsed_row(row: TextRow, options: WriteOptions, quoting: Quoting) -> UntypedRows:

@@ -70,7 +70,7 @@ def cast_with_overflow(column: Column, source: Kind, target: Kind, precision: st
         return Column(target.type, values.astype(target.type.dtype), column.valid)
 
 
-def cast_0_13(column: Column, source: Kind, target: Kind, precision: str) -> Column:
+def cast_truncating(column: Column, source: Kind, target: Kind, precision: str) -> Column:
     """Cast for older dialects: fractions are truncated, and invalid strings become null."""
     if source.is_text and not target.is_text:
         return _from_texts(column, target, precision, strict=False)

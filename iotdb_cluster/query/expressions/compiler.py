@@ -15,7 +15,7 @@ from iotdb_cluster.errors import CallerError
 from iotdb_cluster.interruption import interruptible, interruption_point
 from iotdb_cluster.query.budget import Reservation, column_bytes
 from iotdb_cluster.query.expressions import arithmetic
-from iotdb_cluster.query.expressions.casts import cast, cast_0_13, cast_with_overflow
+from iotdb_cluster.query.expressions.casts import cast, cast_truncating, cast_with_overflow
 from iotdb_cluster.query.expressions.constants import as_kind, constant_value, date_of, single
 from iotdb_cluster.query.expressions.values import (
     BLOB,
@@ -218,7 +218,7 @@ class Compiler:
                     name = f"{word or 'CAST'}({value.name} AS {type_name})"
                     if self._nested:
                         name = f'{word}({value.name}, "type"="{type_name}")'
-                    how = cast_0_13 if self._nested else cast_with_overflow if self._stored else cast
+                    how = cast_truncating if self._nested else cast_with_overflow if self._stored else cast
                     yield _cast(value, name, target, self._precision, how)
 
     # --- operators ----------------------------------------------------------------------------------------------------

@@ -15,7 +15,7 @@ from iotdb_cluster.errors import CallerError
 from iotdb_cluster.limits import MIB
 from iotdb_cluster.rpc.caches import ComputedCache
 from iotdb_cluster.rpc.row_order import group_rows
-from iotdb_cluster.sql.request_names import Quoting, parse_path, parse_shape, quoting_before_1_0
+from iotdb_cluster.sql.request_names import Quoting, guess_quoting, parse_path, parse_shape
 
 QUOTED_PATHS_BYTES_MAX = 64 * MIB  # enough for 200,000 devices whose paths have backquotes
 
@@ -41,7 +41,7 @@ def parse_blocks(blocks: Sequence[Block], *, current: bool) -> Batch:
     for origin, block in enumerate(blocks):
         device = block.device
         if isinstance(device, str):
-            quoting = Quoting.REQUIRED if current else quoting_before_1_0(device) if "`" in device else Quoting.LEGACY
+            quoting = Quoting.REQUIRED if current else guess_quoting(device) if "`" in device else Quoting.LEGACY
             device = parse_device(device)
         elif b"`" in device.joined:
             quoting = Quoting.REQUIRED if current else Quoting.LEGACY
@@ -80,9 +80,7 @@ def _split(block: Block, devices: str | Devices, current: bool) -> Iterator[tupl
     """Yield a parsed block for each measurement list and way of quoting."""
     names, numbers = device_numbers(block)
     quotings = [Quoting.REQUIRED] * 2 if current else [Quoting.LEGACY, Quoting.OPTIONAL]
-    labels = np.array([not current and quoting_before_1_0(name) is Quoting.OPTIONAL for name in names], np.int64)[
-        numbers
-    ]
+    labels = np.array([not current and guess_quoting(name) is Quoting.OPTIONAL for name in names], np.int64)[numbers]
     lists = list(named_columns(block, np.arange(len(block))))
     for number, (_, rows) in enumerate(lists):
         labels[rows] += 2 * number

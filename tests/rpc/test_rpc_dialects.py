@@ -178,7 +178,7 @@ async def test_columns_of_one_name(served: Any, wire: Wire, make_result: Any) ->
     assert answer.queryDataSet.valueList == [b"\0\0\0\1", b"\0\0\0\3"]
 
 
-async def test_types_of_later_clients(served: Any, wire: Wire, make_result: Any) -> None:
+async def test_types_has_exact_patternss(served: Any, wire: Wire, make_result: Any) -> None:
     """They are named, and a BLOB comes as its bytes."""
     kinds, names = [DataType.INT32, DataType.TEXT, DataType.INT32], ("DATE", "BLOB", "DATE")
     header = ResultHeader(["n", "b", "n"], kinds, True, "SHOW", None, False, names)
@@ -369,7 +369,7 @@ def packed_template(name: str, aligned: bool, *columns: tuple[str, int, int, int
     return text(name) + bytes([aligned]) + b"".join(nodes)
 
 
-async def test_templates_of_later_clients_are_statements(served: Any, wire: Wire) -> None:
+async def test_templates_has_exact_patternss_are_statements(served: Any, wire: Wire) -> None:
     client = await connect(served, wire, version="V_1_0")
     number = client.session
     data = packed_template("t`1", True, ("x", 3, 8, 7), ("a.b", 10, 0, 1))
