@@ -4,17 +4,17 @@ A column is a pair (values, valid). `values` is a numpy array of the type's dtyp
 bool[n], or None where every cell holds a value. Cells that are not valid hold anything.
 
 A write is a list of blocks. A block holds rows of one shape, from one device or from many, in the layout that the
-client sent: `Tablet` (column by column) or `Rows` (packed rows of a fixed width). Its arrays may be big-endian views on
+client sent: `Tablet` (column by column) or `Rows` (packed row by row). Its arrays may be big-endian views on
 the client's bytes. Arrays that leave storage are native and contiguous.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum
 from functools import cached_property, lru_cache
-from itertools import accumulate, pairwise
+from itertools import pairwise
 from operator import itemgetter
 from typing import Any, TypeAlias, TypeVar, overload
 
@@ -26,7 +26,6 @@ Int64Array: TypeAlias = npt.NDArray[np.int64]
 Int32Array: TypeAlias = npt.NDArray[np.int32]
 BoolArray: TypeAlias = npt.NDArray[np.bool_]
 T = TypeVar("T")
-TypeBytes: TypeAlias = Callable[[bytes | bytearray | memoryview], Any]
 
 
 class DataType(IntEnum):
@@ -137,13 +136,14 @@ class Compressor(IntEnum):
     LZMA2 = 9
 
 
+NULL = 254  # the type byte of a cell without a value, in clients' records and in packed rows
 LONG_TEXT = 64  # bytes: longer texts are moved one by one, as an index per byte takes eight times their memory
 
 
 def offsets_of(lengths: Array) -> Int64Array:
     """int64[n + 1]: where cells of these lengths begin that stand one after another, and where the last one ends."""
     offsets = np.zeros(len(lengths) + 1, np.int64)
-    np.cumsum(lengths, out=offsets[1:])
+    lengths.cumsum(out=offsets[1:])
     return offsets
 
 
@@ -413,31 +413,20 @@ class Shape:
     def row_dtype(self) -> np.dtype[Any]:
         """A packed row: time '>i8', then for each column i its type byte and value, field f'c{i}' (big-endian).
 
-        That is the client's own layout of a typed record behind its time. TEXT has no fixed width: KeyError.
+        That is the client's own layout of a typed record after its time. The value of a TEXT cell is its length.
         """
-        offsets, at = [0], 8
-        for kind in self.types:
-            offsets.append(at + 1)
-            at += 1 + kind.wire_dtype.itemsize
-        return np.dtype(
-            {
-                "names": ["time", *(f"c{i}" for i in range(len(self.types)))],
-                "formats": [">i8", *(kind.wire_dtype for kind in self.types)],
-                "offsets": offsets,
-                "itemsize": at,
-            }
-        )
+        formats = [">i8", *(_WIRE.get(kind, ">u4") for kind in self.types)]
+        names = ["time", *(f"c{i}" for i in range(len(self.types)))]
+        return np.dtype({"names": names, "formats": formats, "offsets": [0, *(self.heads + 1).tolist()]})
 
+    @cached_property
+    def heads(self) -> Int64Array:
+        """The offset of each type byte in a packed row."""
+        return 8 + offsets_of(np.array([1 + (kind.width or 4) for kind in self.types]))[:-1]
 
-def type_bytes(types: Sequence[DataType | ClientType], widths: Sequence[int], at: int) -> tuple[TypeBytes, Any]:
-    """(what picks the type bytes of packed values, the first at that offset; what it gives where they are these).
-
-    Behind each type byte comes a value of the type's width.
-    """
-    if len(set(widths)) == 1:
-        return itemgetter(slice(at, None, 1 + widths[0])), bytes(types)
-    heads = list(accumulate([1 + width for width in widths[:-1]], initial=at))
-    return itemgetter(*heads), tuple(map(int, types))
+    @cached_property
+    def text_fields(self) -> list[str]:
+        return [f"c{i}" for i, kind in enumerate(self.types) if kind is DataType.TEXT]
 
 
 @lru_cache(maxsize=65_536)
@@ -480,6 +469,11 @@ class Devices:
         return Devices(pick(self.names, used), index.astype(np.int32))
 
 
+def devices_of(names: Sequence[str]) -> str | Devices:
+    """Return the devices of a block that has one row for each of these names."""
+    return names[0] if names[0] == names[-1] and names.count(names[0]) == len(names) else Devices(names)
+
+
 def pick(items: Sequence[T], indexes: Array) -> Sequence[T]:
     """Return the items at these indexes."""
     return itemgetter(*indexes.tolist())(items) if len(indexes) > 1 else [items[index] for index in indexes.tolist()]
@@ -517,36 +511,47 @@ class Tablet:
 
 @dataclass(slots=True)
 class Rows:
-    """Packed rows without TEXT: `packed` is n rows of `shape.row_dtype`."""
+    """Packed rows: `packed` is n rows of `shape.row_dtype`, and `texts` has their TEXT cells, row after row.
+
+    If `nullable`, a cell may have the type byte `NULL` and a value of zero. For `named`, see `Tablet`.
+    """
 
     device: str | Devices
     shape: Shape
     packed: bytes | bytearray | memoryview
+    texts: bytes | bytearray | memoryview = b""
+    nullable: bool = False
+    named: Array | None = None
 
     def __len__(self) -> int:
         return len(self.packed) // self.shape.row_bytes
 
-    def to_tablet(self) -> Tablet:
-        """The same rows column by column (strided views, big-endian)."""
+    def codes(self) -> Array:
+        """Return the type bytes as uint8[n, columns]."""
+        return np.frombuffer(self.packed, np.uint8).reshape(-1, self.shape.row_bytes).take(self.shape.heads, axis=1)
+
+    def all_texts(self) -> TextColumn:
+        """Return the cells of all TEXT columns, row after row. The shape must have one."""
         table = np.frombuffer(self.packed, self.shape.row_dtype)
-        columns = [Column(kind, table[f"c{i}"]) for i, kind in enumerate(self.shape.types)]
-        return Tablet(self.device, self.shape, table["time"], columns)
+        lengths = np.array([table[name] for name in self.shape.text_fields], np.int64)
+        return TextColumn(offsets_of(lengths.T.ravel()), self.texts)
+
+    def to_tablet(self) -> Tablet:
+        """The same rows column by column. Numbers are strided, big-endian views."""
+        shape, table = self.shape, np.frombuffer(self.packed, self.shape.row_dtype)
+        columns = [Column(kind, table[f"c{i}"]) for i, kind in enumerate(shape.types)]
+        if shape.has_text:
+            texts = self.all_texts()
+            for first, column in enumerate([column for column in columns if column.type is DataType.TEXT]):
+                column.values = texts[first :: len(shape.text_fields)]
+        if self.nullable:
+            masks = np.not_equal(self.codes().T, NULL, order="C")
+            for column, mask, is_full in zip(columns, masks, np.logical_and.reduce(masks, axis=1), strict=True):
+                column.valid = None if is_full else mask
+        return Tablet(self.device, shape, table["time"], columns, self.named)
 
 
 Block: TypeAlias = Tablet | Rows
-
-
-def take_rows(block: Block, rows: slice | Array) -> Block:
-    """Return a block with these rows: a view for a contiguous slice, a copy for row numbers."""
-    device = block.device if isinstance(block.device, str) else block.device.take(rows)
-    if isinstance(block, Tablet):
-        named = None if block.named is None else block.named[:, rows]
-        return Tablet(device, block.shape, block.times[rows], [column[rows] for column in block.columns], named)
-    width = block.shape.row_bytes
-    if isinstance(rows, slice):
-        start, stop, _ = rows.indices(len(block))
-        return Rows(device, block.shape, memoryview(block.packed)[start * width : stop * width])
-    return Rows(device, block.shape, np.frombuffer(block.packed, f"V{width}")[rows].tobytes())
 
 
 def only_device(block: Block) -> str:
@@ -562,19 +567,6 @@ def device_numbers(block: Block) -> tuple[list[str], Int64Array]:
         return [block.device], np.zeros(len(block), np.int64)
     names, numbers = factorize(block.device.names)
     return names, numbers if block.device.index is None else numbers[block.device.index]
-
-
-def points_in(blocks: Sequence[Block]) -> int:
-    """How many cells the blocks have, with or without a value."""
-    return sum([len(block) * len(block.shape.types) for block in blocks])
-
-
-def nulls_in(block: Block) -> int:
-    """How many cells hold no value."""
-    if isinstance(block, Rows):
-        return 0
-    masks = [column.valid for column in block.columns if column.valid is not None]
-    return sum([len(mask) - int(np.count_nonzero(mask)) for mask in masks]) if masks else 0
 
 
 @dataclass(slots=True)

@@ -5,13 +5,15 @@ Big-endian, behind the entry's header:
     u16 shapes, u32 blocks
     for each shape: u32 length and the shape's text: u16 columns, u8 type of each, then each name (u16 length, UTF-8)
     for each block: u8 flags, u16 length of the device's name, u16 shape, u32 rows, the device's name (UTF-8), then
-      packed rows (flag 1):  rows as the client sent them (`Shape.row_dtype`)
+      packed rows (flag 1):  the rows (`Shape.row_dtype`) and, if the shape has TEXT, u32 bytes and the texts
       tablet:                u8 flags of each column, i64 times, and for each column its values (TEXT: u32 length of
                              each cell, then the texts) and, where it has nulls, a bitmap of its valid cells
 
 Block flag 4, since cluster level 5, marks a block of several devices. The length of the device's name is then 0, and in
 place of the name come u32 names, u32 bytes, and the names (UTF-8) separated by zero bytes. There is one name per row
 unless block flag 8 is set: then an i32 (little-endian) per row follows, the index of the row's name.
+
+Packed rows with TEXT also need level 5, as does block flag 16: packed rows that may have nulls.
 
 Block flag 2 and column flag 1 mean that the times or values are little-endian: arrays keep the byte order in which they
 arrived. Column flag 2 means that a bitmap follows (first row: highest bit of the first byte).
@@ -24,12 +26,13 @@ from __future__ import annotations
 import struct
 import sys
 from collections.abc import Sequence
-from itertools import accumulate
+from operator import itemgetter
 from typing import Any
 
 import numpy as np
 
 from iotdb_cluster.columns import (
+    NULL,
     Block,
     BoolArray,
     Column,
@@ -41,18 +44,22 @@ from iotdb_cluster.columns import (
     TextColumn,
     offsets_of,
     shape_of,
-    type_bytes,
 )
 from iotdb_cluster.errors import CorruptData, check
 
 SHAPES_MAX = 65_536  # size of the caches of shapes, which are cleared when full
 _COUNTS = struct.Struct(">HI")
-_SHAPE = struct.Struct(">I")
+_SHAPE = _TEXTS = struct.Struct(">I")
 _COLUMNS = struct.Struct(">H")
 _BLOCK = struct.Struct(">BHHI")
-_HEADS_BYTES = _BLOCK.size + _SHAPE.size
+_HEADS_BYTES = _BLOCK.size + _SHAPE.size + _TEXTS.size
 _NAMES = struct.Struct(">II")
-_PACKED, _TIMES_LITTLE, _DEVICES, _INDEXED = 1, 2, 4, 8
+_PACKED, _TIMES_LITTLE, _DEVICES, _INDEXED, _NULLABLE = 1, 2, 4, 8, 16
+_BLOCK_FLAGS = frozenset(
+    layout | devices
+    for layout in (0, _TIMES_LITTLE, _PACKED, _PACKED | _NULLABLE)
+    for devices in (0, _DEVICES, _DEVICES | _INDEXED)
+)
 _ROWS_CHECKED_SINGLY_MAX = 16  # for more, one numpy comparison is faster
 _LITTLE, _BITMAP = 1, 2
 _TIME_WIRE = np.dtype(">i8")
@@ -65,16 +72,15 @@ _LITTLES: dict[DataType, np.dtype[Any]] = {kind: np.dtype(dtype.str.replace(">",
 class _Form:
     """A shape, with everything that decoding derives from it."""
 
-    __slots__ = ("codes", "columns", "has_boolean", "has_text", "heads", "pick", "row_bytes", "shape")
+    __slots__ = ("booleans", "codes", "columns", "pick", "shape", "types")
 
     def __init__(self, shape: Shape) -> None:
         self.shape = shape
-        self.has_text = shape.has_text
-        self.has_boolean = DataType.BOOLEAN in shape.types
         self.columns = [(kind, _WIRE.get(kind), _LITTLES.get(kind), kind.width) for kind in shape.types]
-        self.row_bytes = 0 if self.has_text else shape.row_bytes
-        self.heads = list(accumulate([1 + kind.width for kind in shape.types[:-1]], initial=8))  # of the type bytes
-        self.pick, self.codes = type_bytes(shape.types, [kind.width for kind in shape.types], 8)
+        self.types = np.array(shape.types, np.uint8)
+        self.booleans = shape.heads[self.types == DataType.BOOLEAN] + 1  # offsets in a packed row
+        self.pick = itemgetter(*shape.heads.tolist())  # reads the type bytes of a packed row, ...
+        self.codes = itemgetter(*range(len(shape)))(bytes(shape.types))  # ... which are these if it has no nulls
 
 
 _text_of_shape: dict[Shape, bytes] = {}
@@ -148,7 +154,10 @@ def encode_blocks(blocks: Sequence[Block], parts: list[Any]) -> None:
         if isinstance(block, Rows):
             rows = len(block)
             check(rows, "an insert has a block without rows")
-            body += _BLOCK.pack(flags | _PACKED, length, number, rows), device, block.packed
+            flags |= _PACKED | _NULLABLE if block.nullable else _PACKED
+            body += _BLOCK.pack(flags, length, number, rows), device, block.packed
+            if shape.has_text:
+                body += _TEXTS.pack(len(block.texts)), block.texts
         else:
             flags |= _TIMES_LITTLE if _is_little(block.times.dtype) else 0
             body += _BLOCK.pack(flags, length, number, len(block.times)), device
@@ -208,7 +217,7 @@ def encoded_bytes(block: Block) -> int:
     if isinstance(block.device, Devices):
         size += len(block.device.joined) + (0 if block.device.index is None else 4 * len(block))
     if isinstance(block, Rows):
-        return size + len(block.packed)
+        return size + len(block.packed) + len(block.texts)
     rows = len(block.times)
     size += 8 * rows
     for column in block.columns:
@@ -239,12 +248,12 @@ def decode_blocks(payload: bytes, at: int, strict: bool) -> list[Block]:
             forms.append(_read_shape(payload[at : at + length]))
             at += length
         blocks: list[Block] = []
-        view, end = memoryview(payload), len(payload)
+        view = memoryview(payload)
         for _ in range(block_count):
             flags, device_length, number, rows = _BLOCK.unpack_from(payload, at)
             at += _BLOCK.size
             form = forms[number]
-            if not rows or (flags > 3 and (flags > 15 or not flags & _DEVICES or device_length)):
+            if not rows or flags not in _BLOCK_FLAGS or (flags & _DEVICES and device_length):
                 raise CorruptData(f"an insert has a block of {rows} rows with flags {flags}")
             device: str | Devices
             if flags & _DEVICES:
@@ -253,16 +262,10 @@ def decode_blocks(payload: bytes, at: int, strict: bool) -> list[Block]:
                 device = payload[at : at + device_length].decode()
                 at += device_length
             if flags & _PACKED:
-                if form.has_text:
-                    raise CorruptData("an insert has packed rows with a text")
-                size = form.row_bytes * rows
-                if at + size > end:
-                    raise CorruptData(f"an insert is cut within {rows} packed rows")
-                block = Rows(device, form.shape, view[at : at + size])
+                block, at = _decode_rows(view, at, device, form.shape, rows, flags)
                 if strict:
                     _check_rows(form, block)
                 blocks.append(block)
-                at += size
             else:
                 tablet, at = _decode_tablet(payload, at, device, form, rows, flags)
                 if strict:
@@ -293,6 +296,20 @@ def _decode_devices(payload: bytes, at: int, rows: int, flags: int, strict: bool
     if index.min() < 0 or index.max() >= count or (strict and not np.bincount(index, minlength=count).all()):
         raise CorruptData(f"the rows of a block do not refer to exactly its {count} device names")
     return Devices(names, index), end
+
+
+def _decode_rows(
+    payload: memoryview, start: int, device: str | Devices, shape: Shape, rows: int, flags: int
+) -> tuple[Rows, int]:
+    end = start + shape.row_bytes * rows
+    block = Rows(device, shape, payload[start:end], b"", bool(flags & _NULLABLE))
+    if shape.has_text:
+        start = end + _TEXTS.size
+        end = start + _TEXTS.unpack_from(payload, end)[0]
+        block.texts = payload[start:end]
+    if end > len(payload):
+        raise CorruptData(f"an insert is cut within {rows} packed rows")
+    return block, end
 
 
 def _decode_tablet(
@@ -341,17 +358,24 @@ def _decode_text(payload: bytes, at: int, rows: int) -> tuple[TextColumn, int]:
 
 
 def _check_rows(form: _Form, block: Rows) -> None:
-    """CorruptData if the type bytes of a packed row differ from its columns' types, or a boolean is neither 0 nor 1."""
-    view, width, pick, codes = memoryview(block.packed), form.row_bytes, form.pick, form.codes
-    if len(view) <= _ROWS_CHECKED_SINGLY_MAX * width:
-        valid = all(pick(view[at : at + width]) == codes for at in range(0, len(view), width))
+    """CorruptData if a cell has another type than its column, or an invalid value."""
+    view, width = memoryview(block.packed), form.shape.row_bytes
+    if len(view) <= _ROWS_CHECKED_SINGLY_MAX * width and not block.nullable:
+        valid = all(form.pick(view[at : at + width]) == form.codes for at in range(0, len(view), width))
     else:
-        valid = bool((np.frombuffer(view, np.uint8).reshape(-1, width)[:, form.heads] == form.shape.types).all())
+        codes = block.codes()
+        valid = bool(((codes == form.types) | (codes == NULL) if block.nullable else codes == form.types).all())
+    device = block.device if isinstance(block.device, str) else "a block of several devices"
     if not valid:
-        device = block.device if isinstance(block.device, str) else "a block of several devices"
         raise CorruptData(f"a packed row of {device} has other types than its columns")
-    if form.has_boolean:
-        _check_cells(block.to_tablet())
+    if len(form.booleans) and np.frombuffer(view, np.uint8).reshape(-1, width).take(form.booleans, axis=1).max() > 1:
+        raise CorruptData(f"a value of {device} is neither true nor false")
+    if form.shape.has_text:
+        texts = block.all_texts()
+        if texts.offsets[-1] != len(block.texts):
+            raise CorruptData(f"the texts of {device} should have {texts.offsets[-1]} bytes, not {len(block.texts)}")
+        if fault := texts.utf8_fault():
+            raise CorruptData(f"a text of {device} is not UTF-8: {fault}")
 
 
 def _check_cells(block: Tablet) -> None:

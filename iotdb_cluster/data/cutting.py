@@ -9,11 +9,13 @@ import struct
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from itertools import accumulate, chain, pairwise
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 import numpy as np
 
 from iotdb_cluster.columns import (
+    NULL,
+    Array,
     Block,
     BoolArray,
     Int64Array,
@@ -23,9 +25,9 @@ from iotdb_cluster.columns import (
     TextColumn,
     client_shape,
     device_numbers,
+    devices_of,
     factorize,
     offsets_of,
-    take_rows,
 )
 from iotdb_cluster.data.blocks import block_overhead, encoded_bytes
 from iotdb_cluster.data.entries import HEADER_BYTES
@@ -75,6 +77,61 @@ def span_of(block: Block) -> tuple[int, int]:
     return int(found.min()), int(found.max())
 
 
+def points_in(blocks: Sequence[Block]) -> int:
+    """Return how many cells the blocks have, with or without a value."""
+    return sum([len(block) * len(block.shape.types) for block in blocks])
+
+
+def nulls_in(block: Block) -> int:
+    """Return how many cells hold no value."""
+    if isinstance(block, Rows):
+        return block.codes().tobytes().count(NULL) if block.nullable else 0
+    masks = [column.valid for column in block.columns if column.valid is not None]
+    return sum([len(mask) - int(np.count_nonzero(mask)) for mask in masks]) if masks else 0
+
+
+def take_rows(block: Block, rows: slice | Array) -> Block:
+    """Return a block with these rows: a view for a contiguous slice, a copy for row numbers."""
+    device = block.device if isinstance(block.device, str) else block.device.take(rows)
+    shape, named = block.shape, None if block.named is None else block.named[:, rows]
+    if isinstance(block, Tablet):
+        return Tablet(device, shape, block.times[rows], [column[rows] for column in block.columns], named)
+    width, texts = shape.row_bytes, _row_texts(block)[rows].packed() if block.texts else b""
+    if isinstance(rows, slice):
+        packed: bytes | memoryview = memoryview(block.packed)[rows.start * width : rows.stop * width]
+    else:
+        packed = np.frombuffer(block.packed, f"V{width}").take(rows).tobytes()
+    return Rows(device, shape, packed, texts, block.nullable, named)
+
+
+def _row_texts(block: Rows) -> TextColumn:
+    """Return a cell per row that has all its texts."""
+    return TextColumn(block.all_texts().offsets[:: len(block.shape.text_fields)], block.texts)
+
+
+def joined_rows(blocks: Sequence[Block]) -> list[Block]:
+    """Concatenate consecutive packed rows of one shape, except for the longer histories of single devices."""
+    runs: list[list[Any]] = []
+    previous = None
+    for block in blocks:
+        device, shape = block.device, None
+        if isinstance(block, Rows) and (len(block) == 1 if isinstance(device, str) else device.index is None):
+            shape = block.shape
+        if shape is None or shape is not previous:
+            runs.append([])
+        runs[-1].append(block)
+        previous = shape
+    return [run[0] if len(run) == 1 else _joined(run) for run in runs]
+
+
+def _joined(blocks: Sequence[Rows]) -> Rows:
+    names: list[str] = []
+    for block in blocks:
+        names += (block.device,) if isinstance(block.device, str) else block.device.names
+    packed, texts = b"".join([block.packed for block in blocks]), b"".join([block.texts for block in blocks])
+    return Rows(devices_of(names), blocks[0].shape, packed, texts, any(block.nullable for block in blocks))
+
+
 def _take(piece: Piece, where: Int64Array | slice) -> Piece:
     block = take_rows(piece.block, where)
     if piece.rows is not None:
@@ -88,7 +145,9 @@ def _take(piece: Piece, where: Int64Array | slice) -> Piece:
 
 
 def split_by_device(piece: Piece) -> list[Piece]:
-    """Split a piece into blocks of one device, the only form that nodes below cluster level 5 can read."""
+    """Convert a piece to what nodes below cluster level 5 can read: one device per block, no packed nulls or texts."""
+    if isinstance(piece.block, Rows) and (piece.block.nullable or piece.block.shape.has_text):
+        piece = Piece(piece.block.to_tablet(), piece.origin, piece.rows)
     if isinstance(piece.block.device, str):
         return [piece]
     names, numbers = device_numbers(piece.block)
@@ -284,7 +343,7 @@ def _row_bytes(block: Block) -> Int64Array:
     """int64[n]: an upper bound of each row's size in an entry."""
     rows = len(block)
     if isinstance(block, Rows):
-        return np.full(rows, block.shape.row_bytes, np.int64)
+        return block.shape.row_bytes + (_row_texts(block).lengths if block.texts else np.zeros(rows, np.int64))
     fixed = 8
     sizes = np.zeros(rows, np.int64)
     for column in block.columns:

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, replace
 from itertools import count
 from typing import Any
 
-from iotdb_cluster.columns import Block, Rows, points_in
+from iotdb_cluster.columns import Block, Rows
 from iotdb_cluster.data.bodies import Body, Kind
 from iotdb_cluster.data.checkpoints import (
     Checkpoint,
@@ -22,6 +22,7 @@ from iotdb_cluster.data.checkpoints import (
     write_checkpoint,
 )
 from iotdb_cluster.data.copies import GroupCopy, copy_of
+from iotdb_cluster.data.cutting import points_in
 from iotdb_cluster.data.digests import Digest
 from iotdb_cluster.data.entries import (
     INSERTS,

@@ -1,50 +1,51 @@
 """Decodes many records or small tablets into a few blocks of many devices.
 
-All items advance through their values together, one cell per step, so the Python code runs per column and not per row.
+All items advance through their values together, one cell per step. Then the cells of all blocks are copied to packed
+rows at once, so the Python code runs per position in a row, and neither per row nor per column of each block.
 Items that turn out to be irregular go to the readers in `values`, which have the error messages.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from itertools import compress
+from itertools import compress, pairwise, repeat
 from typing import Any, NamedTuple, TypeAlias, cast
 
 import numpy as np
 
 from iotdb_cluster.columns import (
     LONG_TEXT,
+    NULL,
     Array,
     Block,
     BoolArray,
     ClientType,
-    Column,
     DataType,
     Devices,
     Int64Array,
-    Tablet,
+    Rows,
     TextColumn,
-    Values,
+    devices_of,
     offsets_of,
     pick,
-    text_of_bytes,
 )
 from iotdb_cluster.limits import MIB
-from iotdb_cluster.rpc.layouts import Cells, Grouping, Layout, Layouts, devices_of
+from iotdb_cluster.rpc.layouts import Grouping, Layout, Layouts
 from iotdb_cluster.rpc.lists import Extents, unaligned
 from iotdb_cluster.rpc.row_order import device_keys
-from iotdb_cluster.rpc.values import NULL, Insert, Plan, RecordReader, add_tablet, packed_block, plan_of
+from iotdb_cluster.rpc.values import Insert, Plan, RecordReader, add_tablet, loggable
 from iotdb_cluster.rpc.wire import Buffer
 
 BATCH_ITEMS_MIN = 8  # fewer irregular items are faster to read one by one
 BATCH_ITEMS_MAX = 16_384  # these two bound the temporary arrays, and the time for which one call holds the GIL
 BATCH_BYTES_MAX = 2 * MIB
 SMALL_TABLET_ROWS_MAX = 128  # larger tablets stay views on the frame
-_PADDING = 16  # zero bytes after the values: absent cells point here, and reads near the end stay within the buffer
+_PADDING = 16  # zero bytes after the values, so that reads near the end stay within the buffer
 _INVALID = 1 << 40  # a width that leads beyond any frame
 _WIDTHS = np.full(256, _INVALID, np.int64)  # by type code: bytes of a value, or of the length of a text
 _WIDTHS[list(ClientType)] = [kind.kept.width or 4 for kind in ClientType]
 _WIDTHS[NULL] = 0
+_STEPS = _WIDTHS + 1  # from one type byte of a record to the next, without the text
 _IS_TEXT = np.zeros(256, np.bool_)
 _IS_TEXT[list(ClientType)] = [kind.kept is DataType.TEXT for kind in ClientType]
 _NameLists: TypeAlias = Sequence[tuple[str, ...]]
@@ -111,39 +112,45 @@ def _lengths(lists: Sequence[Sequence[Any]]) -> Int64Array:
     return np.fromiter(map(len, lists), np.int64, len(lists))
 
 
-def _columns(
-    section: _Section, offsets: Int64Array, blocks: Sequence[Cells], sizes: Sequence[int], valid: BoolArray
-) -> Iterator[list[Column]]:
-    """Yield the columns of blocks with `sizes` rows. `offsets` and `valid` have an element per slot."""
-    words = unaligned(section.data, "u8")[offsets]  # each value, and whatever follows it
-    halves, first_bytes = words.view(">i4")[::2], words.view(np.uint8)[::8]
-    numbers: dict[DataType, Array] = {DataType.DOUBLE: words.view(">f8"), DataType.INT64: words.view(">i8")}
-    types = {kind for cells in blocks for kind in cells.shape.types}
-    if DataType.BOOLEAN in types:
-        numbers[DataType.BOOLEAN] = first_bytes == 1
-    if DataType.INT32 in types or DataType.FLOAT in types:
-        numbers[DataType.INT32] = np.ascontiguousarray(halves)
-        numbers[DataType.FLOAT] = numbers[DataType.INT32].view(">f4")
-    text_slots = [
-        offsets[slot : slot + size]
-        for cells, size in zip(blocks, sizes, strict=True)
-        if cells.shape.has_text
-        for slot, kind in zip(cells.slots, cells.shape.types, strict=True)
-        if kind is DataType.TEXT
+def _packed_blocks(
+    section: _Section, grouping: Grouping, offsets: Int64Array, codes: Array, times: Int64Array
+) -> list[Rows]:
+    """Build the blocks, with a device name per row. `offsets` (of values) and `codes` have an element per cell."""
+    forms, named, columns, _, _ = grouping.place()
+    data = bytearray().join([form.null_row * size for form, size in zip(forms, grouping.sizes.tolist(), strict=True)])
+    row_offsets = offsets_of(np.array([len(form.null_row) for form in forms]).repeat(grouping.sizes))
+    unaligned(data, ">i8")[row_offsets[:-1]] = times.take(grouping.order)
+    heads = grouping.per_cell(row_offsets[:-1]) + np.concatenate([form.heads for form in forms]).take(columns)
+    output = np.frombuffer(data, np.uint8)
+    output[heads] = codes
+    heads += 1
+    widths = _WIDTHS.take(codes)
+    for width, dtype in ((8, "u8"), (4, "u4")):
+        cells = (widths == width).nonzero()[0]
+        unaligned(data, dtype)[heads.take(cells)] = unaligned(section.data, dtype)[offsets.take(cells)]
+    cells = (widths == 1).nonzero()[0]
+    output[heads.take(cells)] = section.bytes.take(offsets.take(cells)) == 1
+    edges = row_offsets.take([*(start for start, _ in grouping.bounds), len(times)])
+    texts, text_edges = b"", [0] * len(edges)
+    if any(form.shape.has_text for form in forms):
+        cells = _IS_TEXT.take(codes).nonzero()[0]
+        cells = cells.take(heads.take(cells).argsort())
+        column = section.texts(offsets.take(cells))
+        texts, text_edges = column.packed(), column.offsets.take(heads.take(cells).searchsorted(edges)).tolist()
+    has_nulls, view = NULL in codes.tobytes(), memoryview(data)
+    return [
+        Rows(
+            devices_of(grouping.devices[slice(*rows)]),
+            form.shape,
+            view[slice(*extent)],
+            texts[slice(*text_extent)],
+            has_nulls or own is not None,
+            own,
+        )
+        for form, own, rows, extent, text_extent in zip(
+            forms, named, grouping.bounds, pairwise(edges.tolist()), pairwise(text_edges), strict=True
+        )
     ]
-    texts, first_text = section.texts(np.concatenate(text_slots)) if text_slots else TextColumn.empty(), 0
-    for (shape, slots, has_gaps, _), size in zip(blocks, sizes, strict=True):
-        columns = []
-        for kind, declared, slot, has_gap in zip(shape.types, shape.client_types, slots, has_gaps, strict=True):
-            values: Values
-            if kind in numbers:
-                values = numbers[kind][slot : slot + size]
-            else:
-                values = TextColumn(texts.offsets[first_text : first_text + size + 1], texts.data)
-                values = text_of_bytes(values) if declared is ClientType.BLOB else values
-                first_text += size
-            columns.append(Column(kind, values, valid[slot : slot + size] if has_gap else None))
-        yield columns
 
 
 # --- records ----------------------------------------------------------------------------------------------------------
@@ -180,7 +187,7 @@ def _uniform_block(frame: Buffer, records: Records, reader: RecordReader) -> Blo
     for head, code in zip(plan.heads, plan.shape.client_types, strict=True):
         if packed[8 + head :: 8 + plan.length].count(code) != len(times):
             return None
-    return packed_block(devices_of(devices), plan.shape, packed)
+    return loggable(Rows(devices_of(devices), plan.shape, packed))
 
 
 def _pack(plan: Plan, data: Buffer, starts: Int64Array, times: Int64Array) -> bytes:
@@ -198,16 +205,16 @@ def _walk_records(section: _Section, counts: Int64Array) -> tuple[Int64Array, Bo
     first_cells = offsets_of(counts)
     heads = np.empty(first_cells[-1], np.int64)
     order = (-counts).argsort(kind="stable")  # so that the records with cells left are a prefix
-    offsets, cells, lengths, steps = section.starts[order], first_cells[order], section.lengths[1:], _WIDTHS + 1
+    offsets, cells, lengths = section.starts.take(order), first_cells.take(order), section.lengths[1:]
     for position, active in enumerate((len(counts) - np.bincount(counts).cumsum()[:-1]).tolist()):
         current = offsets[:active]
-        heads[cells[:active] + position] = current
-        codes = section.bytes.take(current)
+        heads[position:][cells[:active]] = current
+        codes = section.bytes.take(current, mode="clip")  # beyond the end there is padding, which is not a text
         texts = _IS_TEXT.take(codes).nonzero()[0]
         if len(texts):
-            current[texts] += lengths[current[texts]]
-        current += steps.take(codes)
-        np.minimum(current, section.end, out=current)
+            starts = current.take(texts)
+            current[texts] = starts + lengths[starts]
+        current += _STEPS.take(codes)
     complete = np.empty(len(counts), np.bool_)
     complete[order] = offsets == section.stops[order]
     return heads, complete
@@ -219,44 +226,27 @@ def _read_mixed_records(insert: Insert, frame: Buffer, records: Records, first: 
     section, counts = _Section(frame, values), _lengths(names)
     counts[counts > values.stops - values.starts] = 0
     heads, regular = _walk_records(section, counts)
-    codes, first_cells = section.bytes.take(heads), offsets_of(counts)
+    codes, first_cells = section.bytes.take(heads, mode="clip"), offsets_of(counts)
     bounds = first_cells.tolist()
     layouts = cache.of(names, list(map(codes.tobytes().__getitem__, map(slice, bounds, bounds[1:]))))
     if not all(layouts):
         regular &= np.fromiter(map(bool, layouts), np.bool_, len(layouts))
-    if not regular.all():
-        codes[~regular.repeat(counts)] = NULL
-    regular[first_cells.searchsorted(section.invalid_texts(heads + 1, codes), side="right") - 1] = False
-    rows, starts = np.flatnonzero(regular), section.starts
-    if len(rows) < len(regular):
-        heads, counts, starts, times = heads[regular.repeat(counts)], counts[rows], starts[rows], times[rows]
-        devices, layouts = pick(devices, rows), list(pick(layouts, rows))
-    if len(rows):
-        grouping = Grouping(cast(list[Layout], layouts), devices, times)
-        insert.blocks += _record_blocks(section, grouping, starts, heads, counts, times[grouping.order])
-        insert.block_items += (first + rows[grouping.order]).tolist()
+    while len(rows := regular.nonzero()[0]):
+        cells: slice | Int64Array = slice(None)
+        own_layouts, own_devices = cast(Sequence[Layout], layouts), devices
+        if len(rows) < len(regular) or NULL in codes.tobytes():
+            cells = (regular.repeat(counts) & (codes != NULL)).nonzero()[0]
+            own_layouts, own_devices = pick(own_layouts, rows), pick(devices, rows)
+        grouping, offsets = Grouping(own_layouts, own_devices, times[rows]), heads[cells] + 1
+        blocks = _packed_blocks(section, grouping, offsets, codes[cells], times[rows])
+        # Texts are checked last, when they have been gathered anyway. If some are invalid, repeat without their rows.
+        is_ascii = all(bytes(block.texts).isascii() for block in blocks)
+        if is_ascii or not len(invalid := section.invalid_texts(offsets, codes[cells])):
+            insert.blocks += map(loggable, blocks)
+            insert.block_items += (first + rows.take(grouping.order)).tolist()
+            break
+        regular[rows.repeat(grouping.counts)[invalid]] = False
     return np.flatnonzero(~regular).tolist()
-
-
-def _record_blocks(
-    section: _Section, grouping: Grouping, starts: Int64Array, heads: Int64Array, counts: Int64Array, times: Int64Array
-) -> list[Block]:
-    """Build the blocks; `times` are in their order. Complete rows without texts stay packed."""
-    blocks: dict[int, Block] = {}
-    for number, (layout, (start, stop)) in enumerate(zip(grouping.widest, grouping.bounds, strict=True)):
-        if grouping.is_uniform[number] and not layout.shape.has_text and counts[grouping.order[start]] == layout.size:
-            packed = _pack(plan_of(layout.shape), section.data, starts[grouping.order[start:stop]], times[start:stop])
-            blocks[number] = packed_block(devices_of(grouping.devices[start:stop]), layout.shape, packed)
-    others = [number for number in range(len(grouping.bounds)) if number not in blocks]
-    if others:
-        sources, cells = grouping.place(counts)
-        offsets = np.append(heads + 1, section.end)[sources]
-        sizes = [grouping.bounds[number][1] - grouping.bounds[number][0] for number in others]
-        all_columns = _columns(section, offsets, [cells[number] for number in others], sizes, sources >= 0)
-        for number, columns in zip(others, all_columns, strict=True):
-            rows, (shape, _, _, named) = slice(*grouping.bounds[number]), cells[number]
-            blocks[number] = Tablet(devices_of(grouping.devices[rows]), shape, times[rows], columns, named)
-    return [blocks[number] for number in range(len(blocks))]
 
 
 # --- tablets ----------------------------------------------------------------------------------------------------------
@@ -267,8 +257,9 @@ def read_tablets(insert: Insert, frame: Buffer, call: Tablets, layouts: Layouts)
     is_large = call.sizes > SMALL_TABLET_ROWS_MAX
     # A large tablet may come after small ones that followed it, unless its device occurs again.
     barriers: list[int] = []
-    if is_large.any() and (keys := device_keys(call.devices)) is not None:
-        barriers = np.flatnonzero(is_large & (np.bincount(keys)[keys] > 1)).tolist()
+    if is_large.any():
+        _, numbers, occurrences = np.unique(device_keys(call.devices), return_inverse=True, return_counts=True)
+        barriers = np.flatnonzero(is_large & (occurrences[numbers] > 1)).tolist()
     start = 0
     for stop in [*barriers, len(is_large)]:
         singles: list[int] = []
@@ -357,8 +348,7 @@ def _read_small_tablets(insert: Insert, frame: Buffer, call: Tablets, items: Int
     regular &= (
         (sizes > 0) & (times.stops - times.starts == 8 * sizes) & (counts * sizes <= values.stops - values.starts)
     )
-    encoded = {layout: b"" if layout is None else bytes(layout.codes) for layout in dict.fromkeys(layouts)}
-    type_bytes = list(map(encoded.__getitem__, layouts))
+    type_bytes = list(map(getattr, layouts, repeat("codes"), repeat(b"")))
     regular &= _lengths(type_bytes) == counts  # unlike records, tablets have no type code for "no value"
     counts, sizes = counts * regular, sizes * regular
     section = _Section(frame, values)
@@ -373,22 +363,14 @@ def _read_small_tablets(insert: Insert, frame: Buffer, call: Tablets, items: Int
         rows = np.arange(len(tablets)) - offsets_of(sizes * regular)[tablets]
         row_times = unaligned(frame, ">i8")[times.starts[tablets] + 8 * rows].astype(np.int64)
         grouping = Grouping(cast(Sequence[Layout], pick(layouts, tablets)), pick(call.devices, items[tablets]), None)
-        sources, placed = grouping.place(counts[tablets])
-        offsets = np.append(cells.offsets[kept], section.end)[sources]
-        valid = np.append(cells.valid[kept], False)[sources]
-        if not cells.valid.all():
-            placed = [_with_nulls(block, valid, *bounds) for block, bounds in zip(placed, grouping.bounds, strict=True)]
-        all_columns = _columns(section, offsets, placed, [stop - start for start, stop in grouping.bounds], valid)
-        for (start, stop), block, columns in zip(grouping.bounds, placed, all_columns, strict=True):
-            order = grouping.order[start:stop]
-            is_first = rows[order] == 0
-            own = items[tablets[order[is_first]]]
-            index = None if len(own) == len(order) else is_first.cumsum(dtype=np.int32) - 1
-            devices = call.devices[int(own[0])] if len(own) == 1 else Devices(pick(call.devices, own), index)
-            insert.blocks.append(Tablet(devices, block.shape, row_times[order], columns, block.named))
+        codes = np.where(cells.valid, cells.codes, NULL)[kept]
+        blocks = _packed_blocks(section, grouping, cells.offsets[kept], codes, row_times)
+        is_first, row_items = rows[grouping.order] == 0, items[tablets[grouping.order]]
+        for (start, stop), block in zip(grouping.bounds, blocks, strict=True):
+            own = row_items[start:stop][is_first[start:stop]]
+            if len(own) < stop - start or isinstance(block.device, str):  # errors are reported by tablet
+                index = is_first[start:stop].cumsum(dtype=np.int32) - 1
+                block.device = call.devices[int(own[0])] if len(own) == 1 else Devices(pick(call.devices, own), index)
+            insert.blocks.append(loggable(block))
             insert.block_items += own.tolist()
     return cast(list[int], items[~regular].tolist())
-
-
-def _with_nulls(block: Cells, valid: BoolArray, start: int, stop: int) -> Cells:
-    return block._replace(has_gaps=[not valid[slot : slot + stop - start].all() for slot in block.slots])

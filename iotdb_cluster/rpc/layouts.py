@@ -6,26 +6,30 @@ common column numbers, and the rows of a family become one block with nulls.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
-from functools import cached_property
-from itertools import chain, compress, count
+import struct
+from array import array
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from functools import lru_cache
+from itertools import accumulate, chain, compress, count, pairwise
 from operator import attrgetter
 from typing import Any, NamedTuple, TypeAlias
 
 import numpy as np
 
-from iotdb_cluster.columns import Array, ClientType, Devices, Int64Array, Shape, factorize, offsets_of, pick
+from iotdb_cluster.columns import NULL, Array, ClientType, Int64Array, Shape, offsets_of, pick
 from iotdb_cluster.limits import TABLET_COLUMNS_MAX
 from iotdb_cluster.rpc.caches import ComputedCache
-from iotdb_cluster.rpc.row_order import device_keys, group_rows
-from iotdb_cluster.rpc.values import NULL, tablet_shape
+from iotdb_cluster.rpc.row_order import device_keys, group_rows, has_device_under_two_labels
+from iotdb_cluster.rpc.values import tablet_shape
 
 LAYOUT_CELLS_MAX = 400_000  # measurements of all cached layouts; a layout itself counts as `_LAYOUT_CELLS`
 _LAYOUT_CELLS = 10
 _WIDENING_MAX = 2  # columns of a family per cell of a row that adds columns to it
 _SPARSENESS_MAX = 5  # the same for a row that adds none
 _CANDIDATES_MAX = 32  # families that are indexed per series
+_FORMS_MAX = 1_024  # cached arrangements of a family's columns
+_SUMMARY = struct.Struct("=4q")
+_NUMBERS = count()  # of families and layouts
 _TYPES = frozenset(map(int, ClientType))
 # The measurements of a row, and the type code of each. NULL stands for a cell that is to be ignored.
 LayoutKey: TypeAlias = tuple[tuple[str, ...], Sequence[int]]
@@ -35,12 +39,13 @@ _Series: TypeAlias = tuple[str, int]
 class _Family:
     """Columns are only added, by single dict operations, so that several threads may decode at once."""
 
-    __slots__ = ("columns", "next_column", "series")
+    __slots__ = ("columns", "next_column", "number", "series")
 
     def __init__(self) -> None:
         self.columns: dict[str, tuple[int, int]] = {}  # measurement -> (column, type code)
         self.series: set[_Series] = set()
         self.next_column = count()
+        self.number = next(_NUMBERS)
 
     def join(self, series: Sequence[_Series]) -> list[int] | None:
         """Return the column of each series, adding missing ones. None if a name has another type here."""
@@ -54,21 +59,15 @@ class _Family:
         return columns
 
 
-@dataclass(eq=False)
-class Layout:
-    """A measurement list with its types, without ignored cells, and its columns in a family."""
+class Layout(NamedTuple):
+    """A measurement list with its types. The arrays are bytes, so that those of many rows can be joined quickly."""
 
-    names: tuple[str, ...]
-    codes: tuple[int, ...]
     family: _Family
-    columns: list[int]
-    cell_columns: bytes  # int16 for each cell as it was sent: its column, or -1 if it is ignored
-    width: int  # greater than every column
-    size: int  # len(names)
-
-    @cached_property
-    def shape(self) -> Shape:
-        return tablet_shape(self.names, self.codes)
+    names: tuple[str, ...]  # without ignored cells, like `codes` and `columns`
+    codes: bytes
+    columns: bytes  # int16: the column of each cell in the family
+    summary: bytes  # int64: its own number, that of its family, its cells, and one more than its greatest column
+    used: bytes  # bool for each cell as it was sent: whether it is not ignored
 
 
 class Layouts:
@@ -88,16 +87,14 @@ class Layouts:
         names, sent = key
         if len(names) != len(sent) or len(names) > TABLET_COLUMNS_MAX:
             return None
-        codes = tuple(sent)
+        codes, used = tuple(sent), bytes([code != NULL for code in sent])
         if NULL in codes:
-            used = [code != NULL for code in codes]
             names, codes = tuple(compress(names, used)), tuple(compress(codes, used))
         if not names or not _TYPES.issuperset(codes):
             return None
         family, columns = self._place(list(zip(names, codes, strict=True)), len(set(names)) == len(names))
-        remaining = iter(columns)
-        cells = columns if len(sent) == len(codes) else [-1 if code == NULL else next(remaining) for code in sent]
-        return Layout(names, codes, family, columns, np.array(cells, np.int16).tobytes(), max(columns) + 1, len(names))
+        summary = _SUMMARY.pack(next(_NUMBERS), family.number, len(names), max(columns) + 1)
+        return Layout(family, names, bytes(codes), array("h", columns).tobytes(), summary, used)
 
     def _place(self, series: list[_Series], is_distinct: bool) -> tuple[_Family, list[int]]:
         """Return the family for these series, and their columns in it."""
@@ -128,13 +125,50 @@ class Layouts:
         return best
 
 
-class Cells(NamedTuple):
-    """The cells of one block. Column i of `shape` has one slot per row, beginning at `Grouping.sources[slots[i]]`."""
+def joined_field(layouts: Iterable[Layout], name: str, dtype: type) -> Array:
+    """Concatenate an array of each layout."""
+    return np.frombuffer(b"".join(map(attrgetter(name), layouts)), dtype)
+
+
+class Form(NamedTuple):
+    """The shape of a block, and where it has the columns of its family."""
 
     shape: Shape
-    slots: list[int]
-    has_gaps: list[bool]  # by column: whether some row has no cell
-    named: Array | None  # see `Tablet.named`
+    columns: Int64Array  # for each column of the family, up to the last one that it has: its index in `shape`, ...
+    heads: Int64Array  # ... and the offset of its type byte in a packed row
+    null_row: bytes
+
+
+def _form(names: tuple[str, ...], codes: Sequence[int], columns: Sequence[int]) -> Form:
+    shape, indexes = tablet_shape(names, tuple(codes)), np.zeros(max(columns) + 1, np.int64)
+    indexes[list(columns)] = np.arange(len(columns))
+    null_row = np.zeros(shape.row_bytes, np.uint8)
+    null_row[shape.heads] = NULL
+    return Form(shape, indexes, shape.heads[indexes], null_row.tobytes())
+
+
+@lru_cache(maxsize=_FORMS_MAX)
+def _uniform_form(layout: Layout) -> Form:
+    """Return the form for rows that all have this layout."""
+    return _form(layout.names, layout.codes, array("h", layout.columns))
+
+
+@lru_cache(maxsize=_FORMS_MAX)
+def _merged_form(family: _Family, used: bytes) -> Form:
+    """Return the form that has the `used` columns of a family, sorted by name."""
+    known = sorted(family.columns.copy().items())
+    series = [(name, code, column) for name, (column, code) in known if column < len(used) and used[column]]
+    return _form(*zip(*series, strict=True))
+
+
+class Placement(NamedTuple):
+    """Where the cells go. They are numbered row after row in the order of the call, without ignored cells."""
+
+    forms: list[Form]  # of each block
+    named: list[Array | None]  # of each block, see `Tablet.named`
+    columns: Int64Array  # of each cell, as an index into the concatenated arrays of `forms`
+    slots: Int64Array  # of each cell. Slots are numbered block after block, and in a block row after row.
+    first_slots: list[int]  # of each block, and the number of slots
 
 
 class Grouping:
@@ -144,99 +178,72 @@ class Grouping:
     """
 
     def __init__(self, layouts: Sequence[Layout], devices: Sequence[str], times: Int64Array | None) -> None:
-        self._layouts, self._numbers = factorize(layouts)
-        families, family_numbers = factorize(list(map(attrgetter("family"), self._layouts)))
+        self._layouts = layouts
+        summaries = joined_field(layouts, "summary", np.int64).reshape(-1, 4)
+        _, labels, self.counts, widths = summaries.T  # `counts`: the cells of each row
         # A family may have grown since a narrow layout joined it; such rows would consist mostly of nulls.
-        widths = self._per_layout("width")
-        is_sparse = self._per_layout("size") * 2 * _SPARSENESS_MAX < widths.max()
-        if is_sparse.any():
-            family_widths = np.zeros(len(families), np.int64)
-            np.maximum.at(family_widths, family_numbers, widths)
-            is_sparse = self._per_layout("size") * 2 * _SPARSENESS_MAX < family_widths[family_numbers]
-            family_numbers = family_numbers + len(families) * is_sparse * np.frexp(widths)[1]
-        keys = device_keys(devices) if family_numbers.any() else None
-        if keys is not None and _has_type_conflict(families):
-            times = None  # the first row of a device decides the type of a new series
-        self.order, self.bounds = group_rows(family_numbers[self._numbers], keys, times)
+        if self.counts.min() * 2 * _SPARSENESS_MAX < widths.max():
+            families = np.unique(labels, return_inverse=True)[1]
+            family_widths = np.zeros(len(labels), np.int64)
+            np.maximum.at(family_widths, families, widths)
+            is_sparse = self.counts * 2 * _SPARSENESS_MAX < family_widths[families]
+            labels = families + len(labels) * is_sparse * np.frexp(widths)[1]
+        self.order, self.bounds = group_rows(labels)
+        if len(self.bounds) > 1 and has_device_under_two_labels(labels, keys := device_keys(devices)):
+            if _has_type_conflict(set(map(attrgetter("family"), layouts))):
+                times = None  # the first row of a device decides the type of a new series
+            self.order, self.bounds = group_rows(labels, keys, times)
         self.devices = pick(devices, self.order) if len(self.bounds) > 1 else devices
-        self._starts = np.array([start for start, _ in self.bounds], np.int64)
-        ordered = self._numbers[self.order]
-        sizes = self._per_layout("size")[ordered]
-        widest = np.maximum.reduceat(sizes * len(self._layouts) + ordered, self._starts) % len(self._layouts)
-        self.widest = pick(self._layouts, widest)  # of each block
-        uniform = np.minimum.reduceat(ordered, self._starts) == np.maximum.reduceat(ordered, self._starts)
-        self.is_uniform: list[bool] = uniform.tolist()  # whether all rows of a block have one layout
+        self.sizes = np.array([stop - start for start, stop in self.bounds])  # the rows of each block
+        self._starts = np.array([start for start, _ in self.bounds])
+        ordered = summaries.take(self.order, axis=0)
+        self._lows = np.minimum.reduceat(ordered, self._starts).tolist()  # summaries of each block
+        self._highs = np.maximum.reduceat(ordered, self._starts).tolist()
 
-    def _per_layout(self, attribute: str) -> Int64Array:
-        return np.fromiter(map(attrgetter(attribute), self._layouts), np.int64, len(self._layouts))
+    def per_cell(self, by_row: Int64Array) -> Int64Array:
+        """Repeat a number of each row, given in `order`, for its cells."""
+        numbers = np.empty(len(by_row), np.int64)
+        numbers[self.order] = by_row
+        return numbers.repeat(self.counts)
 
-    def place(self, counts: Int64Array) -> tuple[Int64Array, list[Cells]]:
-        """Assign the cells to slots. Row i has `counts[i]` cells, which are numbered row after row.
+    def place(self) -> Placement:
+        """Choose the columns of each block, and assign the cells to them."""
+        first_columns = list(accumulate([width for *_, width in self._highs], initial=0))
+        columns = self.per_cell(np.array(first_columns[:-1]).repeat(self.sizes))
+        columns += joined_field(self._layouts, "columns", np.int16)
+        used = np.zeros(first_columns[-1], np.bool_)
+        used[columns] = True
+        is_uniform = [low[0] == high[0] for low, high in zip(self._lows, self._highs, strict=True)]
+        examples = pick(self._layouts, self.order.take(self._starts))
+        forms = [
+            _uniform_form(layout) if uniform else _merged_form(layout.family, used[start:stop].tobytes())
+            for layout, uniform, (start, stop) in zip(examples, is_uniform, pairwise(first_columns), strict=True)
+        ]
+        row_slots = offsets_of(np.array([len(form.shape) for form in forms]).repeat(self.sizes))
+        slots = self.per_cell(row_slots[:-1]) + np.concatenate([form.columns for form in forms]).take(columns)
+        first_slots = [*row_slots.take(self._starts).tolist(), int(row_slots[-1])]
+        named: list[Array | None] = [None] * len(forms)
+        if not all(is_uniform):
+            positions = np.full(first_slots[-1], -1, np.int16)
+            positions[slots] = np.arange(len(slots)) - offsets_of(self.counts)[:-1].repeat(self.counts)
+            named = [
+                None if uniform else positions[start:stop].reshape(-1, len(form.shape)).T
+                for form, uniform, (start, stop) in zip(forms, is_uniform, pairwise(first_slots), strict=True)
+            ]
+        return Placement(forms, named, columns, slots, first_slots)
 
-        Returns the cell of each slot (-1: none), and the slots of each block.
-        """
-        rows = np.diff(self._starts, append=len(self.order))
-        widths = np.maximum.reduceat(self._per_layout("width")[self._numbers[self.order]], self._starts)
-        column_starts = offsets_of(rows.repeat(widths))
-        first_columns = offsets_of(widths)
-        first_slots, strides = np.empty((2, len(self.order)), np.int64)
-        first_slots[self.order] = (column_starts[first_columns[:-1]] - self._starts).repeat(rows) + np.arange(
-            len(counts)
-        )
-        strides[self.order] = rows.repeat(rows)
-        encoded = pick(list(map(attrgetter("cell_columns"), self._layouts)), self._numbers)
-        columns = np.frombuffer(b"".join(encoded), np.int16)
-        slots = first_slots.repeat(counts) + strides.repeat(counts) * columns
-        slots[columns < 0] = column_starts[-1]  # a spare slot takes the ignored cells
-        sources = np.full(column_starts[-1] + 1, -1, np.int64)
-        sources[slots] = np.arange(len(slots))
-        positions = np.full(len(sources), -1, np.int16)
-        if not all(self.is_uniform):
-            positions[slots] = np.arange(len(slots)) - offsets_of(counts)[:-1].repeat(counts)
-        sources = sources[:-1]
-        filled = np.add.reduceat(sources >= 0, column_starts[:-1], dtype=np.int64).tolist()
-        starts, blocks = column_starts.tolist(), []
-        for block, (first, width, count_) in enumerate(
-            zip(first_columns.tolist(), widths.tolist(), rows.tolist(), strict=False)
-        ):
-            own = filled[first : first + width]
-            shape, used = _used_columns(self.widest[block], own)
-            named = None
-            if not self.is_uniform[block]:
-                named = positions[starts[first] : starts[first + width]].reshape(width, count_)[used]
-            blocks.append(
-                Cells(
-                    shape, [starts[first + column] for column in used], [own[column] < count_ for column in used], named
-                )
-            )
-        return sources, blocks
-
-    def transpose(self, rows: Sequence[Sequence[Any]]) -> Iterator[tuple[slice, Cells, list[list[Any]]]]:
-        """Yield (part of `order`, cells, columns) of each block, for rows of Python values. Absent cells are None."""
-        counts = np.fromiter(map(len, rows), np.int64, len(rows))
-        sources, blocks = self.place(counts)
-        values = np.fromiter(chain(chain.from_iterable(rows), [None]), object, counts.sum() + 1)[sources].tolist()
-        for (start, stop), cells in zip(self.bounds, blocks, strict=True):
-            yield slice(start, stop), cells, [values[slot : slot + stop - start] for slot in cells.slots]
+    def transpose(self, rows: Iterable[Iterable[Any]]) -> Iterator[tuple[slice, Shape, Array | None, list[list[Any]]]]:
+        """Yield (part of `order`, shape, named, columns) of each block, for rows of Python values. None: no cell."""
+        forms, named, _, slots, first_slots = self.place()
+        cells = compress(chain.from_iterable(rows), b"".join(map(attrgetter("used"), self._layouts)))
+        values = np.full(first_slots[-1], None, object)
+        values[slots] = np.fromiter(cells, object, len(slots))
+        for bounds, form, own, (start, stop) in zip(self.bounds, forms, named, pairwise(first_slots), strict=True):
+            yield slice(*bounds), form.shape, own, values[start:stop].reshape(-1, len(form.shape)).T.tolist()
 
 
-def _used_columns(widest: Layout, filled: list[int]) -> tuple[Shape, list[int]]:
-    """Return the shape and columns that have cells: in the order of a row that has them all, otherwise by name."""
-    if widest.size == len(filled) - filled.count(0):
-        return widest.shape, widest.columns
-    known = sorted(widest.family.columns.copy().items())
-    used = [(name, code, column) for name, (column, code) in known if column < len(filled) and filled[column]]
-    names, codes, columns = zip(*used, strict=True)
-    return tablet_shape(names, codes), list(columns)
-
-
-def _has_type_conflict(families: Sequence[_Family]) -> bool:
+def _has_type_conflict(families: Collection[_Family]) -> bool:
     """Return whether a measurement has different types in these families, or might have."""
     spellings = set().union(*map(attrgetter("series"), families))
     series = {(name.strip('`"'), code) for name, code in spellings}
     return len(dict(series)) < len(series) or not all(map(attrgetter("series"), families))
-
-
-def devices_of(names: Sequence[str]) -> str | Devices:
-    """Return the devices of a block that has one row for each of these names."""
-    return names[0] if names[0] == names[-1] and names.count(names[0]) == len(names) else Devices(names)

@@ -7,18 +7,24 @@ from itertools import pairwise
 
 import numpy as np
 
-from iotdb_cluster.columns import Int64Array, factorize
+from iotdb_cluster.columns import Int64Array
 
 _QUOTES = dict.fromkeys(map(ord, '`"\\'))
 
 
-def device_keys(names: Sequence[str]) -> Int64Array | None:
-    """Number the devices so that all spellings of a path get the same number. Return None if no device repeats."""
+def device_keys(names: Sequence[str]) -> Int64Array:
+    """Return a key for each name, equal for all spellings of a path. A collision only keeps more rows in order."""
     joined = "\0".join(names)
     if "`" in joined and joined.count("\0") == len(names) - 1:
         names = joined.translate(_QUOTES).split("\0")
-    distinct, numbers = factorize(names)
-    return None if len(distinct) == len(names) else numbers
+    return np.fromiter(map(hash, names), np.int64, len(names))
+
+
+def has_device_under_two_labels(labels: Int64Array, devices: Int64Array) -> bool:
+    """Return whether some rows have the same device key and different labels."""
+    order = devices.argsort()
+    devices, labels = devices.take(order), labels.take(order)
+    return bool(np.count_nonzero((devices[1:] == devices[:-1]) & (labels[1:] != labels[:-1])))
 
 
 def group_rows(

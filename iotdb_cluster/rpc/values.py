@@ -9,18 +9,19 @@ import struct
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import lru_cache
-from itertools import accumulate, pairwise
+from itertools import pairwise
+from operator import itemgetter
 from typing import Any
 
 import numpy as np
 
 from iotdb_cluster.columns import (
+    NULL,
     Block,
     BoolArray,
     ClientType,
     Column,
     DataType,
-    Devices,
     Rows,
     Shape,
     Tablet,
@@ -28,7 +29,6 @@ from iotdb_cluster.columns import (
     Values,
     client_shape,
     text_of_bytes,
-    type_bytes,
 )
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import RPC_PLANS_MAX, TABLET_COLUMNS_MAX, TABLET_ROWS_MAX
@@ -36,7 +36,7 @@ from iotdb_cluster.rpc.handler import InsertKind, TextRow
 from iotdb_cluster.rpc.wire import Buffer, Extent
 
 NOTHING_NAMED = "Measurements are null"
-UNTYPED, NULL = 255, 254  # type bytes -1 and -2 of a record's value: text whose type is inferred; no value (0.13)
+UNTYPED = 255  # the type byte -1 of a record's value: text whose type is inferred
 _CODES = {int(kind): kind for kind in ClientType}
 _TEXTS = frozenset(int(kind) for kind in ClientType if kind.kept is DataType.TEXT)
 _WIDTH = {int(kind): kind.kept.width for kind in ClientType if kind not in _TEXTS}
@@ -242,10 +242,10 @@ class Plan:
 @lru_cache(maxsize=RPC_PLANS_MAX)
 def plan_of(shape: Shape) -> Plan:
     """Return the encoding of records of a shape without texts."""
-    widths = [kind.width for kind in shape.types]
-    *heads, length = accumulate([1 + width for width in widths], initial=0)
+    heads, codes = (shape.heads - 8).tolist(), bytes(shape.client_types)
     booleans = tuple(head + 1 for head, kind in zip(heads, shape.types, strict=True) if kind is DataType.BOOLEAN)
-    return Plan(length, *type_bytes(shape.client_types, widths, 0), tuple(heads), booleans, shape)
+    expected = itemgetter(*range(len(codes)))(codes)
+    return Plan(shape.row_bytes - 8, itemgetter(*heads), expected, tuple(heads), booleans, shape)
 
 
 class RecordReader:
@@ -293,7 +293,7 @@ class RecordReader:
         if plan is not None:
             if plan.booleans:
                 cells = _normalize_booleans(cells, plan.booleans)
-            return packed_block(device, plan.shape, _TIME(time) + cells)
+            return loggable(Rows(device, plan.shape, _TIME(time) + cells))
         if not names:
             raise CallerError(Status.QUERY_PROCESS_ERROR, NOTHING_NAMED)
         if len(names) > TABLET_COLUMNS_MAX:
@@ -305,30 +305,27 @@ class RecordReader:
             return self._read(device, tuple([names[index] for index in kept]), cells, time) if kept else None
         if UNTYPED in codes:
             return _text_row(device, names, codes, extents, cells, time)
-        shape = tablet_shape(names, tuple(codes))
-        columns = [
-            Column(kind, _single_value(code, cells, start, stop))
-            for kind, code, (_, start, stop) in zip(shape.types, codes, extents, strict=True)
-        ]
-        return Tablet(device, shape, np.array([time], np.int64), columns)
+        packed, texts = [_TIME(time)], []
+        for code, (head, start, stop) in zip(codes, extents, strict=True):
+            if code in _TEXTS:
+                if code != _BLOB:
+                    _text(cells, start, stop)
+                packed.append(bytes(cells[head:start]))
+                texts.append(cells[start:stop])
+            else:
+                packed.append(bytes([code, cells[start] == 1] if code == _BOOLEAN else cells[head:stop]))
+        return loggable(Rows(device, tablet_shape(names, tuple(codes)), b"".join(packed), b"".join(texts)))
 
 
-def packed_block(device: str | Devices, shape: Shape, packed: bytes) -> Block:
-    """Return the block of packed rows. Logs have only the 0.12 types in that form, so others become a tablet."""
-    rows = Rows(device, shape, packed)
-    return rows.to_tablet() if shape.declared else rows
-
-
-def _single_value(code: int, cells: Buffer, start: int, stop: int) -> Values:
-    if code == _BOOLEAN:
-        return np.array([cells[start] == 1])
-    if code not in _TEXTS:
-        return np.frombuffer(bytes(cells[start:stop]), _WIRE[code])
-    texts = TextColumn(np.array([0, stop - start], np.int64), bytes(cells[start:stop]))
-    if code == _BLOB:
-        return text_of_bytes(texts)
-    _text(cells, start, stop)
-    return texts
+def loggable(rows: Rows) -> Block:
+    """Return the rows as a block. Logs have only the 0.12 types in packed form, so others become a tablet."""
+    if not rows.shape.declared:
+        return rows
+    tablet = rows.to_tablet()
+    for column, kind in zip(tablet.columns, rows.shape.declared, strict=True):
+        if kind is ClientType.BLOB and isinstance(column.values, TextColumn):
+            column.values = text_of_bytes(column.values)
+    return tablet
 
 
 def _walk(names: tuple[str, ...], cells: Buffer) -> tuple[list[int], list[tuple[int, int, int]]]:

@@ -49,16 +49,25 @@ BUFFERS_TRIED_MAX = 32  # for a new shape
 class _Packed:
     """Packed rows of one shape."""
 
-    __slots__ = ("data", "devices", "sequences")
+    __slots__ = ("data", "devices", "nullable", "sequences", "texts")
 
     def __init__(self) -> None:
         self.data = bytearray()
+        self.texts = bytearray()
+        self.nullable = False
         self.devices = array("q")
         self.sequences = array("q")
 
+    def append(self, rows: Rows, count: int, devices: int | Int64Array, sequence: int) -> None:
+        self.data += rows.packed
+        self.texts += rows.texts
+        self.nullable |= rows.nullable
+        self.devices += array("q", (devices,)) * count if isinstance(devices, int) else array("q", devices.tobytes())
+        self.sequences += array("q", (sequence,)) * count
+
     def written(self, shape: Shape) -> Written:
         devices, sequences = np.frombuffer(self.devices, np.int64), np.frombuffer(self.sequences, np.int64)
-        return Written(Rows("", shape, self.data).to_tablet(), devices, sequences)
+        return Written(Rows("", shape, self.data, self.texts, self.nullable).to_tablet(), devices, sequences)
 
 
 class _Buffer:
@@ -201,14 +210,8 @@ class Memtable:
             packed = buffer.packed.get(shape)
             if packed is None:
                 packed = buffer.packed[shape] = _Packed()
-            packed.data += block.packed
-            if isinstance(devices, int):
-                packed.devices.extend((devices,) * count)
-                packed.sequences.extend((sequence,) * count)
-            else:
-                packed.devices.frombytes(devices.tobytes())
-                packed.sequences.frombytes(np.full(count, sequence).tobytes())
-            self.bytes += len(block.packed) + ROW_OVERHEAD_BYTES * count
+            packed.append(block, count, devices, sequence)
+            self.bytes += len(block.packed) + len(block.texts) + ROW_OVERHEAD_BYTES * count
         else:
             buffer.tablets.append(Written(block, devices, sequence))
             self.bytes += TABLET_OVERHEAD_BYTES + (ROW_OVERHEAD_BYTES + (0 if device is not None else 8)) * count

@@ -9,10 +9,10 @@ from typing import Any, cast
 import msgspec
 import numpy as np
 
-from iotdb_cluster.columns import Block, ClientType, Tablet, client_shape
+from iotdb_cluster.columns import Block, ClientType, Tablet, client_shape, devices_of
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import TABLET_COLUMNS_MAX, TABLET_ROWS_MAX
-from iotdb_cluster.rpc.layouts import Grouping, Layout, Layouts, devices_of
+from iotdb_cluster.rpc.layouts import Grouping, Layout, Layouts
 from iotdb_cluster.web.bodies import NO_VALUE, Body, Form, read_json
 from iotdb_cluster.web.cells import read_column
 
@@ -115,7 +115,7 @@ def _blocks(
     timestamps = np.array(times, np.int64)
     grouping = Grouping(cast(list[Layout], layouts), devices, timestamps)
     blocks: list[Block] = []
-    for part, (shape, _, _, named), cells in grouping.transpose(rows):
+    for part, shape, named, cells in grouping.transpose(rows):
         columns = list(map(read_column, shape.client_types, cells, shape.measurements))
         blocks.append(
             Tablet(devices_of(grouping.devices[part]), shape, timestamps[grouping.order[part]], columns, named)

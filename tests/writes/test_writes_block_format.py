@@ -1,7 +1,8 @@
-"""The bytes of blocks with several devices in a log entry."""
+"""The bytes of blocks with several devices, and of packed rows with nulls and texts, in a log entry."""
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
@@ -9,6 +10,7 @@ import pytest
 
 from iotdb_cluster.columns import Column, DataType, Devices, Rows, Tablet, shape_of
 from iotdb_cluster.data.blocks import decode_blocks, encode_blocks, encoded_bytes
+from iotdb_cluster.data.cutting import joined_rows, nulls_in, take_rows
 from iotdb_cluster.errors import CorruptData
 
 SHAPE = shape_of(("s",), (DataType.INT32,))
@@ -46,7 +48,8 @@ def test_bytes_are_stable_and_decode_to_the_same_rows() -> None:
         ("01000000 00000000 01000000", "ffffffff 00000000 01000000"),
         ("01000000 00000000 01000000", "01000000 01000000 01000000"),  # a name without rows
         ("0c 0000 0000 00000003", "08 0000 0000 00000003"),  # an index without names
-        ("0c 0000 0000 00000003", "1c 0000 0000 00000003"),  # an unknown flag
+        ("0c 0000 0000 00000003", "1c 0000 0000 00000003"),  # a flag of packed rows
+        ("0c 0000 0000 00000003", "2c 0000 0000 00000003"),  # an unknown flag
     ],
 )
 def test_invalid_devices_are_refused(valid: str, invalid: str) -> None:
@@ -55,7 +58,49 @@ def test_invalid_devices_are_refused(valid: str, invalid: str) -> None:
         decode_blocks(ENCODED.replace(bytes.fromhex(valid), bytes.fromhex(invalid)), 0, strict=True)
 
 
-def test_every_truncation_is_refused() -> None:
-    for length in range(len(ENCODED)):
+MIXED = bytes.fromhex(
+    "0001 00000001  0000000e 0003 05 00 05 0001 61 0001 62 0001 63"  # TEXT, BOOLEAN, TEXT
+    "11 0001 0000 00000002 64"  # packed rows of one device that may have nulls
+    "0000000000000007 05 00000002 00 01 05 00000001"
+    "0000000000000008 fe 00000000 fe 00 05 00000002"
+    "00000005 c3a9 78 797a"
+)
+
+
+def test_packed_rows_keep_their_nulls_and_texts() -> None:
+    (rows,) = decode_blocks(MIXED, 0, strict=True)
+    expected = [["é".encode(), None], [True, None], [b"x", b"yz"]]
+    assert [column.tolist() for column in rows.to_tablet().columns] == expected
+    assert nulls_in(rows) == 2
+    parts: list[Any] = []
+    encode_blocks([rows], parts)
+    assert b"".join(parts) == MIXED
+    for selection, order in ((slice(1, 2), [1]), (np.array([1, 0]), [1, 0])):
+        columns = take_rows(rows, selection).to_tablet().columns
+        assert [column.tolist() for column in columns] == [[c[i] for i in order] for c in expected]
+    (joined,) = joined_rows([take_rows(rows, slice(1, 2)), replace(take_rows(rows, slice(0, 1)), device="e")])
+    assert joined.device.names == ["d", "e"]
+    assert [column.tolist() for column in joined.to_tablet().columns] == [cells[::-1] for cells in expected]
+
+
+@pytest.mark.parametrize(
+    ("valid", "invalid"),
+    [
+        ("11 0001", "01 0001"),  # nulls without their flag
+        ("fe 00 05", "fd 00 05"),  # an unknown type
+        ("02 00 01 05", "02 00 02 05"),  # neither true nor false
+        ("05 00000001", "05 00000002"),  # lengths beyond the texts
+        ("05 00000002 00 01 05 00000001", "05 00000001 00 01 05 00000002"),  # a text that ends within a character
+    ],
+)
+def test_invalid_packed_cells_are_refused(valid: str, invalid: str) -> None:
+    assert MIXED.count(bytes.fromhex(valid)) == 1
+    with pytest.raises(CorruptData):
+        decode_blocks(MIXED.replace(bytes.fromhex(valid), bytes.fromhex(invalid)), 0, strict=True)
+
+
+@pytest.mark.parametrize("entry", [ENCODED, MIXED], ids=["devices", "nulls_and_texts"])
+def test_every_truncation_is_refused(entry: bytes) -> None:
+    for length in range(len(entry)):
         with pytest.raises(CorruptData):
-            decode_blocks(ENCODED[:length], 0, strict=False)
+            decode_blocks(entry[:length], 0, strict=False)

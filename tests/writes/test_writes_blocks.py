@@ -209,7 +209,9 @@ class Log(FakeProposals):
             units_of(kind, header, payload), decode_points(kind, payload, strict=True), strict=True
         ):
             for block in blocks:
-                assert self.level >= FLEET_LEVEL or isinstance(block.device, str)
+                if self.level < FLEET_LEVEL:
+                    assert isinstance(block.device, str)
+                    assert not (isinstance(block, Rows) and (block.nullable or block.shape.has_text))
                 self.blocks += 1
                 tablet = block.to_tablet() if isinstance(block, Rows) else block
                 names, numbers = device_numbers(tablet)

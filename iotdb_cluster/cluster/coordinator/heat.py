@@ -7,7 +7,8 @@ from heapq import nlargest
 
 import numpy as np
 
-from iotdb_cluster.columns import Block, Tablet, device_numbers, nulls_in, pick
+from iotdb_cluster.columns import Block, Tablet, device_numbers, pick
+from iotdb_cluster.data.cutting import nulls_in
 from iotdb_cluster.limits import HOTTEST_DEVICES, HOTTEST_WATCHED_MS
 from iotdb_cluster.world import Clock
 
@@ -37,7 +38,7 @@ class Heat:
             return
         names, numbers = device_numbers(block)
         cells = np.full(len(block), len(block.shape))
-        for column in block.columns if isinstance(block, Tablet) else ():
+        for column in (block if isinstance(block, Tablet) else block.to_tablet()).columns:
             if column.valid is not None:
                 cells -= ~column.valid
         points = np.bincount(numbers, cells).astype(np.int64)

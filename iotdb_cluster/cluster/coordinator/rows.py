@@ -16,14 +16,14 @@ from iotdb_cluster.cluster.coordinator.write.ttl import OutOfTtl
 from iotdb_cluster.cluster.coordinator.writes import Writer
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.columns import ClientType, Column, DataType, Int64Array, Tablet, client_shape, pick, take_rows
+from iotdb_cluster.columns import NULL, ClientType, Column, DataType, Int64Array, Tablet, client_shape, devices_of, pick
+from iotdb_cluster.data.cutting import take_rows
 from iotdb_cluster.errors import CallerError, CreationDenied
 from iotdb_cluster.limits import TABLET_COLUMNS_MAX
 from iotdb_cluster.outcomes import Outcome, most_severe, outcome_of
 from iotdb_cluster.releases import Release
 from iotdb_cluster.rpc.batches import SMALL_TABLET_ROWS_MAX
-from iotdb_cluster.rpc.layouts import Grouping, Layout, Layouts, devices_of
-from iotdb_cluster.rpc.values import NULL
+from iotdb_cluster.rpc.layouts import Grouping, Layout, Layouts
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.schema import (
     CURRENT_LITERALS,
@@ -268,7 +268,7 @@ def _convert_together(
     numbers = np.array([insert.number for insert in inserts], np.int64)
     failed = {index for index, types in enumerate(kinds) if None in types}
     rows = [row for insert in untyped for row in zip(*insert.columns, strict=True)]
-    for part, (shape, _, _, named), cells in grouping.transpose(rows):
+    for part, shape, named, cells in grouping.transpose(rows):
         order = grouping.order[part]
         columns, faults = zip(*map(literals.read, cells, shape.client_types, repeat(moment)), strict=True)
         failed.update(owners[order[list(chain.from_iterable(faults))]].tolist())

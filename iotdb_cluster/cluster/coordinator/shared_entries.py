@@ -18,8 +18,10 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry, Step, step_after
 from iotdb_cluster.columns import Block
 from iotdb_cluster.data import UNIT_BYTES, Header, encode_insert, encode_units
+from iotdb_cluster.data.cutting import joined_rows
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.limits import ENTRY_BLOCKS_MAX, ENTRY_POINTS_BYTES_MAX, KIB
+from iotdb_cluster.meta import FLEET_LEVEL
 from iotdb_cluster.requests import RequestId
 
 SEVERAL_UNITS_LEVEL = 3  # the cluster level from which on an entry may have points of several units
@@ -154,7 +156,8 @@ class SharedEntries:
             epochs, blocks = units.setdefault(key, ([], []))
             epochs.append(part.epoch)
             blocks += part.batch.blocks
-        by_unit = [blocks for _, blocks in units.values()]
+        joins = self._node.meta.state.level >= FLEET_LEVEL
+        by_unit = [joined_rows(blocks) if joins and len(blocks) > 1 else blocks for _, blocks in units.values()]
 
         def payload(request: RequestId) -> bytes:
             headers = [

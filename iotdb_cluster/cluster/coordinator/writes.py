@@ -18,9 +18,9 @@ from iotdb_cluster.cluster.coordinator.write.routing import Resolution, Route, R
 from iotdb_cluster.cluster.coordinator.write.ttl import expired_rows
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, Step, step_after
-from iotdb_cluster.columns import Block, nulls_in, take_rows
+from iotdb_cluster.columns import Block
 from iotdb_cluster.data import span_of, times_of
-from iotdb_cluster.data.cutting import RowsOf
+from iotdb_cluster.data.cutting import RowsOf, nulls_in, take_rows
 from iotdb_cluster.durations import Durations
 from iotdb_cluster.errors import CallerError, Moved
 from iotdb_cluster.meta import FLEET_LEVEL

@@ -9,8 +9,8 @@ import numpy as np
 
 from iotdb_cluster.cluster.coordinator.parts import Batch
 from iotdb_cluster.cluster.coordinator.write.routing import named_columns
-from iotdb_cluster.columns import Block, Devices, Shape, Tablet, device_numbers, take_rows
-from iotdb_cluster.data.cutting import RowsOf, take_columns
+from iotdb_cluster.columns import Block, Devices, Shape, device_numbers
+from iotdb_cluster.data.cutting import RowsOf, take_columns, take_rows
 from iotdb_cluster.errors import CallerError
 from iotdb_cluster.limits import MIB
 from iotdb_cluster.rpc.caches import ComputedCache
@@ -61,7 +61,7 @@ def parse_blocks(blocks: Sequence[Block], *, current: bool) -> Batch:
 
 def _common_shape(block: Block, quoting: Quoting) -> Shape | None:
     """Return the parsed shape, or None if the rows of the block have to be parsed separately."""
-    is_merged = isinstance(block, Tablet) and block.named is not None
+    is_merged = block.named is not None
     try:
         shape = parse_shape(block.shape, quoting)
     except CallerError:

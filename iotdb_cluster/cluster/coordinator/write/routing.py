@@ -17,16 +17,14 @@ from iotdb_cluster.columns import (
     Block,
     Int64Array,
     Shape,
-    Tablet,
     as_type,
     client_shape,
     device_numbers,
     factorize,
     pick,
-    take_rows,
 )
 from iotdb_cluster.data import times_of
-from iotdb_cluster.data.cutting import RowsOf, shape_with, take_columns
+from iotdb_cluster.data.cutting import RowsOf, shape_with, take_columns, take_rows
 from iotdb_cluster.errors import CallerError
 from iotdb_cluster.rpc.row_order import group_rows
 
@@ -109,14 +107,16 @@ class Router:
                 labels = labels[devices.index]
         if all(fit is not None and fit.unknown is None for fit in fits):
             return Resolution([fit.resolved for fit in fits if fit is not None], labels)
-        unknown = np.zeros((len(block.shape), len(fits)), np.bool_)
-        for label, fit in enumerate(fits):
-            if fit is None or fit.unknown is not None:
-                unknown[:, label] = True if fit is None else fit.unknown
-        if isinstance(block, Tablet) and block.named is not None:
-            misses = (unknown.take(labels, axis=1) & (block.named >= 0)).any(axis=0)
+        width = len(block.shape)
+        masks = [b"\1" * width if fit is None else fit.unknown or bytes(width) for fit in fits]
+        unknown = np.frombuffer(b"".join(masks), np.bool_).reshape(-1, width)
+        if block.named is None:
+            misses = unknown.any(axis=1).take(labels)
         else:
-            misses = unknown.any(axis=0).take(labels)
+            cells = unknown.take(labels, axis=0) & (block.named.T >= 0)
+            if all(fits) and not np.count_nonzero(cells):
+                return Resolution([fit.resolved for fit in fits if fit is not None], labels)
+            misses = np.logical_or.reduce(cells, axis=1)
         used = np.flatnonzero(np.bincount(labels[~misses]))
         results: list[Resolved | CallerError] = [fit.resolved for fit in pick(fits, used) if fit is not None]
         return Resolution(results, np.where(misses, _UNKNOWN, used.searchsorted(labels)), not misses.any())
@@ -151,7 +151,7 @@ class Router:
 
 def named_columns(block: Block, rows: Int64Array) -> Iterator[tuple[list[int] | None, Int64Array]]:
     """Group these rows by the columns that they named. Yields (those columns in the rows' order or None: all, rows)."""
-    if not isinstance(block, Tablet) or block.named is None:
+    if block.named is None:
         yield None, rows
         return
     positions = np.ascontiguousarray(block.named[:, rows].T)
@@ -193,7 +193,7 @@ def converted(block: Block, resolved: Resolved) -> Block:
 
 
 def _without_unnamed(block: Block) -> Block:
-    if not isinstance(block, Tablet) or block.named is None:
+    if block.named is None:
         return block
     used = np.flatnonzero(block.named.max(axis=1) >= 0).tolist()
-    return block if len(used) == len(block.columns) else take_columns(block, used)
+    return block if len(used) == len(block.shape) else take_columns(block, used)

@@ -13,10 +13,8 @@ from itertools import compress, islice
 from typing import NamedTuple, TypeAlias
 from weakref import WeakValueDictionary
 
-import numpy as np
-
 from iotdb_cluster.cluster.coordinator.known import Resolved, StorageGroupRef
-from iotdb_cluster.columns import BoolArray, ClientType, Shape
+from iotdb_cluster.columns import ClientType, Shape
 from iotdb_cluster.errors import CallerError
 from iotdb_cluster.limits import SERIES_CACHE_MAX
 
@@ -31,7 +29,7 @@ class Fit(NamedTuple):
     """How a profile takes a shape. `resolved` is valid for rows that name none of the `unknown` columns."""
 
     resolved: Resolved
-    unknown: BoolArray | None
+    unknown: bytes | None  # a boolean for each column
 
 
 @dataclass(eq=False)
@@ -52,12 +50,12 @@ class Profile:
     def fit(self, shape: Shape) -> Fit:
         """Compare a shape with this profile."""
         written = list(zip(shape.measurements, shape.client_types, strict=True))
-        unknown = None if self.columns.issuperset(written) else np.array([key not in self.columns for key in written])
+        unknown = None if self.columns.issuperset(written) else bytes([key not in self.columns for key in written])
         names, types = shape.measurements, shape.client_types
         if self.conversions:
             names, types = zip(*map(dict(self.conversions).get, written, written), strict=True)
         if len(set(names)) < len(names):  # which of the two columns wins depends on the row
-            unknown = np.ones(len(names), np.bool_)
+            unknown = b"\1" * len(names)
         aliased, cast = names != shape.measurements, types != shape.client_types
         kept = tuple(range(len(names))) if aliased or cast else None
         resolved = Resolved(
