@@ -7,13 +7,12 @@ from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from typing import Any, NamedTuple, TypeVar
 
-from iotdb_cluster.columns import Values
+from iotdb_cluster.columns import Column
 from iotdb_cluster.limits import PAGE_CACHE_BYTES
 
 T = TypeVar("T")
 SEEN_PAGES_MAX = 8_192  # keys of pages that were decoded once, some 200 bytes each
 PAGE_OVERHEAD_BYTES = 400  # of a page's key, its array and their places
-CHEAP_FACTOR = 64  # a page that takes so many times its encoded bytes (regular times) is made anew faster than kept
 
 
 class CacheFigures(NamedTuple):
@@ -22,11 +21,6 @@ class CacheFigures(NamedTuple):
     hits: int
     misses: int
     bytes: int
-
-
-def is_cheap(decoded_bytes: int, encoded_bytes: int) -> bool:
-    """Whether a page is not worth keeping."""
-    return decoded_bytes > CHEAP_FACTOR * encoded_bytes
 
 
 class PageCache:
@@ -40,11 +34,11 @@ class PageCache:
         self._bytes_max = bytes_max
         self.bytes = 0
         self._hits = self._misses = 0
-        self._pages: OrderedDict[Hashable, tuple[Values, int]] = OrderedDict()
+        self._pages: OrderedDict[Hashable, tuple[Column, int]] = OrderedDict()
         self._seen: OrderedDict[Hashable, None] = OrderedDict()
         self._lock = threading.Lock()
 
-    def get(self, key: Hashable) -> Values | None:
+    def get(self, key: Hashable) -> Column | None:
         with self._lock:
             found = self._pages.get(key)
             if found is None:
@@ -70,11 +64,9 @@ class PageCache:
         if len(self._seen) > SEEN_PAGES_MAX:
             self._seen.popitem(last=False)
 
-    def offer(self, key: Hashable, page: Values, encoded_bytes: int) -> None:
-        """A page that was decoded whole."""
-        if is_cheap(page.nbytes, encoded_bytes):
-            return
-        size = page.nbytes + PAGE_OVERHEAD_BYTES
+    def offer(self, key: Hashable, page: Column) -> None:
+        """Cache a page that was decoded whole, if it was decoded before."""
+        size = page.values.nbytes + (0 if page.valid is None else len(page.valid)) + PAGE_OVERHEAD_BYTES
         with self._lock:
             if key not in self._seen:
                 self._see(key)

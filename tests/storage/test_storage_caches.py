@@ -18,26 +18,23 @@ SERIES = ("root.sg.d", "a", DataType.DOUBLE)
 
 
 def page(number: int) -> Any:
-    return np.full(100, float(number))
+    return Column(DataType.DOUBLE, np.full(100, float(number)))
 
 
 def keep(cache: PageCache, number: int) -> None:
-    cache.offer(number, page(number), 800)
-    cache.offer(number, page(number), 800)
+    cache.offer(number, page(number))
+    cache.offer(number, page(number))
 
 
 def test_a_page_stays_from_its_second_decoding_on() -> None:
     cache = PageCache(10_000)
-    cache.offer(1, page(1), 800)
+    cache.offer(1, page(1))
     assert cache.get(1) is None
     assert cache.bytes == 0
     assert cache.is_due(1)
-    cache.offer(1, page(1), 800)
-    assert np.array_equal(cache.get(1), page(1))
+    cache.offer(1, page(1))
+    assert np.array_equal(cache.get(1).values, page(1).values)
     keep(cache, 2)
-    cache.offer(3, page(3), 10)  # 80 times its encoded bytes
-    cache.offer(3, page(3), 10)
-    assert cache.get(3) is None
     assert cache.bytes == 2 * (800 + PAGE_OVERHEAD_BYTES)
     cache.clear()
     assert (cache.get(1), cache.bytes) == (None, 0)
@@ -93,3 +90,15 @@ def test_what_only_passes_leaves_first() -> None:
     for key in "cd":
         cache.get(f"passing {key}", lambda: (0, 30), passing=True)
     assert cache.known(["a", "b"]) == [0, 0]
+
+
+def test_pages_that_decode_faster_than_a_lookup_are_not_cached(tools: Any) -> None:
+    store = Store.open(SimulatedDisk(random.Random(1)), "/s")
+    store.open_unit(U, (1, 0))
+    constant = Column(DataType.DOUBLE, np.full(30_000, 1.5))
+    store.write(U, 1, 1, [Tablet(SERIES[0], shape_of(("a",), (DataType.DOUBLE,)), np.arange(30_000), [constant])])
+    tools.flush(store)
+    for _ in range(3):
+        with store.reader(U) as reader:
+            assert sum(len(times) for times, _ in reader.read(*SERIES, 0, 30_000)) == 30_000
+    assert store.cache.pages.bytes == 0

@@ -9,18 +9,24 @@ import lz4.block
 import numpy as np
 from crc32c import crc32c
 
-from iotdb_cluster.columns import Array, BoolArray, Column, DataType, Int64Array, TextColumn, Values, spread
+from iotdb_cluster.columns import Array, BoolArray, Column, DataType, Int64Array, TextColumn, spread
 from iotdb_cluster.errors import CorruptData
-from iotdb_cluster.storage.caches import Cache, is_cheap
-from iotdb_cluster.storage.codec_ids import take_nested
+from iotdb_cluster.storage.caches import Cache
+from iotdb_cluster.storage.codec_ids import Codec, take_nested
 from iotdb_cluster.storage.codecs import decode_bits, decode_values
 from iotdb_cluster.storage.durable import disk_faults
 from iotdb_cluster.storage.number_codecs import Parts, decode_some
 from iotdb_cluster.world import File, FileSystem
 
 LZ4_FACTOR_MAX = 260  # LZ4 never shrinks data by more, which bounds what a corrupt length can allocate
+CHEAP_FACTOR = 64  # a line or runs that shrink this much, such as regular times, are decoded faster than cached
 
 PageRecord = tuple[int, ...]  # offset, length, CRC32C, cells, codec, version, spare
+NO_BITMAP: PageRecord = (0,) * 7
+
+
+def _is_cheap(record: PageRecord, decoded_bytes: int) -> bool:
+    return record[4] in (Codec.STRIDE, Codec.RUNS) and decoded_bytes > CHEAP_FACTOR * record[1]
 
 
 class Fields:
@@ -99,28 +105,35 @@ class PageReader:
             raise CorruptData(f"{self.path}: {what} at {offset} ({length} bytes) does not match its checksum")
         return data
 
-    def values(self, kind: DataType, record: PageRecord, rows: int) -> Values:
-        """Decode a page that has at most `rows` cells."""
+    def cells(self, kind: DataType, record: PageRecord, bitmap: PageRecord, rows: int) -> Column | None:
+        """Return the cells of a page, which must not be modified; None if the page has no value."""
+        if not record[1]:
+            return None
+        key, pages = (self.path, record[0]), self.cache.pages
+        column = pages.get(key)
+        if column is None:
+            column = self._decode(kind, record, bitmap, rows)
+            if column.valid is not None or not _is_cheap(record, column.values.nbytes):
+                pages.offer(key, column)
+        return column
+
+    def _decode(self, kind: DataType, record: PageRecord, bitmap: PageRecord, rows: int) -> Column:
         offset, length, crc, count, codec, version, _ = record
-        if count > rows:
-            raise CorruptData(f"{self.path}: the page at {offset} has {count} cells of {rows} rows")
-        key, pages = (self.path, offset), self.cache.pages
-        known = pages.get(key)
-        if known is not None:
-            return known
-        data = self.read(offset, length, crc, "a page")
+        valid, data = self.presence(record, bitmap, rows), self.read(offset, length, crc, "a page")
         try:
             values = decode_values(kind, codec, version, data, count)
         except CorruptData as error:
             raise CorruptData(f"{self.path}: the page at {offset}: {error}") from error
-        pages.offer(key, values, length)
-        return values
+        if valid is None:
+            return Column(kind, values)
+        valid.flags.writeable = False
+        return Column(kind, spread(values, np.flatnonzero(valid), rows), valid)
 
     def times(self, record: PageRecord, rows: int) -> Int64Array:
-        values = self.values(DataType.INT64, record, rows)
-        if isinstance(values, TextColumn) or len(values) != rows:
-            raise CorruptData(f"{self.path}: a page of times has {len(values)} rows")
-        return values
+        column = self.cells(DataType.INT64, record, NO_BITMAP, rows)
+        if column is None or column.valid is not None or isinstance(column.values, TextColumn):
+            raise CorruptData(f"{self.path}: a page of {rows} rows has no times")
+        return column.values
 
     def some_numbers(self, kind: DataType, record: PageRecord, parts: Parts, out: Array) -> None:
         """Decode parts of a page without nulls into `out`."""
@@ -129,12 +142,12 @@ class PageReader:
             raise CorruptData(f"{self.path}: the page at {offset} has {count} cells of {parts.rows} rows")
         key, pages = (self.path, offset), self.cache.pages
         whole = None
-        if not is_cheap(out.itemsize * count, length):
+        if not _is_cheap(record, out.itemsize * count):
             whole = pages.get(key)
             if whole is None and pages.is_due(key):
-                whole = self.values(kind, record, parts.rows)
-        if whole is not None and not isinstance(whole, TextColumn):
-            parts.pick(whole, out)
+                whole = self.cells(kind, record, NO_BITMAP, parts.rows)
+        if whole is not None and not isinstance(whole.values, TextColumn):
+            parts.pick(whole.values, out)
             return
         data = self.read(offset, length, crc, "a page")
         try:
@@ -154,18 +167,3 @@ class PageReader:
         if np.count_nonzero(valid) != cells:
             raise CorruptData(f"{self.path}: a page of {cells} cells has a bitmap of {np.count_nonzero(valid)}")
         return valid
-
-    def cells(
-        self, kind: DataType, record: PageRecord, bitmap: PageRecord, rows: int, part: slice | None = None
-    ) -> Column | None:
-        """Return the cells of a page, or of a range of its rows; None if the page has no value."""
-        if not record[1]:
-            return None
-        valid, values = self.presence(record, bitmap, rows), self.values(kind, record, rows)
-        if valid is None:
-            return Column(kind, values if part is None else values[part])
-        skipped = 0
-        if part is not None:
-            skipped, valid = int(np.count_nonzero(valid[: part.start])), valid[part]
-        filled = np.flatnonzero(valid)
-        return Column(kind, spread(values[skipped : skipped + len(filled)], filled, len(valid)), valid)

@@ -95,14 +95,15 @@ class TableGroup:
         plan, restore = self._plan(rows)
         pieces = []
         for page, size, part in plan:
-            records = self.head.values.item(number, page), self.head.bitmaps.item(number, page)
-            if isinstance(part, slice):
-                pieces.append((part.stop - part.start, self.pages.cells(key[1], *records, size, part)))
-            else:
-                cells = self.pages.cells(key[1], *records, size)
-                pieces.append((len(part), None if cells is None else cells[part]))
+            cells = self.page_cells(key[1], number, page, size)
+            count = part.stop - part.start if isinstance(part, slice) else len(part)
+            pieces.append((count, None if cells is None else cells[part]))
         column = pieces[0][1] if len(pieces) == 1 else concat_optional(pieces)
         return column if column is None or restore is None else column[restore]
+
+    def page_cells(self, kind: DataType, number: int, page: int, size: int) -> Column | None:
+        """Return one page, which has `size` rows, of the column with this number."""
+        return self.pages.cells(kind, self.head.values.item(number, page), self.head.bitmaps.item(number, page), size)
 
     def presence(self, key: SeriesKey, rows: RowIndex) -> BoolArray | None:
         number = self.head.columns[key]
@@ -178,13 +179,14 @@ class DeviceSource:
 
     def load(self, page: int) -> Table:
         begin, end = self._bounds[page : page + 2]
-        times, rows = self._times[begin:end], slice(self._first_row + begin, self._first_row + end)
+        times, head, first = self._times[begin:end], self._table.head, self._first_row + begin
+        page = bisect_right(head.page_starts, first) - 1
+        size, first = head.page_starts[page + 1] - head.page_starts[page], first - head.page_starts[page]
+        # A few rows are copied, because a view would keep the whole page in memory for each device of a scan.
+        rows = np.arange(first, first + len(times)) if 4 * len(times) < size else slice(first, first + len(times))
         columns: list[Column | None] = []
         for key, hidden in zip(self._wanted, self._hidden, strict=True):
-            column = self._table.column(key, rows)
-            if column is not None:
-                # A copy, because a view would keep the whole page in memory for each device of a scan.
-                column = column[np.arange(len(times))] if 4 * len(times) < layout.TABLE_PAGE_ROWS else column
-                column = hidden.without(column, times) if hidden else column
-            columns.append(column)
+            number = head.columns.get(key)
+            cells = None if number is None else self._table.page_cells(key[1], number, page, size)
+            columns.append(None if cells is None else hidden.without(cells[rows], times) if hidden else cells[rows])
         return Table(times, columns)
