@@ -8,6 +8,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 from itertools import chain, pairwise, repeat
 
 import msgspec
@@ -19,9 +20,12 @@ from iotdb_cluster.interruption import interruptible
 from iotdb_cluster.limits import INT64_MIN
 from iotdb_cluster.query.requests import Measurement, SeriesInfo
 from iotdb_cluster.schema import Choice, Facts, Glob, SchemaView, Series
+from iotdb_cluster.schema.choice import EVERYTHING
 from iotdb_cluster.schema.series import HIDDEN_TYPE
+from iotdb_cluster.schema.series_scan import SelectedSet
 
 DEVICE_BYTES = 120  # the name of one device and its numbers
+MEASUREMENTS_CACHED_MAX = 4_096
 
 
 class MeasurementSet(msgspec.Struct, frozen=True, array_like=True):
@@ -138,7 +142,7 @@ def select_sets(tree: SchemaView, groups: Sequence[Sequence[str]], choice: Choic
     matched = []
     for group, patterns in enumerate(groups):
         for origin, pattern in enumerate(interruptible(patterns)):
-            selected = tree.select_sets(Glob.parse(pattern), choice)
+            selected = _selected(tree, pattern, choice)
             matched += [pattern] if selected else []
             for devices, series in interruptible(selected):
                 signatures.add(devices, group, tuple(_measurement(name, facts, decimals) for name, facts in series))
@@ -151,6 +155,22 @@ def select_sets(tree: SchemaView, groups: Sequence[Sequence[str]], choice: Choic
     return SelectedSets(devices, set_of, list(map(first.__getitem__, devices)) if first else [], sets, matched)
 
 
+def are_plain_paths(patterns: Sequence[str]) -> bool:
+    """Return whether the patterns have no wildcards or quotes, so that each names at most one series."""
+    text = "".join(patterns)
+    return "*" not in text and '"' not in text
+
+
+def _selected(tree: SchemaView, pattern: str, choice: Choice) -> list[SelectedSet]:
+    if choice != EVERYTHING or not are_plain_paths((pattern,)):
+        return tree.select_sets(Glob.parse(pattern), choice)
+    device, _, name = pattern.rpartition(".")
+    measurements = tree.measurements(device)
+    real_name = measurements.real_name(name)
+    return [] if real_name is None else [([device], ((real_name, measurements.items[real_name]),))]
+
+
+@lru_cache(maxsize=MEASUREMENTS_CACHED_MAX)
 def _measurement(name: str, facts: Facts, decimals: int) -> Measurement:
     series = Series(name, facts.type, facts.encoding, properties=dict(facts.properties))
     return Measurement(name, facts.type, series.declared_type, facts.alias, series.decimals(decimals))

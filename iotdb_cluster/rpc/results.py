@@ -42,8 +42,9 @@ def is_long(columns: Sequence[Column]) -> bool:
     """Whether packing these columns may take milliseconds."""
     if len(columns) > INLINE_COLUMNS_MAX:
         return True
-    if sum(map(_bytes_at_most, columns)) > INLINE_BYTES_MAX:
-        return True
+    size = _bytes_at_most(columns)
+    if size > INLINE_BYTES_MAX or size <= 8 * INLINE_TEXTS_MAX:  # each text has an offset of 8 bytes
+        return size > INLINE_BYTES_MAX
     return sum(len(column) for column in columns if column.type is DataType.TEXT) > INLINE_TEXTS_MAX
 
 
@@ -56,15 +57,10 @@ def pack_cells(column: Column) -> bytes:
 
 
 def _texts(values: TextColumn) -> bytes:
-    lengths = values.lengths
-    count = len(lengths)
-    start, stop = int(values.offsets[0]), int(values.offsets[-1])
+    count, start, stop = len(values), values.offsets.item(0), values.offsets.item(-1)
     if count <= _FEW_TEXTS or stop - start > _LONG_TEXT * count:  # joining them costs less than a mask over all bytes
-        sizes = lengths.astype(">u4").tobytes()
-        pieces: list[bytes] = []
-        for i, text in enumerate(values.tolist()):
-            pieces += (sizes[4 * i : 4 * i + 4], text)
-        return b"".join(pieces)
+        return b"".join([len(text).to_bytes(4) + text for text in values.tolist()])
+    lengths = values.lengths
     heads = np.zeros(count + 1, np.int64)
     np.cumsum(lengths + 4, out=heads[1:])
     packed = np.empty(int(heads[-1]), np.uint8)
@@ -155,16 +151,15 @@ def _cell_bytes(column: Column) -> Int64Array:
     return sizes if column.valid is None else sizes * column.valid
 
 
-def _bytes_at_most(column: Column) -> int:
-    values = column.values
-    return values.nbytes if isinstance(values, TextColumn) else len(column) * column.type.width
+def _bytes_at_most(columns: Sequence[Column]) -> int:
+    return sum([column.values.nbytes for column in columns])
 
 
 def rows_within(rows: RowBatch, room: int) -> int:
     """How many of the first rows fit into `room` bytes; at least one, if there is one."""
     bits = len(rows.columns) // 8 + 1  # bitmap bytes per row; the last byte of each column's bitmap is deducted below
     room -= len(rows.columns)
-    if len(rows) * (8 + bits) + sum(map(_bytes_at_most, rows.columns)) <= room:
+    if len(rows) * (8 + bits) + _bytes_at_most(rows.columns) <= room:
         return len(rows)
     sizes = np.full(len(rows), 8 + bits, np.int64)
     for column in rows.columns:

@@ -9,11 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any
+from itertools import groupby
+from operator import itemgetter
+from typing import Any, TypeAlias
 
 from msgspec import structs
 
-from iotdb_cluster.cluster.coordinator.catalog import Catalog, Place
+from iotdb_cluster.cluster.coordinator.catalog import Catalog, Place, reference
 from iotdb_cluster.cluster.coordinator.grounds import Grounds, SchemaRead, UnitRead
 from iotdb_cluster.cluster.coordinator.known import StorageGroupRef, places_by_storage_group
 from iotdb_cluster.cluster.replicas import NodeContext, is_current
@@ -30,7 +32,7 @@ from iotdb_cluster.limits import (
 )
 from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.query.device_pages import Page, merge_scans, parts_by_database
-from iotdb_cluster.query.device_sets import DatabaseSets, Fleet, fleet_of, select_sets
+from iotdb_cluster.query.device_sets import DatabaseSets, Fleet, are_plain_paths, fleet_of, select_sets
 from iotdb_cluster.query.device_states import StatesByKind, merge_answers
 from iotdb_cluster.query.fragments import Unit, last, nearest, scan
 from iotdb_cluster.query.partials import Partials
@@ -51,10 +53,12 @@ from iotdb_cluster.query.requests import (
     Stream,
 )
 from iotdb_cluster.query.tree.pushdown import aggregate_devices, aggregate_series, scan_pages
-from iotdb_cluster.schema import Choice, Glob, PathPattern, Series
+from iotdb_cluster.schema import Choice, Glob, PathPattern, Series, split_path
 from iotdb_cluster.storage import UnitReader
 
 NODES_MAX = 500  # of a schema, looked at for one pattern
+
+_Named: TypeAlias = tuple[SchemaRead, str, str]  # a path without wildcards: its schema, device and last node
 
 
 class NotHere(Exception):
@@ -171,14 +175,8 @@ class ReadsHere:
                 self._need(schema.place.group)
                 self._schemas[schema.group.id] = schema
             return known.series
-        patterns = [Glob.parse(text) if request.exact else PathPattern.parse(text) for text in request.patterns]
-        schemas = list(map(self._schema, self._catalog.touched(*patterns)))
-        if any(not schema.tree.is_quick(one.reach, NODES_MAX) for schema in schemas for one in patterns):
-            raise NotHere
-        found = [
-            sorted((one for schema in schemas for one in self._found(schema, pattern, request.limit)), key=_path)
-            for pattern in patterns
-        ]
+        named = self._named(request.patterns) if request.exact else None
+        schemas, found = self._search(request) if named is None else self._look_up(named)
         if sum(map(len, found)) > BRIEF_SERIES_MAX:
             raise NotHere
         found = found if request.limit is None else [some[: request.limit] for some in found]
@@ -186,15 +184,62 @@ class ReadsHere:
         self._matches.keep(request, self._reader, _Match(self._index, schemas, found))
         return found
 
+    def _search(self, request: MatchSeries) -> tuple[list[SchemaRead], list[list[SeriesInfo]]]:
+        patterns = [Glob.parse(text) if request.exact else PathPattern.parse(text) for text in request.patterns]
+        schemas = self._searchable(patterns)
+        return schemas, [
+            sorted((one for schema in schemas for one in self._found(schema, pattern, request.limit)), key=_path)
+            for pattern in patterns
+        ]
+
+    def _searchable(self, patterns: Sequence[Glob | PathPattern]) -> list[SchemaRead]:
+        """Return the schemas in which the patterns may match. Raises NotHere if a search would take long."""
+        schemas = list(map(self._schema, self._catalog.touched(*patterns)))
+        if any(not schema.tree.is_quick(pattern.reach, NODES_MAX) for schema in schemas for pattern in patterns):
+            raise NotHere
+        return schemas
+
+    def _named(self, patterns: Sequence[str]) -> list[_Named] | None:
+        """Locate paths that name one series each; None if any of them is a pattern or is outside of all databases."""
+        if len(patterns) > BRIEF_SERIES_MAX or not are_plain_paths(patterns):
+            return None
+        by_database: dict[int, SchemaRead] = {}
+        named: list[_Named] = []
+        for path in patterns:
+            device, _, name = path.rpartition(".")
+            if not named or named[-1][1] != device:
+                database = self._node.meta.state.storage_group_of(device)
+                if database is None or database.dropping:
+                    return None
+                if database.id not in by_database:
+                    by_database[database.id] = self._schema(reference(database))
+                schema = by_database[database.id]
+            named.append((schema, device, name))
+        return named
+
+    def _look_up(self, named: Sequence[_Named]) -> tuple[list[SchemaRead], list[list[SeriesInfo]]]:
+        choice, found = self._choice(), list[list[SeriesInfo]]()
+        for (schema, device), items in groupby(named, itemgetter(0, 1)):
+            oldest = self._node.oldest_of(self._now_ms, schema.group)(device)
+            for series in schema.tree.resolve(device, [name for _, _, name in items]):
+                if series is not None and (choice.readable is None or choice.covers(split_path(series.path))):
+                    found.append([self._catalog.info(schema.group, series, oldest)])
+                else:
+                    found.append([])
+        return _schemas_of(named), found
+
+    def _choice(self) -> Choice:
+        """Return the conditions that hide the series which the user may not read."""
+        return Choice(
+            readable=self._node.meta.state.auth.readable(self._reader, schema=False) if self._reader else None
+        )
+
     def _match_sets(self, request: MatchSets) -> Fleet:
         if len(request.patterns) > BRIEF_SERIES_MAX:
             raise NotHere
-        globs = list(map(Glob.parse, request.patterns))
-        schemas = list(map(self._schema, self._catalog.touched(*globs)))
-        if any(not schema.tree.is_quick(glob.reach, NODES_MAX) for schema in schemas for glob in globs):
-            raise NotHere
-        state, decimals = self._node.meta.state, self._node.settings.float_precision
-        choice = Choice(readable=state.auth.readable(self._reader, schema=False) if self._reader else None)
+        named = self._named(request.patterns)
+        schemas = self._searchable(list(map(Glob.parse, request.patterns))) if named is None else _schemas_of(named)
+        state, choice, decimals = self._node.meta.state, self._choice(), self._node.settings.float_precision
         rules = [path for path, _ in state.ttl_rules]
         databases = [
             DatabaseSets(
@@ -222,9 +267,7 @@ class ReadsHere:
     def _found(self, schema: SchemaRead, pattern: Glob | PathPattern, limit: int | None) -> Iterator[SeriesInfo]:
         found: Iterator[Series] | list[Series]
         if isinstance(pattern, Glob):
-            auth = self._node.meta.state.auth
-            readable = auth.readable(self._reader, schema=False) if self._reader else None
-            found = schema.tree.select(pattern, Choice(readable=readable), limit)
+            found = schema.tree.select(pattern, self._choice(), limit)
         else:
             found = schema.tree.match(pattern, limit=limit)
         oldest = self._node.oldest_of(self._now_ms, schema.group)
@@ -330,6 +373,12 @@ class ReadsHere:
 
     def _aggregate_devices(self, request: AggregateDevices) -> StatesByKind:
         return merge_answers([aggregate_devices(units, own) for _, own, units in self._device_shares(request)])
+
+
+def _schemas_of(named: Sequence[_Named]) -> list[SchemaRead]:
+    """Return the distinct schemas in the order of their databases' paths."""
+    by_path = {schema.group.path: schema for schema, _, _ in named}
+    return [by_path[path] for path in sorted(by_path)]
 
 
 def _path(series: SeriesInfo) -> str:
