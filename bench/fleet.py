@@ -4,8 +4,9 @@ Runs a tidy and an untidy fleet on one server after another: this one, VictoriaM
 QUESTDB_JAR names its jar, and Apache IoTDB 2.0 if IOTDB_HOME names its directory. Every result is compared with
 numpy's, and no query is sent twice. docs/performance.md describes the method.
 
-Prints each phase, tables with ratios and targets, and a line of JSON. Exits with 1 if any result was wrong or a request
-to this server failed. Missed targets are listed, but do not change the exit code: they depend on the machine's load.
+Prints each phase, tables with ratios and targets, and a line of JSON. Exits with 1 if this server returned a wrong
+result or failed a request. Wrong results of other servers and missed targets are listed, but do not change the exit
+code: VictoriaMetrics shows new points with a delay, and the ratios depend on the machine's load.
 """
 
 from __future__ import annotations
@@ -143,7 +144,7 @@ def main() -> int:
             print(f"{name}, {title}: {problem}")
         costs = {key: round(value, 3) for key, value in outcome.costs.items()}
         details[title][name] = {**costs, "checked": outcome.checked, "wrong": len(outcome.wrong)}
-    ok = not any(outcome.wrong or (name == HERE and outcome.failed) for _, name, outcome in outcomes)
+    ok = not any(name == HERE and (outcome.wrong or outcome.failed) for _, name, outcome in outcomes)
     sizes = {name: getattr(options, name) for name in ("devices", "ticks", "seed")}
     facts = {"load": round(os.getloadavg()[0], 1), "commit": commit(), "seconds": round(time.monotonic() - began)}
     print(json.dumps({"target": "bench-fleet", "ok": ok, "missed": missed, **sizes, **facts, "runs": details}))

@@ -161,7 +161,8 @@ class Run:
             control = stack.enter_context(self._connect())
             writers = [stack.enter_context(self._connect(number)) for number in range(self.options.clients)]
             if control.consistent:
-                self._probe(control)  # the first statement loads the parser
+                self._probe(control)  # the first query and the first schema statement each load a parser
+                control.session.execute("SHOW DATABASES")
             self._wait_until_idle()
             terms = _terms(cluster) if cluster else 0
             with self._profiling("create"):
