@@ -3,8 +3,8 @@
 A `Store` is a directory of units; a unit (`UnitId`) holds the points of one storage group and time partition. Writes,
 deletions and expiry come in the order of the group's log, each with its position (slot epoch, log index), and go to a
 memtable; `seal` freezes memtables and gives `FlushJob`s, which a worker thread turns into immutable chunk files.
-`reader` pins a snapshot of a unit: `UnitReader` reads one device (`ReadInterface`); `scan_devices` and
-`latest_points` read many devices from several readers at once.
+`reader` pins a snapshot of a unit: `UnitReader` reads one device (`ReadInterface`); `scan_devices`,
+`latest_points` and `PointCounts` read many devices from several readers at once.
 
 Which thread: `write`, `delete`, `expire`, `open_unit`, `drop_unit`, `seal`, `reader`, `pick`, `finish` on the loop;
 `run` of a job, and everything of a reader, on any.
@@ -22,6 +22,7 @@ from iotdb_cluster.storage.digest import digest_of
 from iotdb_cluster.storage.interface import ReadInterface
 from iotdb_cluster.storage.jobs import CompactionJob, FlushJob
 from iotdb_cluster.storage.latest import LatestPoints, latest_points
+from iotdb_cluster.storage.point_counts import PointCounts
 from iotdb_cluster.storage.reader import UnitReader
 from iotdb_cluster.storage.segments import segment_bounds
 from iotdb_cluster.storage.series_statistics import statistics_of
@@ -53,6 +54,7 @@ __all__ = [
     "MirroredUnit",
     "PinnedUnit",
     "Point",
+    "PointCounts",
     "Position",
     "ReadInterface",
     "Stage",

@@ -132,9 +132,7 @@ class ChunkFile:
         if not records:
             return []
         directory = self._directory()
-        numbers: Iterable[int] = range(len(records))
-        if devices is not None and len(devices) <= len(records):
-            numbers = sorted({number for device in devices for number in directory.groups_of(device)})
+        numbers = range(len(records)) if devices is None else directory.groups_near(devices)
         return [
             TableGroup(self._pages, number, records[number], directory)
             for number in interruptible(numbers)

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from iotdb_cluster.columns import BoolArray, Column, DataType, Int64Array, concat_columns, offsets_of
+from iotdb_cluster.columns import BoolArray, Column, DataType, Int64Array, Values, concat_values, offsets_of, spread
 from iotdb_cluster.interruption import interruptible
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN, MIB
 from iotdb_cluster.storage.chunk.table_reader import TableGroup
@@ -48,28 +48,38 @@ class _Best:
     def __init__(self, kind: DataType, count: int, low: int) -> None:
         self.times = np.full(count, low)
         self._ranks = np.full(count, INT64_MIN)
-        self._cells = np.zeros(count, np.int64)  # indexes into the concatenation of `_columns`
-        self._columns = [Column.nulls(kind, 1)]
-        self._cell_count = 1
+        self._cells = np.full(count, -1)  # indexes into the concatenation of `_values`; -1: none
+        self._kind = kind
+        self._values: list[Values] = []
+        self._cell_count = 0
 
     def missing(self) -> BoolArray:
-        return np.equal(self._cells, 0)
+        return self._cells < 0
 
     def offer(self, positions: Int64Array, times: Int64Array, ranks: int | Int64Array, column: Column) -> None:
         """Take the cells that are not null and later than what is known."""
         known = self.times[positions]
         better = (times > known) | ((times == known) & (ranks > self._ranks[positions]))
-        rows = np.flatnonzero(better if column.valid is None else better & column.valid)
-        positions = positions[rows]
-        self.times[positions] = times[rows]
-        self._ranks[positions] = ranks if isinstance(ranks, int) else ranks[rows]
+        (rows,) = (better if column.valid is None else better & column.valid).nonzero()
+        values = column.values
+        if len(rows) < len(positions):
+            positions, times, values = positions[rows], times[rows], values[rows]
+            ranks = ranks if isinstance(ranks, int) else ranks[rows]
+        self.times[positions], self._ranks[positions] = times, ranks
         self._cells[positions] = np.arange(self._cell_count, self._cell_count + len(rows))
-        self._columns.append(Column(column.type, column.values[rows]))
+        self._values.append(values)
         self._cell_count += len(rows)
 
     def result(self) -> LatestPoints:
-        values, valid = concat_columns(self._columns).values[self._cells], self._cells > 0
-        return LatestPoints(self.times, Column(self._columns[0].type, values, None if valid.all() else valid))
+        if not self._cell_count:
+            return LatestPoints(self.times, Column.nulls(self._kind, len(self.times)))
+        values = self._values[0] if len(self._values) == 1 else concat_values(self._values)
+        if len(values) == len(self._cells) and (self._cells[1:] > self._cells[:-1]).all() and self._cells[0] == 0:
+            return LatestPoints(self.times, Column(self._kind, values))
+        present = np.flatnonzero(self._cells >= 0)
+        valid = None if len(present) == len(self._cells) else self._cells >= 0
+        values = spread(values[self._cells[present]], present, len(self._cells))
+        return LatestPoints(self.times, Column(self._kind, values, valid))
 
 
 def latest_points(
@@ -81,10 +91,10 @@ def latest_points(
     """
     best = {key: _Best(key[1], len(devices), low) for key in wanted}
     for reader in interruptible(reversed(readers)):
-        open_keys = [key for key, known in best.items() if known.missing().any()]
-        if not open_keys:
+        unknown = {key: mask for key, known in best.items() if (mask := known.missing()).any()}
+        if not unknown:
             break
-        missing = np.flatnonzero(np.any([best[key].missing() for key in open_keys], axis=0))
+        open_keys, missing = list(unknown), np.flatnonzero(np.any(list(unknown.values()), axis=0))
         names = devices if len(missing) == len(devices) else list(map(devices.__getitem__, missing.tolist()))
         uses = file_uses([reader], low)
         sources, selection = table_sources([reader], uses, names, open_keys, low), Selection(names)
@@ -96,8 +106,9 @@ def latest_points(
             for item in interruptible(located):
                 if key in item.source.table.keys:
                     _offer_table(best[key], item, key, low)
-            positions = with_row_groups[best[key].times[with_row_groups] <= files_end]
-            if len(positions):
+            if len(with_row_groups) and len(
+                positions := with_row_groups[best[key].times[with_row_groups] <= files_end]
+            ):
                 _offer_row_groups(best[key], reader, devices, positions, key, low)
     return [best[key].result() for key in wanted]
 
@@ -125,9 +136,12 @@ def _offer_table(best: _Best, located: Located, key: SeriesKey, low: int) -> Non
         rows, times, column = _last_cells(table, key, indexes)
     sequences = None if rows is None else table.sequences(rows)
     ranks = source.ranks_of(times) if sequences is None else sequences
+    visible = source.visible(times, sequences, INT64_MIN, INT64_MAX)
+    if visible is None and not source.deletions:
+        best.offer(positions, times, ranks, column)
+        return
     piece = Piece(positions, np.ones(len(positions), np.int64), times, [column], ranks)
     source.delete(piece, indexes, [key])
-    visible = source.visible(times, sequences, INT64_MIN, INT64_MAX)
     valid = (piece.columns[0] or column).mask() & (True if visible is None else visible)
     best.offer(positions, times, ranks, Column(column.type, column.values, valid))
     hidden = column.mask() & ~valid & (times >= best.times[positions])
@@ -155,7 +169,11 @@ def _last_cells(
     table: DeviceTable, key: SeriesKey, indexes: Int64Array
 ) -> tuple[Int64Array | None, Int64Array, Column]:
     """Return the row (None if cached), time and cell of the last value of some devices, ignoring deletions."""
-    if not isinstance(table, TableGroup) or not _is_cached(table, key, len(indexes)):
+    if not isinstance(table, TableGroup):
+        return _read_last_cells(table, key, indexes)
+    name = table.pages.path, "latest", table.number, key
+    (cached,) = table.pages.cache.known([name])
+    if cached is None and not _is_worth_caching(table, key, len(indexes)):
         return _read_last_cells(table, key, indexes)
 
     def load() -> tuple[LatestPoints, int]:
@@ -168,11 +186,11 @@ def _last_cells(
             return LatestPoints(times, column), column.values.nbytes + ENTRY_BYTES
         return LatestPoints(times, column), times.nbytes + column.values.nbytes + ENTRY_BYTES
 
-    times, column = table.pages.cache.get((table.pages.path, "latest", table.number, key), load)
+    times, column = cached or table.pages.cache.get(name, load)
     return None, times[indexes], column[indexes]
 
 
-def _is_cached(table: TableGroup, key: SeriesKey, wanted_devices: int) -> bool:
+def _is_worth_caching(table: TableGroup, key: SeriesKey, wanted_devices: int) -> bool:
     text_bytes = table.text_bytes([key], table.starts[-1:])
     expected = 0 if text_bytes is None else text_bytes.item(0) * len(table.devices) // max(1, table.cell_count(key))
     return wanted_devices >= CACHED_SHARE_MIN * len(table.devices) and expected <= CACHED_TEXT_BYTES_MAX

@@ -14,7 +14,7 @@ from iotdb_cluster.errors import CorruptData
 from iotdb_cluster.interruption import interruptible
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.storage.chunk_reader import ChunkFile
-from iotdb_cluster.storage.device_names import DeviceNames
+from iotdb_cluster.storage.device_names import NO_DEVICES, DeviceNames
 from iotdb_cluster.storage.device_table import DeviceTable, RowIndex, row_ranges
 from iotdb_cluster.storage.grouping import SeriesKey
 from iotdb_cluster.storage.parts import UnitFile, whole_file
@@ -239,12 +239,19 @@ class Located(NamedTuple):
     indexes: Int64Array
 
 
+class _Numbers(NamedTuple):
+    """The number of each device of a selection, or -1; the others are within `bounds[0] <= number < bounds[1]`."""
+
+    numbers: Int64Array
+    bounds: Int64Array
+
+
 class Selection:
     """A list of distinct devices, which it finds in tables. Make it after the tables: a memtable's names grow."""
 
     def __init__(self, devices: Sequence[str]) -> None:
         self.devices = devices if isinstance(devices, list) else list(devices)
-        self._numbers: dict[DeviceNames, Int64Array] = {}
+        self._numbers: dict[DeviceNames, _Numbers] = {}
         self._positions: dict[DeviceNames, Int64Array] = {}
 
     def __len__(self) -> int:
@@ -252,13 +259,23 @@ class Selection:
 
     def locate(self, sources: Sequence[TableSource]) -> list[Located]:
         """Return the sources that have any of the devices."""
-        located = [Located(source, *self._find(source.table)) for source in interruptible(sources)]
-        return [item for item in located if len(item.positions)]
+        pairs = ((source, self._find(source.table)) for source in interruptible(sources))
+        return [Located(source, *common) for source, common in pairs if len(common[0])]
+
+    def _numbered(self, names: DeviceNames) -> _Numbers:
+        known = self._numbers.get(names)
+        if known is None:
+            numbers = names.find_all(self.devices)
+            listed = numbers[numbers >= 0]
+            bounds = (int(listed.min()), int(listed.max()) + 1) if len(listed) else (0, 0)
+            known = self._numbers[names] = _Numbers(numbers, np.array(bounds))
+        return known
 
     def _find(self, table: DeviceTable) -> tuple[Int64Array, Int64Array]:
-        numbers = self._numbers.get(table.names)
-        if numbers is None:
-            numbers = self._numbers[table.names] = table.names.find_all(self.devices)
+        numbers, bounds = self._numbered(table.names)
+        begin, end = table.devices.searchsorted(bounds).tolist()
+        if begin == end:
+            return NO_DEVICES, NO_DEVICES
         if 8 * len(numbers) < len(table.names) and len(numbers) <= len(table.devices):
             indexes = table.devices.searchsorted(numbers)
             positions = np.flatnonzero(table.devices.take(indexes, mode="clip") == numbers)
@@ -268,9 +285,9 @@ class Selection:
             size = max(len(table.names), int(numbers.max(initial=0)) + 1)
             position_of = self._positions[table.names] = np.full(size + 1, -1)  # the last entry takes the missing ones
             position_of[numbers] = np.arange(len(numbers))
-        positions = position_of[table.devices]
+        positions = position_of[table.devices[begin:end]]
         indexes = np.flatnonzero(positions >= 0)
-        positions = positions[indexes]
+        positions, indexes = positions[indexes], indexes + begin
         if (positions[1:] < positions[:-1]).any():
             order = np.argsort(positions)
             return positions[order], indexes[order]

@@ -90,12 +90,13 @@ class FleetDatabase(Naive):
                     self.put(path, time, _value(random, TYPES[name]))
 
     def _write(self, *, flushed: bool) -> None:
-        """Write two thirds of the points into files, and the others, which lie between them, into memtables."""
+        """Write the first partition and two thirds of the later points into files, and the others into memtables."""
         blocks: dict[UnitId, list[Tablet]] = {}
         for path, points in self.points.items():
             series = self.series[path]
             for partition in range(END // INTERVAL):
-                times = [time for time in points if time // INTERVAL == partition and bool(time % 3) == flushed]
+                times = [time for time in points if time // INTERVAL == partition]
+                times = [time for time in times if bool(time % 3 or not partition) == flushed]
                 if times:
                     column = Column.of(series.type, [points[time] for time in times])
                     shape = shape_of((series.measurement,), (series.type,))

@@ -45,6 +45,7 @@ SELECT a, b FROM root.** FILL(LINEAR)
 SELECT count(*), first_value(*), last_value(note), min_time(a), time_duration(b) FROM root.**
 SELECT sum(a), avg(r), extreme(b), max_value(c), min_value(r) FROM root.** WHERE time < 90 OR time > 140
 SELECT count(a), sum(b) FROM root.** WHERE time > 50 AND time < 20
+SELECT count(*) FROM root.**
 SELECT avg(a) FROM root.** WHERE time >= 5 ORDER BY avg(a) DESC LIMIT 4
 SELECT __endTime, count(*), sum(n), last_value(note) FROM root.** {WINDOWS}
 SELECT count(a), max_time(b) FROM root.** WHERE b > 0 OR time IN (5, 10, 15) {GAPS} ORDER BY DEVICE, TIME DESC
@@ -66,6 +67,7 @@ SELECT LAST note, alpha, a FROM root.b.**, root.a.* WHERE time >= 200 LIMIT 20 O
 SELECT LAST ** FROM root WHERE time < 120 OR time = 200
 SELECT LAST * FROM root.** ORDER BY TIME DESC, TIMESERIES DESC LIMIT 15
 SELECT count(*) FROM root.** GROUP BY LEVEL = 1
+SELECT count(a), count(*) FROM root.** WHERE time < 250 GROUP BY LEVEL = 2
 SELECT count(**), sum(b), avg(r) FROM root.b, root.a WHERE time > 30 AND time != 200 GROUP BY LEVEL = 2
 SELECT count(a), max_value(a), max_time(*) FROM root.** {WINDOWS}, LEVEL = 0, 3 ORDER BY TIME DESC
 SELECT first_value(b), last_value(note), sum(alpha) FROM root.b.*, root.a.* {SLIDING}, LEVEL = 0
@@ -126,6 +128,7 @@ def test_plans_by_set_agree_with_plans_by_series(
     monkeypatch.setattr(merged_states, "CHUNK_DEVICES_MAX", 7)
     monkeypatch.setattr(device_last, "CHUNK_SERIES_MAX", 11)
     monkeypatch.setattr(pushdown, "SLICE_CELLS", 100)
+    monkeypatch.setattr(pushdown, "COUNTED_DEVICES_MIN", 1)
     monkeypatch.setattr(pushdown, "has_long_history", lambda _, names: np.array([name[-1] == "5" for name in names]))
     assert_same(table(database, text, device_requests=True), expected, text)
 

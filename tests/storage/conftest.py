@@ -16,6 +16,7 @@ import pytest
 
 from iotdb_cluster.columns import Block, Column, DataType, Devices, Rows, Tablet, TextColumn, shape_of
 from iotdb_cluster.storage import (
+    PointCounts,
     Position,
     ReadInterface,
     Store,
@@ -283,6 +284,7 @@ def check_devices(readers: Sequence[UnitReader], points: dict[Series, dict[int, 
         wanted = rng.sample(keys, rng.randint(1, len(keys)))
         low, high = rng.choice([(MIN, MAX), sorted(rng.choices(times, k=2))])
         check_scan(readers, points, devices, wanted, (low, high), rng)
+        check_counts(readers, points, devices, wanted, (low, high))
         for (name, kind), (last_times, column) in zip(
             wanted, latest_points(readers, devices, wanted, low), strict=True
         ):
@@ -292,6 +294,22 @@ def check_devices(readers: Sequence[UnitReader], points: dict[Series, dict[int, 
                 last = max((time for time in series if time >= low), default=None)
                 expected = None if last is None else (last, bits(kind, series[last]))
                 assert (None if value is None else (time, bits(kind, value))) == expected
+
+
+def check_counts(
+    readers: Sequence[UnitReader],
+    points: dict[Series, dict[int, Any]],
+    devices: list[str],
+    wanted: list[tuple[str, DataType]],
+    bounds: tuple[int, int],
+) -> None:
+    """Each point within the bounds is either counted or in exactly one of the ranges that remain to be scanned."""
+    stored = PointCounts(readers, devices, wanted, *bounds)
+    assert all(bounds[0] <= low <= high <= bounds[1] for low, high in stored.remaining)
+    for device, counted in zip(devices, stored.of(wanted).tolist(), strict=True):
+        times = [time for key in wanted for time in points.get((device, *key), {})]
+        scanned = sum(low <= time <= high for low, high in stored.remaining for time in times)
+        assert counted + scanned == sum(bounds[0] <= time <= bounds[1] for time in times)
 
 
 def check_scan(

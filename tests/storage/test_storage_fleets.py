@@ -11,7 +11,7 @@ import pytest
 
 from iotdb_cluster.columns import Column, DataType, Devices, Tablet, shape_of
 from iotdb_cluster.simulation.disk import SimulatedDisk
-from iotdb_cluster.storage import Store, UnitId, chunk_facts, has_long_history, scan_devices
+from iotdb_cluster.storage import PointCounts, Store, UnitId, chunk_facts, has_long_history, scan_devices
 from iotdb_cluster.storage.device_names import DeviceNames, GrowingNames
 from iotdb_cluster.storage.tombstones import Tombstone
 
@@ -138,3 +138,18 @@ def test_tombstones_cover_the_series_that_their_pattern_matches(seed: int) -> No
                 [number for number, device in enumerate(known.names) if re.fullmatch(pattern, f"{device}.{name}")]
                 for name in measurements
             ], pattern
+
+
+def test_counts_need_no_scan_where_one_file_has_all_rows(fleet: Fleet) -> None:
+    devices, wanted = names(300), [("a", DataType.DOUBLE), ("b", DataType.DOUBLE)]
+    for times in ((10, 20), (30, 40), (35, 50), (60, 70)):
+        for time in times:
+            fleet.write(devices, time, ["a", "b"], missing=0.2)
+        fleet.flushed("table")
+    fleet.write(devices, 80, ["a"])
+    with fleet.store.reader(UNIT) as reader:
+        counts = PointCounts([reader], devices, wanted, 0, 100)
+        assert counts.remaining == [(30, 50), (80, 80)]
+        assert PointCounts([reader], devices, wanted, 15, 75).remaining == [(15, 50)]
+        series = [[fleet.model.points.get((device, *key), {}) for key in wanted] for device in devices]
+        assert counts.of(wanted).tolist() == [sum(t in one for one in own for t in (10, 20, 60, 70)) for own in series]

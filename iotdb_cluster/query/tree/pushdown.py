@@ -39,11 +39,12 @@ from iotdb_cluster.query.requests import (
 )
 from iotdb_cluster.query.tree.conditions import condition_of, expression_from_json
 from iotdb_cluster.query.tree.values import Frame
-from iotdb_cluster.storage import DeviceRows, has_long_history, latest_points, round_values, scan_devices
+from iotdb_cluster.storage import DeviceRows, PointCounts, has_long_history, latest_points, round_values, scan_devices
 from iotdb_cluster.storage.device_scan import SLICE_CELLS
 
 SLICE_COPIES = 3  # a slice, and the arrays that are computed from it
 TEXT_DEVICES_FIRST = 8  # whose latest strings are read before their length is known
+COUNTED_DEVICES_MIN = 32  # fewer devices are scanned, which does not read the bitmaps of whole table groups
 SCANNED_SERIES_MIN = 8  # of an `Aggregate`; fewer series of one measurement are aggregated one by one
 
 
@@ -167,9 +168,41 @@ def aggregate_devices(units: Sequence[Unit], request: AggregateDevices) -> State
         if part.where is None and (long := has_long_history(readers, devices)).any():
             _add_statistics(collector, units, part, request, names_at(devices, np.flatnonzero(long)), groups[long])
             devices, groups = names_at(devices, np.flatnonzero(~long)), groups[~long]
-        if devices:
-            _add_scanned(collector, units, part, request, devices, groups)
+        spans = [request.span] if devices else []
+        if len(devices) >= COUNTED_DEVICES_MIN and _only_counts(part, request):
+            spans = _add_counts(collector, readers, part, devices, groups, (max(low, part.visible_from), high))
+        for span in spans:
+            _add_scanned(collector, units, part, request, devices, groups, span)
     return collector.result()
+
+
+def _only_counts(part: DevicePart, request: AggregateDevices) -> bool:
+    plain = part.where is None and len(request.starts) == 1 and not request.with_times
+    return plain and not any(output.needs for output in part.outputs)
+
+
+def _add_counts(
+    collector: Collector,
+    readers: list[Any],
+    part: DevicePart,
+    devices: Sequence[str],
+    groups: Int64Array,
+    span: tuple[int, int],
+) -> list[tuple[int, int]]:
+    """Add the counts that storage knows without a scan; return the time ranges that they do not cover."""
+    wanted = [(measurement.name, measurement.type) for measurement in part.measurements]
+    stored = PointCounts(readers, devices, wanted, *span)
+    by_slot: dict[int, list[tuple[str, DataType]]] = {}
+    for position, _, slot in part.outputs:
+        by_slot.setdefault(slot, []).append(wanted[position])
+    begin = run_starts(groups)
+    for slot, keys in interruptible(by_slot.items()):
+        counts = np.add.reduceat(stored.of(keys), begin)
+        present = np.flatnonzero(counts)
+        times = np.zeros(len(present), np.int64)
+        states = States(groups[begin[present]] + slot, Partials(DataType.INT64, counts[present], times, times))
+        collector.add(state_kind(DataType.INT64, Needs.COUNT), states)
+    return stored.remaining
 
 
 def _add_scanned(
@@ -179,11 +212,12 @@ def _add_scanned(
     request: AggregateDevices,
     devices: Sequence[str],
     groups: Int64Array,
+    span: tuple[int, int],
 ) -> None:
     windows = len(request.starts)
     valued = {output.position for output in part.outputs if output.needs}.union(*part.paths.values())
     presence_only = [position for position in range(len(part.measurements)) if position not in valued]
-    for rows in _slices(units, part, devices, (request.span,), scaled(SLICE_CELLS), presence_only):
+    for rows in _slices(units, part, devices, (span,), scaled(SLICE_CELLS), presence_only):
         segments = segments_of(rows, request.starts, request.ends)
         if not len(segments.rows):
             continue

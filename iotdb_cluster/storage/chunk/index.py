@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import struct
+from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from functools import cached_property
 from sys import intern
@@ -27,7 +28,8 @@ from iotdb_cluster.storage.types import FileInfo
 from iotdb_cluster.world import FileSystem
 
 BRIEF_DEVICES_MAX = 20_000  # a larger directory is not loaded on the event loop
-DEVICE_BYTES = 48  # memory of a directory for each device of each table group; the names are shared between files
+LOOKED_UP_DEVICES_MAX = 64  # the table groups of more devices are found by the range of their names
+DEVICE_BYTES = 56  # memory of a directory for each device of each table group; the names are shared between files
 
 # Successive files of a fleet list the same devices, and can then share lookups and tombstone matches.
 _shared_names: WeakValueDictionary[bytes, DeviceNames] = WeakValueDictionary()
@@ -95,6 +97,24 @@ class Directory:
             return [] if number < 0 else [0]
         starts, groups = self._by_device
         numbers: list[int] = groups[starts.item(number) : starts.item(number + 1)].tolist()
+        return numbers
+
+    @cached_property
+    def _keys(self) -> Int64Array:
+        """Ascending: the group in the high half, and the device in the low half."""
+        return np.repeat(np.arange(len(self.devices)) << 32, np.diff(self._bounds)) | self._all_devices
+
+    def groups_near(self, devices: Sequence[str]) -> list[int]:
+        """Return the numbers of the table groups that may have rows of any of these devices."""
+        if len(self.devices) == 1:
+            return [0]
+        if len(devices) <= LOOKED_UP_DEVICES_MAX:
+            return sorted({number for device in devices for number in self.groups_of(device)})
+        low, high = bisect_left(self.names.names, min(devices)), bisect_right(self.names.names, max(devices))
+        groups = np.arange(len(self.devices)) << 32
+        numbers: list[int] = np.flatnonzero(
+            self._keys.searchsorted(groups + low) < self._keys.searchsorted(groups + high)
+        ).tolist()
         return numbers
 
 
