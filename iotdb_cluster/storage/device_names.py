@@ -148,10 +148,10 @@ class GrowingNames(DeviceNames):
 
     def add_all(self, devices: Sequence[str]) -> Int64Array:
         """Return the number of each device, adding those that are new. A name may occur several times."""
-        numbers = self.find_all(devices)
-        if int(numbers.min(initial=0)) >= 0:
-            return numbers
-        new, first = list(dict.fromkeys(filterfalse(self._numbers.__contains__, devices))), len(self.names)
+        try:
+            return np.fromiter(map(self._numbers.__getitem__, devices), np.int64, len(devices))
+        except KeyError:
+            new, first = list(dict.fromkeys(filterfalse(self._numbers.__contains__, devices))), len(self.names)
         self._numbers.update(zip(new, count(first)))
         self.names += new
         return self.find_all(devices)

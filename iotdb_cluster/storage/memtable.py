@@ -1,8 +1,8 @@
 """Points that are not in a file yet.
 
-Blocks of similar shape are appended to one buffer, whichever devices they are from. The first reader, or the flush,
-sorts what has arrived into a run, and runs of similar size are merged. Each row keeps the sequence number of its write,
-so a snapshot is a number: it ignores rows with higher ones.
+Blocks of similar shape are appended to one buffer, whichever devices they are from. A reader of many devices, or the
+flush, sorts what has arrived into a run, and runs of similar size are merged. A reader of one device only picks its own
+rows. Each row keeps the sequence number of its write, so a snapshot is a number: it ignores rows with higher ones.
 
 Only the event loop writes. Readers are on any thread: `_gate` guards the hand-over of new blocks (a few instructions),
 and `_sorting` lets one thread sort. A reader on the event loop is abandoned if it would sort much or wait long.
@@ -11,15 +11,15 @@ and `_sorting` lets one thread sort. A reader on the event loop is abandoned if 
 from __future__ import annotations
 
 import threading
-from array import array
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 
 import numpy as np
 
-from iotdb_cluster.columns import Block, Column, Devices, Int64Array, Rows, Shape, Tablet, shape_of
+from iotdb_cluster.columns import Block, Column, Devices, Int64Array, Rows, Shape
 from iotdb_cluster.errors import check
-from iotdb_cluster.interruption import Abandoned, OrderlyLock, interruption_point, is_brief
-from iotdb_cluster.limits import BRIEF_SORTED_MAX, INT64_MAX, INT64_MIN
+from iotdb_cluster.interruption import OrderlyLock, interruption_point
+from iotdb_cluster.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.storage.buffers import Buffer, PackedRows
 from iotdb_cluster.storage.device_names import GrowingNames
 from iotdb_cluster.storage.device_table import RowIndex, sort_rows
 from iotdb_cluster.storage.grouping import SeriesKey
@@ -36,87 +36,9 @@ SHAPE_OVERHEAD_BYTES = 600
 COLUMN_OVERHEAD_BYTES = 250
 ROW_OVERHEAD_BYTES = 16  # its sequence number, and its device or its position in a run
 
-JOIN_FACTOR = 2  # a run is merged with the one before it unless that has more than so many times its rows, ...
-JOINED_ROWS_MAX = 1 << 18  # ... or the result would take a reader too long to make
-OWN_BUFFER_ROWS_MIN = (
-    64  # a device that sends tablets of this size gets its own buffer, which rarely needs sorting, ...
-)
-OWN_BUFFERS_MAX = 256  # ... up to this many in a memtable
-WIDENING_MAX = 2  # a buffer has at most this many times the columns of its narrowest shape
+OWN_BUFFER_ROWS_MIN = 64  # a device that sends tablets of this size gets its own buffer, which rarely needs sorting
+OWN_BUFFERS_MAX = 256  # of those in a memtable
 BUFFERS_TRIED_MAX = 32  # for a new shape
-
-
-class _Packed:
-    """Packed rows of one shape."""
-
-    __slots__ = ("data", "devices", "nullable", "sequences", "texts")
-
-    def __init__(self) -> None:
-        self.data = bytearray()
-        self.texts = bytearray()
-        self.nullable = False
-        self.devices = array("q")
-        self.sequences = array("q")
-
-    def append(self, rows: Rows, count: int, devices: int | Int64Array, sequence: int) -> None:
-        self.data += rows.packed
-        self.texts += rows.texts
-        self.nullable |= rows.nullable
-        self.devices += array("q", (devices,)) * count if isinstance(devices, int) else array("q", devices.tobytes())
-        self.sequences += array("q", (sequence,)) * count
-
-    def written(self, shape: Shape) -> Written:
-        devices, sequences = np.frombuffer(self.devices, np.int64), np.frombuffer(self.sequences, np.int64)
-        return Written(Rows("", shape, self.data, self.texts, self.nullable).to_tablet(), devices, sequences)
-
-
-class _Buffer:
-    """Rows of similar shapes. `device` is set for as long as all rows are from that device."""
-
-    __slots__ = ("device", "keys", "narrowest", "newest", "oldest", "packed", "runs", "tablets", "unsorted")
-
-    def __init__(self, shape: Shape, device: int | None, sequence: int) -> None:
-        self.keys = dict.fromkeys(shape.places)
-        self.narrowest = len(shape)
-        self.device = device
-        self.oldest = self.newest = sequence
-        self.tablets: list[Written] = []
-        self.packed: dict[Shape, _Packed] = {}
-        self.unsorted = 0  # rows in `tablets` and `packed`
-        self.runs: list[Run] = []  # replaced, never modified
-
-    def accepts(self, shape: Shape) -> bool:
-        """Whether adding the shape would leave most cells of every row in use."""
-        width = len(self.keys) + sum(key not in self.keys for key in shape.places)
-        return width <= WIDENING_MAX * min(self.narrowest, len(shape))
-
-    def sort(self, names: GrowingNames, gate: threading.Lock) -> list[Run]:
-        """Return all rows as runs; the caller holds the sorting lock."""
-        if not self.unsorted:
-            return self.runs
-        rows_max = JOINED_ROWS_MAX
-        if is_brief():
-            rows_max = BRIEF_SORTED_MAX // (len(self.keys) + (0 if self.device is not None else 8))
-            if self.unsorted > rows_max:
-                raise Abandoned
-        with gate:
-            tablets, packed, count = self.tablets, self.packed, self.unsorted
-            self.tablets, self.packed, self.unsorted = [], {}, 0
-        written = tablets + [rows.written(shape) for shape, rows in packed.items()]
-        try:
-            runs = self.runs = [*self.runs, Run.of(names, written)]
-        except MemoryError:  # the query fails, but the rows must reach the flush
-            with gate:
-                self.tablets += written
-                self.unsorted += count
-            raise
-        begin, rows = len(runs) - 1, len(runs[-1])
-        while begin > 0 and len(runs[begin - 1]) <= min(JOIN_FACTOR * rows, rows_max - rows):
-            begin -= 1
-            rows += len(runs[begin])
-        if begin < len(runs) - 1:
-            self.runs = [*runs[:begin], Run.joined(runs[begin:])]
-        return self.runs
 
 
 class Memtable:
@@ -130,12 +52,12 @@ class Memtable:
         self.tombstones: list[Tombstone] = []
         self.names = GrowingNames()
         # For writes:
-        self._by_shape: dict[Shape, _Buffer] = {}
-        self._by_key: dict[SeriesKey, list[_Buffer]] = {}
-        self._own: dict[tuple[int, Shape], _Buffer] = {}
+        self._by_shape: dict[Shape, Buffer] = {}
+        self._by_key: dict[SeriesKey, list[Buffer]] = {}
+        self._own: dict[tuple[int, Shape], Buffer] = {}
         # For reads; each buffer is in one of them:
-        self._of_device: dict[int, list[_Buffer]] = {}
-        self._of_many: dict[SeriesKey, list[_Buffer]] = {}
+        self._of_device: dict[int, list[Buffer]] = {}
+        self._of_many: dict[SeriesKey, list[Buffer]] = {}
         self._gate = threading.Lock()
         self._sorting = OrderlyLock()
 
@@ -150,17 +72,20 @@ class Memtable:
             if other.low is not None:
                 combined.low = other.low if combined.low is None else min(combined.low, other.low)
             combined.high = max(combined.high, other.high)
-            runs = other.runs()
-            numbers = combined.names.add_all(other.names.names)
-            for run in runs:
-                keys, rows = list(run.keys), slice(0, len(run))
-                shape = shape_of(tuple(name for name, _ in keys), tuple(kind for _, kind in keys))
-                columns = [column for key in keys if (column := run.column(key, rows)) is not None]
-                devices = np.repeat(numbers[run.devices], np.diff(run.starts))
-                buffer = combined._shared_buffer(shape, None, 0)
-                buffer.tablets.append(Written(Tablet("", shape, run.all_times, columns), devices, run.all_sequences))
-                buffer.unsorted += len(run)
-            times.append([run.all_times for run in runs])
+            with other._sorting:
+                buffers = dict.fromkeys([*other._by_shape.values(), *other._own.values()])
+                written = [item for buffer in buffers for item in buffer.written()]
+            names = other.names.names
+            numbers = None if all(isinstance(item.devices, int) for item in written) else combined.names.add_all(names)
+            for tablet, devices, sequences in written:
+                if isinstance(devices, int):
+                    devices = combined.names.add(names[devices])
+                elif numbers is not None:
+                    devices = numbers[devices]
+                buffer = combined._shared_buffer(tablet.shape, None, 0)
+                buffer.tablets.append(Written(tablet, devices, sequences))
+                buffer.unsorted += len(tablet.times)
+            times.append([item.tablet.times for item in written])
         return combined, times
 
     @property
@@ -209,7 +134,7 @@ class Memtable:
             check(len(block.packed) == count * shape.row_bytes, "packed rows of %d bytes", len(block.packed))
             packed = buffer.packed.get(shape)
             if packed is None:
-                packed = buffer.packed[shape] = _Packed()
+                packed = buffer.packed[shape] = PackedRows()
             packed.append(block, count, devices, sequence)
             self.bytes += len(block.packed) + len(block.texts) + ROW_OVERHEAD_BYTES * count
         else:
@@ -227,15 +152,15 @@ class Memtable:
         check(len(numbers) == count, "a block of %d rows names devices for %d", count, len(numbers))
         return numbers
 
-    def _own_buffer(self, shape: Shape, device: int, sequence: int) -> _Buffer | None:
+    def _own_buffer(self, shape: Shape, device: int, sequence: int) -> Buffer | None:
         buffer = self._own.get((device, shape))
         if buffer is None and len(self._own) < OWN_BUFFERS_MAX:
-            buffer = self._own[device, shape] = _Buffer(shape, device, sequence)
+            buffer = self._own[device, shape] = Buffer(shape, device, sequence)
             self._of_device.setdefault(device, []).append(buffer)
             self.bytes += SHAPE_OVERHEAD_BYTES + COLUMN_OVERHEAD_BYTES * len(shape)
         return buffer
 
-    def _shared_buffer(self, shape: Shape, device: int | None, sequence: int) -> _Buffer:
+    def _shared_buffer(self, shape: Shape, device: int | None, sequence: int) -> Buffer:
         buffer = self._by_shape.get(shape)
         if buffer is None:
             buffer = self._by_shape[shape] = self._buffer_for(shape, device, sequence)
@@ -246,12 +171,12 @@ class Memtable:
             self._index(self._of_many, buffer, buffer.keys)
         return buffer
 
-    def _buffer_for(self, shape: Shape, device: int | None, sequence: int) -> _Buffer:
+    def _buffer_for(self, shape: Shape, device: int | None, sequence: int) -> Buffer:
         """Find a buffer that can take a new shape and widen it, or make one."""
         related = next(filter(None, map(self._by_key.get, shape.places)), [])
         buffer = next((buffer for buffer in related[-BUFFERS_TRIED_MAX:] if buffer.accepts(shape)), None)
         if buffer is None:
-            buffer, added = _Buffer(shape, device, sequence), list(shape.places)
+            buffer, added = Buffer(shape, device, sequence), list(shape.places)
             if device is not None:
                 self._of_device.setdefault(device, []).append(buffer)
         else:
@@ -264,7 +189,7 @@ class Memtable:
         return buffer
 
     @staticmethod
-    def _index(index: dict[SeriesKey, list[_Buffer]], buffer: _Buffer, keys: Iterable[SeriesKey]) -> None:
+    def _index(index: dict[SeriesKey, list[Buffer]], buffer: Buffer, keys: Iterable[SeriesKey]) -> None:
         for key in keys:
             index.setdefault(key, []).append(buffer)
 
@@ -277,11 +202,15 @@ class Memtable:
         numbers: Iterable[int] | None = None
         if devices is not None and len(devices) < len(self._of_device):
             numbers = map(self.names.find, devices)
-        return self._runs(wanted, numbers, -1, limit)
+        runs: list[Run] = []
+        for buffer in self._buffers(wanted, numbers, -1, limit):
+            with self._sorting:
+                runs += buffer.sort(self.names, self._gate)
+        return runs
 
-    def _runs(
+    def _buffers(
         self, wanted: Collection[SeriesKey] | None, devices: Iterable[int] | None, after: int, limit: int
-    ) -> list[Run]:
+    ) -> Iterator[Buffer]:
         with self._gate:
             buffers = {
                 buffer: None
@@ -292,14 +221,11 @@ class Memtable:
                 for buffer in self._of_device.get(device, ()):
                     if wanted is None or not buffer.keys.keys().isdisjoint(wanted):
                         buffers[buffer] = None
-        runs: list[Run] = []
         for buffer in buffers:
             if buffer.oldest <= limit and buffer.newest > after:
                 if buffer.unsorted:
                     interruption_point()
-                with self._sorting:
-                    runs += buffer.sort(self.names, self._gate)
-        return runs
+                yield buffer
 
     def device_runs(
         self, device: str, wanted: Collection[SeriesKey] | None, limit: int, after: int = -1
@@ -308,7 +234,10 @@ class Memtable:
         number = self.names.find(device)
         if number < 0:
             return []
-        runs = self._runs(wanted, (number,), after, limit)
+        runs: list[Run] = []
+        for buffer in self._buffers(wanted, (number,), after, limit):
+            with self._sorting:
+                runs += buffer.runs_of(number, self.names, self._gate)
         return [(run, rows) for run in runs if run.newest > after and (rows := run.rows_of(number)) is not None]
 
     def latest(self, device: str, key: SeriesKey, after: int, limit: int) -> Point | None:

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from iotdb_cluster.columns import BoolArray, Column, DataType, Int64Array, Shape, Tablet, concat_columns
+from iotdb_cluster.columns import BoolArray, Column, DataType, Int64Array, Shape, Tablet, concat_columns, shape_of
 from iotdb_cluster.storage.device_names import DeviceNames
 from iotdb_cluster.storage.device_table import RowIndex, group_starts, sort_rows
 from iotdb_cluster.storage.grouping import SeriesKey
@@ -82,6 +82,12 @@ class Run:
 
     def __len__(self) -> int:
         return len(self.all_times)
+
+    def written(self) -> Written:
+        """Return the rows as one tablet."""
+        shape = shape_of(tuple(name for name, _ in self._columns), tuple(kind for _, kind in self._columns))
+        columns = [column if self._order is None else column[self._order] for column in self._columns.values()]
+        return Written(Tablet("", shape, self.all_times, columns), self.owners(), self.all_sequences)
 
     def owners(self) -> int | Int64Array:
         """Return the device of each row, or the only device."""

@@ -46,7 +46,8 @@ TINY_LIMITS = {
     "device_table.SORTED_RUNS_MAX": 2,
     "memtable.OWN_BUFFER_ROWS_MIN": 10,
     "memtable.OWN_BUFFERS_MAX": 3,
-    "memtable.JOINED_ROWS_MAX": 50,
+    "buffers.JOINED_ROWS_MAX": 50,
+    "buffers.PICK_COST_ROWS": 2,
 }
 Series = tuple[str, str, DataType]
 

@@ -13,7 +13,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.columns import Column, DataType, Rows, Tablet, shape_of
+from iotdb_cluster.columns import Column, DataType, Devices, Rows, Tablet, shape_of
 from iotdb_cluster.interruption import Abandoned, BriefWork, OrderlyLock, Work
 from iotdb_cluster.limits import BRIEF_SORTED_MAX
 from iotdb_cluster.simulation.disk import SimulatedDisk
@@ -167,3 +167,25 @@ def test_small_work_on_the_loop_waits_for_no_other_thread() -> None:
                 BriefWork(1_000.0).run(held)
             assert not waiting.done()
         assert waiting.result()
+
+
+def test_readers_of_one_device_pick_rows_while_a_fleet_writes() -> None:
+    store = Store.open(SimulatedDisk(Random(1)), "/s")
+    store.open_unit(U, (1, 0))
+    devices = [f"root.sg.d{number}" for number in range(2_000)]
+
+    def check(reader: UnitReader, ticks: int, device: int) -> None:
+        with reader:
+            ((times, values),) = reader.read(devices[device], "a", LONG, MIN, MAX)
+        assert times.tolist() == list(range(ticks))
+        assert values.tolist() == [device * 1_000 + tick for tick in range(ticks)]
+
+    with ThreadPoolExecutor(2) as pool:
+        checks = []
+        for tick in range(200):
+            packed = np.zeros(len(devices), ONE.row_dtype)
+            packed["time"], packed["c0"] = tick, np.arange(len(devices)) * 1_000 + tick
+            store.write(U, 1, tick + 1, [Rows(Devices(devices), ONE, packed.tobytes())])
+            checks.append(pool.submit(check, store.reader(U), tick + 1, tick * 7))
+    for done in checks:
+        done.result()

@@ -1,0 +1,140 @@
+"""A buffer of a memtable: rows of similar shapes as they were written, and the runs that they are sorted into."""
+
+from __future__ import annotations
+
+import threading
+from array import array
+
+import numpy as np
+
+from iotdb_cluster.columns import Int64Array, Rows, Shape, Tablet
+from iotdb_cluster.interruption import Abandoned, is_brief
+from iotdb_cluster.limits import BRIEF_SORTED_MAX
+from iotdb_cluster.storage.device_names import GrowingNames
+from iotdb_cluster.storage.runs import Run, Written
+
+JOIN_FACTOR = 2  # a run is merged with the one before it unless that has more than so many times its rows, ...
+JOINED_ROWS_MAX = 1 << 18  # ... or the result would take a reader too long to make
+WIDENING_MAX = 2  # a buffer has at most this many times the columns of its narrowest shape
+PICK_COST_ROWS = 1_500  # sorting this many rows costs as much as picking those of one device
+SEARCHED_BLOCKS_MAX = 64  # with more unsorted tablets or shapes, a reader of one device sorts instead of searching
+
+
+class PackedRows:
+    """Packed rows of one shape."""
+
+    __slots__ = ("data", "devices", "nullable", "sequences", "texts")
+
+    def __init__(self) -> None:
+        self.data = bytearray()
+        self.texts = bytearray()
+        self.nullable = False
+        self.devices = array("q")
+        self.sequences = array("q")
+
+    def append(self, rows: Rows, count: int, devices: int | Int64Array, sequence: int) -> None:
+        self.data += rows.packed
+        self.texts += rows.texts
+        self.nullable |= rows.nullable
+        self.devices += array("q", (devices,)) * count if isinstance(devices, int) else array("q", devices.tobytes())
+        self.sequences += array("q", (sequence,)) * count
+
+    def written(self, shape: Shape) -> Written:
+        devices, sequences = np.frombuffer(self.devices, np.int64), np.frombuffer(self.sequences, np.int64)
+        return Written(Rows("", shape, self.data, self.texts, self.nullable).to_tablet(), devices, sequences)
+
+    def rows_of(self, device: int) -> Int64Array:
+        """Return the rows of a device. The caller holds the gate: arrays cannot grow while numpy looks at them."""
+        return np.flatnonzero(np.frombuffer(self.devices, np.int64) == device)
+
+    def take(self, shape: Shape, device: int, index: Int64Array) -> Written:
+        """Copy some rows of a device; the shape has no TEXT column. The caller holds the gate."""
+        packed = np.frombuffer(self.data, f"V{shape.row_bytes}")[index].tobytes()
+        tablet = Rows("", shape, packed, nullable=self.nullable).to_tablet()
+        return Written(tablet, device, np.frombuffer(self.sequences, np.int64)[index])
+
+
+class Buffer:
+    """Rows of similar shapes. `device` is set for as long as all rows are from that device."""
+
+    __slots__ = ("device", "keys", "narrowest", "newest", "oldest", "packed", "picks", "runs", "tablets", "unsorted")
+
+    def __init__(self, shape: Shape, device: int | None, sequence: int) -> None:
+        self.keys = dict.fromkeys(shape.places)
+        self.narrowest = len(shape)
+        self.device = device
+        self.oldest = self.newest = sequence
+        self.tablets: list[Written] = []
+        self.packed: dict[Shape, PackedRows] = {}
+        self.unsorted = 0  # rows in `tablets` and `packed`
+        self.picks = 0  # by `runs_of`, since the last sort
+        self.runs: list[Run] = []  # replaced, never modified
+
+    def accepts(self, shape: Shape) -> bool:
+        """Whether adding the shape would leave most cells of every row in use."""
+        width = len(self.keys) + sum(key not in self.keys for key in shape.places)
+        return width <= WIDENING_MAX * min(self.narrowest, len(shape))
+
+    def written(self) -> list[Written]:
+        """Return all rows of a frozen memtable's buffer without sorting them; the caller holds the sorting lock."""
+        unsorted = self.tablets + [rows.written(shape) for shape, rows in self.packed.items()]
+        return [run.written() for run in self.runs] + unsorted
+
+    def runs_of(self, device: int, names: GrowingNames, gate: threading.Lock) -> list[Run]:
+        """Return runs that have all rows of a device; the caller holds the sorting lock.
+
+        Its unsorted rows are picked into a temporary run, until that has cost as much as sorting all rows would.
+        """
+        if not self.unsorted or self.device is not None or len(self.tablets) + len(self.packed) > SEARCHED_BLOCKS_MAX:
+            return self.sort(names, gate)
+        with gate:
+            tablets = self.tablets[:]
+            hits = [(shape, rows, index) for shape, rows in self.packed.items() if len(index := rows.rows_of(device))]
+            picked = [rows.take(shape, device, index) for shape, rows, index in hits if not shape.has_text]
+        is_complete = len(picked) == len(hits)
+        picked += [rows for item in tablets if (rows := _rows_of(item, device)) is not None]
+        if is_complete and not picked:
+            return self.runs
+        self.picks += 1
+        if not is_complete or self.picks * PICK_COST_ROWS > self.unsorted:
+            return self.sort(names, gate)
+        return [*self.runs, Run.of(names, picked)]
+
+    def sort(self, names: GrowingNames, gate: threading.Lock) -> list[Run]:
+        """Return all rows as runs; the caller holds the sorting lock."""
+        if not self.unsorted:
+            return self.runs
+        rows_max = JOINED_ROWS_MAX
+        if is_brief():
+            rows_max = BRIEF_SORTED_MAX // (len(self.keys) + (0 if self.device is not None else 8))
+            if self.unsorted > rows_max:
+                raise Abandoned
+        with gate:
+            tablets, packed, count = self.tablets, self.packed, self.unsorted
+            self.tablets, self.packed, self.unsorted, self.picks = [], {}, 0, 0
+        written = tablets + [rows.written(shape) for shape, rows in packed.items()]
+        try:
+            runs = self.runs = [*self.runs, Run.of(names, written)]
+        except MemoryError:  # the query fails, but the rows must reach the flush
+            with gate:
+                self.tablets += written
+                self.unsorted += count
+            raise
+        begin, rows = len(runs) - 1, len(runs[-1])
+        while begin > 0 and len(runs[begin - 1]) <= min(JOIN_FACTOR * rows, rows_max - rows):
+            begin -= 1
+            rows += len(runs[begin])
+        if begin < len(runs) - 1:
+            self.runs = [*runs[:begin], Run.joined(runs[begin:])]
+        return self.runs
+
+
+def _rows_of(written: Written, device: int) -> Written | None:
+    tablet, devices, sequences = written
+    if isinstance(devices, int):
+        return written if devices == device else None
+    (index,) = (devices == device).nonzero()
+    if not len(index):
+        return None
+    rows = Tablet("", tablet.shape, tablet.times[index], [column[index] for column in tablet.columns])
+    return Written(rows, device, sequences if isinstance(sequences, int) else sequences[index])
