@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Any, TypeAlias
 
 import msgspec
@@ -30,6 +30,9 @@ class SetLookup(msgspec.Struct, frozen=True):
     indexes: list[list[int]]
     series_paths: list[str] = msgspec.field(default_factory=list)  # requested devices whose own path names a series
     created: bool = False  # the missing series were created right after this look-up
+
+
+_NO_SERIES = SetSchema()
 
 
 def look_up_sets(state: StorageGroupState, requests: Sequence[SetRequest]) -> SetLookup:
@@ -67,18 +70,20 @@ def _described(tree: SchemaTree, requests: Sequence[SetRequest]) -> tuple[list[S
     indexes = []
     for names, devices in requests:
         sets = list(map(tree.measurements, devices))
-        number_of = {shared: numbers[_schema_of(shared, names)] for shared in dict.fromkeys(sets)}
+        wanted = set(names)
+        number_of = {shared: numbers[_schema_of(shared, wanted)] for shared in dict.fromkeys(sets)}
         indexes.append(list(map(number_of.__getitem__, sets)))
     return list(numbers), indexes
 
 
-def _schema_of(measurements: MeasurementSet, names: Iterable[str]) -> SetSchema:
-    existing = [(name, real) for name in names if (real := measurements.real_name(name)) is not None]
-    return SetSchema(
-        tuple([(name, int(measurements.items[real].client_type)) for name, real in existing]),
-        tuple([(name, real) for name, real in existing if name != real]),
-        measurements.aligned,
-    )
+def _schema_of(measurements: MeasurementSet, names: set[str]) -> SetSchema:
+    items = measurements.items
+    if not items:
+        return _NO_SERIES
+    aliases = [(alias, measurements.aliases[alias]) for alias in sorted(measurements.aliases.keys() & names)]
+    types = [(name, int(items[name].client_type)) for name in sorted(items.keys() & names)]
+    types += [(alias, int(items[name].client_type)) for alias, name in aliases]
+    return SetSchema(tuple(types), tuple(aliases), measurements.aligned)
 
 
 def check_sets_not_retiring(

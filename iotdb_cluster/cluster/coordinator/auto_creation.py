@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import cache, partial
+from itertools import starmap
 from typing import TypeAlias
 
 from iotdb_cluster.cluster.coordinator.catalog import Catalog
@@ -23,6 +25,7 @@ from iotdb_cluster.cluster.coordinator.known import (
 )
 from iotdb_cluster.cluster.coordinator.privileges import Privileges
 from iotdb_cluster.cluster.coordinator.set_requests import Creation
+from iotdb_cluster.cluster.coordinator.write.bulk_creation import BulkCreation
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.columns import ClientType, Shape
@@ -47,6 +50,7 @@ from iotdb_cluster.schema import (
 )
 
 BATCH_WEIGHT_MAX = 2_000  # devices plus columns of distinct column lists that are handled without yielding the loop
+BULK_DEVICES_MAX, BULK_CELLS_MAX = 1_000, 50_000  # of one `BulkCreation`; cells are devices times columns
 
 # By measurement, the type that a new series gets. None: the write has no value for it, so it is not created.
 Columns: TypeAlias = Mapping[str, ClientType | None]
@@ -156,6 +160,45 @@ class AutoCreation:
             await pace.spend(len(devices) + len(shape))
         return wanted, refusals
 
+    async def resolve_masks(
+        self, shape: Shape, masks: Mapping[str, int], options: WriteOptions, deadline: Deadline
+    ) -> dict[str, Resolved]:
+        """Resolve devices that each name some columns of a shape, given as a bit mask; see `bulk_creation`.
+
+        Devices that are missing from the result, whatever the reason, must go through `resolve`.
+        """
+        names = shape.measurements
+        plain = len(set(names)) == len(names) and all(map(is_plain_measurement, names))
+        if not (plain and self._catalog.has_sets and self._node.settings.auto_create_schema):
+            return {}
+        aligned = options.aligned and not options.is_lenient
+        defaults = partial(_default_facts, release=options.release, aligned=aligned)
+        accepted: dict[str, Resolved] = {}
+
+        async def create(group: StorageGroupRef, members: list[str]) -> None:
+            if self._may_change_all(options.user, "CREATE_TIMESERIES", group):
+                bulk = BulkCreation(shape, self._templates(members), aligned, defaults)
+                with suppress(CallerError):  # `resolve` tries again and reports the error for these rows only
+                    own = {device: masks[device] for device in members}
+                    accepted.update(await bulk.run(self._catalog, group, own, deadline))
+
+        devices, step = list(masks), max(1, min(BULK_DEVICES_MAX, BULK_CELLS_MAX // len(names)))
+        for start in range(0, len(devices), step):
+            if start:
+                await asyncio.sleep(0)
+            by_database: dict[StorageGroupRef, list[str]] = {}
+            prefix: str | tuple[()] = ()
+            for device in filter(is_plain_device, devices[start : start + step]):
+                if not device.startswith(prefix):
+                    try:
+                        group = await self.database(device, names, options.user, deadline)
+                    except CallerError:
+                        continue  # reported by `resolve`
+                    members, prefix = by_database.setdefault(group, []), f"{group.path}."
+                members.append(device)
+            await asyncio.gather(*starmap(create, by_database.items()))
+        return accepted
+
     # --- series -------------------------------------------------------------------------------------------------------
 
     async def series(
@@ -222,15 +265,18 @@ class AutoCreation:
                 refusals[device] = CallerError(Status.PATH_ALREADY_EXIST, text, later=WRITE_FAILED)
         return refusals
 
+    def _may_change_all(self, user: str | None, operation: str, group: StorageGroupRef) -> bool:
+        if user is None or not self._privileges.is_restricted(user):
+            return True
+        return self._node.meta.state.auth.may_auto_create(user, operation, f"{group.path}.**")
+
     def _denied(
         self, user: str | None, operation: str, group: StorageGroupRef, devices: Sequence[str], names: Sequence[str]
     ) -> Refusals:
         """Return an error for each device on whose series `names` the user's write may not perform the operation."""
-        if not names or user is None or not self._privileges.is_restricted(user):
+        if not names or user is None or self._may_change_all(user, operation, group):
             return {}
         allowed = partial(self._node.meta.state.auth.may_auto_create, user, operation)
-        if allowed(f"{group.path}.**"):
-            return {}
 
         def require(device: str) -> None:
             if not allowed(f"{device}.*"):
@@ -244,19 +290,14 @@ class AutoCreation:
         """Return the template of each device that has one."""
         templates = self._node.meta.state.templates
         paths = templates.paths
-        inherited: dict[str, Template | None] = {}  # by parent
-        found: dict[str, Template] = {}
+        by_device: dict[str, Template] = {}
         for device in devices if paths else ():
-            parent = device.rpartition(".")[0]
-            if device in paths:
-                template = templates.of(device)
-            elif parent in inherited:
-                template = inherited[parent]
-            else:
-                template = inherited[parent] = templates.of(device)
-            if template is not None:
-                found[device] = template
-        return found
+            path = device
+            while path and path not in paths:  # a cut within quotes is not a path, so it matches nothing
+                path = path.rpartition(".")[0]
+            if path:
+                by_device[device] = templates.get(paths[path])
+        return by_device
 
     def _with_template_names(self, devices: Mapping[str, Columns]) -> Mapping[str, Iterable[str]]:
         names: dict[str, Iterable[str]] = dict(devices)

@@ -162,6 +162,12 @@ class Catalog:
                 by_names[id(names)] = list(names), []
             by_names[id(names)][1].append(device)
         requests = list(by_names.values())
+        return known_of(await self.look_up_sets(group, requests, deadline), requests)
+
+    async def look_up_sets(
+        self, group: StorageGroupRef, requests: list[tuple[list[str], list[str]]], deadline: Deadline
+    ) -> SetLookup:
+        """Return what exists for each (measurements, devices). A device must occur only once."""
 
         async def look_up() -> SetLookup:
             place = self.schema_place(group)
@@ -172,7 +178,7 @@ class Catalog:
             legacy = messages.Resolve(place.group, group.id, group.path, place.slot, place.epoch, False, wanted)
             return legacy_lookup(await self._node.ask_leader(place.group, messages.RESOLVE, legacy, deadline), requests)
 
-        return known_of(await self.following(look_up, deadline), requests)
+        return await self.following(look_up, deadline)
 
     async def ensure(self, group: StorageGroupRef, creations: Iterable[Creation], deadline: Deadline) -> Known:
         """Create those series that do not exist; return what exists then.

@@ -11,6 +11,7 @@ import numpy as np
 from iotdb_cluster.cluster.coordinator.auto_creation import AutoCreation
 from iotdb_cluster.cluster.coordinator.catalog import Catalog
 from iotdb_cluster.cluster.coordinator.known import Resolved, WriteOptions
+from iotdb_cluster.cluster.coordinator.write.bulk_creation import column_masks
 from iotdb_cluster.cluster.coordinator.write.series_cache import Fit, Profile, SeriesCache
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.columns import (
@@ -131,11 +132,14 @@ class Router:
         self, blocks: Sequence[tuple[Block, Resolution]], options: WriteOptions, deadline: Deadline
     ) -> None:
         """Resolve the rows that the cache lacked, with exactly the columns that each named. Creates missing series."""
+        await self._complete_merged(blocks, options, deadline)
         requests: list[tuple[Shape, Sequence[str]]] = []
         pending: list[tuple[Resolution, list[int] | None, Int64Array, Int64Array]] = []
         for block, resolution in blocks:
+            if not len(unknown := np.flatnonzero(resolution.labels == _UNKNOWN)):
+                continue
             names, numbers = device_numbers(block)
-            for columns, rows in named_columns(block, np.flatnonzero(resolution.labels == _UNKNOWN)):
+            for columns, rows in named_columns(block, unknown):
                 devices, index = factorize(numbers[rows].tolist() if len(names) > 1 else [0])
                 shape = block.shape if columns is None else shape_with(block.shape, columns)
                 requests.append((shape, list(map(names.__getitem__, devices))))
@@ -147,6 +151,29 @@ class Router:
             distinct = dict(zip(identities, results, strict=True)).values()
             resolution.labels[rows] = len(resolution.results) + factorize(identities)[1][index]
             resolution.results += [_in_block(result, request[0], columns) for result in distinct]
+
+    async def _complete_merged(
+        self, blocks: Sequence[tuple[Block, Resolution]], options: WriteOptions, deadline: Deadline
+    ) -> None:
+        """Resolve in bulk what is possible of the blocks whose rows name different columns."""
+        earlier: set[str] = set()  # the first block that names a new series decides its type
+        for block, resolution in blocks if any(isinstance(b, Tablet) and b.named is not None for b, _ in blocks) else ():
+            names, numbers = device_numbers(block)
+            rows = np.flatnonzero(resolution.labels == _UNKNOWN)
+            if isinstance(block, Tablet) and block.named is not None and len(rows):
+                by_number = column_masks(block.named[:, rows], numbers[rows])
+                masks = {names[n]: mask for n, mask in by_number.items() if mask and names[n] not in earlier}
+                accepted = await self._creation.resolve_masks(block.shape, masks, options, deadline)
+                self.cache.add(block.shape, list(accepted), list(accepted.values()))
+                labels = {id(None): _UNKNOWN}
+                by_schema: dict[tuple[int, int], int] = {}
+                for key, result in dict(zip(map(id, accepted.values()), accepted.values(), strict=True)).items():
+                    labels[key] = by_schema.setdefault((result.group.id, result.epoch), len(resolution.results))
+                    if labels[key] == len(resolution.results):
+                        resolution.results.append(replace(result, kept=None))  # columns that a row lacks are null
+                by_device = map(labels.__getitem__, map(id, map(accepted.get, names)))
+                resolution.labels[rows] = np.fromiter(by_device, np.int64, len(names))[numbers[rows]]
+            earlier.update(names)
 
 
 def named_columns(block: Block, rows: Int64Array) -> Iterator[tuple[list[int] | None, Int64Array]]:
