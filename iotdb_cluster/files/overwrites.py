@@ -225,6 +225,8 @@ def _suspect_plans(plans: Sequence[Plan], known: Known) -> set[int]:
                 if parent != device:
                     continue
                 if columns.setdefault(name, target) != target:
+                    if plan.targets[columns[name]].measurement == plan.targets[target].measurement:
+                        continue  # an export has one column per type of a measurement, and each device uses one
                     headers = " and ".join(plan.targets[index].header for index in (columns[name], target))
                     raise Unclear(
                         f"{plan.source.title}: columns {headers} are both the series {shown_path(f'{device}.{name}')}: "

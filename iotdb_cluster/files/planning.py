@@ -223,7 +223,7 @@ class _Planner:
                 measurement = exact
             reading = replace(survey.readings[place], quotes_tell=quotes_tell)
             targets.append(Target(place, header, parent, measurement, exact, kind, reading))
-        return _with_distinct_names(targets)
+        return _with_shared_names(targets) if self.as_exported and not device else _with_distinct_names(targets)
 
     def _keys(self, survey: Survey, targets: Sequence[Target]) -> dict[tuple[str, ...], KeyFacts]:
         facts = {}
@@ -282,6 +282,19 @@ def _with_distinct_names(targets: Sequence[Target]) -> list[Target]:
     return [
         replace(target, measurement=path[len(target.device) + 1 :], exact=exact[len(target.device) + 1 :])
         for target, path, exact in zip(targets, distinct(paths), exact_paths, strict=True)
+    ]
+
+
+def _with_shared_names(targets: Sequence[Target]) -> list[Target]:
+    """In an export by device, `s(INT32)` and `s(TEXT)` are the same measurement of different devices."""
+    names = [named(target.header) for target in targets]
+    repeated = len(set(names)) < len(names)
+    keys = [name.text if name.declared is not None and not repeated else index for index, name in enumerate(names)]
+    examples = dict(zip(keys, targets, strict=True))
+    shared = dict(zip(examples, _with_distinct_names(list(examples.values())), strict=True))
+    return [
+        replace(target, measurement=shared[key].measurement, exact=shared[key].exact)
+        for key, target in zip(keys, targets, strict=True)
     ]
 
 

@@ -46,7 +46,8 @@ class Field:
         return self.type in (ClientType.TEXT, ClientType.STRING)
 
     def header(self, style: Style) -> str:
-        return f"{self.name}({self.type.name})" if style.types and not self.is_time else self.name
+        suffix = f"({self.type.name})"
+        return self.name.removesuffix(suffix) + suffix if style.types and not self.is_time else self.name
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Generator
 from contextlib import ExitStack, closing
 from pathlib import Path
 
@@ -11,7 +12,7 @@ from thriftpy2.thrift import TApplicationException
 
 from iotdb_cluster.errors import Status
 from iotdb_cluster.releases import Release
-from iotdb_cluster.tools.cli_connection import Connection, Disconnected, Refused, Results
+from iotdb_cluster.tools.cli_connection import Connection, Disconnected, Refused, ResultPage, Results
 from iotdb_cluster.tools.cli_fallback import DialectFallback
 from iotdb_cluster.tools.connecting import connection_options, connector
 from iotdb_cluster.tools.exits import BAD_ARGUMENTS, UNREACHABLE
@@ -26,7 +27,9 @@ def _warn(text: str) -> None:
     click.echo(text, err=True)
 
 
-def _execute(connection: Connection, sessions: ExitStack, query: str) -> tuple[str, Results | str]:
+def _execute(
+    connection: Connection, sessions: ExitStack, query: str
+) -> tuple[str, Results | str | Generator[ResultPage, None, None]]:
     """Return the statement that a query stands for, and its result. A path means all series below it."""
     from iotdb_cluster.tools.export_paths import execute_by_device, is_too_wide, statement_by_device  # slow to load
 
@@ -40,7 +43,7 @@ def _execute(connection: Connection, sessions: ExitStack, query: str) -> tuple[s
             raise
     current = sessions.enter_context(closing(connection.open_another(Release.V1_0)))
     current.fetch_rows, current.timeout_ms = connection.fetch_rows, connection.timeout_ms
-    return statement, execute_by_device(current, statement, _warn)
+    return str(statement), execute_by_device(current, statement, _warn)
 
 
 def _execute_wide(connection: Connection, fallback: DialectFallback, query: str) -> tuple[str, Results | str]:
@@ -107,10 +110,11 @@ def export_command(
         with closing(connect()) as connection, ExitStack() as sessions:
             connection.fetch_rows, connection.timeout_ms = FETCH_ROWS, TIMEOUT_MS
             statement, results = _execute(connection, sessions, query)
-            if not isinstance(results, Results):
+            if isinstance(results, str):
                 raise click.UsageError(f"{query} gives no rows")
             style = Style(connection.properties.timestampPrecision, shown_in, numbers, types, formula_escape)
-            with closing(current_pages(connection, statement, results, _warn)) as pages:
+            pages = current_pages(connection, statement, results, _warn) if isinstance(results, Results) else results
+            with closing(pages):
                 rows, escaped = write_pages(pages, output, form_of(form, output), style)
     except (Refused, Unclear, OSError) as error:
         click.echo(str(error), err=True)

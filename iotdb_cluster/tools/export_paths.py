@@ -3,28 +3,39 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Generator
+from typing import NamedTuple
 
 from iotdb_cluster.errors import CallerError
 from iotdb_cluster.releases import Release
 from iotdb_cluster.sql import ParseContext, tree
 from iotdb_cluster.sql.tree.expressions import paths_of
 from iotdb_cluster.sql.tree.statements import Query
-from iotdb_cluster.tools.cli_connection import Connection, Refused, Results
+from iotdb_cluster.tools.cli_connection import Connection, Refused, ResultPage, Results
+from iotdb_cluster.tools.export_mixed import has_mixed_types, mixed_pages
 from iotdb_cluster.tools.export_types import parsed_select, quoted_path
 
 # These refusals share their status codes with unrelated errors, so only the message identifies them.
 _TOO_WIDE = ("Too many paths in one query", "the wildcards of one expression stand for more than")
-_MIXED_TYPES = "should be the same across devices"
 _PATHS_AND_WHERE = re.compile(r"""((?:[^`"]|`[^`]*`|"[^"]*")+?)(\s+WHERE\b.*)?""", re.IGNORECASE | re.DOTALL)
+
+
+class ByDevice(NamedTuple):
+    """A SELECT in the current dialect, without ALIGN BY DEVICE."""
+
+    scope: str
+    where: str  # empty, or the clause with a leading space
+
+    def __str__(self) -> str:
+        return f"SELECT * FROM {self.scope}{self.where}"
 
 
 def is_too_wide(error: Refused) -> bool:
     return any(text in error.message for text in _TOO_WIDE)
 
 
-def statement_by_device(connection: Connection, query: str) -> str | None:
-    """Return a SELECT in the current dialect for all series below the paths of `query`, without ALIGN BY DEVICE.
+def statement_by_device(connection: Connection, query: str) -> ByDevice | None:
+    """Return a SELECT for all series below the paths of `query`.
 
     Return None if it has any clause other than a time condition, because ALIGN BY DEVICE would change its meaning.
     """
@@ -37,8 +48,8 @@ def statement_by_device(connection: Connection, query: str) -> str | None:
         return None
     prefixes = [quoted_path(prefix) for prefix in written.from_]
     scope = ", ".join(prefix if prefix.endswith("**") else f"{prefix}, {prefix}.**" for prefix in prefixes)
-    statement = f"SELECT * FROM {scope}{where}"
-    parsed = _parsed(statement)
+    statement = ByDevice(scope, where)
+    parsed = _parsed(str(statement))
     if parsed is None or (parsed.where is not None and list(paths_of(parsed.where))):
         return None
     plain = Query(items=parsed.items, from_=parsed.from_, where=parsed.where)
@@ -58,23 +69,26 @@ def _parsed(statement: str) -> Query | None:
     return parsed if isinstance(parsed, Query) else None
 
 
-def execute_by_device(current: Connection, statement: str, warn: Callable[[str], None]) -> Results | str:
-    """Run the statement with ALIGN BY DEVICE, or as it is if a measurement has different types in different devices."""
+def execute_by_device(
+    current: Connection, statement: ByDevice, warn: Callable[[str], None]
+) -> Results | str | Generator[ResultPage, None, None]:
+    """Run the statement with ALIGN BY DEVICE.
+
+    If a measurement has several types, run it as it is; if that is too wide as well, return `mixed_pages`.
+    """
+    note = "Note: too many series for one column each. Exporting with ALIGN BY DEVICE: one row per device and time."
     try:
         results = current.execute(f"{statement} ALIGN BY DEVICE")
     except Refused as error:
-        if _MIXED_TYPES not in error.message:
+        if not has_mixed_types(error):
             raise
     else:
-        warn("Note: too many series for one column each. Exporting with ALIGN BY DEVICE: one row per device and time.")
+        warn(note)
         return results
     try:
-        return current.execute(statement)
+        return current.execute(str(statement))
     except Refused as error:
         if not is_too_wide(error):
             raise
-        raise Refused(
-            error.code,
-            "the path has too many series for one column each, and ALIGN BY DEVICE is not possible because a "
-            "measurement has different types in different devices. Export narrower paths, one at a time.",
-        ) from None
+    warn(f"{note} A measurement with several types has one column for each.")
+    return mixed_pages(current, *statement, warn)

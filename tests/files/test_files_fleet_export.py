@@ -105,3 +105,28 @@ def test_mixed_types_keep_one_column_per_series(port: str, connection: Connectio
     exported = export(port, "root.mixed")
     header, *rows = exported.stdout.splitlines()
     assert (header.count(",root.mixed."), len(rows), exported.stderr) == (4 * 260 + 1, 4, "")
+
+
+@pytest.mark.parametrize(("form", "options"), [("csv", []), ("jsonl", ["--types"]), ("parquet", [])])
+def test_mixed_types_in_a_large_fleet_get_one_column_per_type(
+    port: str, connection: Connection, tmp_path: Path, form: str, options: list[str]
+) -> None:
+    path, file = f"root.models_{form}", str(tmp_path / f"fleet.{form}")
+    names = [f"idle{number}" for number in range(130)]
+    connection.execute(f"CREATE DATABASE {path}")
+    connection.execute(f"CREATE DEVICE TEMPLATE {form}_idle ({', '.join(f'{name} INT32' for name in names)})")
+    connection.execute(f"SET DEVICE TEMPLATE {form}_idle TO {path}.idle")
+    for number in range(80):  # more series than any query may have columns
+        connection.execute(f"CREATE TIMESERIES USING DEVICE TEMPLATE ON {path}.idle.d{number}")
+    devices = [f"{path}.`d-{number}`" for number in range(2 * len(CELLS))]
+    for number, (device, (kind, cell)) in enumerate(zip(devices, 2 * list(CELLS.values()), strict=True)):
+        connection.execute(f"CREATE TIMESERIES {device}.`Größe (mm)` {kind}")
+        connection.execute(f"CREATE TIMESERIES {device}.unused {'TEXT' if number % 2 else 'INT32'}")
+        connection.execute(f"INSERT INTO {device}(time, `Größe (mm)`, speed) VALUES ({T0}, {cell}, {number}.5)")
+    before = [points(connection, device) for device in devices]
+    exported = export(port, path, *options, "-o", file)
+    assert (exported.exit_code, exported.stdout) == (0, f"{file}: {len(devices)} rows\n"), exported.output
+    connection.execute(f"DELETE DATABASE {path}")
+    said: list[str] = []
+    assert import_files(lambda: connect(port), [file], Options(), Screen(lambda *lines: said.extend(lines))), said
+    assert [points(connection, device) for device in devices] == before
