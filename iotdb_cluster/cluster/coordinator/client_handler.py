@@ -12,7 +12,7 @@ from iotdb_cluster.cluster.coordinator.parts import Failure
 from iotdb_cluster.cluster.coordinator.privileges import Privileges
 from iotdb_cluster.cluster.coordinator.queries import Queries, StatementCall
 from iotdb_cluster.cluster.coordinator.schema_changes import SchemaChanges
-from iotdb_cluster.cluster.coordinator.series_specs import parse_request, series_spec
+from iotdb_cluster.cluster.coordinator.series_specs import paced, parse_request, series_spec
 from iotdb_cluster.cluster.coordinator.statements import Statements
 from iotdb_cluster.cluster.coordinator.write.names import parse_blocks
 from iotdb_cluster.cluster.coordinator.write_service import WriteService
@@ -182,14 +182,13 @@ class ClientCalls:
 
     async def create_timeseries(self, session: Session, specs: Sequence[SeriesRequest], multi: bool) -> None:
         deadline = self._deadline()
-        specs = [parse_request(spec, session.release) for spec in specs]
+        specs = [parse_request(spec, session.release) async for spec in paced(specs)]
         operation = "CREATE_MULTI_TIMESERIES" if multi else "CREATE_TIMESERIES"
         paths = [spec.path for spec in specs]
-        await self._privileges.require(session, operation, *paths, deadline=deadline)
-        self._privileges.require_databases(session, paths)
+        await self._privileges.require_new_series(session, operation, paths, deadline)
         self._privileges.require_writable()
         wanted: list[SeriesSpec | CallerError] = []
-        for spec in specs:
+        async for spec in paced(specs):
             try:
                 wanted.append(series_spec(spec, session.release))
             except CallerError as error:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
 from itertools import compress, repeat
 from operator import not_
 from typing import Any
 
 from iotdb_cluster.auth import OPEN_OPERATIONS, named_privileges, no_later_permission, no_permission
+from iotdb_cluster.cluster.coordinator.series_specs import paced
 from iotdb_cluster.cluster.replicas import MetaAccess
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.errors import READ_ONLY_MESSAGE, CallerError, CreationDenied, Status
@@ -135,15 +137,19 @@ class Privileges:
 
         The others are in an existing database, below a path under which the user may write everything.
         """
-        remaining = list(devices)
+        prefix = self._granted_prefix(user, devices[0]) if devices else None
+        if prefix is not None:  # one grant usually covers the whole call
+            devices = list(compress(devices, map(not_, map(str.startswith, devices, repeat(prefix)))))
+        ordered, index = sorted(devices), 0
         unchecked: list[str] = []
-        while remaining and len(unchecked) < SUBTREE_MISSES_MAX:
-            prefix = self._granted_prefix(user, remaining[-1])
+        while index < len(ordered) and len(unchecked) < SUBTREE_MISSES_MAX:
+            prefix = self._granted_prefix(user, ordered[index])
             if prefix is None:
-                unchecked.append(remaining.pop())
+                unchecked.append(ordered[index])
+                index += 1
             else:
-                remaining = list(compress(remaining, map(not_, map(str.startswith, remaining, repeat(prefix)))))
-        return remaining + unchecked[::-1]
+                index = bisect_left(ordered, prefix[:-1] + "/", index + 1)  # "/" follows the dot
+        return unchecked + ordered[index:]
 
     def _granted_prefix(self, user: str, device: str) -> str | None:
         state = self._meta.state
@@ -170,6 +176,17 @@ class Privileges:
         if self.is_restricted(session.user):
             without_database = [path for path in paths if self._meta.state.storage_group_of(path) is None]
             self.require_creation(session.user, "SET_STORAGE_GROUP", without_database)
+
+    async def require_new_series(
+        self, session: Session, operation: str, paths: Sequence[str], deadline: Deadline
+    ) -> None:
+        """As `require` and then `require_databases`, for any number of series without blocking the event loop."""
+        if self.is_restricted(session.user):
+            await self.require(session, operation, *paths[:1], deadline=deadline)
+            async for path in paced(paths[1:]):
+                self.require_here(session, operation, path)
+            async for path in paced(paths):
+                self.require_databases(session, (path,))
 
     async def _require_passing_on(self, session: Session, change: ChangePrivileges, deadline: Deadline) -> None:
         """Raise 602 unless the user has all of it with the grant option, or may grant everything as in 0.12."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import AsyncIterator, Iterable
 from contextlib import suppress
 from dataclasses import replace
 from enum import IntEnum
@@ -22,6 +24,8 @@ from iotdb_cluster.sql.tree.request_names import (
     quoting_before_1_0,
 )
 
+T = TypeVar("T")
+SERIES_PER_TURN = 250  # that are parsed or checked without yielding the event loop
 Code = TypeVar("Code", bound=IntEnum)
 # The newest codes that release 0.12 has.
 _NEWEST_OF_0_12: dict[type[IntEnum], int] = {
@@ -29,6 +33,14 @@ _NEWEST_OF_0_12: dict[type[IntEnum], int] = {
     Encoding: Encoding.GORILLA,
     Compressor: Compressor.LZ4,
 }
+
+
+async def paced(series: Iterable[T]) -> AsyncIterator[T]:
+    """Yield the items, and let other tasks run after every `SERIES_PER_TURN` of them."""
+    for count, item in enumerate(series, 1):
+        yield item
+        if count % SERIES_PER_TURN == 0:
+            await asyncio.sleep(0)
 
 
 def parse_request(request: SeriesRequest, release: Release) -> SeriesRequest:
