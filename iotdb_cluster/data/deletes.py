@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from iotdb_cluster.data.entries import DeleteRetire, DeleteUnit, Header
+from iotdb_cluster.data.entries import DeleteRetire, DeleteUnit, Header, IntentKind
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.data.intents import Intent
 from iotdb_cluster.requests import NO_REQUEST
@@ -44,11 +44,12 @@ class DeleteProgress:
     """What one leader knows of the open deletes during its term.
 
     `done`: the partitions that have applied an intent, by (storage group, intent). `running`: keys of proposals that
-    have no outcome yet.
+    have no outcome yet. `removed`: the device before which the series of an intent have left the schema.
     """
 
     done: dict[tuple[int, int], set[int]] = field(default_factory=dict)
     running: set[tuple[int, int, int | None]] = field(default_factory=set)
+    removed: dict[tuple[int, int], str] = field(default_factory=dict)
 
     def started(self, action: DeleteAction) -> None:
         self.running.add(action.key)
@@ -59,8 +60,11 @@ class DeleteProgress:
         storage_group, number, partition = action.key
         if partition is not None:
             self.done.setdefault((storage_group, number), set()).add(partition)
+        elif isinstance(action.body, DeleteRetire) and action.body.high is not None:
+            self.removed[storage_group, number] = action.body.high
         else:
             self.done.pop((storage_group, number), None)
+            self.removed.pop((storage_group, number), None)
 
     def postponed(self, action: DeleteAction) -> None:
         """The proposal failed, or its outcome is unknown: it is due again."""
@@ -102,7 +106,8 @@ def due_actions(group: DataGroup, progress: DeleteProgress) -> Iterator[DeleteAc
                 action = DeleteAction(header, body)
                 if action.key not in progress.running:
                     yield action
-            if not missing:
-                retire = DeleteAction(schema, DeleteRetire(intent.number))
-                if retire.key not in progress.running:
-                    yield retire
+            if not missing and (storage_group, intent.number, None) not in progress.running:
+                low, high = progress.removed.get((storage_group, intent.number), ""), None
+                if intent.delete.intent is IntentKind.TIMESERIES and group.store.table_groups:  # the fleet level
+                    high = group.trees()[storage_group].step_end(intent.delete.patterns, low)
+                yield DeleteAction(schema, DeleteRetire(intent.number, low, high))

@@ -26,6 +26,7 @@ import re
 import struct
 from collections.abc import Mapping, Sequence
 from enum import IntEnum
+from functools import lru_cache
 from itertools import accumulate, pairwise
 from typing import Any, ClassVar, Final, NamedTuple, Self
 
@@ -53,6 +54,7 @@ from iotdb_cluster.schema import (
 )
 
 VERSION = 1
+DECODED_SETS_MAX = 8  # cached bodies of ENSURE_SETS: a leader checks all their paths to validate and again to apply
 _HEADER = struct.Struct(">BBHIIQQQIQq")
 HEADER_BYTES = _HEADER.size
 _UNITS = struct.Struct(">H")
@@ -203,6 +205,8 @@ class DeleteIntent(ListBody, frozen=True):
 
     A delete of TIMESERIES concerns all partitions and times. In JSON a pattern is [nodes, `below`, `prefix_stars`], the
     last two as 0 or 1.
+
+    `template`, since the fleet level: refuse the delete if a matching series does not meet this `Choice.template`.
     """
 
     kind: ClassVar = Kind.DELETE_INTENT
@@ -212,20 +216,26 @@ class DeleteIntent(ListBody, frozen=True):
     high: Time = INT64_MAX
     first: Time = INT64_MIN
     last: Time = INT64_MAX
+    template: str | None = None
 
     def to_json(self) -> Any:
         patterns = [[pattern.nodes, int(pattern.below), int(pattern.prefix_stars)] for pattern in self.patterns]
-        return [self.intent, patterns, self.low, self.high, self.first, self.last]
+        condition = [] if self.template is None else [self.template]
+        return [self.intent, patterns, self.low, self.high, self.first, self.last, *condition]
 
     @classmethod
     def from_json(cls, value: Any) -> Self:
-        intent, patterns, *times = typed(value, _INTENT)
+        has_condition = isinstance(value, list) and len(value) > _INTENT_FIELDS
+        fields: Any = typed(value, _CONDITIONAL_INTENT) if has_condition else typed(value, _INTENT)
+        intent, patterns, *rest = fields
         return cls(
-            intent, tuple(PathPattern(nodes, bool(below), bool(stars)) for nodes, below, stars in patterns), *times
+            intent, tuple(PathPattern(nodes, bool(below), bool(stars)) for nodes, below, stars in patterns), *rest
         )
 
 
+_INTENT_FIELDS = 6
 _INTENT: Final = tuple[IntentKind, list[tuple[tuple[str, ...], int, int]], Time, Time, Time, Time]
+_CONDITIONAL_INTENT: Final = tuple[IntentKind, list[tuple[tuple[str, ...], int, int]], Time, Time, Time, Time, str]
 
 
 class DeleteUnit(ListBody, frozen=True):
@@ -250,11 +260,17 @@ class DeleteUnit(ListBody, frozen=True):
         return cls(number, previous, DeleteIntent.from_json(delete), opening)
 
 
-class DeleteRetire(Body, frozen=True):
-    """End intent `number`, which all partitions concerned have: names can be reused, the delete is acknowledged."""
+class DeleteRetire(Body, frozen=True, omit_defaults=True):
+    """End intent `number`, which all partitions concerned have: names can be reused, the delete is acknowledged.
+
+    Since the fleet level, the series of many devices leave the schema in steps. Each removes those of the devices from
+    `low` up to, not including, `high`. Only the step without `high` ends the intent.
+    """
 
     kind: ClassVar = Kind.DELETE_RETIRE
     number: Count
+    low: str = ""
+    high: str | None = None
 
 
 class DropStorageGroup(Body, frozen=True):
@@ -402,12 +418,19 @@ def decode_points(kind: Kind, payload: bytes, strict: bool = False) -> list[list
 
 def decode_body(kind: Kind, payload: bytes) -> Body:
     """The body of any kind but inserts; CorruptData if it cannot be read."""
+    return _decode_cached(kind, bytes(payload)) if kind is Kind.ENSURE_SETS else _decode_body(kind, payload)
+
+
+def _decode_body(kind: Kind, payload: bytes) -> Body:
     try:
         value, buffers = unpack(memoryview(payload)[HEADER_BYTES:])
     except (ValueError, RecursionError) as error:
         raise CorruptData(f"the body of a {kind.name} entry is not valid JSON: {error}") from None
     body = _BODIES[kind].from_json(value)
     return body.with_data(buffers) if isinstance(body, Import) else body
+
+
+_decode_cached = lru_cache(DECODED_SETS_MAX)(_decode_body)
 
 
 def decode(payload: bytes, strict: bool = False) -> Entry:

@@ -26,7 +26,7 @@ from iotdb_cluster.data.state import GroupState, Listed, StorageGroupState
 from iotdb_cluster.errors import CallerError, OutcomeUnknown, Status
 from iotdb_cluster.limits import OPEN_INTENTS_MAX, PARTITIONS_PER_STORAGE_GROUP_MAX
 from iotdb_cluster.requests import RequestId
-from iotdb_cluster.schema import PathPattern, Series, SeriesSpec, path_does_not_exist, split_path
+from iotdb_cluster.schema import Choice, PathPattern, Series, SeriesSpec, path_does_not_exist, split_path
 
 OPEN_UNIT_DELETES_MAX = 100_000  # (open intent, partition) pairs of one storage group: every checkpoint has them
 
@@ -167,8 +167,11 @@ def check_intent(state: StorageGroupState, storage_group: int, body: DeleteInten
 def add_intent(state: StorageGroupState, header: Header, body: DeleteIntent) -> dict[str, int]:
     """{"intent": its number}. The delete is acknowledged when this intent is retired."""
     partitions = check_intent(state, header.storage_group, body)
+    choice = Choice(template=body.template)
+    if body.template is not None and any(state.tree.has_rejected(pattern, choice) for pattern in body.patterns):
+        raise CallerError(Status.METADATA_ERROR, "series were created while the delete was being prepared: try again")
     number = state.last_intent + 1
-    body = replace(body, patterns=_real_patterns(state, body.patterns))
+    body = replace(body, patterns=_real_patterns(state, body.patterns), template=None)
     concerned = {}
     for partition in partitions:
         listed = state.directory[partition]
@@ -205,10 +208,10 @@ def retire(state: StorageGroupState, body: DeleteRetire, index: int) -> dict[str
     """{"series": how many series were removed}; 0 if the intent had been retired before."""
     if body.number > state.last_intent:
         raise CallerError(Status.INTERNAL_SERVER_ERROR, f"delete {body.number} was never begun")
-    intent = state.remove_intent(body.number)
+    intent = state.remove_intent(body.number) if body.high is None else state.intents.get(body.number)
     if intent is None or intent.delete.intent is not IntentKind.TIMESERIES:
         return {"series": 0}
-    removed = sum(map(state.tree.delete, intent.delete.patterns))
+    removed = sum(state.tree.delete(pattern, (body.low, body.high)) for pattern in intent.delete.patterns)
     if removed:
         state.changed = index
     return {"series": removed}

@@ -81,9 +81,9 @@ def _schema_of(measurements: MeasurementSet, names: set[str]) -> SetSchema:
     if not items:
         return _NO_SERIES
     aliases = [(alias, measurements.aliases[alias]) for alias in sorted(measurements.aliases.keys() & names)]
-    types = [(name, int(items[name].client_type)) for name in sorted(items.keys() & names)]
+    types = [(name, int(items[name].client_type)) for name in items.keys() & names]
     types += [(alias, int(items[name].client_type)) for alias, name in aliases]
-    return SetSchema(tuple(types), tuple(aliases), measurements.aligned)
+    return SetSchema(tuple(sorted(types)), tuple(aliases), measurements.aligned)
 
 
 def check_sets_not_retiring(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from iotdb_cluster.schema.cells import Cell, Faults, Moment, infer_cell, read_binary, read_cells, read_date, rules_for
 from iotdb_cluster.schema.choice import EVERYTHING, Aliases, Choice
+from iotdb_cluster.schema.covering import covering_patterns
 from iotdb_cluster.schema.declaration import declared, takes, template_facts, template_series
 from iotdb_cluster.schema.device_patterns import devices_reached
 from iotdb_cluster.schema.facts import Facts, facts_of, interned_facts
@@ -95,6 +96,7 @@ __all__ = [
     "check_type_and_encoding",
     "common_type",
     "convert",
+    "covering_patterns",
     "declared",
     "default_compressor",
     "default_encoding",

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import compress
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 
 from iotdb_cluster.interruption import interruption_point
 from iotdb_cluster.schema.device_patterns import DevicePattern
 from iotdb_cluster.schema.measurement_sets import NO_LABELS, NO_MEASUREMENTS, LabelSet, MeasurementSet
 
 PAGE_DEVICES_MAX = 1_024  # a fuller page is split in half
+PUT_DEVICES_MAX = 32  # for more devices of one page, rebuilding the page is faster
+
+Span: TypeAlias = tuple[str, str | None]  # the paths from low up to, not including, high; None: no limit
+ALL_DEVICES: Span = ("", None)
 
 
 class Page(NamedTuple):
@@ -79,13 +83,29 @@ class DeviceIndex:
         total = sum([len(page.paths) for page in pages[:-1]])
         return total + bisect_left(pages[-1].paths, high) - bisect_left(pages[0].paths, low)
 
-    def scan(self, pattern: DevicePattern) -> Iterator[Page]:
-        """Yield the matching devices in order, as non-empty copies of parts of pages."""
-        for page in self._covering(*pattern.bounds()):
+    def scan(
+        self, pattern: DevicePattern, span: Span = ALL_DEVICES, wanted: Callable[[MeasurementSet], object] | None = None
+    ) -> Iterator[Page]:
+        """Yield the matching devices in order, as non-empty copies of parts of pages.
+
+        Pages without a `wanted` set may be skipped, which is much faster than matching their paths.
+        """
+        low, high = pattern.bounds()
+        low, high = max(low, span[0]), high if span[1] is None else min(high, span[1])
+        for page in self._covering(low, high):
             interruption_point()
+            if wanted is not None and pattern.rest and not any(map(wanted, set(page.sets))):
+                continue
+            if span != ALL_DEVICES:
+                page = page.sliced(bisect_left(page.paths, low), bisect_left(page.paths, high))
             positions = pattern.positions(page.paths)
             if positions:
                 yield page.take(positions)
+
+    def span_end(self, low: str, pages: int) -> str | None:
+        """Return the end of a span that starts at `low` and covers at most that many pages."""
+        number = bisect_right(self._bounds, low) + pages - 1
+        return self._bounds[number] if number < len(self._bounds) else None
 
     def put(self, path: str, measurements: MeasurementSet, labels: LabelSet) -> None:
         """Add or replace a device; one without measurements is removed."""
@@ -107,6 +127,10 @@ class DeviceIndex:
 
     def put_scanned(self, devices: Page) -> None:
         """As `put` for the devices of one page that `scan` has yielded."""
+        if len(devices.paths) <= PUT_DEVICES_MAX:
+            for device in zip(*devices, strict=True):
+                self.put(*device)
+            return
         number = bisect_right(self._bounds, devices.paths[0])
         page = self._pages[number].sliced(0)
         if len(page.paths) == len(devices.paths):

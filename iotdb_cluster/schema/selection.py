@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import heapq
 from collections.abc import Iterator
-from itertools import chain, islice
+from itertools import chain, groupby, islice, repeat
+from operator import itemgetter
 
 from iotdb_cluster.interruption import interruption_point
 from iotdb_cluster.schema.choice import EVERYTHING, Choice
-from iotdb_cluster.schema.device_index import DeviceIndex, Page
+from iotdb_cluster.schema.device_index import PAGE_DEVICES_MAX, DeviceIndex, Page
 from iotdb_cluster.schema.device_patterns import DevicePattern, Nodes, group_by_ancestor, split_series_pattern
 from iotdb_cluster.schema.measurement_sets import MeasurementSet
 from iotdb_cluster.schema.paths import split_device, split_path
@@ -65,15 +67,19 @@ class Selection:
 
     def nodes(self, limit: int | None = None) -> list[tuple[str, str]]:
         """Return (path, TIMESERIES, DEVICE or INTERNAL) of the matching nodes below the database."""
-        series = {path for path, _, _ in self._scan(Choice(aliases=self._choice.aliases)).series()}
-        paths = self._inner_nodes()
-        if series:
-            paths = sorted(series.union(paths))
-        visible = (paths[position] for position in self._choice.visible(paths))
-        return [
-            (path, "TIMESERIES" if path in series else "DEVICE" if self._index.get(path)[0].items else "INTERNAL")
-            for path in islice((path for path in visible if self._choice.named in path), limit)
-        ]
+        return list(islice(self._visible_nodes(), limit))
+
+    def _visible_nodes(self) -> Iterator[tuple[str, str]]:
+        series = ((path, False) for path, _, _ in self._scan(Choice(aliases=self._choice.aliases)).series())
+        merged = heapq.merge(series, zip(self._inner_nodes(), repeat(True)))
+        nodes = (next(same) for _, same in groupby(merged, itemgetter(0)))  # an inner node can also be a series
+        while batch := list(islice(nodes, PAGE_DEVICES_MAX)):
+            for path, is_inner in map(batch.__getitem__, self._choice.visible([path for path, _ in batch])):
+                if self._choice.named in path:
+                    yield (
+                        path,
+                        "TIMESERIES" if not is_inner else "DEVICE" if self._index.get(path)[0].items else "INTERNAL",
+                    )
 
     def _inner_nodes(self) -> list[str]:
         """Return the matching nodes below the database that have children."""

@@ -10,7 +10,7 @@ from operator import attrgetter
 from typing import TypeAlias, TypeVar
 
 from iotdb_cluster.schema.choice import EVERYTHING, Aliases, Choice, granted_series
-from iotdb_cluster.schema.device_index import DeviceIndex, Page
+from iotdb_cluster.schema.device_index import ALL_DEVICES, DeviceIndex, Page, Span
 from iotdb_cluster.schema.device_patterns import ANY_NAME, DevicePattern, NamePattern, group_by_ancestor
 from iotdb_cluster.schema.facts import Facts
 from iotdb_cluster.schema.measurement_sets import LabelSet, MeasurementSet
@@ -65,11 +65,12 @@ class SeriesScan:
         self._by_alias = choice.aliases >= (Aliases.ALL if names.literal is None else Aliases.WRITTEN)
         self._interned: Memo[Measurements, Matched] = Memo(Matched)
 
-    def pages(self) -> Iterator[tuple[Page, list[Matched]]]:
+    def pages(self, span: Span = ALL_DEVICES) -> Iterator[tuple[Page, list[Matched]]]:
         """Yield the devices that have matching series, in order, with those series."""
         choice, by_set = self._choice, Memo(self._match)
         containing, permitted = Memo(self._containing), Memo(self._permitted)
-        for page in self._index.scan(self._devices):
+        wanted = None if self._names == ANY_NAME else lambda shared: by_set[shared].items
+        for page in self._index.scan(self._devices, span, wanted):
             matched = list(map(by_set.__getitem__, page.sets))
             if self._nodes_hide_aliases and any(measurements.aliases for measurements in set(page.sets)):
                 matched = list(map(self._unless_hidden, page.paths, matched))
@@ -84,6 +85,16 @@ class SeriesScan:
                 yield page, matched
             elif any(items):
                 yield page.where(items), list(compress(matched, items))
+
+    def has_rejected(self, choice: Choice) -> bool:
+        """Return whether one of the series has a type or a template that `choice` does not accept."""
+
+        def rejects(shared: MeasurementSet) -> bool:
+            return not all(choice.accepts_facts(facts) for _, facts in self._match(shared).items)
+
+        rejected = Memo(rejects)
+        pages = self._index.scan(self._devices, wanted=rejected.__getitem__)
+        return any(any(map(rejected.__getitem__, page.sets)) for page in pages)
 
     def _match(self, measurements: MeasurementSet) -> Matched:
         names, literal = self._names, self._names.literal

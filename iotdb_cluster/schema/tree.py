@@ -8,7 +8,7 @@ from sys import intern
 
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.schema.checkpoint import decode_schema
-from iotdb_cluster.schema.device_index import DeviceIndex, Page
+from iotdb_cluster.schema.device_index import ALL_DEVICES, DeviceIndex, Page, Span
 from iotdb_cluster.schema.facts import Facts, Labels, facts_of, labels_of
 from iotdb_cluster.schema.measurement_sets import (
     NO_LABELS,
@@ -164,10 +164,10 @@ class SchemaTree(SchemaView):
             facts = facts._replace(alias=change.alias)
         return self._put(device, name, facts, labels_of(tags, attributes))
 
-    def delete(self, pattern: PathPattern) -> int:
-        """Delete the matching series; return their number."""
+    def delete(self, pattern: PathPattern, span: Span = ALL_DEVICES) -> int:
+        """Delete the matching series of the devices in a span; return their number."""
         before = self._total
-        for page, matched in [found for scan in self._scans(pattern) for found in scan.pages()]:
+        for page, matched in [found for scan in self._scans(pattern) for found in scan.pages(span)]:
             self._begin_change()
             self._delete_from(page, matched)
         return before - self._total

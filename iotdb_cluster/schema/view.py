@@ -10,7 +10,7 @@ from itertools import chain, islice
 from iotdb_cluster.limits import PATH_NODES_MAX
 from iotdb_cluster.schema.checkpoint import encode_schema
 from iotdb_cluster.schema.choice import EVERYTHING, Aliases, Choice
-from iotdb_cluster.schema.device_index import DeviceIndex
+from iotdb_cluster.schema.device_index import PAGE_DEVICES_MAX, DeviceIndex
 from iotdb_cluster.schema.device_patterns import (
     ANY_NODE,
     DevicePattern,
@@ -29,6 +29,7 @@ from iotdb_cluster.schema.series_scan import SelectedSet, SeriesScan
 
 CACHED_SELECTIONS_MAX = 16  # results of `select_sets` per version; each takes 8 bytes per device
 CACHED_DEVICES_MIN = 32  # smaller results are not worth caching
+STEP_PAGES = 4  # of the device index, whose series are deleted within a few milliseconds
 DEVICES_PER_NODE = 8  # devices that are tested against a pattern in the time that returning one series takes
 
 
@@ -150,6 +151,10 @@ class SchemaView:
         """Return the number of matching series."""
         return sum(scan.count() for scan in self._scans(pattern))
 
+    def has_rejected(self, pattern: PathPattern, choice: Choice) -> bool:
+        """Return whether a matching series has a type or a template that `choice` does not accept."""
+        return any(scan.has_rejected(choice) for scan in self._scans(pattern))
+
     def is_quick(self, pattern: PathPattern, most: int) -> bool:
         """Whether finding the matches takes no longer than listing about `most` series."""
         if self._total <= most:
@@ -161,6 +166,15 @@ class SchemaView:
             for page in self._index.scan(devices):
                 most -= len(page.sets) if names.literal else sum([len(shared.items) for shared in page.sets])
         return most >= 0
+
+    def step_end(self, patterns: Sequence[PathPattern], low: str) -> str | None:
+        """Return the device at which one step of deleting these series ends if it starts at `low`. None: no limit."""
+        scanned = [devices for pattern in patterns for devices, _ in split_prefix_pattern(pattern)]
+        if sum(map(self._index.candidates, scanned)) <= STEP_PAGES * PAGE_DEVICES_MAX:
+            return None
+        lows, highs = zip(*(devices.bounds() for devices in scanned), strict=True)
+        end = self._index.span_end(max(low, min(lows)), STEP_PAGES)
+        return end if end is not None and end < max(highs) else None
 
     def count_by_level(self, pattern: PathPattern, level: int) -> dict[str, int]:
         """Return for each path of `level` + 1 nodes (root is level 0) the number of matching series at and below it."""

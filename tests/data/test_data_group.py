@@ -24,6 +24,7 @@ from iotdb_cluster.data import (
     DeleteUnit,
     DropStorageGroup,
     EnsureSeries,
+    EnsureSets,
     Expire,
     Header,
     IntentKind,
@@ -43,7 +44,7 @@ from iotdb_cluster.data.state import GroupState, SlotState
 from iotdb_cluster.errors import CallerError, CorruptData, InvariantViolation, Moved, StaleSchema, Status
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.requests import NO_REQUEST, RequestId
-from iotdb_cluster.schema import Alter, PathPattern, SeriesSpec
+from iotdb_cluster.schema import Alter, PathPattern, SeriesSpec, template_facts
 from iotdb_cluster.simulation import PowerCut, SimulatedDisk
 from iotdb_cluster.storage import UnitId
 
@@ -570,3 +571,32 @@ def test_a_whole_range_of_slots_is_one_run() -> None:
     state = GroupState()
     state.slots.update(dict.fromkeys(range(10, 5_000), SlotState(1, 7)))
     assert state.to_json()["slots"] == [[10, 4_999, 1, 7]]
+
+
+def test_a_delete_is_refused_if_it_would_remove_a_series_that_it_must_spare(log: Log) -> None:
+    log.create("s")
+    intent = DeleteIntent(IntentKind.TIMESERIES, (PathPattern.parse("root.sg.*.s", below=False),), template="")
+    templated = template_facts("t", False, [("s", "INT64", "PLAIN", "SNAPPY")])
+    log.value(EnsureSets.of("root.sg", [(templated, ["root.sg.late"])]))
+    refusal = log.add(intent).error
+    assert refusal is not None
+    assert (refusal.code, list(log.group.intents(SG))) == (Status.METADATA_ERROR, [])
+    narrower = DeleteIntent(IntentKind.TIMESERIES, (PathPattern.parse("root.sg.d.s", below=False),), template="")
+    assert log.value(narrower) == {"intent": 1}
+
+
+@pytest.mark.parametrize("fleet_level", [False, True])
+def test_the_series_of_many_devices_are_removed_in_steps(log: Log, fleet_level: bool) -> None:
+    log.group.store.allows_table_groups = lambda: fleet_level
+    facts = template_facts("t", False, [(name, "INT64", "PLAIN", "SNAPPY") for name in ("s", "kept")])
+    log.value(EnsureSets.of("root.sg", [(facts, [f"root.sg.d{number}" for number in range(9_000)])]))
+    log.value(DeleteIntent(IntentKind.TIMESERIES, (PathPattern.parse("root.sg.*.s"),)))
+    progress, removed = DeleteProgress(), []
+    while actions := list(due_actions(log.group, progress)):
+        removed.append(log.value(actions[0].body)["series"])
+        progress.finished(actions[0])
+        if len(removed) == 2:  # a new leader starts from the first device
+            progress = DeleteProgress()
+    assert (sum(removed), max(removed) < 9_000, list(log.group.intents(SG))) == (9_000, fleet_level, [])
+    assert {series.measurement for series in log.group.trees()[SG].match(PathPattern.parse("root"))} == {"kept"}
+    assert log.replayed().dump_state() == log.group.dump_state()

@@ -14,6 +14,7 @@ from iotdb_cluster.cluster.coordinator.query_privileges import QueryPrivileges
 from iotdb_cluster.cluster.coordinator.reads import ReadServices, StatementReads
 from iotdb_cluster.cluster.coordinator.ready_result import present, result_header
 from iotdb_cluster.cluster.coordinator.scans import Interrupted
+from iotdb_cluster.cluster.coordinator.series_listing import SeriesListing
 from iotdb_cluster.cluster.coordinator.slow_queries import SlowQueries
 from iotdb_cluster.cluster.coordinator.tracing import Trace
 from iotdb_cluster.cluster.coordinator.witness import Witness
@@ -370,9 +371,9 @@ def _step(steps: Steps[T], answer: Any) -> tuple[bool, Any]:
 
 
 def _items(answer: Any) -> int:
-    """The number of items in a list, or in a list of lists."""
-    if not isinstance(answer, list):
-        return 0
+    """The number of items in a collection, or in a short list of lists."""
+    if not isinstance(answer, list) or len(answer) > ITEMS_INLINE_MAX:
+        return len(answer) if isinstance(answer, list | dict | SeriesListing) else 0
     return sum(len(one) if isinstance(one, list) else 1 for one in answer)
 
 

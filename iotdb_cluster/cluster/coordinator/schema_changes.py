@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import islice
 from typing import Any, TypeVar
@@ -41,7 +41,8 @@ from iotdb_cluster.schema.globs import ANY, ANY_DEPTH, is_glob_node
 T = TypeVar("T")
 ITEMS_PER_STEP = 1_000  # series or devices that are handled without yielding the event loop
 ERRORS_SHOWN_MAX = 20  # of a delete in many storage groups
-PATHS_PER_DELETE = 1_000  # of series that a pattern without a form in the log has been resolved to
+PATTERNS_PER_DELETE = 100  # of one intent: each takes about 0.1 ms to apply
+DELETE_ATTEMPTS_MAX = 5  # if series that a delete must spare keep appearing among its patterns
 # How clients of 1.0 and later know PATH_ALREADY_EXIST, where it is not a series of that path.
 DATABASE_EXISTS, SERIES_IN_THE_WAY, DATABASE_BELOW = 501, 506, 529
 TEMPLATE_SET = 516
@@ -308,62 +309,52 @@ class SchemaChanges:
                 await self._delete(pattern, DeleteIntent(IntentKind.RANGE, (pattern,), *times), deadline)
 
     async def _delete_selected(
-        self, glob: Glob, kind: IntentKind, deadline: Deadline, *times: int, choice: Choice = EVERYTHING
+        self, glob: Glob, kind: IntentKind, deadline: Deadline, *times: Any, choice: Choice = EVERYTHING
     ) -> bool:
-        """As `_delete`; a pattern that logs cannot hold, and a choice, is resolved to series first.
+        """As `_delete`. A choice, or a pattern that logs cannot hold, is first translated by the schema slot.
 
         Series are found by their aliases too, but not for the deletion of points.
         """
         pattern, last = glob.older, glob.nodes[-1]
-        if pattern is not None and choice == EVERYTHING and (last == "*" or not is_glob_node(last) or pattern.below):
+        # An intent adds the real path of an alias only if its pattern has no wildcard.
+        by_alias = kind is IntentKind.TIMESERIES and self._catalog.has_sets and any(map(is_glob_node, glob.nodes))
+        is_direct = last in (ANY, ANY_DEPTH) or not (is_glob_node(last) or by_alias)
+        if pattern is not None and choice == EVERYTHING and is_direct:
             return await self._delete(pattern, DeleteIntent(kind, (pattern,), *times), deadline)
         choice = structs.replace(choice, aliases=Aliases.ALL if kind is IntentKind.TIMESERIES else Aliases.NONE)
         found = False
         for group in self._node.meta.state.storage_groups():
             if not glob.touches(split_path(group.path)):
                 continue
-            for patterns in await self._as_patterns(reference(group), glob, choice, deadline):
-                found |= await self._delete_in(reference(group), DeleteIntent(kind, patterns, *times), deadline)
+            for attempts_left in reversed(range(DELETE_ATTEMPTS_MAX)):
+                try:
+                    async for intent in self._intents(reference(group), glob, choice, kind, times, deadline):
+                        found |= await self._delete_in(reference(group), intent, deadline)
+                    break
+                except CallerError as error:
+                    if error.code != Status.METADATA_ERROR or not attempts_left:
+                        raise
         return found
 
-    async def _as_patterns(
-        self, group: StorageGroupRef, glob: Glob, choice: Choice, deadline: Deadline
-    ) -> Iterable[tuple[PathPattern, ...]]:
-        """Return patterns that logs can hold for the chosen series, in groups of one delete each."""
-        (paths,) = await self._selected(group, [str(glob)], deadline, PATHS_PER_DELETE + 1, choice)
-        if len(paths) > PATHS_PER_DELETE:
-            if await self._chooses_all(group, glob, choice, deadline) and (
-                patterns := await self._by_depth(group, glob, deadline)
-            ):
-                return [patterns]
+    async def _intents(
+        self,
+        group: StorageGroupRef,
+        glob: Glob,
+        choice: Choice,
+        kind: IntentKind,
+        times: Sequence[Any],
+        deadline: Deadline,
+    ) -> AsyncIterator[DeleteIntent]:
+        """Yield the deletes for the chosen series. Below the fleet level they name every series."""
+        patterns: Iterator[tuple[str, ...]]
+        if self._catalog.has_sets:
+            covering = await self._ask(group, "selected patterns", deadline, pattern=str(glob), choice=choice)
+            patterns, template = map(tuple, covering), choice.template
+        else:
             (paths,) = await self._selected(group, [str(glob)], deadline, choice=choice)
-        starts = range(0, len(paths), PATHS_PER_DELETE)
-        return (tuple(map(PathPattern.exact, paths[start : start + PATHS_PER_DELETE])) for start in starts)
-
-    async def _chooses_all(self, group: StorageGroupRef, glob: Glob, choice: Choice, deadline: Deadline) -> bool:
-        """Whether the choice finds exactly the series whose own paths match."""
-        choices = {Choice(aliases=Aliases.NONE): None, Choice(aliases=choice.aliases): None, choice: None}
-        if len(choices) == 1:
-            return True
-        counts = {await self._ask(group, "selected count", deadline, pattern=str(glob), choice=one) for one in choices}
-        return len(counts) == 1
-
-    async def _by_depth(self, group: StorageGroupRef, glob: Glob, deadline: Deadline) -> tuple[PathPattern, ...]:
-        """Replace an inner `**` by one pattern for each depth that has series; () if the pattern has no such form."""
-        if glob.older is not None:
-            return (glob.older,)
-        if glob.nodes.count(ANY_DEPTH) != 1:
-            return ()
-        index = glob.nodes.index(ANY_DEPTH)
-        head, tail = glob.nodes[:index], glob.nodes[index + 1 :]
-        patterns: list[PathPattern] = []
-        while (await self._selected(group, [join_path((*head, ANY_DEPTH, *tail))], deadline, limit=1))[0]:
-            head = (*head, ANY)
-            pattern = Glob((*head, *tail)).older
-            if pattern is None:
-                return ()
-            patterns.append(pattern)
-        return tuple(patterns)
+            patterns, template = map(split_path, paths), None
+        while step := tuple(PathPattern(nodes, below=False) for nodes in islice(patterns, PATTERNS_PER_DELETE)):
+            yield structs.replace(DeleteIntent(kind, step, *times), template=template)
 
     async def devices(self, pattern: str, deadline: Deadline) -> list[tuple[str, bool, str | None]]:
         """Return (path, whether it is aligned, its template) of the devices that match a glob."""

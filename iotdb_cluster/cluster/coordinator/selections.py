@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import heapq
 from collections import Counter
 from collections.abc import Callable, Sequence
-from typing import Any, Protocol
+from itertools import islice
+from typing import Any, Protocol, TypeVar
 
 from msgspec import structs
 
+from iotdb_cluster.cluster.coordinator.catalog import Catalog
 from iotdb_cluster.cluster.coordinator.known import StorageGroupRef
 from iotdb_cluster.cluster.coordinator.owners import SERIES_INLINE_MAX
+from iotdb_cluster.cluster.coordinator.series_listing import DatabaseListing, SeriesListing
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import messages
+from iotdb_cluster.meta import FLEET_LEVEL
 from iotdb_cluster.query.requests import (
     ClusterInfo,
     CountSelected,
@@ -31,6 +36,7 @@ from iotdb_cluster.query.requests import (
 from iotdb_cluster.schema import EVERYTHING, ROOT, Aliases, Choice, Glob, Series, join_path, split_path
 from iotdb_cluster.world import Pool
 
+T = TypeVar("T")
 ALIVE_MS = 1_000  # a node that does not answer within this time is shown as unknown
 
 
@@ -52,10 +58,6 @@ class Reads(Protocol):
         """Gives the lowest time that the TTL leaves visible to a device."""
         ...
 
-    def info(self, group: StorageGroupRef, item: Any, oldest: Callable[[str], int]) -> SeriesInfo:
-        """A series from the answer of its storage group."""
-        ...
-
     async def ask(self, groups: Sequence[StorageGroupRef], question: str, **details: Any) -> list[Any]:
         """The answer of each storage group."""
         ...
@@ -66,23 +68,32 @@ def _schema_choice(reads: Reads, choice: Choice = EVERYTHING) -> Choice:
     return structs.replace(choice, aliases=Aliases.ALL, readable=reads.readable(schema=True))
 
 
-async def _describe_series(reads: Reads, request: DescribeSeries) -> list[tuple[Series, SeriesInfo]]:
-    groups = reads.touched(Glob.parse(request.pattern))
-    choice = _schema_choice(reads, request.choice)
-    found = await reads.ask(groups, "selected series", patterns=[request.pattern], limit=request.limit, choice=choice)
+async def _off_loop_if_large(reads: Reads, size: int, work: Callable[[], T]) -> T:
+    return work() if size <= SERIES_INLINE_MAX else await reads.node.world.workers.run(work, pool=Pool.LONG)
 
-    def described() -> list[tuple[Series, SeriesInfo]]:
-        series = [
-            (Series.from_json(item), reads.info(group, item, oldest))
-            for group, (items,) in zip(groups, found, strict=True)
-            for oldest in (reads.oldest(group),)
-            for item in items
+
+async def _describe_series(reads: Reads, request: DescribeSeries) -> Sequence[tuple[Series, SeriesInfo]]:
+    groups = sorted(reads.touched(Glob.parse(request.pattern)), key=lambda group: f"{group.path}.")  # as their series
+    details = {"limit": request.limit, "choice": _schema_choice(reads, request.choice)}
+    if reads.node.meta.state.level >= FLEET_LEVEL:
+        responses = await reads.ask(groups, "selected series table", pattern=request.pattern, **details)
+        read, size = DatabaseListing.of_table, sum(len(numbers) for _, numbers, _ in responses)
+    else:
+        responses = [
+            items for (items,) in await reads.ask(groups, "selected series", patterns=[request.pattern], **details)
         ]
-        return sorted(series, key=lambda one: one[0].path)[: request.limit]
+        read, size = DatabaseListing.of_series, sum(map(len, responses))
 
-    if sum(len(items) for (items,) in found) <= SERIES_INLINE_MAX:
-        return described()
-    return await reads.node.world.workers.run(described, pool=Pool.LONG)
+    catalog = Catalog(reads.node)
+
+    def describer(group: StorageGroupRef) -> Callable[[Series], SeriesInfo]:
+        oldest = reads.oldest(group)
+        return lambda series: catalog.info(group, series, oldest(series.device))
+
+    def listing() -> SeriesListing:
+        return SeriesListing(list(map(read, responses, map(describer, groups))))[: request.limit]
+
+    return await _off_loop_if_large(reads, size, listing)
 
 
 async def _count(reads: Reads, request: CountSelected) -> dict[str, int]:
@@ -90,25 +101,34 @@ async def _count(reads: Reads, request: CountSelected) -> dict[str, int]:
     choice = _schema_choice(reads, request.choice)
     if request.level is None:
         return {"": sum(await reads.ask(groups, "selected count", pattern=request.pattern, choice=choice))}
-    counts: Counter[str] = Counter()
-    for answer in await reads.ask(
+    responses = await reads.ask(
         groups, "selected count by level", pattern=request.pattern, choice=choice, level=request.level
-    ):
-        counts.update(answer)
-    return dict(sorted(counts.items()))
+    )
+
+    def merged() -> dict[str, int]:
+        counts: Counter[str] = Counter()
+        for response in responses:
+            counts.update(response)
+        return {path: counts[path] for path in sorted(counts)}
+
+    return await _off_loop_if_large(reads, sum(map(len, responses)), merged)
 
 
 async def _select_devices(reads: Reads, request: SelectDevices) -> list[DeviceInfo]:
     groups = reads.touched(Glob.parse(request.pattern))
     choice = _schema_choice(reads, Choice(named=request.named))
     found = await reads.ask(groups, "selected devices", pattern=request.pattern, limit=request.limit, choice=choice)
-    devices = [
-        DeviceInfo(path, group.path, aligned, ttl_of(path), template)
-        for group, answer in zip(groups, found, strict=True)
-        for ttl_of in (reads.node.ttl_of(group),)
-        for path, aligned, template in answer
-    ]
-    return sorted(devices, key=lambda device: device.path)[: request.limit]
+
+    def merged() -> list[DeviceInfo]:
+        devices = [
+            DeviceInfo(path, group.path, aligned, ttl_of(path), template)
+            for group, ttl_of, response in zip(groups, ttls, found, strict=True)
+            for path, aligned, template in response
+        ]
+        return sorted(devices, key=lambda device: device.path)[: request.limit]
+
+    ttls = list(map(reads.node.ttl_of, groups))
+    return await _off_loop_if_large(reads, sum(map(len, found)), merged)
 
 
 async def _count_devices(reads: Reads, request: CountSelectedDevices) -> int:
@@ -131,16 +151,15 @@ def _above_series(reads: Reads, glob: Glob) -> dict[str, str]:
 
 async def _select_nodes(reads: Reads, request: SelectNodes) -> list[tuple[str, str]]:
     glob = Glob.parse(request.pattern)
-    found = _above_series(reads, glob)
-    for answer in await reads.ask(
-        reads.touched(glob),
-        "selected nodes",
-        pattern=request.pattern,
-        limit=request.limit,
-        choice=_schema_choice(reads),
-    ):
-        found |= dict(answer)
-    return sorted(found.items())[: request.limit]
+    above, choice = _above_series(reads, glob), _schema_choice(reads)
+    groups = reads.touched(glob)
+    responses = await reads.ask(groups, "selected nodes", pattern=request.pattern, limit=request.limit, choice=choice)
+
+    def merged() -> list[tuple[str, str]]:
+        nodes = (((path, kind) for path, kind in response) for response in responses)
+        return list(islice(heapq.merge(sorted(above.items()), *nodes), request.limit))
+
+    return await _off_loop_if_large(reads, sum(map(len, responses)), merged)
 
 
 async def _count_nodes(reads: Reads, request: CountSelectedNodes) -> int:

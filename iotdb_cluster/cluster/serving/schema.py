@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass, replace
+from itertools import islice
 from typing import Any
 from weakref import ref
 
@@ -17,11 +18,12 @@ from iotdb_cluster.data import DataGroup
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.packing import Buffer
 from iotdb_cluster.query.device_sets import pattern_groups, select_sets
-from iotdb_cluster.schema import Glob, PathPattern, SchemaTree, SchemaView, Selection
+from iotdb_cluster.schema import Facts, Glob, Memo, PathPattern, SchemaTree, SchemaView, Selection, covering_patterns
 from iotdb_cluster.world import Pool
 
 NODES_INLINE_MAX = 500  # visited on the loop, which takes about 3 ms; longer walks go to a worker
 PATTERNS_INLINE_MAX = 100
+PATHS_PER_STRING = 10_000  # of "selected series table": splitting one holds the GIL for a millisecond
 SETS = "selected sets"
 SETS_CACHE_BYTES = 16 << 20  # of encoded responses to "selected sets", ...
 SETS_CACHE_ENTRIES = 256  # ... and their number
@@ -139,6 +141,17 @@ def _selection(tree: SchemaView, asked: SchemaQuestion) -> Selection:
     return tree.selection(Glob.parse(asked.pattern), asked.choice)
 
 
+def _series_table(tree: SchemaView, asked: SchemaQuestion) -> tuple[list[str], list[int], list[Any]]:
+    """Return (strings with one path per line, the number of each series' declaration, the distinct declarations)."""
+    declarations: Memo[Facts, int] = Memo(lambda _: len(declarations))
+    series, pages = _selection(tree, asked).series(asked.limit), []
+    numbers: list[int] = []
+    while page := list(islice(series, PATHS_PER_STRING)):
+        pages.append("\n".join([path for path, _, _ in page]))
+        numbers += [declarations[facts] for _, facts, _ in page]
+    return pages, numbers, [facts.series("").to_json() for facts in declarations]
+
+
 def _selected_devices(tree: SchemaView, asked: SchemaQuestion) -> list[tuple[str, bool, str | None]]:
     return _selection(tree, asked).devices(asked.limit)
 
@@ -179,6 +192,8 @@ def _everything(tree: SchemaView, asked: SchemaQuestion) -> list[Any]:
 _QUESTIONS: dict[str, Callable[[SchemaView, SchemaQuestion], Any]] = {
     "series": _series,
     "selected series": _selected,
+    "selected series table": _series_table,
+    "selected patterns": lambda tree, asked: covering_patterns(tree, Glob.parse(asked.pattern), asked.choice),
     "selected count": lambda tree, asked: _selection(tree, asked).count(),
     "selected count by level": lambda tree, asked: _selection(tree, asked).count_by_level(asked.level),
     "selected devices": _selected_devices,

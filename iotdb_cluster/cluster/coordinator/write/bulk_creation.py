@@ -8,7 +8,7 @@ and template extensions are left to `AutoCreation.resolve`.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from itertools import compress, count, repeat
+from itertools import compress, count
 from typing import NamedTuple
 
 import numpy as np
@@ -31,7 +31,7 @@ def column_masks(named: Array, devices: Int64Array) -> dict[int, int]:
     distinct, starts = np.unique(devices[order], return_index=True)
     packed = np.packbits(named >= 0, axis=0, bitorder="little").T[order]
     masks = np.ascontiguousarray(np.bitwise_or.reduceat(packed, starts)).view(f"V{packed.shape[1]}").ravel().tolist()
-    return dict(zip(distinct.tolist(), map(int.from_bytes, masks, repeat("little")), strict=True))
+    return dict(zip(distinct.tolist(), [int.from_bytes(mask, "little") for mask in masks], strict=True))
 
 
 def _bits(mask: int) -> bytes:
@@ -94,7 +94,9 @@ class BulkCreation:
         devices = list(masks)
         lookup = await catalog.look_up_sets(group, [(list(self._positions), devices)], deadline)
         existing = list(map(self._existing, lookup.sets))
-        plans: Memo[tuple[int, int, str | None], _Plan | None] = Memo(lambda key: self._plan(existing[key[0]], *key[1:]))
+        plans: Memo[tuple[int, int, str | None], _Plan | None] = Memo(
+            lambda key: self._plan(existing[key[0]], *key[1:])
+        )
         keys = zip(lookup.indexes[0], masks.values(), map(self._template_of.get, devices), strict=True)
         planned = {device: plan for device, plan in zip(devices, map(plans.__getitem__, keys), strict=True) if plan}
         for device in lookup.series_paths:

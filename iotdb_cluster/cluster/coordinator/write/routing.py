@@ -157,7 +157,9 @@ class Router:
     ) -> None:
         """Resolve in bulk what is possible of the blocks whose rows name different columns."""
         earlier: set[str] = set()  # the first block that names a new series decides its type
-        for block, resolution in blocks if any(isinstance(b, Tablet) and b.named is not None for b, _ in blocks) else ():
+        for block, resolution in (
+            blocks if any(isinstance(b, Tablet) and b.named is not None for b, _ in blocks) else ()
+        ):
             names, numbers = device_numbers(block)
             rows = np.flatnonzero(resolution.labels == _UNKNOWN)
             if isinstance(block, Tablet) and block.named is not None and len(rows):

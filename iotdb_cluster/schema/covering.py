@@ -1,0 +1,76 @@
+"""Translates a pattern of the tree dialect and a choice into the 0.12 patterns that log entries can hold."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
+
+from iotdb_cluster.interruption import interruptible
+from iotdb_cluster.schema.choice import Choice
+from iotdb_cluster.schema.device_patterns import glob_nodes, split_series_pattern
+from iotdb_cluster.schema.globs import ANY, ANY_DEPTH, Glob, is_glob_node
+from iotdb_cluster.schema.paths import join_path, split_path
+from iotdb_cluster.schema.series_scan import Memo
+from iotdb_cluster.schema.view import SchemaView
+
+
+def covering_patterns(view: SchemaView, glob: Glob, choice: Choice) -> list[tuple[str, ...]]:
+    """Return the nodes of few fixed-length patterns that together match exactly the chosen series.
+
+    A series that is created later matches one of them only if it matches the glob, but it may not meet the choice.
+    The choice may restrict types, templates and aliases.
+    """
+    sets = view.selection(glob, Choice(aliases=choice.aliases)).sets()
+    spared = _with_ancestors(
+        device for devices, items in sets if not all(choice.accepts_facts(f) for _, f in items) for device in devices
+    )
+    names, last = split_series_pattern(glob_nodes(glob))[1], ANY if glob.nodes[-1] == ANY_DEPTH else glob.nodes[-1]
+    forms = Memo(partial(_device_form, glob.nodes))
+    patterns: set[tuple[str, ...]] = set()
+    for devices, items in sets:
+        chosen = [name for name, facts in items if choice.accepts_facts(facts)]
+        own = list(filter(names.matches, chosen))  # the others match by their alias
+        for device in interruptible(devices if chosen else ()):
+            nodes = split_path(device)
+            if device in spared:
+                patterns.update((*nodes, name) for name in chosen)
+                continue
+            literal, form = forms[len(nodes)]
+            while join_path(nodes[:literal]) in spared:
+                literal += 1
+            ends = [last] if own and _has_form(last) else own
+            patterns.update((*nodes[:literal], *form[literal:], end) for end in ends)
+            if len(own) < len(chosen):
+                patterns.update((*nodes, name) for name in chosen if name not in own)
+    # Real paths go first: a pattern also removes a series by its alias, but does not match its points.
+    return sorted(patterns, key=lambda nodes: (any(map(is_glob_node, nodes)), nodes))
+
+
+def _has_form(node: str) -> bool:
+    """Return whether a node means the same in a 0.12 pattern."""
+    return not is_glob_node(node) or "*" not in node[:-1]
+
+
+def _device_form(nodes: Sequence[str], length: int) -> tuple[int, tuple[str, ...]]:
+    """Return the glob's nodes for matching devices of this length, and how many leading ones must be made literal."""
+    if nodes.count(ANY_DEPTH) == 1:
+        index = nodes.index(ANY_DEPTH)
+        nodes = (*nodes[:index], *[ANY] * (length + 2 - len(nodes)), *nodes[index + 1 :])
+    form = (*[ANY_DEPTH] * (length + 1 - len(nodes)), *nodes[:-1])  # aligned at the end if `**` remains
+    ambiguous = [index + 1 for index, node in enumerate(form) if not _has_form(node)]
+    return length if nodes[-1] == ANY_DEPTH else max(ambiguous, default=1), form
+
+
+def _with_ancestors(devices: Iterable[str]) -> set[str]:
+    paths: set[str] = set()
+    for device in interruptible(devices):
+        for path in _ancestors(device):
+            if path in paths:
+                break
+            paths.add(path)
+    return paths
+
+
+def _ancestors(path: str) -> Iterator[str]:
+    nodes = split_path(path)
+    return (join_path(nodes[:length]) for length in range(len(nodes), 0, -1))
