@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import TypeAlias
@@ -132,7 +133,8 @@ class Router:
         self, blocks: Sequence[tuple[Block, Resolution]], options: WriteOptions, deadline: Deadline
     ) -> None:
         """Resolve the rows that the cache lacked, with exactly the columns that each named. Creates missing series."""
-        await self._complete_merged(blocks, options, deadline)
+        if any(block.named is not None for block, _ in blocks):
+            await self._complete_merged(blocks, options, deadline)
         requests: list[tuple[Shape, Sequence[str]]] = []
         pending: list[tuple[Resolution, list[int] | None, Int64Array, Int64Array]] = []
         for block, resolution in blocks:
@@ -156,26 +158,32 @@ class Router:
         self, blocks: Sequence[tuple[Block, Resolution]], options: WriteOptions, deadline: Deadline
     ) -> None:
         """Resolve in bulk what is possible of the blocks whose rows name different columns."""
-        earlier: set[str] = set()  # the first block that names a new series decides its type
-        for block, resolution in (
-            blocks if any(isinstance(b, Tablet) and b.named is not None for b, _ in blocks) else ()
-        ):
+
+        async def complete(resolution: Resolution, block: Block, masks: dict[str, int], rows: Int64Array) -> None:
+            accepted = await self._creation.resolve_masks(block.shape, masks, options, deadline)
+            self.cache.add(block.shape, list(accepted), list(accepted.values()))
+            labels = {id(None): _UNKNOWN}
+            by_schema: dict[tuple[int, int], int] = {}
+            for key, result in dict(zip(map(id, accepted.values()), accepted.values(), strict=True)).items():
+                labels[key] = by_schema.setdefault((result.group.id, result.epoch), len(resolution.results))
+                if labels[key] == len(resolution.results):
+                    resolution.results.append(replace(result, kept=None))  # columns that a row lacks are null
             names, numbers = device_numbers(block)
-            rows = np.flatnonzero(resolution.labels == _UNKNOWN)
-            if isinstance(block, Tablet) and block.named is not None and len(rows):
+            by_device = map(labels.__getitem__, map(id, map(accepted.get, names)))
+            resolution.labels[rows] = np.fromiter(by_device, np.int64, len(names))[numbers[rows]]
+
+        earlier: set[str] = set()  # the first block that names a new series decides its type
+        jobs = []
+        for block, resolution in blocks:
+            names, numbers = device_numbers(block)
+            if block.named is not None and len(rows := np.flatnonzero(resolution.labels == _UNKNOWN)):
                 by_number = column_masks(block.named[:, rows], numbers[rows])
-                masks = {names[n]: mask for n, mask in by_number.items() if mask and names[n] not in earlier}
-                accepted = await self._creation.resolve_masks(block.shape, masks, options, deadline)
-                self.cache.add(block.shape, list(accepted), list(accepted.values()))
-                labels = {id(None): _UNKNOWN}
-                by_schema: dict[tuple[int, int], int] = {}
-                for key, result in dict(zip(map(id, accepted.values()), accepted.values(), strict=True)).items():
-                    labels[key] = by_schema.setdefault((result.group.id, result.epoch), len(resolution.results))
-                    if labels[key] == len(resolution.results):
-                        resolution.results.append(replace(result, kept=None))  # columns that a row lacks are null
-                by_device = map(labels.__getitem__, map(id, map(accepted.get, names)))
-                resolution.labels[rows] = np.fromiter(by_device, np.int64, len(names))[numbers[rows]]
+                masks = {
+                    names[number]: mask for number, mask in by_number.items() if mask and names[number] not in earlier
+                }
+                jobs.append((resolution, block, masks, rows))
             earlier.update(names)
+        await asyncio.gather(*(complete(*job) for job in jobs))
 
 
 def named_columns(block: Block, rows: Int64Array) -> Iterator[tuple[list[int] | None, Int64Array]]:
