@@ -7,12 +7,13 @@ through their first member. Only errors, whose texts name the device, are built 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from functools import cache, partial
 from itertools import starmap
 from typing import TypeAlias
+from weakref import WeakValueDictionary
 
 from iotdb_cluster.cluster.coordinator.catalog import Catalog
 from iotdb_cluster.cluster.coordinator.known import (
@@ -51,6 +52,8 @@ from iotdb_cluster.schema import (
 
 BATCH_WEIGHT_MAX = 2_000  # devices plus columns of distinct column lists that are handled without yielding the loop
 BULK_DEVICES_MAX, BULK_CELLS_MAX = 1_000, 50_000  # of one `BulkCreation`; cells are devices times columns
+QUEUED_DEVICES_MIN = 200  # batches of one database with at least so many devices are resolved one at a time, ...
+QUEUED_MS_MAX = 1_000  # ... unless they have waited this long
 
 # By measurement, the type that a new series gets. None: the write has no value for it, so it is not created.
 Columns: TypeAlias = Mapping[str, ClientType | None]
@@ -64,6 +67,7 @@ class AutoCreation:
         self._node = node
         self._catalog = catalog
         self._privileges = privileges
+        self._queues: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()  # by database id
 
     async def authorize_database(self, device: str, names: Iterable[str], user: str | None, deadline: Deadline) -> None:
         """Raise CreationDenied if writing these series would create a database that the user may not create.
@@ -180,7 +184,8 @@ class AutoCreation:
                 bulk = BulkCreation(shape, self._templates(members), aligned, defaults)
                 with suppress(CallerError):  # `resolve` tries again and reports the error for these rows only
                     own = {device: masks[device] for device in members}
-                    accepted.update(await bulk.run(self._catalog, group, own, deadline))
+                    async with self._queued(group, len(members)):
+                        accepted.update(await bulk.run(self._catalog, group, own, deadline))
 
         devices, step = list(masks), max(1, min(BULK_DEVICES_MAX, BULK_CELLS_MAX // len(names)))
         for start in range(0, len(devices), step):
@@ -209,8 +214,27 @@ class AutoCreation:
         for batch in _batches(devices):
             if parts:
                 await asyncio.sleep(0)
-            parts.append(await self._series(group, batch, options, deadline))
+            async with self._queued(group, len(batch)):
+                parts.append(await self._series(group, batch, options, deadline))
         return Known.combined(parts)
+
+    @asynccontextmanager
+    async def _queued(self, group: StorageGroupRef, devices: int) -> AsyncIterator[None]:
+        """Run large batches one at a time.
+
+        Each step of a batch takes milliseconds. If those of all clients shared every turn of the event loop, a query
+        that needs ten turns would wait for ten steps of each client.
+        """
+        lock, acquired = self._queues.setdefault(group.id, asyncio.Lock()), False
+        try:
+            if devices >= QUEUED_DEVICES_MIN:
+                with suppress(TimeoutError):  # the batch ahead may be waiting for a delete
+                    async with asyncio.timeout(QUEUED_MS_MAX / 1000):
+                        acquired = await lock.acquire()
+            yield
+        finally:
+            if acquired:
+                lock.release()
 
     async def _series(
         self, group: StorageGroupRef, devices: Mapping[str, Columns], options: WriteOptions, deadline: Deadline
