@@ -137,6 +137,7 @@ class Compressor(IntEnum):
 
 
 NULL = 254  # the type byte of a cell without a value, in clients' records and in packed rows
+_PADDED_GATHER_BYTES_MIN = 32_768
 LONG_TEXT = 64  # bytes: longer texts are moved one by one, as an index per byte takes eight times their memory
 
 
@@ -176,7 +177,7 @@ class TextColumn:
 
     @property
     def lengths(self) -> Int64Array:
-        return np.diff(self.offsets)
+        return self.offsets[1:] - self.offsets[:-1]
 
     @property
     def nbytes(self) -> int:
@@ -200,14 +201,26 @@ class TextColumn:
         return self._take(index)
 
     def _take(self, where: Array) -> TextColumn:
-        lengths = self.lengths[where]
+        starts = self.offsets[:-1][where]
+        return self.gather(self.data, starts, self.offsets[1:][where] - starts)
+
+    @classmethod
+    def gather(cls, data: bytes | bytearray | memoryview, starts: Int64Array, lengths: Int64Array) -> TextColumn:
+        """Copy these ranges of a buffer into a new column."""
         offsets = offsets_of(lengths)
-        if offsets[-1] > LONG_TEXT * len(lengths):  # then a piece a cell costs less than an index a byte
-            data = memoryview(self.data)
-            lows, highs = self.offsets[:-1][where].tolist(), self.offsets[1:][where].tolist()
-            return TextColumn(offsets, b"".join([data[low:high] for low, high in zip(lows, highs, strict=True)]))
-        source = np.repeat(self.offsets[:-1][where] - offsets[:-1], lengths) + np.arange(offsets[-1])
-        return TextColumn(offsets, np.frombuffer(self.data, np.uint8)[source].tobytes())
+        size = int(offsets[-1])
+        if size > LONG_TEXT * len(lengths):  # then a piece per cell costs less than an index per byte
+            pieces = map(memoryview(data).__getitem__, map(slice, starts.tolist(), (starts + lengths).tolist()))
+            return cls(offsets, b"".join(pieces))
+        if size >= _PADDED_GATHER_BYTES_MIN and (width := int(lengths.max())) * len(lengths) <= 4 * size:
+            if int(starts.max()) + width > len(data) and len(data) <= 8 * size:
+                data = b"".join((data, bytes(width)))
+            if int(starts.max()) + width <= len(data):  # copy all cells at the greatest width, then drop the excess
+                cells = np.ndarray(len(data) - width + 1, f"V{width}", data, strides=1)[starts].view(np.uint8)
+                masks = (np.arange(width) < np.arange(width + 1)[:, None]).view(f"V{width}").ravel()
+                return cls(offsets, cells[masks[lengths].view(np.bool_)].tobytes())
+        sources = (starts - offsets[:-1]).repeat(lengths) + np.arange(size)
+        return cls(offsets, np.frombuffer(data, np.uint8).take(sources).tobytes())
 
     def packed(self) -> bytes:
         """The bytes of all cells, one after another."""

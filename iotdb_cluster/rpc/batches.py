@@ -83,12 +83,7 @@ class _Section:
 
     def texts(self, offsets: Int64Array) -> TextColumn:
         """Return the length-prefixed texts at these offsets."""
-        lengths, starts = self.lengths[offsets].astype(np.int64), offsets + 4
-        ends = offsets_of(lengths)
-        if ends[-1] > LONG_TEXT * len(offsets):
-            pieces = map(self.data.__getitem__, map(slice, starts.tolist(), (starts + lengths).tolist()))
-            return TextColumn(ends, b"".join(pieces))
-        return TextColumn(ends, self.bytes[(starts - ends[:-1]).repeat(lengths) + np.arange(ends[-1])].tobytes())
+        return TextColumn.gather(self.data, offsets + 4, self.lengths[offsets].astype(np.int64))
 
     def invalid_texts(self, offsets: Int64Array, codes: Array) -> Int64Array:
         """Return the numbers of the cells that should be UTF-8 and are not."""
