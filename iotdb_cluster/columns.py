@@ -99,10 +99,7 @@ _KEPT_AS: dict[ClientType, DataType] = {
 
 
 class Encoding(IntEnum):
-    """Declared encodings; remembered and shown, and RLE and TS_2DIFF decide how floating numbers are read.
-
-    Formats of release 0.12 have those up to GORILLA.
-    """
+    """Declared encodings (0.12 has those up to GORILLA). RLE and TS_2DIFF round floats; others are only shown."""
 
     PLAIN = 0
     PLAIN_DICTIONARY = 1

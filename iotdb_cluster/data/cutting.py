@@ -121,10 +121,11 @@ def joined_rows(blocks: Sequence[Block]) -> list[Block]:
             runs.append([])
         runs[-1].append(block)
         previous = shape
-    return [run[0] if len(run) == 1 else _joined(run) for run in runs]
+    return [run[0] if len(run) == 1 else concat_rows(run) for run in runs]
 
 
-def _joined(blocks: Sequence[Rows]) -> Rows:
+def concat_rows(blocks: Sequence[Rows]) -> Rows:
+    """Concatenate blocks of one shape that have a device name per row. The result has no `named`."""
     names: list[str] = []
     for block in blocks:
         names += (block.device,) if isinstance(block.device, str) else block.device.names

@@ -14,7 +14,6 @@ from typing import Any, NamedTuple, TypeAlias, cast
 import numpy as np
 
 from iotdb_cluster.columns import (
-    LONG_TEXT,
     NULL,
     Array,
     Block,
@@ -33,7 +32,7 @@ from iotdb_cluster.limits import MIB
 from iotdb_cluster.rpc.layouts import Grouping, Layout, Layouts
 from iotdb_cluster.rpc.lists import Extents, unaligned
 from iotdb_cluster.rpc.row_order import device_keys
-from iotdb_cluster.rpc.values import Insert, Plan, RecordReader, add_tablet, loggable
+from iotdb_cluster.rpc.values import Insert, RecordReader, add_tablet, loggable
 from iotdb_cluster.rpc.wire import Buffer
 
 BATCH_ITEMS_MIN = 8  # fewer irregular items are faster to read one by one
@@ -176,23 +175,16 @@ def _uniform_block(frame: Buffer, records: Records, reader: RecordReader) -> Blo
         return None
     start, stop = values.of(0)
     plan = reader.plan(names[0], frame[start:stop])
-    if plan is None or (values.stops - values.starts != plan.length).any():
+    if plan is None or np.count_nonzero(values.stops - values.starts != plan.length):
         return None
-    packed = _pack(plan, frame, values.starts, times)
-    for head, code in zip(plan.heads, plan.shape.client_types, strict=True):
-        if packed[8 + head :: 8 + plan.length].count(code) != len(times):
-            return None
-    return loggable(Rows(devices_of(devices), plan.shape, packed))
-
-
-def _pack(plan: Plan, data: Buffer, starts: Int64Array, times: Int64Array) -> bytes:
-    """Return the records at these offsets as packed rows."""
-    table = np.empty((len(starts), 8 + plan.length), np.uint8)
-    table[:, :8] = times.astype(">i8").view(np.uint8).reshape(-1, 8)
-    table[:, 8:] = unaligned(data, f"V{plan.length}")[starts].view(np.uint8).reshape(-1, plan.length)
+    table = np.empty(len(times), [("time", ">i8"), ("cells", f"V{plan.length}")])
+    table["time"], table["cells"] = times, unaligned(frame, f"V{plan.length}")[values.starts]
+    rows = table.view(np.uint8).reshape(len(times), -1)
+    if rows.take(plan.shape.heads, axis=1).tobytes() != plan.codes * len(times):
+        return None
     for offset in plan.booleans:
-        table[:, 8 + offset] = table[:, 8 + offset] == 1
-    return table.tobytes()
+        rows[:, 8 + offset] = rows[:, 8 + offset] == 1
+    return loggable(Rows(devices_of(devices), plan.shape, table.tobytes()))
 
 
 def _walk_records(section: _Section, counts: Int64Array) -> tuple[Int64Array, BoolArray]:

@@ -90,6 +90,8 @@ def _check_value(wire: Wire, kind: int, inner: Any, is_text: bool, frame: Buffer
         return check_struct(wire, inner, frame, at, depth + 1)
     if kind in (LIST, SET):
         element, below, text = _element(inner)
+        if text:
+            return wire.texts(frame, at)[1]
         count, at = wire.sequence(frame, at, element)
         width = wire.fixed(element)
         if width:

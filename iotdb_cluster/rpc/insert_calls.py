@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import compress
 from typing import Any
 
 from iotdb_cluster.errors import CallerError, Status, check
@@ -41,10 +42,8 @@ async def insert_string_records(caller: Caller, req: Any) -> Any:
         if not names:
             insert.errors[i] = CallerError(Status.QUERY_PROCESS_ERROR, NOTHING_NAMED)
             continue
-        kept = [j for j, value in enumerate(values) if value]
-        if kept:
-            row = TextRow(device, tuple(names[j] for j in kept), [values[j] for j in kept], req.timestamps[i])
-            insert.rows.append(row)
+        if kept := list(filter(None, values)):
+            insert.rows.append(TextRow(device, tuple(compress(names, values)), kept, req.timestamps[i]))
             insert.row_items.append(i)
     return await write(caller, insert)
 

@@ -7,6 +7,7 @@ of `wire` decides, so results and errors are always the same as its own.
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import accumulate, islice, repeat
@@ -16,9 +17,11 @@ from typing import Any
 import numpy as np
 
 from iotdb_cluster.columns import Int64Array, offsets_of
+from iotdb_cluster.limits import MIB
 from iotdb_cluster.rpc.caches import ComputedCache, Reader, decoded_bytes
 from iotdb_cluster.rpc.wire import BINARY, I32, I64, LIST, STRING, Buffer, Extent, Malformed, Wire, guarded
 
+_SHARED_BYTES_MAX = MIB
 _BULK_MIN = 24  # for fewer elements the numpy calls cost more than they save
 # A compact string of up to 127 bytes, except for the lengths that look like the head of a list of strings.
 _COMPACT_STRING = b"|".join(rb"\x%02x.{%d}" % (size, size) for size in range(1, 128) if size < 16 or size % 16 != 8)
@@ -137,11 +140,14 @@ class ListReader:
         wire, pattern = self._wire, re.compile(_INNER_LISTS[self._is_binary, kind], re.DOTALL)
         uncached: Reader = wire.texts if kind == STRING else wire.i32s
 
+        # Lists that differ in a few names share the others, which saves memory and makes them faster to hash.
+        shared = ComputedCache[Any, Any](lambda element: element, sys.getsizeof, _SHARED_BYTES_MAX)
+
         def decode(section: bytes) -> Any:
             value, end = guarded(lambda: uncached(section, 0))
             if end != len(section):
                 raise Malformed("not exactly one list")
-            return value
+            return tuple(map(shared.__getitem__, value))
 
         cache = ComputedCache(decode, decoded_bytes, cache_bytes_max)
 

@@ -15,9 +15,9 @@ from iotdb_cluster.limits import (
     CLIENT_OUTPUT_BYTES_MAX,
     CLIENT_STALL_MS_MAX,
     CONNECTIONS_MAX,
-    DECODE_INLINE_BYTES_MAX,
     FRAME_BYTES_BEFORE_LOGIN_MAX,
     FRAME_BYTES_MAX,
+    FRAME_INLINE_BYTES_MAX,
     MIB,
     PIPELINED_CALLS_MAX,
 )
@@ -374,7 +374,7 @@ class ClientService:
             tally.add(clock.monotonic_ms() - began_ms)
 
     async def _decode(self, frame: Buffer, read: Callable[[], Any]) -> Any:
-        if len(frame) > DECODE_INLINE_BYTES_MAX:
+        if len(frame) > FRAME_INLINE_BYTES_MAX:
             return await self.world.workers.run(read, pool=Pool.SHORT)
         return read()
 

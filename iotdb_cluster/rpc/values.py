@@ -229,12 +229,12 @@ def _read_nulls(frame: Buffer, at: int, stop: int, size: int, columns: list[Colu
 
 @dataclass(slots=True, frozen=True)
 class Plan:
-    """The encoding of records without texts: `pick` reads their type bytes at `heads`, which equal `types`."""
+    """The encoding of records without texts: their type bytes are `codes`, for which `pick` returns `types`."""
 
     length: int
     pick: Callable[[Buffer], Any]
     types: Any
-    heads: tuple[int, ...]
+    codes: bytes
     booleans: tuple[int, ...]
     shape: Shape
 
@@ -245,7 +245,7 @@ def plan_of(shape: Shape) -> Plan:
     heads, codes = (shape.heads - 8).tolist(), bytes(shape.client_types)
     booleans = tuple(head + 1 for head, kind in zip(heads, shape.types, strict=True) if kind is DataType.BOOLEAN)
     expected = itemgetter(*range(len(codes)))(codes)
-    return Plan(shape.row_bytes - 8, itemgetter(*heads), expected, tuple(heads), booleans, shape)
+    return Plan(shape.row_bytes - 8, itemgetter(*heads), expected, codes, booleans, shape)
 
 
 class RecordReader:

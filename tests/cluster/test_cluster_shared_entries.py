@@ -9,7 +9,8 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.cluster.coordinator.parts import Failure
-from iotdb_cluster.cluster.coordinator.shared_entries import WAIT_MS_MAX, WAITING_BYTES_MAX
+from iotdb_cluster.cluster.coordinator.shared_entries import WAITING_BYTES_MAX
+from iotdb_cluster.cluster.coordinator.write.lanes import WAIT_MS_MAX
 from iotdb_cluster.cluster.coordinator.writes import Writer
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.data import Kind

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
 import struct
 from collections.abc import Callable, Sequence
@@ -22,7 +23,7 @@ from iotdb_cluster.errors import CallerError, Moved, StaleSchema, Status
 from iotdb_cluster.meta import FLEET_LEVEL
 from iotdb_cluster.releases import Release
 from iotdb_cluster.requests import RequestId
-from iotdb_cluster.rpc.checker import encode
+from iotdb_cluster.rpc.checker import decode, encode
 from iotdb_cluster.rpc.idl import client
 from iotdb_cluster.rpc.inserts import InsertDecoder
 from iotdb_cluster.rpc.values import Insert
@@ -201,6 +202,7 @@ class Log(FakeProposals):
         payloads = [entry.payload(RequestId(1, 1, 1, 1)) for entry in wanted]
         if decode_header(payloads[0])[0] not in INSERTS:
             return await super().propose_together(group, wanted, deadline)
+        await asyncio.sleep(0)
         order = self.rng.sample(range(len(payloads)), len(payloads))
         outcomes = {index: self._apply(payloads[index]) for index in order}
         return [outcomes[index] for index in range(len(payloads))]
@@ -369,6 +371,37 @@ def test_path_ttls_expire_exactly_their_devices() -> None:
     run_virtual(run)
 
 
+@pytest.mark.parametrize("refusals", [0, 0.3])
+@pytest.mark.parametrize("level", [FLEET_LEVEL - 1, FLEET_LEVEL])
+def test_concurrent_calls_share_blocks_and_each_gets_its_own_errors(level: int, refusals: float) -> None:
+    def call(first_time: int, names: list[str]) -> list[Item]:
+        devices = [f"root.{'ab'[number % 2]}.d{number}" for number in range(6)]
+        codes = [INT32] * len(names)
+        return [
+            Item(device, names, codes, [first_time + 5 * step], [[step] * len(names)])
+            for step in range(2)
+            for device in devices
+        ]
+
+    async def run() -> None:
+        pipeline = Pipeline(random.Random(1), level, refusals)
+        calls = [call(50, ["s"]), *(call(time, ["s"]) for time in (1, 2, 3, 9, 30)), *[call(40, ["s", "t"])] * 3]
+        pipeline.schema.types["root.a.d2", "t"] = DOUBLE
+        results = [await pipeline.insert(BINARY, calls[0])]
+        pipeline.log.blocks = 0
+        results += await asyncio.gather(*(pipeline.insert(BINARY, items) for items in calls[1:6]))
+        if level == FLEET_LEVEL and not refusals:
+            assert pipeline.log.blocks == 3  # the first call, whose rows for root.b have expired, and all others
+        results += await asyncio.gather(*(pipeline.insert(BINARY, items) for items in calls[6:]))
+        schema, points = Schema({("root.a.d2", "t"): DOUBLE}), {}
+        for items, (_, errors) in zip(calls, results, strict=True):
+            expected = {number: apply_to_model(schema, points, item, False) for number, item in enumerate(items)}
+            assert errors == {number: error for number, error in expected.items() if error}
+        assert pipeline.log.points == points
+
+    run_virtual(run)
+
+
 def test_the_series_cache_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("iotdb_cluster.cluster.coordinator.write.series_cache.DEVICES_MAX", 300)
     monkeypatch.setattr("iotdb_cluster.cluster.coordinator.write.series_cache._EVICTED_AT_ONCE", 10)
@@ -422,3 +455,63 @@ def test_corrupt_frames_decode_in_bulk_as_they_do_one_by_one(
     monkeypatch.setattr("iotdb_cluster.rpc.lists._BULK_MIN", 1 << 40)
     monkeypatch.setattr("iotdb_cluster.rpc.batches.BATCH_ITEMS_MIN", 1 << 40)
     assert in_bulk == list(map(outcome, frames))
+
+
+def parse_record(names: Sequence[str], data: bytes) -> list[tuple[str, str]] | None:
+    """Return (name, repr of the value) of a record's typed cells, or None if it is invalid or has untyped ones."""
+    cells, offset = [], 0
+    try:
+        for name in names:
+            code, offset = data[offset], offset + 1
+            if code in (TEXT, BLOB, 11):
+                (length,) = struct.unpack_from(">I", data, offset)
+                (text,), offset = struct.unpack_from(f"{length}s", data, offset + 4), offset + 4 + length
+                cells.append((name, repr(text.decode("latin-1" if code == BLOB else "utf-8").encode())))
+            elif code != NULL:
+                layout = struct.Struct(">" + {**FORMATS, BOOLEAN: "B", 9: "i"}[code])
+                (number,), offset = layout.unpack_from(data, offset), offset + layout.size
+                cells.append((name, repr(number == 1 if code == BOOLEAN else number)))
+    except (IndexError, KeyError, struct.error, UnicodeDecodeError):
+        return None
+    return cells if names and offset == len(data) else None
+
+
+@pytest.mark.parametrize("wire", [BINARY, COMPACT], ids=["binary", "compact"])
+def test_records_decode_as_with_the_generic_thrift_decoder(wire: Wire) -> None:
+    rng, decoder, decoded = random.Random(3), InsertDecoder(), 0
+    items = [
+        replace(item, rows=[[content[:4] if isinstance(content, bytes) else content for content in item.rows[0]]])
+        for item in fleet_tick(rng, 20, 0.2)[:26]
+    ]
+    method, intact = frame_of(wire, items, tablets=False)
+    for changes in [0, *[1, 2] * 50]:
+        frame = bytearray(intact)
+        for _ in range(changes):
+            frame[rng.randrange(len(frame))] = rng.choice([0, 1, 4, 5, 10, 11, 128, 254, 255])
+        try:
+            request = decode(wire, client().TSIService.insertRecords_args, frame, 0).req
+        except Malformed:
+            with pytest.raises(Malformed):
+                decoder.decode(wire, method, frame, 0)
+            continue
+        insert, decoded = decoder.decode(wire, method, frame, 0), decoded + 1
+        lists = request.deviceIds, request.measurementsList, request.valuesList, request.timestamps
+        if len(set(map(len, lists))) > 1:
+            assert list(insert.errors) == [-1]
+            continue
+        expected, actual = {}, dict.fromkeys([*insert.errors, *insert.row_items])
+        for number, (device, names, values, time) in enumerate(zip(*lists, strict=True)):
+            cells = parse_record(names, values)
+            if cells != []:
+                expected[number] = cells and (device, time, sorted(cells))
+        numbers = iter(insert.block_items)
+        for block in insert.blocks:
+            tablet = block.to_tablet() if isinstance(block, Rows) else block
+            devices, indexes = device_numbers(tablet)
+            rows = zip(*[column.tolist() for column in tablet.columns], strict=True)
+            for index, time, row in zip(indexes, tablet.times.tolist(), rows, strict=True):
+                cells = zip(tablet.shape.measurements, row, strict=True)
+                cells = sorted((name, repr(content)) for name, content in cells if content is not None)
+                actual[next(numbers)] = devices[index], time, cells
+        assert actual == expected
+    assert decoded > 30

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Mapping, Sequence
+import asyncio
+from collections.abc import Container, Mapping, Sequence, Sized
 from dataclasses import dataclass, replace
 from itertools import chain, groupby, repeat
 from typing import NamedTuple, cast
@@ -40,6 +41,7 @@ from iotdb_cluster.sql.tree.times import moment_of
 from iotdb_cluster.world import Pool
 
 CELLS_INLINE_MAX = 20_000  # more are converted on a worker thread
+INSERTS_PER_TURN = 200  # with more, other tasks get a turn between the steps of a write
 SHARING_INSERTS_MIN = 4  # fewer are faster to convert one by one
 
 
@@ -103,12 +105,14 @@ class RowsWriter:
                 errors[index] = error
         typed: dict[int, _Typed] = {}
         for (_, options), (group, batch) in batches.items():
+            await _yield_if_many(batch)
             typed |= await self._typed(group, batch, options, deadline)
         for index, insert, _, known in list(typed.values()):
             if insert.device in known.refused:
                 errors[index] = known.refused[insert.device]
                 del typed[index]
         for options, indexes in _rounds(inserts, sorted(typed)):
+            await _yield_if_many(indexes)
             converted = await self._convert([typed[index] for index in indexes], _literals(options), zone)
             for index, invalid in converted.errors.items():
                 errors[index] = invalid
@@ -211,6 +215,11 @@ class RowsWriter:
         if sum([len(insert.rows.times) * len(insert.kinds) for insert in inserts]) <= CELLS_INLINE_MAX:
             return convert()
         return await self._node.world.workers.run(convert, pool=Pool.SHORT)
+
+
+async def _yield_if_many(inserts: Sized) -> None:
+    if len(inserts) > INSERTS_PER_TURN:
+        await asyncio.sleep(0)
 
 
 def _failed_inserts(converted: _Converted, failure: Failure) -> dict[int, CallerError]:

@@ -1,19 +1,19 @@
 """Parts of inserts as entries of their data group's log, which calls of several clients share.
 
-A call goes at once where this node has nothing under way to the group. Those that come meanwhile wait for that and then
-share one entry: the more clients there are, the less is logged, sent and applied for each of them.
+Each data group has a lane, and the calls that wait in it share one entry: the more clients there are, the less is
+logged, sent and applied for each of them.
 """
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, field
+from itertools import chain
 from typing import TypeAlias
 
 from iotdb_cluster.cluster.coordinator.catalog import Place
 from iotdb_cluster.cluster.coordinator.known import StorageGroupRef
 from iotdb_cluster.cluster.coordinator.parts import Part
+from iotdb_cluster.cluster.coordinator.write.lanes import Lanes, Load
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry, Step, step_after
 from iotdb_cluster.columns import Block
@@ -25,30 +25,11 @@ from iotdb_cluster.meta import FLEET_LEVEL
 from iotdb_cluster.requests import RequestId
 
 SEVERAL_UNITS_LEVEL = 3  # the cluster level from which on an entry may have points of several units
-WAIT_MS_MAX = 10.0  # for what is under way: who comes later does not suffer where a leader is lost
 WAITING_BYTES_MAX = 64 * KIB  # of points that share an entry; a call with more gains nothing by it, and goes at once
 WAITING_BLOCKS_MAX = 1_000  # the same: they are applied in one piece
 Placed: TypeAlias = Sequence[tuple[Part, Place]]
 Written: TypeAlias = list[tuple[Part, CallerError | None]]  # each part with the error that it met
 OpenUnit: TypeAlias = Callable[[StorageGroupRef, int, Deadline], Awaitable[None]]
-
-
-@dataclass(frozen=True, slots=True)
-class _Call:
-    placed: Placed
-    deadline: Deadline
-    written: asyncio.Future[Written]
-
-
-@dataclass(slots=True)
-class _Lane:
-    """What this node's clients insert into one data group."""
-
-    under_way: int = 0  # entries, or several that were proposed together
-    waiting: list[_Call] = field(default_factory=list)
-    bytes: int = 0  # of their points
-    blocks: int = 0
-    timer: asyncio.TimerHandle | None = None
 
 
 class SharedEntries:
@@ -58,71 +39,20 @@ class SharedEntries:
         """`open_unit(storage group, partition, deadline)` opens a unit, where a group says that it is closed."""
         self._node = node
         self._open_unit = open_unit
-        self._lanes: dict[int, _Lane] = {}
+        load_max = Load(WAITING_BYTES_MAX, WAITING_BLOCKS_MAX)
+        self._lanes = Lanes(node, self._write_calls, load_max, "an entry of group {} for several calls".format)
 
     async def write(self, owner: int, placed: Placed, deadline: Deadline) -> Written:
         """Write parts of one data group; each is taken whole or not at all."""
         size = sum([part.bytes for part, _ in placed])
         blocks = sum([len(part.batch.blocks) for part, _ in placed])
-        if size > WAITING_BYTES_MAX or blocks > WAITING_BLOCKS_MAX:
-            return await self._write(owner, placed, deadline)
-        lane = self._lanes.get(owner)
-        if lane is None:
-            lane = self._lanes[owner] = _Lane()
-        if lane.under_way:
-            return await self._join(owner, lane, _Call(placed, deadline, asyncio.Future()), size, blocks)
-        lane.under_way += 1
-        try:
-            return await self._write(owner, placed, deadline)
-        finally:
-            self._ended(owner, lane)
+        return await self._lanes.submit(owner, placed, Load(size, blocks), deadline)
 
-    async def _join(self, owner: int, lane: _Lane, call: _Call, size: int, blocks: int) -> Written:
-        if lane.bytes + size > WAITING_BYTES_MAX or lane.blocks + blocks > WAITING_BLOCKS_MAX:
-            self._send(owner, lane)
-        lane.waiting.append(call)
-        lane.bytes += size
-        lane.blocks += blocks
-        if lane.timer is None:
-            lane.timer = asyncio.get_running_loop().call_later(WAIT_MS_MAX / 1000, self._send, owner, lane)
-        return await call.written
-
-    def _ended(self, owner: int, lane: _Lane) -> None:
-        lane.under_way -= 1
-        if lane.waiting and not lane.under_way:
-            self._send(owner, lane)
-
-    def _send(self, owner: int, lane: _Lane) -> None:
-        """Write for all calls that wait."""
-        calls, lane.waiting = lane.waiting, []
-        lane.bytes = lane.blocks = 0
-        if lane.timer is not None:
-            lane.timer.cancel()
-            lane.timer = None
-        lane.under_way += 1
-        self._node.tasks.start(self._write_together(owner, lane, calls))
-
-    async def _write_together(self, owner: int, lane: _Lane, calls: Sequence[_Call]) -> None:
-        first = calls[0].deadline  # the others have at most `WAIT_MS_MAX` more
-        began_ms = first.elapsed_ms
-        try:
-            errors = {
-                id(part): error
-                for part, error in await self._write(owner, [one for call in calls for one in call.placed], first)
-            }
-            for call in calls:
-                if call.deadline is not first:
-                    call.deadline.waits.add(f"an entry of group {owner} for several calls", first.elapsed_ms - began_ms)
-                if not call.written.done():
-                    call.written.set_result([(part, errors[id(part)]) for part, _ in call.placed])
-        except Exception as error:  # each caller tells of it as if it had been alone
-            for call in calls:
-                if not call.written.done():
-                    call.written.set_exception(error)
-        finally:
-            for call in calls:
-                call.written.cancel()  # where this task was: the node stops
-            self._ended(owner, lane)
+    async def _write_calls(self, owner: int, calls: Sequence[Placed], deadline: Deadline) -> list[Written]:
+        if len(calls) == 1:
+            return [await self._write(owner, calls[0], deadline)]
+        errors = dict(await self._write(owner, list(chain.from_iterable(calls)), deadline))
+        return [[(part, errors[part]) for part, _ in placed] for placed in calls]
 
     async def _write(self, owner: int, placed: Placed, deadline: Deadline) -> Written:
         """As few entries as possible; where one is refused for the sake of one part, each gets its own."""

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 from itertools import chain, repeat
+from sys import getsizeof
 
 import numpy as np
 
@@ -27,11 +28,12 @@ from iotdb_cluster.columns import Block, device_numbers, pick
 from iotdb_cluster.data import span_of
 from iotdb_cluster.data.cutting import shape_with
 from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.limits import INSERTED_TIME_MS_MAX, INT64_MAX, INT64_MIN
+from iotdb_cluster.limits import INSERTED_TIME_MS_MAX, INT64_MAX, INT64_MIN, MIB
 from iotdb_cluster.outcomes import Outcome, most_severe, outcome_of
 from iotdb_cluster.precision import PER_MS
 from iotdb_cluster.query.requests import Write
 from iotdb_cluster.releases import Release
+from iotdb_cluster.rpc.caches import ComputedCache
 from iotdb_cluster.rpc.handler import Session, TextRow
 from iotdb_cluster.rpc.values import NOTHING_NAMED
 from iotdb_cluster.schema import split_path
@@ -45,6 +47,8 @@ from iotdb_cluster.sql.tree.request_names import (
 from iotdb_cluster.sql.tree.statements import InsertRows
 
 ROW_COLUMNS_MAX = 65_535  # a log entry counts the columns of a row in 16 bits
+NAMES_CACHED_BYTES_MAX = 8 * MIB
+INSERTS_TOGETHER_MAX = 1_000  # untyped ones; more are written in several steps, between which other tasks run
 Errors = list[CallerError | None]
 
 
@@ -143,6 +147,16 @@ class WriteService:
     async def _write_each(
         self, session: Session, inserts: Sequence[UntypedRows], deadline: Deadline, *, authorized: bool = False
     ) -> Errors:
+        errors: Errors = []
+        for start in range(0, len(inserts), INSERTS_TOGETHER_MAX):
+            errors += await self._write_some(
+                session, inserts[start : start + INSERTS_TOGETHER_MAX], deadline, authorized
+            )
+        return errors
+
+    async def _write_some(
+        self, session: Session, inserts: Sequence[UntypedRows], deadline: Deadline, authorized: bool
+    ) -> Errors:
         errors: Errors = [None] * len(inserts)
         valid: list[int] = []
         for index, insert in enumerate(inserts):
@@ -204,13 +218,18 @@ def _text_quoting(session: Session, device: str) -> Quoting:
     return Quoting.OPTIONAL if session.release >= Release.V1_0 else quoting_before_1_0(device)
 
 
+_parsed_names = ComputedCache[tuple[tuple[str, ...], Quoting], tuple[str, ...]](
+    lambda key: parse_measurements(*key), lambda key: 2 * sum(map(getsizeof, key[0])) + 200, NAMES_CACHED_BYTES_MAX
+)
+
+
 def _parsed_row(row: TextRow, options: WriteOptions, quoting: Quoting) -> UntypedRows:
-    names = parse_measurements(row.measurements, quoting)
-    return UntypedRows(
-        parse_device(row.device), names, (row.time,), [(value,) for value in row.values], options, row.types
-    )
+    names, columns = _parsed_names[row.measurements, quoting], list(zip(row.values))
+    return UntypedRows(parse_device(row.device), names, (row.time,), columns, options, row.types)
 
 
 def _with_nulls(insert: UntypedRows) -> UntypedRows:
     """From 0.13 on, the string `null` in a string record means no value."""
+    if ("null",) not in insert.columns:
+        return insert
     return replace(insert, columns=[(None,) if cells == ("null",) else cells for cells in insert.columns])

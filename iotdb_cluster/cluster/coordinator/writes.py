@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable, Sequence
+from itertools import accumulate
+from typing import NamedTuple
 
 import numpy as np
 
@@ -14,15 +16,17 @@ from iotdb_cluster.cluster.coordinator.known import Resolved, WriteOptions
 from iotdb_cluster.cluster.coordinator.open_units import OpenUnits
 from iotdb_cluster.cluster.coordinator.parts import Batch, Failure, Members, Part, waves, within
 from iotdb_cluster.cluster.coordinator.shared_entries import SharedEntries
+from iotdb_cluster.cluster.coordinator.write.lanes import Lanes, Load
 from iotdb_cluster.cluster.coordinator.write.routing import Resolution, Route, Router, converted
-from iotdb_cluster.cluster.coordinator.write.ttl import expired_rows
+from iotdb_cluster.cluster.coordinator.write.ttl import OutOfTtl, expired_rows
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, Step, step_after
-from iotdb_cluster.columns import Block
+from iotdb_cluster.columns import Block, Rows, Shape
 from iotdb_cluster.data import span_of, times_of
-from iotdb_cluster.data.cutting import RowsOf, nulls_in, take_rows
+from iotdb_cluster.data.cutting import RowsOf, concat_rows, nulls_in, take_rows
 from iotdb_cluster.durations import Durations
 from iotdb_cluster.errors import CallerError, Moved
+from iotdb_cluster.limits import KIB
 from iotdb_cluster.meta import FLEET_LEVEL
 from iotdb_cluster.partition import partition_of
 from iotdb_cluster.world import Pool
@@ -30,7 +34,17 @@ from iotdb_cluster.world import Pool
 CUT_INLINE_ROWS, CUT_INLINE_BLOCKS = 50_000, 5_000  # calls with more are split into entries on a worker thread
 ROWS_PER_TURN = 10_000  # rows of several devices that are planned before other tasks get a turn
 REPLAN_PAUSE_MS = 5.0
+JOINED_LOAD_MAX = Load(128 * KIB, 1_000)  # of concurrent calls that are planned together
 _INTERNAL = WriteOptions()
+
+
+class _Destination(NamedTuple):
+    """What calls have in common if they are planned together. They then wait for the same data groups."""
+
+    shape: Shape
+    options: WriteOptions
+    databases: frozenset[int]
+    partitions: tuple[int, int]  # the first and the last
 
 
 class Writer:
@@ -42,6 +56,7 @@ class Writer:
         self._router = Router(catalog, creation)
         self._units = OpenUnits(node, catalog)
         self._entries = SharedEntries(node, self._units.open)
+        self._lanes = Lanes(node, self._insert_calls, JOINED_LOAD_MAX, lambda _: "a write for several calls")
         self.took = Durations()  # each call
         self.rows = self.points = 0  # written since the start
         self.heat = Heat(node.world.clock)
@@ -50,12 +65,39 @@ class Writer:
         self, blocks: Sequence[Block] | Batch, now_ms: int, deadline: Deadline, options: WriteOptions = _INTERNAL
     ) -> list[Failure]:
         """Write all blocks; the failures. Rows that are older than their TTL fail with 305."""
+        batch = blocks if isinstance(blocks, Batch) else Batch.whole(blocks)
         try:
-            return await self._insert(
-                blocks if isinstance(blocks, Batch) else Batch.whole(blocks), now_ms, deadline, options
-            )
+            rows = batch.blocks[0] if len(batch.blocks) == 1 and batch.rows[0] is None else None
+            if isinstance(rows, Rows) and (destination := self._destination(rows, options)) is not None:
+                load = Load(len(rows.packed) + len(rows.texts), 1)
+                return await self._lanes.submit(destination, (rows, now_ms), load, deadline)
+            return await self._insert(batch, now_ms, deadline, options)
         finally:
             self.took.add(deadline.log_if_slow("an insert"))
+
+    def _destination(self, rows: Rows, options: WriteOptions) -> _Destination | None:
+        """Return the lane of a small call with rows for several databases, most of whose cost is per database."""
+        devices = rows.device
+        if isinstance(devices, str) or devices.index is not None or rows.named is not None:
+            return None
+        if 2 * len(rows.packed) > JOINED_LOAD_MAX.bytes:
+            return None
+        profiles = set(map(self._router.cache.profiles.get, devices.names))
+        databases = frozenset([profile.group.id for profile in profiles if profile is not None])
+        if len(databases) < 2 or None in profiles:
+            return None
+        (low, high), interval = span_of(rows), self._node.partition_interval
+        return _Destination(rows.shape, options, databases, (low // interval, high // interval))
+
+    async def _insert_calls(
+        self, destination: _Destination, calls: Sequence[tuple[Rows, int]], deadline: Deadline
+    ) -> list[list[Failure]]:
+        """Write the (rows, wall time) of several calls as one block. Return the failures of each."""
+        blocks = [rows for rows, _ in calls]
+        batch = Batch.whole(blocks if len(blocks) == 1 else [concat_rows(blocks)])
+        failures = await self._insert(batch, calls[0][1], deadline, destination.options)
+        starts = accumulate(map(len, blocks), initial=0)
+        return [_failures_of(rows, start, failures) for rows, start in zip(blocks, starts, strict=False)]
 
     async def _insert(self, batch: Batch, now_ms: int, deadline: Deadline, options: WriteOptions) -> list[Failure]:
         failures: list[Failure] = []
@@ -204,6 +246,21 @@ class Writer:
         else:
             written = await asyncio.gather(*(self._entries.write(*item, deadline) for item in by_owner.items()))
         return [*outcomes, *(outcome for some in written for outcome in some)]
+
+
+def _failures_of(block: Rows, start: int, failures: Sequence[Failure]) -> list[Failure]:
+    """Return the failures of a call, whose rows begin at row `start` of the block that has `failures`."""
+    own = []
+    for failure in failures:
+        rows, error = failure.rows, failure.error
+        if rows is not None:
+            rows = rows[(rows >= start) & (rows < start + len(block))] - start
+            if not len(rows):
+                continue
+        if isinstance(error, OutOfTtl):  # its message names a time
+            error = OutOfTtl(int(times_of(block)[0 if rows is None else rows[0]]), error.oldest)
+        own.append(Failure(0, rows, error))
+    return own
 
 
 def partition_range(low: int, high: int, interval: int) -> tuple[int, int]:

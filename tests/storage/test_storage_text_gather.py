@@ -1,0 +1,18 @@
+"""Selecting cells of a text column gives the same texts by each method of copying."""
+
+from __future__ import annotations
+
+import numpy as np
+import pytest
+
+from iotdb_cluster.columns import TextColumn
+
+
+@pytest.mark.parametrize(("count", "length_max"), [(10, 3), (20_000, 9), (3_000, 60), (300, 200)])
+def test_selected_texts_equal_those_of_a_list(count: int, length_max: int) -> None:
+    rng = np.random.default_rng(count)
+    texts = [*(b"%d" % number * length_max for number in range(count)), b"x"]
+    texts = [text[:length] for text, length in zip(texts, rng.integers(length_max, size=count + 1), strict=True)]
+    column = TextColumn.of(texts)
+    for rows in (rng.permutation(count + 1), np.arange(count // 2), np.arange(0), np.array([-1, 0])):
+        assert column[rows].tolist() == [texts[row] for row in rows]
