@@ -17,6 +17,7 @@ JOIN_FACTOR = 2  # a run is merged with the one before it unless that has more t
 JOINED_ROWS_MAX = 1 << 18  # ... or the result would take a reader too long to make
 WIDENING_MAX = 2  # a buffer has at most this many times the columns of its narrowest shape
 PICK_COST_ROWS = 1_500  # sorting this many rows costs as much as picking those of one device
+PICKS_MAX = 64  # between two sorts, because each pick searches all unsorted rows
 SEARCHED_BLOCKS_MAX = 64  # with more unsorted tablets or shapes, a reader of one device sorts instead of searching
 
 
@@ -43,21 +44,36 @@ class PackedRows:
         devices, sequences = np.frombuffer(self.devices, np.int64), np.frombuffer(self.sequences, np.int64)
         return Written(Rows("", shape, self.data, self.texts, self.nullable).to_tablet(), devices, sequences)
 
-    def rows_of(self, device: int) -> Int64Array:
-        """Return the rows of a device. The caller holds the gate: arrays cannot grow while numpy looks at them."""
-        return np.flatnonzero(np.frombuffer(self.devices, np.int64) == device)
-
-    def take(self, shape: Shape, device: int, index: Int64Array) -> Written:
-        """Copy some rows of a device; the shape has no TEXT column. The caller holds the gate."""
-        packed = np.frombuffer(self.data, f"V{shape.row_bytes}")[index].tobytes()
-        tablet = Rows("", shape, packed, nullable=self.nullable).to_tablet()
+    def rows_of(self, shape: Shape, device: int) -> Written | None:
+        """Copy the rows of a device. The caller holds the gate, because arrays cannot grow while numpy reads them."""
+        (index,) = (np.frombuffer(self.devices, np.int64) == device).nonzero()
+        if not len(index):
+            return None
+        packed, texts = np.frombuffer(self.data, f"V{shape.row_bytes}")[index].tobytes(), b""
+        if shape.has_text:
+            width = len(shape.text_fields)
+            cells = (index[:, None] * width + np.arange(width)).ravel()
+            texts = Rows("", shape, self.data, self.texts).all_texts()[cells].packed()
+        tablet = Rows("", shape, packed, texts, self.nullable).to_tablet()
         return Written(tablet, device, np.frombuffer(self.sequences, np.int64)[index])
 
 
 class Buffer:
     """Rows of similar shapes. `device` is set for as long as all rows are from that device."""
 
-    __slots__ = ("device", "keys", "narrowest", "newest", "oldest", "packed", "picks", "runs", "tablets", "unsorted")
+    __slots__ = (
+        "device",
+        "keys",
+        "narrowest",
+        "newest",
+        "oldest",
+        "packed",
+        "picks",
+        "runs",
+        "sorting",
+        "tablets",
+        "unsorted",
+    )
 
     def __init__(self, shape: Shape, device: int | None, sequence: int) -> None:
         self.keys = dict.fromkeys(shape.places)
@@ -67,6 +83,7 @@ class Buffer:
         self.tablets: list[Written] = []
         self.packed: dict[Shape, PackedRows] = {}
         self.unsorted = 0  # rows in `tablets` and `packed`
+        self.sorting: tuple[list[Written], dict[Shape, PackedRows]] = ([], {})  # those that are becoming a run
         self.picks = 0  # by `runs_of`, since the last sort
         self.runs: list[Run] = []  # replaced, never modified
 
@@ -80,25 +97,27 @@ class Buffer:
         unsorted = self.tablets + [rows.written(shape) for shape, rows in self.packed.items()]
         return [run.written() for run in self.runs] + unsorted
 
-    def runs_of(self, device: int, names: GrowingNames, gate: threading.Lock) -> list[Run]:
-        """Return runs that have all rows of a device; the caller holds the sorting lock.
+    def runs_of(self, device: int, names: GrowingNames, gate: threading.Lock) -> list[Run] | None:
+        """Return runs that have all rows of a device, without waiting for a sort; None if it is time to sort.
 
         Its unsorted rows are picked into a temporary run, until that has cost as much as sorting all rows would.
         """
-        if not self.unsorted or self.device is not None or len(self.tablets) + len(self.packed) > SEARCHED_BLOCKS_MAX:
-            return self.sort(names, gate)
         with gate:
-            tablets = self.tablets[:]
-            hits = [(shape, rows, index) for shape, rows in self.packed.items() if len(index := rows.rows_of(device))]
-            picked = [rows.take(shape, device, index) for shape, rows, index in hits if not shape.has_text]
-        is_complete = len(picked) == len(hits)
-        picked += [rows for item in tablets if (rows := _rows_of(item, device)) is not None]
-        if is_complete and not picked:
-            return self.runs
+            runs, (sorted_tablets, sorted_packed) = self.runs, self.sorting
+            blocks = len(self.tablets) + len(self.packed) + len(sorted_tablets) + len(sorted_packed)
+            if not blocks:
+                return runs
+            if self.device is not None or blocks > SEARCHED_BLOCKS_MAX:
+                return None
+            tablets, packed = sorted_tablets + self.tablets, [*sorted_packed.items(), *self.packed.items()]
+            picked = [own for shape, rows in packed if (own := rows.rows_of(shape, device)) is not None]
+        picked += [own for item in tablets if (own := _rows_of(item, device)) is not None]
+        if not picked:
+            return runs
         self.picks += 1
-        if not is_complete or self.picks * PICK_COST_ROWS > self.unsorted:
-            return self.sort(names, gate)
-        return [*self.runs, Run.of(names, picked)]
+        if self.unsorted and self.picks * max(PICK_COST_ROWS, self.unsorted // PICKS_MAX) > self.unsorted:
+            return None
+        return [*runs, Run.of(names, picked)]
 
     def sort(self, names: GrowingNames, gate: threading.Lock) -> list[Run]:
         """Return all rows as runs; the caller holds the sorting lock."""
@@ -112,14 +131,18 @@ class Buffer:
         with gate:
             tablets, packed, count = self.tablets, self.packed, self.unsorted
             self.tablets, self.packed, self.unsorted, self.picks = [], {}, 0, 0
+            self.sorting = tablets, packed
         written = tablets + [rows.written(shape) for shape, rows in packed.items()]
         try:
-            runs = self.runs = [*self.runs, Run.of(names, written)]
+            runs = [*self.runs, Run.of(names, written)]
         except MemoryError:  # the query fails, but the rows must reach the flush
             with gate:
                 self.tablets += written
                 self.unsorted += count
+                self.sorting = [], {}
             raise
+        with gate:
+            self.runs, self.sorting = runs, ([], {})
         begin, rows = len(runs) - 1, len(runs[-1])
         while begin > 0 and len(runs[begin - 1]) <= min(JOIN_FACTOR * rows, rows_max - rows):
             begin -= 1

@@ -14,11 +14,11 @@ import numpy as np
 
 from iotdb_cluster.columns import BoolArray, Column, DataType, Int32Array, Int64Array, TextColumn, offsets_of
 from iotdb_cluster.interruption import interruption_point
-from iotdb_cluster.storage.device_table import group_starts, sort_rows
+from iotdb_cluster.storage.device_table import RowIndex, group_starts, row_ranges, sort_rows
 from iotdb_cluster.storage.grouping import SeriesKey
 from iotdb_cluster.storage.snapshot import SnapshotReader
 from iotdb_cluster.storage.table_sources import Located, Piece, Selection, file_uses, reporting, table_sources
-from iotdb_cluster.storage.tables import Table, collapse, concat_optional, finished, live_rows
+from iotdb_cluster.storage.tables import Table, collapse, concat_optional, finished
 
 SLICE_CELLS = 1 << 19  # times and values that a scan holds at a time; 8 bytes of strings count as a value
 LONG_HISTORY_ROWS = 8_192  # unflushed rows from which a device's cached statistics beat a scan
@@ -109,19 +109,18 @@ def pieces_of(scan: Scan) -> Iterator[Piece]:
         for source, positions, indexes in scan.located:
             first, last = positions.searchsorted((begin, end)).tolist()
             if first < last:
-                part = slice(first, last)
-                piece = source.read(positions[part], indexes[part], read, scan.low, scan.high, scan.presence_only)
+                selected = positions[first:last], indexes[first:last]
+                piece = source.read(*selected, read, scan.low, scan.high, scan.presence_only, empty_rows=bool(complete))
                 if piece is not None:
                     pieces.append(piece)
                     distinct = distinct and source.distinct
-        merged = None if not pieces else pieces[0] if len(pieces) == 1 and distinct else _merged(pieces)
-        if merged is not None and complete:
+        if not pieces:
+            continue
+        merged = (_joined(pieces) if distinct else None) or _merged(pieces)
+        if complete:
             columns, full = iter(merged.columns), Column(DataType.BOOLEAN, np.zeros(len(merged.times), np.bool_))
             merged.columns = [full if key in complete else next(columns) for key in scan.wanted]
-        elif merged is not None and (live := live_rows(Table(merged.times, merged.columns))) is not None:
-            merged = merged.where(live)
-        if merged is not None:
-            yield merged
+        yield merged
 
 
 def _complete_columns(scan: Scan) -> set[SeriesKey]:
@@ -171,9 +170,32 @@ def _streamed(scan: Scan, position: int) -> Iterator[Piece]:
                     yield Piece(np.array([position]), np.array([len(part)]), part.times, part.columns, 0)
 
 
+def _joined(pieces: Sequence[Piece]) -> Piece | None:
+    """Put pieces into the order of their devices without sorting rows; None if two of them share a device."""
+    if len(pieces) == 1:
+        return pieces[0]
+    pieces = sorted(pieces, key=lambda piece: piece.positions.item(0))
+    positions = np.concatenate([piece.positions for piece in pieces])
+    order = positions.argsort(kind="stable")
+    positions = positions[order]
+    if (positions[1:] == positions[:-1]).any():
+        return None
+    counts = np.concatenate([piece.counts for piece in pieces])
+    rows = row_ranges(offsets_of(counts)[order], counts[order])
+    times = np.concatenate([piece.times for piece in pieces])[rows]
+    return Piece(positions, counts[order], times, _concatenated(pieces, rows), 0)
+
+
+def _concatenated(pieces: Sequence[Piece], rows: RowIndex | None) -> list[Column | None]:
+    """Return these rows (None: all) of the concatenated columns."""
+    lengths = [len(piece.times) for piece in pieces]
+    by_column = zip(*(piece.columns for piece in pieces), strict=True)
+    columns = (concat_optional(list(zip(lengths, parts, strict=True))) for parts in by_column)
+    return [column if column is None or rows is None else column[rows] for column in columns]
+
+
 def _merged(pieces: Sequence[Piece]) -> Piece:
     """Merge rows by device and time; of several values for one cell, that of the highest rank wins."""
-    lengths = [len(piece.times) for piece in pieces]
 
     def ranks() -> Int64Array:
         return np.concatenate([np.broadcast_to(piece.ranks, len(piece.times)) for piece in pieces])
@@ -181,10 +203,7 @@ def _merged(pieces: Sequence[Piece]) -> Piece:
     unsorted = np.concatenate([np.repeat(piece.positions, piece.counts) for piece in pieces])
     order, owners, times, changes = sort_rows(unsorted, np.concatenate([piece.times for piece in pieces]), ranks)
     owners = unsorted if owners is None else owners
-    columns = []
-    for parts in zip(*(piece.columns for piece in pieces), strict=True):
-        column = concat_optional(list(zip(lengths, parts, strict=True)))
-        columns.append(column if column is None or order is None else column[order])
+    columns = _concatenated(pieces, order)
     rows = Table(times, columns)
     if changes is not None:
         rows, owners = collapse(times, columns, changes), owners[np.append(True, changes)]

@@ -4,7 +4,7 @@ Blocks of similar shape are appended to one buffer, whichever devices they are f
 flush, sorts what has arrived into a run, and runs of similar size are merged. A reader of one device only picks its own
 rows. Each row keeps the sequence number of its write, so a snapshot is a number: it ignores rows with higher ones.
 
-Only the event loop writes. Readers are on any thread: `_gate` guards the hand-over of new blocks (a few instructions),
+Only the event loop writes. Readers are on any thread: `_gate` guards the hand-over of new blocks and picks from them,
 and `_sorting` lets one thread sort. A reader on the event loop is abandoned if it would sort much or wait long.
 """
 
@@ -202,11 +202,11 @@ class Memtable:
         numbers: Iterable[int] | None = None
         if devices is not None and len(devices) < len(self._of_device):
             numbers = map(self.names.find, devices)
-        runs: list[Run] = []
-        for buffer in self._buffers(wanted, numbers, -1, limit):
-            with self._sorting:
-                runs += buffer.sort(self.names, self._gate)
-        return runs
+        return [run for buffer in self._buffers(wanted, numbers, -1, limit) for run in self._sorted(buffer)]
+
+    def _sorted(self, buffer: Buffer) -> list[Run]:
+        with self._sorting:
+            return buffer.sort(self.names, self._gate)
 
     def _buffers(
         self, wanted: Collection[SeriesKey] | None, devices: Iterable[int] | None, after: int, limit: int
@@ -236,8 +236,8 @@ class Memtable:
             return []
         runs: list[Run] = []
         for buffer in self._buffers(wanted, (number,), after, limit):
-            with self._sorting:
-                runs += buffer.runs_of(number, self.names, self._gate)
+            own = buffer.runs_of(number, self.names, self._gate)
+            runs += self._sorted(buffer) if own is None else own
         return [(run, rows) for run in runs if run.newest > after and (rows := run.rows_of(number)) is not None]
 
     def latest(self, device: str, key: SeriesKey, after: int, limit: int) -> Point | None:

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from iotdb_cluster.columns import BoolArray, Column, DataType, Int64Array
+from iotdb_cluster.columns import BoolArray, Column, DataType, Int64Array, offsets_of
 from iotdb_cluster.errors import CorruptData
 from iotdb_cluster.interruption import interruptible
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN
@@ -19,6 +19,7 @@ from iotdb_cluster.storage.device_table import DeviceTable, RowIndex, row_ranges
 from iotdb_cluster.storage.grouping import SeriesKey
 from iotdb_cluster.storage.parts import UnitFile, whole_file
 from iotdb_cluster.storage.snapshot import Snapshot, SnapshotReader
+from iotdb_cluster.storage.tables import Table, live_rows
 from iotdb_cluster.storage.tombstones import Ranges, Tombstone
 from iotdb_cluster.storage.unit import settled_at
 
@@ -45,13 +46,15 @@ class Piece:
 
     def where(self, keep: BoolArray) -> Piece | None:
         """Return the marked rows; None if there are none."""
-        rows = np.flatnonzero(keep)
+        (rows,) = keep.nonzero()
         if len(rows) in (0, len(keep)):
             return self if len(rows) else None
-        counts = np.diff(rows.searchsorted(np.cumsum(self.counts)), prepend=0)
+        bounds = rows.searchsorted(offsets_of(self.counts))
+        counts = bounds[1:] - bounds[:-1]
         columns = [None if column is None else column[rows] for column in self.columns]
         ranks = self.ranks if isinstance(self.ranks, int) else self.ranks[rows]
-        return Piece(self.positions[counts > 0], counts[counts > 0], self.times[rows], columns, ranks)
+        (present,) = counts.nonzero()
+        return Piece(self.positions[present], counts[present], self.times[rows], columns, ranks)
 
 
 @dataclass(slots=True, eq=False)
@@ -75,8 +78,13 @@ class TableSource:
         low: int,
         high: int,
         presence_only: Collection[SeriesKey] = (),
+        *,
+        empty_rows: bool = False,
     ) -> Piece | None:
-        """Return the visible rows of the devices `table.devices[indexes]`; deleted cells are null."""
+        """Return the visible rows of the devices `table.devices[indexes]`; deleted cells are null.
+
+        Rows without a value in any wanted column are left out, unless `empty_rows` is set.
+        """
         table, begins = self.table, self.table.starts[indexes]
         counts = table.starts[indexes + 1] - begins
         rows = row_ranges(begins, counts)
@@ -91,6 +99,10 @@ class TableSource:
             ]
         piece = Piece(positions, counts, times, columns, self.ranks_of(times) if sequences is None else sequences)
         self.delete(piece, indexes, wanted)
+        live = None if empty_rows else live_rows(Table(times, piece.columns))
+        keep = live if keep is None else keep if live is None else keep & live
+        if keep is not None and len(wanted) == 1 and (column := piece.columns[0]) is not None:
+            piece.columns[0] = Column(column.type, column.values, column.valid if empty_rows else None)
         return piece if keep is None else piece.where(keep)
 
     def visible(self, times: Int64Array, sequences: Int64Array | None, low: int, high: int) -> BoolArray | None:
