@@ -125,6 +125,9 @@ class EnsureSets(Body, frozen=True):
         sets = tuple([(tuple(map(numbers.__getitem__, facts.items())), tuple(devices)) for facts, devices in creations])
         return cls(storage_group, tuple([(name, *facts[:3], facts.properties) for name, facts in numbers]), sets)
 
+    def to_json(self) -> Any:
+        return {"storage_group": self.storage_group, "measurements": self.measurements, "sets": self.sets}
+
     @classmethod
     def from_json(cls, value: Any) -> Self:
         """Also check every path and declaration, so that applying the entry cannot fail halfway."""
@@ -141,8 +144,9 @@ class EnsureSets(Body, frozen=True):
             check_measurement(name)
             check_spec(facts.series(name))
         inside = f"{self.storage_group}."
+        not_plain = {name for name, *_ in self.measurements if not is_plain_measurement(name)}
         for names, devices in self.requests():
-            unusual = [name for name in names if not is_plain_measurement(name)]
+            unusual = sorted(not_plain.intersection(names)) if not_plain else []
             for device in devices:
                 if not device.startswith(inside) and device != self.storage_group:
                     raise CorruptData(f"device {device} is not in the database {self.storage_group}")

@@ -274,6 +274,9 @@ def require_equal(what: str, *lists: Sequence[Any] | None) -> None:
         )
 
 
+SERIES_PER_TURN = 2_000  # of one call, that are read before other tasks get a turn
+
+
 async def create_multi_timeseries(caller: Caller, req: Any) -> Any:
     session = login_of(caller, req.sessionId).session
     optional = (req.propsList, req.tagsList, req.attributesList, req.measurementAliasList)
@@ -285,6 +288,8 @@ async def create_multi_timeseries(caller: Caller, req: Any) -> Any:
         props, tags, attributes, alias = (None if values is None else values[i] for values in optional)
         codes = (req.dataTypes[i], req.encodings[i], req.compressors[i])
         specs.append(SeriesRequest(path, *codes, props, tags, attributes, alias))
+        if len(specs) % SERIES_PER_TURN == 0:
+            await asyncio.sleep(0)
     await caller.handler.create_timeseries(session, specs, multi=True)
     return done()
 

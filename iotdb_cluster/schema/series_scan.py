@@ -88,9 +88,12 @@ class SeriesScan:
 
     def has_rejected(self, choice: Choice) -> bool:
         """Return whether one of the series has a type or a template that `choice` does not accept."""
+        accepts = Memo(choice.accepts_facts).__getitem__
 
         def rejects(shared: MeasurementSet) -> bool:
-            return not all(choice.accepts_facts(facts) for _, facts in self._match(shared).items)
+            if all(map(accepts, shared.items.values())):
+                return False
+            return not all(accepts(facts) for _, facts in self._match(shared).items)
 
         rejected = Memo(rejects)
         pages = self._index.scan(self._devices, wanted=rejected.__getitem__)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import islice
+from itertools import compress, count, islice
 from typing import Any, TypeVar
 
 from msgspec import structs
@@ -148,7 +148,8 @@ class SchemaChanges:
         while True:
             await self._create_all(wanted, outcomes, deadline)
             # The storage group that this node knew has been deleted: try again with a new one.
-            wanted = {place: spec for place, spec in wanted.items() if _is_gone(outcomes[place])}
+            failed = compress(count(), outcomes)
+            wanted = {place: wanted[place] for place in failed if place in wanted and _is_gone(outcomes[place])}
             if not wanted or deadline.passed:
                 return outcomes
             await self._catalog.refresh(deadline)

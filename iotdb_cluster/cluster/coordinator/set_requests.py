@@ -48,6 +48,9 @@ def _pieces(measurements: Mapping[str, Facts], devices: Sequence[str], series_ma
         return
     width = min(MEASUREMENTS_PER_ENTRY, series_max, CHARACTERS_PER_ENTRY // max(map(len, measurements)))
     devices_max = min(DEVICES_PER_ENTRY, CHARACTERS_PER_ENTRY // max(map(len, devices)))
+    if len(measurements) <= width and len(devices) <= min(devices_max, series_max // len(measurements)):
+        yield measurements, devices
+        return
     items = iter(measurements.items())
     while names := dict(islice(items, width)):
         step = min(devices_max, series_max // len(names))
