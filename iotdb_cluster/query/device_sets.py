@@ -23,6 +23,7 @@ from iotdb_cluster.schema import Choice, Facts, Glob, SchemaView, Series
 from iotdb_cluster.schema.choice import EVERYTHING
 from iotdb_cluster.schema.series import HIDDEN_TYPE
 from iotdb_cluster.schema.series_scan import SelectedSet
+from iotdb_cluster.storage.device_names import NAMES_PER_STEP, sorted_union
 
 DEVICE_BYTES = 120  # the name of one device and its numbers
 MEASUREMENTS_CACHED_MAX = 4_096
@@ -137,7 +138,7 @@ def pattern_groups(patterns: Sequence[str]) -> list[Sequence[str]]:
 
 def select_sets(tree: SchemaView, groups: Sequence[Sequence[str]], choice: Choice, decimals: int) -> SelectedSets:
     """Match groups of patterns. `decimals` is the precision of rounded series that declare none."""
-    signatures = _Signatures()
+    matches: list[tuple[list[str], int, tuple[Measurement, ...]]] = []
     origins: list[tuple[int, list[str]]] = []
     matched = []
     for group, patterns in enumerate(groups):
@@ -145,14 +146,31 @@ def select_sets(tree: SchemaView, groups: Sequence[Sequence[str]], choice: Choic
             selected = _selected(tree, pattern, choice)
             matched += [pattern] if selected else []
             for devices, series in interruptible(selected):
-                signatures.add(devices, group, tuple(_measurement(name, facts, decimals) for name, facts in series))
+                matches.append((devices, group, tuple(_measurement(name, facts, decimals) for name, facts in series)))
                 origins.append((origin, devices))
+    if len(matches) == 1 and not origins[0][0]:
+        ((devices, group, measurements),) = matches
+        return SelectedSets(devices, [], [], [_set_of([(group, measurement) for measurement in measurements])], matched)
+    signatures = _Signatures()
+    for devices, group, measurements in matches:
+        for step in _steps(devices):
+            signatures.add(step, group, measurements)
     devices, set_of, sets = signatures.result()
     first: dict[str, int] = {}
     if any(origin for origin, _ in origins):
-        for origin, names in interruptible(sorted(origins, key=lambda pair: -pair[0])):
-            first.update(zip(names, repeat(origin)))
-    return SelectedSets(devices, set_of, list(map(first.__getitem__, devices)) if first else [], sets, matched)
+        for origin, names in sorted(origins, key=lambda pair: -pair[0]):
+            for step in _steps(names):
+                first.update(zip(step, repeat(origin)))
+    return SelectedSets(devices, set_of, _looked_up(first, devices) if first else [], sets, matched)
+
+
+def _steps(devices: list[str]) -> Iterator[list[str]]:
+    """Split names, so that no call holds the interpreter lock for long."""
+    return interruptible(devices[begin : begin + NAMES_PER_STEP] for begin in range(0, len(devices), NAMES_PER_STEP))
+
+
+def _looked_up(numbers: dict[str, int], devices: list[str]) -> list[int]:
+    return list(chain.from_iterable(map(numbers.__getitem__, step) for step in _steps(devices)))
 
 
 def are_plain_paths(patterns: Sequence[str]) -> bool:
@@ -200,9 +218,9 @@ class _Signatures:
                 step, group, measurements = steps[step - 1]
                 matches += [(group, measurement) for measurement in measurements]
             set_of[signature] = sets.setdefault(_set_of(matches), len(sets))
-        devices = sorted(self._of_device)
-        numbers = map(set_of.__getitem__, map(self._of_device.__getitem__, devices))
-        return devices, list(numbers) if len(sets) > 1 else [], list(sets)
+        devices = sorted_union([list(self._of_device)])
+        numbers = list(map(set_of.__getitem__, _looked_up(self._of_device, devices))) if len(sets) > 1 else []
+        return devices, numbers, list(sets)
 
 
 def _set_of(matches: Sequence[tuple[int, Measurement]]) -> MeasurementSet:

@@ -54,6 +54,7 @@ class ChunkWriter:
         self._devices: dict[str, int] = {}
         self._groups: list[tuple[int, int, int, int, int, int, int]] = []
         self._tables: list[tuple[layout.TableRecord, Int64Array, Int64Array]] = []
+        self.directory: tuple[bytes, list[int]] = b"", []  # after `finish`: its bytes, and each table's devices
         self._table_names: Sequence[str] = ()
         self._append(layout.HEADER.pack(layout.MAGIC, self._version))
 
@@ -142,8 +143,9 @@ class ChunkWriter:
         records, devices, counts = zip(*self._tables, strict=True)
         numbers = np.concatenate(devices)
         used = np.bincount(numbers, minlength=len(self._table_names)) > 0
-        names = list(compress(self._table_names, used.tolist()))
+        names = self._table_names if used.all() else list(compress(self._table_names, used.tolist()))
         data = encode_directory(names, (np.cumsum(used) - 1)[numbers], np.concatenate(counts), self._level)
+        self.directory = data, list(map(len, devices))
         head = layout.DIRECTORY.pack(len(records), self._append(data), len(data), crc32c(data))
         return head + b"".join([layout.TABLE.pack(*record) for record in records])
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterable, Sequence
-from itertools import compress, count, filterfalse, repeat
+from itertools import chain, compress, count, filterfalse, repeat
+from operator import getitem
 from typing import NamedTuple
 
 import numpy as np
@@ -15,6 +16,7 @@ from iotdb_cluster.limits import MIB
 from iotdb_cluster.storage.tombstones import Tombstone
 
 NAMES_PER_STEP = 8_192  # handled by one call that holds the interpreter lock
+SAMPLES_PER_STEP = 32
 MATCHES_BYTES_MAX = 8 * MIB  # of the cache of tombstone matches, which is cleared when full
 MATCHES_OVERHEAD_BYTES = 300
 NO_DEVICES: Int64Array = np.empty(0, np.int64)
@@ -136,7 +138,11 @@ class GrowingNames(DeviceNames):
         return self._numbers.get(name, -1)
 
     def find_all(self, devices: Sequence[str]) -> Int64Array:
-        return np.fromiter(map(self._numbers.get, devices, repeat(-1)), np.int64, len(devices))
+        numbers = np.empty(len(devices), np.int64)
+        for begin in range(0, len(devices), NAMES_PER_STEP):  # other threads run between two steps
+            step = devices[begin : begin + NAMES_PER_STEP]
+            numbers[begin : begin + len(step)] = np.fromiter(map(self._numbers.get, step, repeat(-1)), np.int64)
+        return numbers
 
     def add(self, name: str) -> int:
         """Return the number of a device, adding it if it is new."""
@@ -164,12 +170,19 @@ class GrowingNames(DeviceNames):
 def sorted_union(lists: Iterable[Sequence[str]]) -> list[str]:
     """Return the distinct names of several lists in order, holding the interpreter lock only briefly at a time."""
     seen: set[str] = set()
-    runs: list[str] = []
+    runs: list[list[str]] = []
     for names in lists:
         for begin in range(0, len(names), NAMES_PER_STEP):
             interruption_point()
-            new = sorted(filterfalse(seen.__contains__, names[begin : begin + NAMES_PER_STEP]))
-            seen.update(new)
-            runs += new
-    runs.sort()  # merges the sorted runs
-    return runs
+            runs.append(sorted(filterfalse(seen.__contains__, names[begin : begin + NAMES_PER_STEP])))
+            seen.update(runs[-1])
+    # The runs are merged range by range; evenly spaced samples of all runs give ranges of about one step.
+    samples = sorted(name for run in runs for name in run[:: NAMES_PER_STEP // SAMPLES_PER_STEP])
+    merged: list[str] = []
+    done = [0] * len(runs)
+    for bound in [*samples[SAMPLES_PER_STEP::SAMPLES_PER_STEP], None]:
+        interruption_point()
+        stops = [len(run) if bound is None else bisect_left(run, bound) for run in runs]
+        merged += sorted(chain.from_iterable(map(getitem, runs, map(slice, done, stops))))
+        done = stops
+    return merged

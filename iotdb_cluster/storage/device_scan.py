@@ -6,7 +6,7 @@ A device that has row groups, or more rows than a slice holds, is merged page by
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -45,7 +45,7 @@ class Scan(NamedTuple):
     """What to read. Of the `presence_only` columns only `valid` is meaningful."""
 
     readers: Sequence[SnapshotReader]
-    devices: Sequence[str]
+    device_at: Callable[[int], str]  # by position
     located: Sequence[Located]
     has_row_groups: BoolArray
     wanted: Sequence[SeriesKey]
@@ -75,7 +75,8 @@ def scan_devices(
     sources, selection = table_sources(readers, uses, devices, wanted, low, high), Selection(devices)
     decoded = {key for number, key in enumerate(wanted) if number not in presence_only}
     located, has_row_groups = selection.locate(sources), selection.with_row_groups(uses)
-    scan = Scan(readers, devices, located, has_row_groups, wanted, low, high, set(wanted) - decoded, slice_cells)
+    undecoded = set(wanted) - decoded
+    scan = Scan(readers, devices.__getitem__, located, has_row_groups, wanted, low, high, undecoded, slice_cells)
     for piece in pieces_of(scan):
         count = len(piece.times)
         columns = [_finished(kind, column, count) for (_, kind), column in zip(wanted, piece.columns, strict=True)]
@@ -139,7 +140,7 @@ def _slices(scan: Scan, read: Sequence[SeriesKey]) -> Iterator[tuple[int, int, b
     """Yield ranges of device positions, and whether the range is a single device that must be streamed."""
     decoded = [key for key in read if key not in scan.presence_only]
     row_cells = 1 + len(decoded) + (len(scan.wanted) - len(decoded)) // 8
-    cells = np.zeros(len(scan.devices), np.int64)
+    cells = np.zeros(len(scan.has_row_groups), np.int64)
     for source, positions, indexes in scan.located:
         begins, ends = source.table.starts[indexes], source.table.starts[indexes + 1]
         cells[positions] += (ends - begins) * row_cells
@@ -162,7 +163,7 @@ def _slices(scan: Scan, read: Sequence[SeriesKey]) -> Iterator[tuple[int, int, b
 def _streamed(scan: Scan, position: int) -> Iterator[Piece]:
     for reader in scan.readers:
         with reporting((reader,)):
-            for table in reader.rows(scan.devices[position], scan.wanted, scan.low, scan.high):
+            for table in reader.rows(scan.device_at(position), scan.wanted, scan.low, scan.high):
                 cells = max(len(table) * (len(scan.wanted) + 1), table.nbytes // 8)
                 step = max(1, len(table) * scan.slice_cells // cells)
                 for begin in range(0, len(table), step):

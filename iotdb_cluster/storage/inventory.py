@@ -19,7 +19,7 @@ from iotdb_cluster.storage.grouping import SPARSE_FACTOR, SeriesKey, families, s
 from iotdb_cluster.storage.snapshot import SnapshotReader
 from iotdb_cluster.storage.table_sources import Located, Piece, Selection, file_uses, reporting, table_sources
 
-SLICE_CELLS = 1 << 20
+GROUP_SLICE_CELLS = 1 << 20
 
 
 @dataclass(slots=True)
@@ -172,9 +172,14 @@ class Inventory:
             local, rows = _intersection(group.positions, positions)
             if len(local):
                 located.append(Located(source, local, indexes[rows]))
-        devices = list(map(self.names.__getitem__, group.positions.tolist()))
+
+        def name_at(position: int) -> str:
+            return self.names[group.positions.item(position)]
+
         streamed, undecoded = self._has_row_groups[group.positions], set(group.keys if presence_only else ())
-        scan = Scan(self._readers, devices, located, streamed, group.keys, INT64_MIN, INT64_MAX, undecoded, SLICE_CELLS)
+        scan = Scan(
+            self._readers, name_at, located, streamed, group.keys, INT64_MIN, INT64_MAX, undecoded, GROUP_SLICE_CELLS
+        )
         for piece in pieces_of(scan):
             piece.positions = group.positions[piece.positions]
             yield piece

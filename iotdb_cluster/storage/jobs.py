@@ -9,6 +9,7 @@ from typing import NamedTuple, Protocol, TypeVar
 from iotdb_cluster.errors import SystemFault
 from iotdb_cluster.limits import COMPACTED_PAGE_ROWS, PAGE_ROWS
 from iotdb_cluster.storage.caches import Cache
+from iotdb_cluster.storage.chunk.index import cache_directory
 from iotdb_cluster.storage.chunk.rewrite import rewrite
 from iotdb_cluster.storage.chunk_reader import ChunkFile
 from iotdb_cluster.storage.chunk_writer import ChunkWriter
@@ -74,6 +75,7 @@ def write_file(
         writer.abandon()
         store.discard(path)
         raise
+    cache_directory(store.cache, path, *writer.directory)
     return WrittenFile(path, size, crc, *writer.times)
 
 

@@ -19,7 +19,7 @@ from iotdb_cluster.columns import Block, Column, Devices, Int64Array, Rows, Shap
 from iotdb_cluster.errors import check
 from iotdb_cluster.interruption import OrderlyLock, interruption_point
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.storage.buffers import Buffer, PackedRows
+from iotdb_cluster.storage.buffers import Buffer
 from iotdb_cluster.storage.device_names import GrowingNames
 from iotdb_cluster.storage.device_table import RowIndex, sort_rows
 from iotdb_cluster.storage.grouping import SeriesKey
@@ -132,10 +132,7 @@ class Memtable:
         buffer.newest = sequence
         if isinstance(block, Rows):
             check(len(block.packed) == count * shape.row_bytes, "packed rows of %d bytes", len(block.packed))
-            packed = buffer.packed.get(shape)
-            if packed is None:
-                packed = buffer.packed[shape] = PackedRows()
-            packed.append(block, count, devices, sequence)
+            buffer.packed_rows(shape).append(block, count, devices, sequence)
             self.bytes += len(block.packed) + len(block.texts) + ROW_OVERHEAD_BYTES * count
         else:
             buffer.tablets.append(Written(block, devices, sequence))

@@ -19,6 +19,7 @@ from iotdb_cluster.errors import CorruptData
 from iotdb_cluster.interruption import Abandoned, is_brief
 from iotdb_cluster.storage import chunk_layout as layout
 from iotdb_cluster.storage.byte_codecs import THOROUGH_LEVEL, decode_bytes, encode_bytes
+from iotdb_cluster.storage.caches import Cache
 from iotdb_cluster.storage.chunk.pages import Fields, PageReader
 from iotdb_cluster.storage.codec_ids import pack_nested
 from iotdb_cluster.storage.codecs import encode_values
@@ -29,7 +30,8 @@ from iotdb_cluster.world import FileSystem
 
 BRIEF_DEVICES_MAX = 20_000  # a larger directory is not loaded on the event loop
 LOOKED_UP_DEVICES_MAX = 64  # the table groups of more devices are found by the range of their names
-DEVICE_BYTES = 56  # memory of a directory for each device of each table group; the names are shared between files
+DEVICE_BYTES = 24  # memory of a directory for each device of each table group; the names are shared between files
+LOOKUP_BYTES = 24  # in addition, if the file has several table groups
 
 # Successive files of a fleet list the same devices, and can then share lookups and tombstone matches.
 _shared_names: WeakValueDictionary[bytes, DeviceNames] = WeakValueDictionary()
@@ -120,7 +122,8 @@ class Directory:
 
 def encode_directory(names: Sequence[str], devices: Int64Array, counts: Int64Array, level: int) -> bytes:
     """Serialize sorted names, and the device numbers and row counts of all table groups in turn."""
-    text = msgspec.json.encode(names)
+    steps = (names[begin : begin + NAMES_PER_STEP] for begin in range(0, len(names), NAMES_PER_STEP))
+    text = b"[%b]" % b",".join([msgspec.json.encode(step)[1:-1] for step in steps])  # other threads run in between
     pages = [
         encode_bytes(text, THOROUGH_LEVEL),
         *(encode_values(DataType.INT64, part, level) for part in (devices, counts)),
@@ -134,16 +137,27 @@ def load_directory(index: FileIndex, pages: PageReader) -> tuple[Directory, int]
     if sum(sizes) > BRIEF_DEVICES_MAX and is_brief():
         raise Abandoned
     offset, length, crc = index.directory
-    fields = Fields(pages.read(offset, length, crc, "the device directory"), pages.path)
+    return _decode_directory(pages.read(offset, length, crc, "the device directory"), sizes, pages.path)
+
+
+def cache_directory(cache: Cache, path: str, data: bytes, sizes: Sequence[int]) -> None:
+    """Cache the directory of a new file if it is so large that the first query would wait for it."""
+    if sum(sizes) > BRIEF_DEVICES_MAX:
+        cache.get((path, "directory"), lambda: _decode_directory(data, sizes, path))
+
+
+def _decode_directory(data: bytes, sizes: Sequence[int], path: str) -> tuple[Directory, int]:
+    fields = Fields(data, path)
     (text_bytes,) = struct.unpack("<Q", fields.take(8))
     codec, version, packed = fields.nested()
     names = _shared_names.get(packed)
     if names is None:
-        names = _shared_names[packed] = _decode_names(decode_bytes(codec, version, packed, text_bytes), pages.path)
+        names = _shared_names[packed] = _decode_names(decode_bytes(codec, version, packed, text_bytes), path)
     devices, counts = fields.integers(sum(sizes)), fields.integers(sum(sizes))
     if int(devices.min()) < 0 or int(devices.max()) >= len(names) or int(counts.min()) < 1:
-        raise CorruptData(f"{pages.path}: the device directory refers to devices or rows that do not exist")
-    return Directory(names, devices, counts, sizes), DEVICE_BYTES * len(devices) + 400 * len(sizes)
+        raise CorruptData(f"{path}: the device directory refers to devices or rows that do not exist")
+    size = (DEVICE_BYTES + (LOOKUP_BYTES if len(sizes) > 1 else 0)) * len(devices) + 400 * len(sizes)
+    return Directory(names, devices, counts, sizes), size
 
 
 def _decode_names(text: bytes, path: str) -> DeviceNames:
