@@ -5,22 +5,16 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from typing import Any, TypeVar
 
-from iotdb_cluster.columns import Values
+from iotdb_cluster.columns import Column
 from iotdb_cluster.common import cache
 from iotdb_cluster.limits import PAGE_CACHE_BYTES
 
 T = TypeVar("T")
 SEEN_PAGES_MAX = 8_192  # keys of pages that were decoded once, some 200 bytes each
 PAGE_OVERHEAD_BYTES = 400  # of a page's key, its array and their places
-CHEAP_FACTOR = 64  # a page that takes so many times its encoded bytes (regular times) is made anew faster than kept
 
 
-def is_cheap(decoded_bytes: int, encoded_bytes: int) -> bool:
-    """Whether a page is not worth keeping."""
-    return decoded_bytes > CHEAP_FACTOR * encoded_bytes
-
-
-class PageCache(cache.Cache[Hashable, Values]):
+class PageCache(cache.Cache[Hashable, Column]):
     """Decoded pages.
 
     A page is cached when it is decoded for the second time. Dashboards read the same pages again, whereas a scan or a
@@ -38,10 +32,11 @@ class PageCache(cache.Cache[Hashable, Values]):
         self._seen.put(key, True)
         return False
 
-    def offer(self, key: Hashable, page: Values, encoded_bytes: int) -> None:
+    def offer(self, key: Hashable, page: Column) -> None:
         """Cache a page that was decoded whole, if it was decoded before."""
-        if not is_cheap(page.nbytes, encoded_bytes) and self.is_due(key):
-            self.put(key, page, page.nbytes + PAGE_OVERHEAD_BYTES)
+        size = page.values.nbytes + (0 if page.valid is None else len(page.valid)) + PAGE_OVERHEAD_BYTES
+        if self.is_due(key):
+            self.put(key, page, size)
 
 
 class Cache:

@@ -9,16 +9,17 @@ from typing import NamedTuple
 
 import numpy as np
 
-from iotdb_cluster.columns import BoolArray, Column, DataType, Int64Array
+from iotdb_cluster.columns import BoolArray, Column, DataType, Int64Array, offsets_of
 from iotdb_cluster.errors import CorruptData
 from iotdb_cluster.interruption import interruptible
 from iotdb_cluster.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.storage.chunk_reader import ChunkFile
-from iotdb_cluster.storage.device_names import DeviceNames
+from iotdb_cluster.storage.device_names import NO_DEVICES, DeviceNames
 from iotdb_cluster.storage.device_table import DeviceTable, RowIndex, row_ranges
 from iotdb_cluster.storage.grouping import SeriesKey
 from iotdb_cluster.storage.parts import UnitFile, whole_file
 from iotdb_cluster.storage.snapshot import Snapshot, SnapshotReader
+from iotdb_cluster.storage.tables import Table, live_rows
 from iotdb_cluster.storage.tombstones import Ranges, Tombstone
 from iotdb_cluster.storage.unit import settled_at
 
@@ -45,13 +46,15 @@ class Piece:
 
     def where(self, keep: BoolArray) -> Piece | None:
         """Return the marked rows; None if there are none."""
-        rows = np.flatnonzero(keep)
+        (rows,) = keep.nonzero()
         if len(rows) in (0, len(keep)):
             return self if len(rows) else None
-        counts = np.diff(rows.searchsorted(np.cumsum(self.counts)), prepend=0)
+        bounds = rows.searchsorted(offsets_of(self.counts))
+        counts = bounds[1:] - bounds[:-1]
         columns = [None if column is None else column[rows] for column in self.columns]
         ranks = self.ranks if isinstance(self.ranks, int) else self.ranks[rows]
-        return Piece(self.positions[counts > 0], counts[counts > 0], self.times[rows], columns, ranks)
+        (present,) = counts.nonzero()
+        return Piece(self.positions[present], counts[present], self.times[rows], columns, ranks)
 
 
 @dataclass(slots=True, eq=False)
@@ -75,8 +78,13 @@ class TableSource:
         low: int,
         high: int,
         presence_only: Collection[SeriesKey] = (),
+        *,
+        empty_rows: bool = False,
     ) -> Piece | None:
-        """Return the visible rows of the devices `table.devices[indexes]`; deleted cells are null."""
+        """Return the visible rows of the devices `table.devices[indexes]`; deleted cells are null.
+
+        Rows without a value in any wanted column are left out, unless `empty_rows` is set.
+        """
         table, begins = self.table, self.table.starts[indexes]
         counts = table.starts[indexes + 1] - begins
         rows = row_ranges(begins, counts)
@@ -91,6 +99,10 @@ class TableSource:
             ]
         piece = Piece(positions, counts, times, columns, self.ranks_of(times) if sequences is None else sequences)
         self.delete(piece, indexes, wanted)
+        live = None if empty_rows else live_rows(Table(times, piece.columns))
+        keep = live if keep is None else keep if live is None else keep & live
+        if keep is not None and len(wanted) == 1 and (column := piece.columns[0]) is not None:
+            piece.columns[0] = Column(column.type, column.values, column.valid if empty_rows else None)
         return piece if keep is None else piece.where(keep)
 
     def visible(self, times: Int64Array, sequences: Int64Array | None, low: int, high: int) -> BoolArray | None:
@@ -239,12 +251,19 @@ class Located(NamedTuple):
     indexes: Int64Array
 
 
+class _Numbers(NamedTuple):
+    """The number of each device of a selection, or -1; the others are within `bounds[0] <= number < bounds[1]`."""
+
+    numbers: Int64Array
+    bounds: Int64Array
+
+
 class Selection:
     """A list of distinct devices, which it finds in tables. Make it after the tables: a memtable's names grow."""
 
     def __init__(self, devices: Sequence[str]) -> None:
         self.devices = devices if isinstance(devices, list) else list(devices)
-        self._numbers: dict[DeviceNames, Int64Array] = {}
+        self._numbers: dict[DeviceNames, _Numbers] = {}
         self._positions: dict[DeviceNames, Int64Array] = {}
 
     def __len__(self) -> int:
@@ -252,13 +271,23 @@ class Selection:
 
     def locate(self, sources: Sequence[TableSource]) -> list[Located]:
         """Return the sources that have any of the devices."""
-        located = [Located(source, *self._find(source.table)) for source in interruptible(sources)]
-        return [item for item in located if len(item.positions)]
+        pairs = ((source, self._find(source.table)) for source in interruptible(sources))
+        return [Located(source, *common) for source, common in pairs if len(common[0])]
+
+    def _numbered(self, names: DeviceNames) -> _Numbers:
+        known = self._numbers.get(names)
+        if known is None:
+            numbers = names.find_all(self.devices)
+            listed = numbers[numbers >= 0]
+            bounds = (int(listed.min()), int(listed.max()) + 1) if len(listed) else (0, 0)
+            known = self._numbers[names] = _Numbers(numbers, np.array(bounds))
+        return known
 
     def _find(self, table: DeviceTable) -> tuple[Int64Array, Int64Array]:
-        numbers = self._numbers.get(table.names)
-        if numbers is None:
-            numbers = self._numbers[table.names] = table.names.find_all(self.devices)
+        numbers, bounds = self._numbered(table.names)
+        begin, end = table.devices.searchsorted(bounds).tolist()
+        if begin == end:
+            return NO_DEVICES, NO_DEVICES
         if 8 * len(numbers) < len(table.names) and len(numbers) <= len(table.devices):
             indexes = table.devices.searchsorted(numbers)
             positions = np.flatnonzero(table.devices.take(indexes, mode="clip") == numbers)
@@ -268,9 +297,9 @@ class Selection:
             size = max(len(table.names), int(numbers.max(initial=0)) + 1)
             position_of = self._positions[table.names] = np.full(size + 1, -1)  # the last entry takes the missing ones
             position_of[numbers] = np.arange(len(numbers))
-        positions = position_of[table.devices]
+        positions = position_of[table.devices[begin:end]]
         indexes = np.flatnonzero(positions >= 0)
-        positions = positions[indexes]
+        positions, indexes = positions[indexes], indexes + begin
         if (positions[1:] < positions[:-1]).any():
             order = np.argsort(positions)
             return positions[order], indexes[order]

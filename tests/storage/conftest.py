@@ -16,6 +16,7 @@ import pytest
 
 from iotdb_cluster.columns import Block, Column, DataType, Devices, Rows, Tablet, TextColumn, shape_of
 from iotdb_cluster.storage import (
+    PointCounts,
     Position,
     ReadInterface,
     Store,
@@ -37,15 +38,19 @@ TINY_LIMITS = {
     "chunk.rewrite.SHORT_ROWS": 12,
     "chunk.rewrite.FEW_DEVICES": 2,
     "chunk.rewrite.LONG_ROWS": 30,
-    "inventory.SLICE_CELLS": 90,
+    "inventory.GROUP_SLICE_CELLS": 90,
     "grouping.SMALL_GROUP_DEVICES": 2,
     "latest.SLICE_CELLS": 20,
     "digest.DEVICES_PER_STEP": 3,
     "device_names.NAMES_PER_STEP": 2,
+    "device_names.SAMPLES_PER_STEP": 2,
+    "buffers.PACKED_BYTES_MAX": 100,
+    "chunk.index.BRIEF_DEVICES_MAX": 3,
     "device_table.SORTED_RUNS_MAX": 2,
     "memtable.OWN_BUFFER_ROWS_MIN": 10,
     "memtable.OWN_BUFFERS_MAX": 3,
-    "memtable.JOINED_ROWS_MAX": 50,
+    "buffers.JOINED_ROWS_MAX": 50,
+    "buffers.PICK_COST_ROWS": 2,
 }
 Series = tuple[str, str, DataType]
 
@@ -283,6 +288,7 @@ def check_devices(readers: Sequence[UnitReader], points: dict[Series, dict[int, 
         wanted = rng.sample(keys, rng.randint(1, len(keys)))
         low, high = rng.choice([(MIN, MAX), sorted(rng.choices(times, k=2))])
         check_scan(readers, points, devices, wanted, (low, high), rng)
+        check_counts(readers, points, devices, wanted, (low, high))
         for (name, kind), (last_times, column) in zip(
             wanted, latest_points(readers, devices, wanted, low), strict=True
         ):
@@ -292,6 +298,22 @@ def check_devices(readers: Sequence[UnitReader], points: dict[Series, dict[int, 
                 last = max((time for time in series if time >= low), default=None)
                 expected = None if last is None else (last, bits(kind, series[last]))
                 assert (None if value is None else (time, bits(kind, value))) == expected
+
+
+def check_counts(
+    readers: Sequence[UnitReader],
+    points: dict[Series, dict[int, Any]],
+    devices: list[str],
+    wanted: list[tuple[str, DataType]],
+    bounds: tuple[int, int],
+) -> None:
+    """Each point within the bounds is either counted or in exactly one of the ranges that remain to be scanned."""
+    stored = PointCounts(readers, devices, wanted, *bounds)
+    assert all(bounds[0] <= low <= high <= bounds[1] for low, high in stored.remaining)
+    for device, counted in zip(devices, stored.of(wanted).tolist(), strict=True):
+        times = [time for key in wanted for time in points.get((device, *key), {})]
+        scanned = sum(low <= time <= high for low, high in stored.remaining for time in times)
+        assert counted + scanned == sum(bounds[0] <= time <= bounds[1] for time in times)
 
 
 def check_scan(

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Mapping, Sequence
+import asyncio
+from collections.abc import Container, Mapping, Sequence, Sized
 from dataclasses import dataclass, replace
 from itertools import chain, groupby, repeat
 from typing import NamedTuple, cast
@@ -16,13 +17,13 @@ from iotdb_cluster.cluster.coordinator.write.ttl import OutOfTtl
 from iotdb_cluster.cluster.coordinator.writes import Writer
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.columns import ClientType, Column, DataType, Int64Array, Tablet, client_shape, pick, take_rows
+from iotdb_cluster.columns import NULL, ClientType, Column, DataType, Int64Array, Tablet, client_shape, devices_of, pick
+from iotdb_cluster.data.cutting import take_rows
 from iotdb_cluster.errors import CallerError, CreationDenied
 from iotdb_cluster.limits import TABLET_COLUMNS_MAX
 from iotdb_cluster.outcomes import Outcome, most_severe, outcome_of
 from iotdb_cluster.rpc.batches import SMALL_TABLET_ROWS_MAX
-from iotdb_cluster.rpc.layouts import Grouping, Layout, Layouts, devices_of
-from iotdb_cluster.rpc.values import NULL
+from iotdb_cluster.rpc.layouts import Grouping, Layout, Layouts
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.schema import (
     CURRENT_LITERALS,
@@ -39,6 +40,7 @@ from iotdb_cluster.sql.times import time_of
 from iotdb_cluster.world import Pool
 
 CELLS_INLINE_MAX = 20_000  # more are converted on a worker thread
+INSERTS_PER_TURN = 200  # with more, other tasks get a turn between the steps of a write
 SHARING_INSERTS_MIN = 4  # fewer are faster to convert one by one
 
 
@@ -102,12 +104,14 @@ class RowsWriter:
                 errors[index] = error
         typed: dict[int, _Typed] = {}
         for (_, options), (group, batch) in batches.items():
+            await _yield_if_many(batch)
             typed |= await self._typed(group, batch, options, deadline)
         for index, insert, _, known in list(typed.values()):
             if insert.device in known.refused:
                 errors[index] = known.refused[insert.device]
                 del typed[index]
         for options, indexes in _rounds(inserts, sorted(typed)):
+            await _yield_if_many(indexes)
             converted = await self._convert([typed[index] for index in indexes], _literals(options), zone)
             for index, invalid in converted.errors.items():
                 errors[index] = invalid
@@ -215,6 +219,11 @@ class RowsWriter:
         return await self._node.world.workers.run(convert, pool=Pool.SHORT)
 
 
+async def _yield_if_many(inserts: Sized) -> None:
+    if len(inserts) > INSERTS_PER_TURN:
+        await asyncio.sleep(0)
+
+
 def _failed_inserts(converted: _Converted, failure: Failure) -> dict[int, CallerError]:
     """Return the error of each insert that has rows in a failure."""
     numbers, error = converted.numbers[failure.origin], failure.error
@@ -270,7 +279,7 @@ def _convert_together(
     numbers = np.array([insert.number for insert in inserts], np.int64)
     failed = {index for index, types in enumerate(kinds) if None in types}
     rows = [row for insert in untyped for row in zip(*insert.columns, strict=True)]
-    for part, (shape, _, _, named), cells in grouping.transpose(rows):
+    for part, shape, named, cells in grouping.transpose(rows):
         order = grouping.order[part]
         columns, faults = zip(*map(literals.read, cells, shape.client_types, repeat(moment)), strict=True)
         failed.update(owners[order[list(chain.from_iterable(faults))]].tolist())

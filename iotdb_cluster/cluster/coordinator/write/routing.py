@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import TypeAlias
@@ -11,22 +12,21 @@ import numpy as np
 from iotdb_cluster.cluster.coordinator.auto_creation import AutoCreation
 from iotdb_cluster.cluster.coordinator.catalog import Catalog
 from iotdb_cluster.cluster.coordinator.known import Resolved, WriteOptions
+from iotdb_cluster.cluster.coordinator.write.bulk_creation import column_masks
 from iotdb_cluster.cluster.coordinator.write.series_cache import Fit, Profile, SeriesCache
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.columns import (
     Block,
     Int64Array,
     Shape,
-    Tablet,
     as_type,
     client_shape,
     device_numbers,
     factorize,
     pick,
-    take_rows,
 )
 from iotdb_cluster.data import times_of
-from iotdb_cluster.data.cutting import RowsOf, shape_with, take_columns
+from iotdb_cluster.data.cutting import RowsOf, shape_with, take_columns, take_rows
 from iotdb_cluster.errors import CallerError
 from iotdb_cluster.rpc.row_order import group_rows
 
@@ -109,14 +109,16 @@ class Router:
                 labels = labels[devices.index]
         if all(fit is not None and fit.unknown is None for fit in fits):
             return Resolution([fit.resolved for fit in fits if fit is not None], labels)
-        unknown = np.zeros((len(block.shape), len(fits)), np.bool_)
-        for label, fit in enumerate(fits):
-            if fit is None or fit.unknown is not None:
-                unknown[:, label] = True if fit is None else fit.unknown
-        if isinstance(block, Tablet) and block.named is not None:
-            misses = (unknown.take(labels, axis=1) & (block.named >= 0)).any(axis=0)
+        width = len(block.shape)
+        masks = [b"\1" * width if fit is None else fit.unknown or bytes(width) for fit in fits]
+        unknown = np.frombuffer(b"".join(masks), np.bool_).reshape(-1, width)
+        if block.named is None:
+            misses = unknown.any(axis=1).take(labels)
         else:
-            misses = unknown.any(axis=0).take(labels)
+            cells = unknown.take(labels, axis=0) & (block.named.T >= 0)
+            if all(fits) and not np.count_nonzero(cells):
+                return Resolution([fit.resolved for fit in fits if fit is not None], labels)
+            misses = np.logical_or.reduce(cells, axis=1)
         used = np.flatnonzero(np.bincount(labels[~misses]))
         results: list[Resolved | CallerError] = [fit.resolved for fit in pick(fits, used) if fit is not None]
         return Resolution(results, np.where(misses, _UNKNOWN, used.searchsorted(labels)), not misses.any())
@@ -131,11 +133,15 @@ class Router:
         self, blocks: Sequence[tuple[Block, Resolution]], options: WriteOptions, deadline: Deadline
     ) -> None:
         """Resolve the rows that the cache lacked, with exactly the columns that each named. Creates missing series."""
+        if any(block.named is not None for block, _ in blocks):
+            await self._complete_merged(blocks, options, deadline)
         requests: list[tuple[Shape, Sequence[str]]] = []
         pending: list[tuple[Resolution, list[int] | None, Int64Array, Int64Array]] = []
         for block, resolution in blocks:
+            if not len(unknown := np.flatnonzero(resolution.labels == _UNKNOWN)):
+                continue
             names, numbers = device_numbers(block)
-            for columns, rows in named_columns(block, np.flatnonzero(resolution.labels == _UNKNOWN)):
+            for columns, rows in named_columns(block, unknown):
                 devices, index = factorize(numbers[rows].tolist() if len(names) > 1 else [0])
                 shape = block.shape if columns is None else shape_with(block.shape, columns)
                 requests.append((shape, list(map(names.__getitem__, devices))))
@@ -148,10 +154,41 @@ class Router:
             resolution.labels[rows] = len(resolution.results) + factorize(identities)[1][index]
             resolution.results += [_in_block(result, request[0], columns) for result in distinct]
 
+    async def _complete_merged(
+        self, blocks: Sequence[tuple[Block, Resolution]], options: WriteOptions, deadline: Deadline
+    ) -> None:
+        """Resolve in bulk what is possible of the blocks whose rows name different columns."""
+
+        async def complete(resolution: Resolution, block: Block, masks: dict[str, int], rows: Int64Array) -> None:
+            accepted = await self._creation.resolve_masks(block.shape, masks, options, deadline)
+            self.cache.add(block.shape, list(accepted), list(accepted.values()))
+            labels = {id(None): _UNKNOWN}
+            by_schema: dict[tuple[int, int], int] = {}
+            for key, result in dict(zip(map(id, accepted.values()), accepted.values(), strict=True)).items():
+                labels[key] = by_schema.setdefault((result.group.id, result.epoch), len(resolution.results))
+                if labels[key] == len(resolution.results):
+                    resolution.results.append(replace(result, kept=None))  # columns that a row lacks are null
+            names, numbers = device_numbers(block)
+            by_device = map(labels.__getitem__, map(id, map(accepted.get, names)))
+            resolution.labels[rows] = np.fromiter(by_device, np.int64, len(names))[numbers[rows]]
+
+        earlier: set[str] = set()  # the first block that names a new series decides its type
+        jobs = []
+        for block, resolution in blocks:
+            names, numbers = device_numbers(block)
+            if block.named is not None and len(rows := np.flatnonzero(resolution.labels == _UNKNOWN)):
+                by_number = column_masks(block.named[:, rows], numbers[rows])
+                masks = {
+                    names[number]: mask for number, mask in by_number.items() if mask and names[number] not in earlier
+                }
+                jobs.append((resolution, block, masks, rows))
+            earlier.update(names)
+        await asyncio.gather(*(complete(*job) for job in jobs))
+
 
 def named_columns(block: Block, rows: Int64Array) -> Iterator[tuple[list[int] | None, Int64Array]]:
     """Group these rows by the columns that they named. Yields (those columns in the rows' order or None: all, rows)."""
-    if not isinstance(block, Tablet) or block.named is None:
+    if block.named is None:
         yield None, rows
         return
     positions = np.ascontiguousarray(block.named[:, rows].T)
@@ -193,7 +230,7 @@ def converted(block: Block, resolved: Resolved) -> Block:
 
 
 def _without_unnamed(block: Block) -> Block:
-    if not isinstance(block, Tablet) or block.named is None:
+    if block.named is None:
         return block
     used = np.flatnonzero(block.named.max(axis=1) >= 0).tolist()
-    return block if len(used) == len(block.columns) else take_columns(block, used)
+    return block if len(used) == len(block.shape) else take_columns(block, used)
