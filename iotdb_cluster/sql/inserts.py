@@ -18,6 +18,7 @@ from iotdb_cluster.sql.times import DATE, ParseContext, time_of
 from iotdb_cluster.sql.v012.lexer import KEYWORDS, NAME_KEYWORDS
 
 LAYOUTS_CACHED_MAX = 1_000
+_INT64_DIGITS = 19
 _BLANK = r"[ \t\r\n]*+"
 _COMMA = f"{_BLANK},{_BLANK}"
 _NAME = r"[A-Za-z_][A-Za-z0-9_]*+"
@@ -95,6 +96,8 @@ def _cell(text: str) -> Cell:
 
 
 def _times(texts: list[str], context: ParseContext) -> tuple[int, ...] | None:
+    if len(texts) == 1 and texts[0].isdecimal() and len(texts[0]) < _INT64_DIGITS:
+        return (int(texts[0]),)
     try:
         times = tuple(map(int, texts))
     except ValueError:
