@@ -10,6 +10,7 @@ import os
 import traceback
 from collections import Counter
 from dataclasses import dataclass, field
+from itertools import product
 
 from iotdb_cluster.dialects import CURRENT_DIALECT, DIALECTS, Dialect
 from iotdb_cluster.simulation.client import SimulatedClient
@@ -18,6 +19,13 @@ from iotdb_cluster.simulation.world import Simulation
 from tests.sql.generator import SETUP, Generator
 
 SELECT_SHARE = 0.7
+# Statements that longer runs have found to fail.
+REGRESSIONS = (
+    "SELECT i FROM root.db.a WHERE day IN (- '2024-01-01')",
+    "SELECT __endTime, max_value(i) FROM root.db.* GROUP BY ([0, 9), 3ms), LEVEL = 1",
+    "SELECT max_value(d) FROM root.** GROUP BY ([0, 9), 3ms), LEVEL = 1 ORDER BY __endTime",
+    "SELECT f * 1e400, heat FROM root.** FILL(LINEAR)",
+)
 ROUND_STATEMENTS = 1_500  # per node, since the statements gradually delete its data
 
 
@@ -65,6 +73,11 @@ async def _send(simulation: Simulation, seed: int, count: int, errors: _Errors, 
     clients = {d: SimulatedClient(world, NAMES[0], CLIENT_PORT, 100_000, version=d.login_name) for d in DIALECTS}
     for text in SETUP:
         await clients[CURRENT_DIALECT].execute(text)
+    for dialect, text in product(DIALECTS, REGRESSIONS):
+        errors.statement = f"[{dialect.name}] {text}"
+        await _execute(clients[dialect], dialect, text)
+    await _execute(clients[CURRENT_DIALECT], CURRENT_DIALECT, "EXPLAIN SELECT d INTO root.db.a(copy) FROM root.db.a")
+    assert await _execute(clients[CURRENT_DIALECT], CURRENT_DIALECT, "SELECT copy FROM root.db.a") == "empty"
     generators = {dialect: Generator(dialect, seed * len(DIALECTS) + n) for n, dialect in enumerate(DIALECTS)}
     turns = (*DIALECTS, CURRENT_DIALECT)  # it has by far the most features
     for number in range(count):

@@ -248,7 +248,8 @@ def interpolated(times: Int64Array, column: Column) -> Column:
     share = np.divide(times[gaps] - times[low], spans, out=np.zeros(len(gaps)), where=spans != 0)
     values, valid = np.array(column.values), there.copy()
     valid[gaps] = (share >= 0) & (share <= 1)  # no extrapolation where rows are not in order of time
-    values[gaps] = (numbers[low] + (numbers[high] - numbers[low]) * share.clip(0, 1)).astype(values.dtype)
+    with np.errstate(invalid="ignore", over="ignore"):  # a neighbor may be infinite
+        values[gaps] = (numbers[low] + (numbers[high] - numbers[low]) * share.clip(0, 1)).astype(values.dtype)
     return Column(column.type, values, valid)
 
 

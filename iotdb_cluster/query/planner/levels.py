@@ -27,6 +27,7 @@ from iotdb_cluster.query.partials import Partials
 from iotdb_cluster.query.plan import Plan, QueryContext
 from iotdb_cluster.query.planner.matching import Matched, in_from_order
 from iotdb_cluster.query.planner.merged_states import Member, Merging
+from iotdb_cluster.query.planner.plain import END_TIME
 from iotdb_cluster.query.planner.select_list import counts_all
 from iotdb_cluster.query.planner.series import expressions_of, patterns_of, plan_series
 from iotdb_cluster.query.requests import Aggregate, Needs, SeriesInfo, Steps
@@ -185,7 +186,8 @@ def plan_by_level(query: Query, context: QueryContext, matched: Matched) -> Plan
                     if len(ranked[path]) > SUBSTITUTES_MAX:
                         raise too_many_substitutes()
                 merged.add(set_number, path, position, numbers)
-    by_path = {
+    by_path: dict[str, Sequence[Named]] = {END_TIME: []}  # written like a path, but matches no series
+    by_path |= {
         path: [(merged.series[number], "") for number in sorted(ranks, key=ranks.__getitem__)]
         for path, ranks in zip(matched.paths, ranked, strict=True)
     }
