@@ -16,7 +16,7 @@ PRECISION ?= ms
 export PYTHONPATH := $(CURDIR)
 unexport PYTHONDONTWRITEBYTECODE  # tests start hundreds of processes: none is to compile the program anew
 
-.PHONY: help env test test-slow test-times package test-clients lint check ci format docs sim sim-membership soak soak-fleet soak-membership raft-oracle failover mutants catch-up bench bench-fleet bench-peers bench-restart curves bench-storage storage-model powercut bitflips fuzz agree conformance
+.PHONY: help env test test-slow test-times package test-clients lint check ci format docs sim sim-membership soak soak-fleet soak-membership raft-oracle failover mutants catch-up bench bench-fleet bench-peers bench-restart curves bench-storage storage-model powercut bitflips fuzz fuzz-sql agree conformance
 
 help:            ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*##/\t/' | expand -t 18
@@ -118,6 +118,9 @@ bitflips: env    ## FLIPS=2000 flipped bits in every kind of file: noticed or ha
 
 fuzz: env        ## nonsense for a cluster of its own, MINUTES=1: no answer but a status, nobody else is disturbed
 	$(PY) tests/conformance/fuzz.py --minutes $(or $(MINUTES),1) --seed $(SEED)
+
+fuzz-sql: env    ## N statements generated from the grammars: none ends in an internal error
+	FUZZ_STATEMENTS=$(N) FUZZ_SEED=$(SEED) $(PY) -m pytest -s --timeout=0 tests/sql/test_sql_internal_errors.py
 
 agree: env       ## N random queries: a naive model, one node and three nodes give the same answers; PRECISION=us, ns; FLEETS=1: only fleets
 	$(PY) tests/query/agree.py --queries $(N) --seed $(SEED) --precision $(PRECISION) $(if $(FLEETS),--fleets)

@@ -1,6 +1,6 @@
-"""Names in back quotes: as they are written, kept inside and shown.
+"""Converts between names in backquotes and their internal form.
 
-Inside, a node is text as in `schema.paths`: one that holds dots or stars stands in double quotes.
+Internally (`schema.paths`), a node with a dot, a star or another special character is enclosed in double quotes.
 """
 
 from __future__ import annotations

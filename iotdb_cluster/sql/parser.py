@@ -27,7 +27,7 @@ from iotdb_cluster.sql.rules.templates import TemplateRules
 from iotdb_cluster.sql.source import Source
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.sql.v012 import lexer as legacy_lexer
-from iotdb_cluster.sql.v012.select import SelectRules as LegacyGrammarSelectRules
+from iotdb_cluster.sql.v012.select import SelectRules as V012SelectRules
 from iotdb_cluster.sql.v012.statements import BY_NAME, TABLE, StatementRules
 from iotdb_cluster.sql.v012.values import ValueRules
 
@@ -53,7 +53,7 @@ def current_parser() -> Lark:
 
 @once
 def legacy_parser() -> Lark:
-    builder = Builder(BY_NAME | TABLE, ValueRules(), LegacyGrammarSelectRules(), StatementRules())
+    builder = Builder(BY_NAME | TABLE, ValueRules(), V012SelectRules(), StatementRules())
     return grammar_of(legacy_lexer.GRAMMAR, legacy_lexer.TERMINALS, legacy_lexer.StatementLexer, builder)
 
 

@@ -1,4 +1,4 @@
-"""Times and durations as they are written, to int64 in the server's precision."""
+"""Converts date and duration literals to int64 in the server's precision."""
 
 from __future__ import annotations
 

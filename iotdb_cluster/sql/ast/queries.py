@@ -1,4 +1,4 @@
-"""SELECT and INSERT of the tree dialect as frozen values."""
+"""The nodes of SELECT and EXPLAIN."""
 
 from __future__ import annotations
 

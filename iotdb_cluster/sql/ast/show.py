@@ -1,4 +1,4 @@
-"""SHOW and COUNT as values."""
+"""The nodes of SHOW and COUNT."""
 
 from __future__ import annotations
 

@@ -1,9 +1,7 @@
-"""Every statement of the language as a frozen value; SHOW and COUNT are in `show_statements`.
+"""The base class of statements, and all of them except SELECT, SHOW and COUNT.
 
-Paths are plain text in pattern form: `root.sg.d1.*`; a *suffix path* lacks the root and is joined with each prefix of
-FROM. A double-quoted node keeps its quotes and may hold dots. A path whose first node is `root` (see `is_full_path`)
-is used as it is. Times are int64 in the server's precision; words that depend on the moment or on the session's zone
-have been resolved by the parser.
+Paths are strings in the internal form of `schema.paths`, and may have wildcards. Times are int64 in the server's
+precision; the parser has resolved dates and now().
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""Text to tokens, by the language's rule: the longest match wins, of equal ones a keyword before a name.
+"""The lexer for 0.12. The longest match wins, and a keyword wins over a name of the same length.
 
-Identifiers may begin with a digit and hold `-`, `:`, `+`, `/`, `&`: so `a-b` is one name, `+1d` is one name, and
-`2021-01-01` is a date only because dates come before names. Every number, duration and date without a blank or a dot
-therefore is also the shape of a name; the scanner takes the name's extent first and then asks what it is.
+Names may start with a digit and contain `-`, `:`, `+`, `/` and `&`, so most numbers, durations and dates also have the
+shape of a name. The lexer therefore finds the extent of a name first, and then classifies it.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What the rules of SELECT mean, and the checks that need no schema."""
+"""The grammar rules of SELECT."""
 
 from __future__ import annotations
 

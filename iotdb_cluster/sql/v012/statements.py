@@ -1,4 +1,4 @@
-"""What the rules of all statements but SELECT mean."""
+"""The grammar rules of all statements except SELECT."""
 
 from __future__ import annotations
 

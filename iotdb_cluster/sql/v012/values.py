@@ -1,7 +1,4 @@
-"""What the grammar's rules for paths, constants and conditions mean.
-
-A method has the name of its rule and takes the rule's children. It may raise CallerError.
-"""
+"""The grammar rules of paths, constants and conditions."""
 
 from __future__ import annotations
 
