@@ -103,3 +103,26 @@ def test_what_fails_is_left_out_after_some_attempts(monkeypatch: pytest.MonkeyPa
         allowed = median_s(simulation) * 1_000
         rows = simulation.run(until_written(root, allowed + 3_000))
         assert start + 10_000 < rows[0][0] <= allowed + 6_000
+
+
+def test_the_forms_of_0_13_run_and_are_listed() -> None:
+    with Simulation(5) as simulation:
+        simulation.add_node(NAMES[0], node_main(node_settings(NAMES[0], NAMES[:1], replication=1)))
+        world = simulation.world("client")
+        simulation.run(until_serving(world, NAMES[:1]), SERVES_AGAIN_MS)
+        client = SimulatedClient(world, NAMES[0], CLIENT_PORT, version="V_0_13")
+        start = simulation.nodes[NAMES[0]].clock.wall_ms() // 1_000 * 1_000
+        simulation.run(
+            client.execute(f"INSERT INTO root.src.d(time, v) VALUES ({start + 2_000}, 1), ({start + 2_001}, 7)")
+        )
+        for name, target in (("a", "top"), ("b", "root.out.${2}.top")):
+            select = f"SELECT max_value(v) INTO {target} FROM root.src.* GROUP BY time(1s)"
+            simulation.run(client.execute(f"CREATE CQ {name} BEGIN {select} END"))
+        simulation.run_until(6_000)
+        for device in ("root.src.d", "root.out.d"):
+            assert simulation.run(client.points(f"{device}.top")) == {start + 2_000: 7.0}
+        shown = b"select max_value(v) from root.src.* group by ([now() - 1s, now()), 1s)"
+        assert [list(row)[-2:] for _, row in simulation.run(client.query("SHOW CQS"))] == [
+            [shown, b"root.${1}.${2}.top"],
+            [shown, b"root.out.${2}.top"],
+        ]
