@@ -45,6 +45,7 @@ from iotdb_cluster.columns import (
     offsets_of,
     shape_of,
 )
+from iotdb_cluster.common.cache import cached
 from iotdb_cluster.errors import CorruptData, check
 
 SHAPES_MAX = 65_536  # size of the caches of shapes, which are cleared when full
@@ -83,28 +84,17 @@ class _Form:
         self.codes = itemgetter(*range(len(shape)))(bytes(shape.types))  # ... which are these if it has no nulls
 
 
-_text_of_shape: dict[Shape, bytes] = {}
-_form_of_text: dict[bytes, _Form] = {}
-
-
+@cached("encoded_shapes", SHAPES_MAX)
 def _shape_text(shape: Shape) -> bytes:
-    text = _text_of_shape.get(shape)
-    if text is None:
-        names = [name.encode() for name in shape.measurements]
-        check(len(names) == len(shape.types), "%d measurements have %d types", len(names), len(shape.types))
-        parts = [_COLUMNS.pack(len(names)), bytes(shape.types)]
-        parts.extend(_COLUMNS.pack(len(name)) + name for name in names)
-        text = b"".join(parts)
-        if len(_text_of_shape) >= SHAPES_MAX:
-            _text_of_shape.clear()
-        _text_of_shape[shape] = text
-    return text
+    names = [name.encode() for name in shape.measurements]
+    check(len(names) == len(shape.types), "%d measurements have %d types", len(names), len(shape.types))
+    parts = [_COLUMNS.pack(len(names)), bytes(shape.types)]
+    parts.extend(_COLUMNS.pack(len(name)) + name for name in names)
+    return b"".join(parts)
 
 
+@cached("decoded_shapes", SHAPES_MAX)
 def _read_shape(text: bytes) -> _Form:
-    known = _form_of_text.get(text)
-    if known is not None:
-        return known
     try:
         (columns,) = _COLUMNS.unpack_from(text)
         at = 2 + columns
@@ -121,11 +111,7 @@ def _read_shape(text: bytes) -> _Form:
         raise CorruptData(f"the columns of an insert take {at} bytes of {len(text)}")
     if len(set(names)) != columns or not columns:
         raise CorruptData("an insert has no columns, or one of them twice")
-    form = _Form(shape_of(tuple(names), types))
-    if len(_form_of_text) >= SHAPES_MAX:
-        _form_of_text.clear()
-    _form_of_text[text] = form
-    return form
+    return _Form(shape_of(tuple(names), types))
 
 
 # --- to bytes ---------------------------------------------------------------------------------------------------------

@@ -26,11 +26,11 @@ import re
 import struct
 from collections.abc import Mapping, Sequence
 from enum import IntEnum
-from functools import lru_cache
 from itertools import accumulate, pairwise
 from typing import Any, ClassVar, Final, NamedTuple, Self
 
 from iotdb_cluster.columns import Block, Compressor, DataType, Encoding
+from iotdb_cluster.common.cache import cached
 from iotdb_cluster.data.blocks import decode_blocks, encode_blocks
 from iotdb_cluster.data.bodies import Body, Count, Kind, ListBody, Time
 from iotdb_cluster.data.moves import Discard, Dissolve, DropSlots, Fence, Import, Own, Ready, Slot
@@ -434,7 +434,7 @@ def _decode_body(kind: Kind, payload: bytes) -> Body:
     return body.with_data(buffers) if isinstance(body, Import) else body
 
 
-_decode_cached = lru_cache(DECODED_SETS_MAX)(_decode_body)
+_decode_cached = cached("decoded_sets", DECODED_SETS_MAX)(_decode_body)
 
 
 def decode(payload: bytes, strict: bool = False) -> Entry:

@@ -12,6 +12,7 @@ from itertools import count
 from typing import Any
 
 from iotdb_cluster.columns import Block, Rows
+from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.data.bodies import Body, Kind
 from iotdb_cluster.data.checkpoints import (
     Checkpoint,
@@ -116,7 +117,8 @@ class DataGroup(GroupView):
         self.inserted: dict[int, int] = {}  # points by slot since the replica was opened, to measure load; not state
         # Units and blocks of validated inserts by the identity of their payload, which is kept here and so is nobody
         # else's; not state.
-        self._decoded: dict[int, tuple[bytes, Sequence[Header], Sequence[Sequence[Block]]]] = {}
+        self._decoded: Cache[int, tuple[bytes, Sequence[Header], Sequence[Sequence[Block]]]]
+        self._decoded = Cache("decoded_inserts", entries_max=DECODED_MAX)
         self._schema_files: dict[int, int] = {}  # storage group -> index of its file in the newest checkpoint
         self._import_files: dict[int, int] = {}  # move -> the same
         self._handlers: dict[Kind, Callable[[int, Header, Any, bool], Any]] = {
@@ -213,7 +215,7 @@ class DataGroup(GroupView):
         return DONE if value == "done" else Result(value)
 
     def _insert(self, index: int, kind: Kind, header: Header, payload: bytes) -> None:
-        decoded = self._decoded.pop(id(payload), None)
+        decoded = self._decoded.pop(id(payload))
         try:
             units = units_of(kind, header, payload) if decoded is None else decoded[1]
             for unit in units:
@@ -392,9 +394,7 @@ class DataGroup(GroupView):
         except CorruptData as error:
             raise _bad(str(error)) from None
         if len(payload) <= DECODED_BYTES_MAX:
-            if len(self._decoded) >= DECODED_MAX:
-                self._decoded.pop(next(iter(self._decoded)))
-            self._decoded[id(payload)] = payload, units, built
+            self._decoded.put(id(payload), (payload, units, built))
 
     def _validate_body(self, header: Header, body: Body) -> None:
         state = self._state

@@ -6,13 +6,13 @@ import re
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import lru_cache
 from typing import Any
 
 import numpy as np
 import regex
 
 from iotdb_cluster.columns import BoolArray, TextColumn
+from iotdb_cluster.common.cache import cached
 from iotdb_cluster.interruption import Abandoned, interruption_point, is_brief, thread_seconds
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.errors import refuse
@@ -128,7 +128,7 @@ def _compiled(pattern: str) -> TextPattern:
         raise refuse(f"Illegal regular expression [{pattern[:100]}]: {error}") from None
 
 
-_cached = lru_cache(CACHED_PATTERNS_MAX)(_compiled)
+_cached = cached("regexes", CACHED_PATTERNS_MAX)(_compiled)
 
 
 def search_texts(texts: TextColumn, matches: Callable[[str], object]) -> BoolArray:

@@ -1,10 +1,14 @@
-"""Bounded caches for the insert decoders. They are safe to use from several threads, and are cleared when full."""
+"""Bounded caches for the insert decoders. They are safe to use from several threads, and are cleared when full.
+
+Unlike `common.cache.Cache`, a lookup takes no lock and is not counted, because there may be one for every row.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Any, TypeAlias, TypeVar
 
+from iotdb_cluster.common.cache import register
 from iotdb_cluster.rpc.wire import Buffer
 
 K = TypeVar("K")
@@ -21,16 +25,21 @@ class ComputedCache(dict[K, V]):
         self._compute = compute
         self._cost_of = cost
         self._cost_max = cost_max
-        self._cost = 0
+        self.bytes = 0
+        self._counters = register("insert_names", self)
+
+    def clear(self) -> None:
+        super().clear()
+        self.bytes = 0
 
     def __missing__(self, key: K) -> V:
         cost = self._cost_of(key)
-        if self._cost + cost > self._cost_max:
+        if self.bytes + cost > self._cost_max:
+            self._counters.evictions += len(self)
             self.clear()
-            self._cost = 0
         value = self._compute(key)
         if cost <= self._cost_max:
-            self._cost += cost
+            self.bytes += cost
             self[key] = value
         return value
 
@@ -45,8 +54,16 @@ class PrefixCache:
 
     def __init__(self, bytes_max: int) -> None:
         self._buckets: dict[tuple[int, bytes], list[tuple[bytes, Any]]] = {}
-        self._bytes = 0
+        self.bytes = 0
         self._bytes_max = bytes_max
+        self._counters = register("insert_sections", self)
+
+    def __len__(self) -> int:
+        return len(self._buckets)
+
+    def clear(self) -> None:
+        self._buckets.clear()
+        self.bytes = 0
 
     def wrap(self, tag: int, probe: int, section_bytes_max: int, read: Reader) -> Reader:
         """Return `read` with this cache in front. Callers must not modify the values."""
@@ -66,10 +83,11 @@ class PrefixCache:
 
     def _add(self, key: tuple[int, bytes], section: bytes, value: Any) -> None:
         cost = decoded_bytes(section)
-        self._bytes += cost
-        if self._bytes > self._bytes_max:
-            self._buckets.clear()
-            self._bytes = cost
+        self.bytes += cost
+        if self.bytes > self._bytes_max:
+            self._counters.evictions += len(self)
+            self.clear()
+            self.bytes = cost
         bucket = self._buckets.setdefault(key, [])
         if len(bucket) >= _BUCKET_MAX:
             del bucket[: _BUCKET_MAX // 2]

@@ -9,7 +9,6 @@ from __future__ import annotations
 import struct
 from array import array
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from functools import lru_cache
 from itertools import accumulate, chain, compress, count, pairwise
 from operator import attrgetter
 from typing import Any, NamedTuple, TypeAlias
@@ -17,6 +16,7 @@ from typing import Any, NamedTuple, TypeAlias
 import numpy as np
 
 from iotdb_cluster.columns import NULL, Array, ClientType, Int64Array, Shape, offsets_of, pick
+from iotdb_cluster.common.cache import cached
 from iotdb_cluster.limits import TABLET_COLUMNS_MAX
 from iotdb_cluster.rpc.caches import ComputedCache
 from iotdb_cluster.rpc.row_order import device_keys, group_rows, has_device_under_two_labels
@@ -147,13 +147,13 @@ def _form(names: tuple[str, ...], codes: Sequence[int], columns: Sequence[int]) 
     return Form(shape, indexes, shape.heads[indexes], null_row.tobytes())
 
 
-@lru_cache(maxsize=_FORMS_MAX)
+@cached("row_forms", _FORMS_MAX)
 def _uniform_form(layout: Layout) -> Form:
     """Return the form for rows that all have this layout."""
     return _form(layout.names, layout.codes, array("h", layout.columns))
 
 
-@lru_cache(maxsize=_FORMS_MAX)
+@cached("row_forms", _FORMS_MAX)
 def _merged_form(family: _Family, used: bytes) -> Form:
     """Return the form that has the `used` columns of a family, sorted by name."""
     known = sorted(family.columns.copy().items())

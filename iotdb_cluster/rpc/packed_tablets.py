@@ -9,12 +9,12 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
-from functools import lru_cache
 from itertools import chain
 
 import lz4.block
 
 from iotdb_cluster.columns import ClientType, Compressor, DataType, Encoding
+from iotdb_cluster.common.cache import cached
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.interruption import OrderlyLock
 from iotdb_cluster.limits import (
@@ -82,7 +82,7 @@ def _expanded(frame: Buffer, extent: Extent, compressor: int) -> bytes:
     return block
 
 
-@lru_cache(RPC_PLANS_MAX)
+@cached("tablet_layouts", RPC_PLANS_MAX)
 def _layout(codes: tuple[int, ...], encodings: bytes) -> tuple[bytes, int]:
     """(times and columns as `decoded` wants them, bytes of a row of cells); raises CallerError."""
     if len(encodings) != len(codes) + 1:

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from enum import IntEnum
-from functools import lru_cache
 
 import msgspec
 
+from iotdb_cluster.common.cache import cached
 from iotdb_cluster.schema.device_patterns import DevicePattern, NamePattern, glob_nodes, split_series_pattern
 from iotdb_cluster.schema.facts import Facts, Pairs
 from iotdb_cluster.schema.globs import Glob
 
 GRANTS_CACHED_MAX = 4_096  # parsed patterns of privileges
 
-_parsed = lru_cache(maxsize=GRANTS_CACHED_MAX)(Glob.parse)
+_parsed = cached("grants", GRANTS_CACHED_MAX)(Glob.parse)
 
 
 class Aliases(IntEnum):
@@ -79,13 +79,13 @@ class Choice(msgspec.Struct, frozen=True):
 EVERYTHING = Choice()
 
 
-@lru_cache(maxsize=GRANTS_CACHED_MAX)
+@cached("grants", GRANTS_CACHED_MAX)
 def granted_series(text: str) -> tuple[DevicePattern, NamePattern]:
     """Return the patterns for the series that one of `Choice.readable` matches."""
     return split_series_pattern(glob_nodes(_parsed(text)))
 
 
-@lru_cache(maxsize=GRANTS_CACHED_MAX)
+@cached("grants", GRANTS_CACHED_MAX)
 def _visible_nodes(text: str) -> list[DevicePattern]:
     nodes = glob_nodes(_parsed(text))
     fixed = nodes.index(None) if None in nodes else len(nodes)

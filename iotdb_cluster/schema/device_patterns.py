@@ -9,10 +9,10 @@ from __future__ import annotations
 import re
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
-from functools import lru_cache
 from itertools import compress, repeat
 from typing import NamedTuple, TypeAlias
 
+from iotdb_cluster.common.cache import cached
 from iotdb_cluster.schema.globs import ANY_DEPTH, Glob, is_glob_node
 from iotdb_cluster.schema.paths import PathPattern, split_path
 
@@ -52,7 +52,7 @@ def _node_regex(pieces: Pieces) -> str:
     return f"(?=[^.]){first}{middle}[^.]*{others[-1]}{_END}"
 
 
-@lru_cache(maxsize=COMPILED_MAX)
+@cached("device_patterns", COMPILED_MAX)
 def _compiled(nodes: Nodes, below: bool) -> re.Pattern[str]:
     """Compile with atomic groups: the earliest match of an inner part is the best, so nothing backtracks for long."""
     parts = [""]

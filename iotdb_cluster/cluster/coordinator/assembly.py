@@ -66,7 +66,7 @@ class Coordinator:
         administration = Administration(node, queries, activity, reloading, checkpointer.snapshot_schema)
         self.changes = changes = SchemaChanges(node, catalog)
 
-        others = (ClusterWide(node, writer.clear_cache), privileges, Accounts(node), administration)
+        others = (ClusterWide(node), privileges, Accounts(node), administration)
         continuous = Continuous(
             node,
             queries,

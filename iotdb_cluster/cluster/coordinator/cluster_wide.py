@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, Method, Question, messages
@@ -34,10 +34,8 @@ async def call_members(
 class ClusterWide:
     """Calls all registered nodes concurrently, and raises the first error after all have answered."""
 
-    def __init__(self, node: NodeContext, clear_others: Callable[[], None]) -> None:
-        """`clear_others()` empties the coordinator's caches that are not registered in `common.cache`."""
+    def __init__(self, node: NodeContext) -> None:
         self._node = node
-        self._clear = clear_others
         node.calls.serve(messages.CLEAR_CACHE, self._clear_caches_here)
 
     async def flush(self, paths: Sequence[str], deadline: Deadline) -> None:
@@ -67,4 +65,3 @@ class ClusterWide:
 
     async def _clear_caches_here(self, _: None, __: Deadline) -> None:
         clear_caches()
-        self._clear()

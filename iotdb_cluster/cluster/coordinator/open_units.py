@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict
 from collections.abc import Sequence
 from typing import Any, TypeAlias
 
@@ -11,6 +10,7 @@ from iotdb_cluster.cluster.coordinator.catalog import Catalog
 from iotdb_cluster.cluster.coordinator.known import StorageGroupRef
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry
+from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.data import Header, ListPartition, OpenUnit, encode
 from iotdb_cluster.errors import CallerError, Moved, Status
 from iotdb_cluster.requests import NO_REQUEST
@@ -26,14 +26,14 @@ class OpenUnits:
     def __init__(self, node: NodeContext, catalog: Catalog) -> None:
         self._node = node
         self._catalog = catalog
-        self._open: OrderedDict[tuple[int, int], None] = OrderedDict()
+        self._open = Cache[tuple[int, int], bool]("open_shards", entries_max=OPEN_UNITS_MAX)
 
     def has(self, group: StorageGroupRef, partition: int) -> bool:
         """Whether it is known to be open."""
-        return (group.id, partition) in self._open
+        return self._open.get((group.id, partition)) is not None
 
     def forget(self, group: StorageGroupRef, partition: int) -> None:
-        self._open.pop((group.id, partition), None)
+        self._open.pop((group.id, partition))
 
     async def open_all(self, units: Sequence[Partition], deadline: Deadline) -> list[CallerError | None]:
         """Open several; the error of each or None."""
@@ -84,9 +84,7 @@ class OpenUnits:
         self._remember(group, partition)
 
     def _remember(self, group: StorageGroupRef, partition: int) -> None:
-        self._open[(group.id, partition)] = None
-        while len(self._open) > OPEN_UNITS_MAX:
-            self._open.popitem(last=False)
+        self._open.put((group.id, partition), True)
 
     async def _list(self, group: StorageGroupRef, partition: int, deadline: Deadline) -> Any:
         """List a partition at the schema slot; {"floor", "last_intent"} for its unit.

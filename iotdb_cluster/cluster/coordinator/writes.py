@@ -136,10 +136,6 @@ class Writer:
             if self.heat.watched:
                 self.heat.add_block(block)
 
-    def clear_cache(self) -> None:
-        """Evict all resolved series, so that they are resolved again."""
-        self._router.cache.clear()
-
     def has_series(self, device: str, measurements: Iterable[str]) -> bool:
         """Return whether these series existed when the device was last resolved."""
         profile = self._router.cache.profiles.get(device)

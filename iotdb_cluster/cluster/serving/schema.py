@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass, replace
 from itertools import islice
@@ -14,6 +13,7 @@ import msgspec
 from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader
 from iotdb_cluster.cluster.transport import Deadline, packed
 from iotdb_cluster.cluster.transport.messages import SCHEMA, SchemaAnswer, SchemaQuestion
+from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.data import DataGroup
 from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.packing import Buffer
@@ -34,7 +34,9 @@ class SchemaServing:
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
-        self._sets: OrderedDict[Hashable, tuple[ref[SchemaView], msgspec.Raw]] = OrderedDict()
+        self._sets = Cache[Hashable, tuple[ref[SchemaView], msgspec.Raw]](
+            "selected_sets", entries_max=SETS_CACHE_ENTRIES, bytes_max=SETS_CACHE_BYTES
+        )
         node.calls.serve(SCHEMA, self.answer)
 
     async def answer(self, asked: SchemaQuestion, deadline: Deadline) -> list[SchemaAnswer] | Buffer:
@@ -70,20 +72,12 @@ class SchemaServing:
             computed = await self._node.world.workers.run(lambda: [encoded(views[i]) for i in missing], pool=Pool.LONG)
             for index, value in zip(missing, computed, strict=True):
                 values[index] = value
-                self._sets[views[index].storage_group, request] = ref(views[index]), value
-            while len(self._sets) > SETS_CACHE_ENTRIES:
-                self._sets.popitem(last=False)
-            size = sum(len(value) for _, value in self._sets.values())
-            while size > SETS_CACHE_BYTES:
-                size -= len(self._sets.popitem(last=False)[1][1])
+                self._sets.put((views[index].storage_group, request), (ref(views[index]), value), len(value))
         return [SchemaAnswer(item.epoch, item.partitions, value) for item, value in zip(items, values, strict=True)]
 
     def _cached(self, key: Hashable, view: SchemaView) -> msgspec.Raw | None:
-        cached = self._sets.pop(key, None)
-        if cached is None or cached[0]() is not view:
-            return None
-        self._sets[key] = cached
-        return cached[1]
+        cached = self._sets.get(key)
+        return cached[1] if cached is not None and cached[0]() is view else None
 
 
 @dataclass(frozen=True, slots=True)

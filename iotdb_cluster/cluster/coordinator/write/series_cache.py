@@ -15,10 +15,12 @@ from weakref import WeakValueDictionary
 
 from iotdb_cluster.cluster.coordinator.known import Resolved, StorageGroupRef
 from iotdb_cluster.columns import ClientType, Shape
+from iotdb_cluster.common.cache import register
 from iotdb_cluster.errors import CallerError
 from iotdb_cluster.limits import SERIES_CACHE_MAX
 
-DEVICES_MAX = 1_000_000  # about 130 bytes each; the oldest are evicted
+DEVICES_MAX = 1_000_000  # the oldest are evicted
+_DEVICE_BYTES = 130
 FITS_MAX = 50_000  # results of `Profile.fit` in all profiles together
 _EVICTED_AT_ONCE = 4_096
 _Column: TypeAlias = tuple[str, ClientType]
@@ -72,6 +74,14 @@ class SeriesCache:
         self._shared: WeakValueDictionary[tuple[object, ...], Profile] = WeakValueDictionary()
         self._columns = 0  # of the profiles, including some that are no longer in use
         self._fits = 0
+        self._counters = register("series", self)
+
+    def __len__(self) -> int:
+        return len(self.profiles)
+
+    @property
+    def bytes(self) -> int:
+        return _DEVICE_BYTES * len(self)
 
     def fit(self, profile: Profile, shape: Shape) -> Fit:
         """Return `profile.fit(shape)`, cached."""
@@ -93,7 +103,9 @@ class SeriesCache:
         profiles = list(map(merged.__getitem__, keys))
         self.profiles.update(compress(zip(devices, profiles, strict=True), profiles))  # type: ignore[arg-type]
         if len(self.profiles) > DEVICES_MAX:
-            self.evict(list(islice(self.profiles, len(self.profiles) - DEVICES_MAX + _EVICTED_AT_ONCE)))
+            oldest = list(islice(self.profiles, len(self.profiles) - DEVICES_MAX + _EVICTED_AT_ONCE))
+            self._counters.evictions += len(oldest)
+            self.evict(oldest)
         if self._columns > 2 * SERIES_CACHE_MAX:
             self._columns = sum(len(profile.columns) for profile in self._shared.values())
             if self._columns > SERIES_CACHE_MAX:
