@@ -8,7 +8,6 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from functools import lru_cache
 from itertools import chain, pairwise, repeat
 
 import msgspec
@@ -16,6 +15,7 @@ import numpy as np
 from msgspec import structs
 
 from iotdb_cluster.columns import Array, Int64Array
+from iotdb_cluster.common.cache import cached
 from iotdb_cluster.interruption import interruptible
 from iotdb_cluster.limits import INT64_MIN
 from iotdb_cluster.query.requests import Measurement, SeriesInfo
@@ -188,7 +188,7 @@ def _selected(tree: SchemaView, pattern: str, choice: Choice) -> list[SelectedSe
     return [] if real_name is None else [([device], ((real_name, measurements.items[real_name]),))]
 
 
-@lru_cache(maxsize=MEASUREMENTS_CACHED_MAX)
+@cached("measurement_patterns", MEASUREMENTS_CACHED_MAX)
 def _measurement(name: str, facts: Facts, decimals: int) -> Measurement:
     series = Series(name, facts.type, facts.encoding, properties=dict(facts.properties))
     return Measurement(name, facts.type, series.declared_type, facts.alias, series.decimals(decimals))

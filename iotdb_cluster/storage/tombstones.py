@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from functools import lru_cache
 from itertools import repeat
 from operator import add
 from typing import Any
@@ -13,6 +12,7 @@ from typing import Any
 import numpy as np
 
 from iotdb_cluster.columns import BoolArray, Column, Int64Array
+from iotdb_cluster.common.cache import cached
 from iotdb_cluster.errors import CorruptData
 from iotdb_cluster.storage.types import Position
 
@@ -20,12 +20,12 @@ _TOKEN = re.compile(r"\\.|\[\^?\]?(?:\\.|[^]\\])*\]|\(\?s:|.", re.DOTALL)  # of 
 _LITERAL = re.compile(r"\\[^A-Za-z0-9]|[^][\\.^$*+?{}|()]")
 
 
-@lru_cache(maxsize=4096)
+@cached("tombstone_patterns", 4096)
 def _compiled(pattern: str) -> re.Pattern[str]:
     return re.compile(pattern)
 
 
-@lru_cache(maxsize=4096)
+@cached("tombstone_patterns", 4096)
 def _literal_ends(pattern: str) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """Return strings of which every match starts with one, and strings of which it ends with one."""
     alternatives: list[list[tuple[str, int]]] = [[]]  # of the whole pattern: each token with its nesting depth

@@ -20,6 +20,7 @@ from iotdb_cluster.cluster.coordinator.dependencies import Dependencies, SchemaR
 from iotdb_cluster.cluster.coordinator.known import StorageGroupRef, places_by_storage_group
 from iotdb_cluster.cluster.replicas import NodeContext, is_current
 from iotdb_cluster.columns import RowBatch
+from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.data import NotReady, StorageGroupState
 from iotdb_cluster.limits import (
     BRIEF_CELLS_MAX,
@@ -79,10 +80,10 @@ class _Match:
 
 
 class Matches:
-    """Answers to `MatchSeries` that are remembered while nothing they rest on changes; the oldest goes first."""
+    """Answers to `MatchSeries` that are remembered while nothing they rest on changes."""
 
     def __init__(self) -> None:
-        self._known: dict[tuple[MatchSeries, str], _Match] = {}
+        self._known = Cache[tuple[MatchSeries, str], _Match]("matched_series", entries_max=MATCHES_REMEMBERED)
 
     def find(self, request: MatchSeries, reader: str, index: int) -> _Match | None:
         found = self._known.get((request, reader))
@@ -93,10 +94,7 @@ class Matches:
         series = [one for some in found.series for one in some]
         if len(series) > MATCHED_REMEMBERED_MAX or any(one.visible_from != INT64_MIN for one in series):
             return
-        self._known.pop((request, reader), None)
-        if len(self._known) >= MATCHES_REMEMBERED:
-            self._known.pop(next(iter(self._known)))
-        self._known[request, reader] = found
+        self._known.put((request, reader), found)
 
 
 class ReadsHere:
