@@ -17,7 +17,7 @@ from pathlib import Path
 
 from iotdb_cluster.cluster.log import Append, Compact, DurableLog, LogOptions, State
 from iotdb_cluster.raft import Entries, HardState
-from iotdb_cluster.world import real_world
+from iotdb_cluster.runtime.world import real_world
 
 SECONDS = 2.0
 

@@ -14,7 +14,7 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.columns import Column, DataType, Tablet, shape_of
+from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
 from iotdb_cluster.storage import MergeRequest, Store, UnitId
 
 UNIT = UnitId(1, 0)

@@ -17,13 +17,13 @@ import time
 
 import numpy as np
 
-from iotdb_cluster.columns import Column, DataType, RowBatch, Tablet, shape_of
+from iotdb_cluster.common.columns import Column, DataType, RowBatch, Tablet, shape_of
 from iotdb_cluster.query import codec
 from iotdb_cluster.query.fragments import Unit, scan
 from iotdb_cluster.query.requests import Pull, SeriesInfo
 from iotdb_cluster.rpc.results import pack_aligned, split_rows
+from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.storage import Store, StoreOptions, UnitId
-from iotdb_cluster.world import RealFileSystem
 
 UNIT = UnitId(1, 0)
 DEVICE = "root.bench.d0"

@@ -16,11 +16,11 @@ import time
 
 import numpy as np
 
-from iotdb_cluster.columns import Column, DataType, Tablet, shape_of
+from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
 from iotdb_cluster.query.fragments import Unit, aggregate
 from iotdb_cluster.query.requests import Needs, SeriesInfo
+from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.storage import Store, StoreOptions, UnitId
-from iotdb_cluster.world import RealFileSystem
 
 UNIT = UnitId(1, 0)
 DEVICE = "root.bench.d0"

@@ -40,11 +40,11 @@ from iotdb_cluster.cluster.transport.leaders import Leaders
 from iotdb_cluster.cluster.transport.messages import PROPOSE
 from iotdb_cluster.cluster.transport.peers import NodePeers, PeerPorts
 from iotdb_cluster.cluster.transport.proposals import GROUP
-from iotdb_cluster.errors import CallerError, OutcomeUnknown
+from iotdb_cluster.common.errors import CallerError, OutcomeUnknown
 from iotdb_cluster.raft import ConfState, Entries, RawNode, Snapshot
 from iotdb_cluster.rpc.peer_messages import PeerIdentity
-from iotdb_cluster.tools.node import GC_THRESHOLDS
-from iotdb_cluster.world import real_world
+from iotdb_cluster.runtime.world import real_world
+from iotdb_cluster.server.node import GC_THRESHOLDS
 
 NODES = (1, 2, 3)
 PAYLOAD = b"x" * 1_000

@@ -17,9 +17,9 @@ from typing import Any
 import measuring as m
 import numpy as np
 
-from iotdb_cluster.columns import Column, DataType, Tablet, shape_of
+from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
+from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.storage import Store, StoreOptions
-from iotdb_cluster.world import RealFileSystem
 
 FLUSHES, ROWS, COLUMNS, DEVICES, SIGMA = 128, 1_000, 10, 3, 1.0
 LATE_SHARE, LATE_ROWS, TTL_FLUSHES = 0.2, 3_600, 32

@@ -17,10 +17,10 @@ from typing import Any
 import measuring as m
 import numpy as np
 
-from iotdb_cluster.columns import Column, DataType, Tablet, shape_of
-from iotdb_cluster.limits import MEMTABLE_FLUSH_BYTES
+from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
+from iotdb_cluster.common.limits import MEMTABLE_FLUSH_BYTES
+from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.storage import Store
-from iotdb_cluster.world import RealFileSystem
 
 POINTS = 200_000_000
 ROWS, COLUMNS, DEVICES, SIGMA = 1_000, 10, 20, 1.0

@@ -16,9 +16,9 @@ from typing import Any
 import measuring as m
 import numpy as np
 
-from iotdb_cluster.columns import Column, DataType, Tablet, shape_of
+from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
+from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.storage import Store, StoreOptions
-from iotdb_cluster.world import RealFileSystem
 
 LIMIT_S = 300
 DEVICES, COLUMNS, ROWS = 20, 10, 100_000

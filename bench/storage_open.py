@@ -16,9 +16,9 @@ from typing import Any
 import measuring as m
 import numpy as np
 
-from iotdb_cluster.columns import Column, DataType, Tablet, shape_of
+from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
+from iotdb_cluster.runtime.world import File, RealFileSystem
 from iotdb_cluster.storage import Store, StoreOptions, UnitId
-from iotdb_cluster.world import File, RealFileSystem
 
 LIMIT_S = 300
 UNITS, FILES = 100, 100

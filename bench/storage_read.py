@@ -16,9 +16,9 @@ from typing import Any
 import measuring as m
 import numpy as np
 
-from iotdb_cluster.columns import DataType
+from iotdb_cluster.common.columns import DataType
+from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.storage import Store, StoreOptions, UnitReader
-from iotdb_cluster.world import RealFileSystem
 
 LIMIT_S = 300
 POINTS = 10_000_000

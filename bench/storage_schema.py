@@ -20,7 +20,7 @@ from typing import Any
 
 import measuring as m
 
-from iotdb_cluster.columns import DataType, Encoding
+from iotdb_cluster.common.columns import DataType, Encoding
 from iotdb_cluster.schema import PathPattern, SchemaTree, SeriesSpec, TagFilter
 
 LIMIT_S = 300

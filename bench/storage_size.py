@@ -25,9 +25,9 @@ import lz4.block
 import measuring as m
 import numpy as np
 
-from iotdb_cluster.columns import DataType, TextColumn, Values
+from iotdb_cluster.common.columns import DataType, TextColumn, Values
+from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.storage import Store, StoreOptions
-from iotdb_cluster.world import RealFileSystem
 
 try:
     import pyarrow

@@ -16,12 +16,12 @@ from typing import Any
 import measuring as m
 import numpy as np
 
-from iotdb_cluster.columns import Column, DataType, Tablet, shape_of
-from iotdb_cluster.limits import SHARED_UNITS_MIN
+from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
+from iotdb_cluster.common.limits import SHARED_UNITS_MIN
 from iotdb_cluster.query.fragments import Unit, aggregate
 from iotdb_cluster.query.requests import Needs, SeriesInfo
+from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.storage import Store, UnitId
-from iotdb_cluster.world import RealFileSystem
 
 LIMIT_S = 120
 WEEK = 604_800_000

@@ -17,11 +17,11 @@ import time
 
 import numpy as np
 
-from iotdb_cluster.columns import ClientType, Column, DataType, Tablet, client_shape
+from iotdb_cluster.cli.client.connection import Connection
+from iotdb_cluster.cli.import_export.import_session import RETRY_S_DEFAULT, ImportSession
+from iotdb_cluster.cli.import_export.tablets import TabletSender
+from iotdb_cluster.common.columns import ClientType, Column, DataType, Tablet, client_shape
 from iotdb_cluster.dialects import V1_0
-from iotdb_cluster.tools.cli_connection import Connection
-from iotdb_cluster.tools.import_session import RETRY_S_DEFAULT, ImportSession
-from iotdb_cluster.tools.tablets import TabletSender
 
 DAY_S, START_S, WINDOWS, QUESTIONS = 86_400, 1_735_689_600, 1_000, 7  # from 2025-01-01
 DEVICE, SENSOR = "root.year.meter", "power"

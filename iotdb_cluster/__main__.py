@@ -4,6 +4,6 @@ from __future__ import annotations
 
 import sys
 
-from iotdb_cluster.tools.main import main
+from iotdb_cluster.cli.main import main
 
 sys.exit(main())

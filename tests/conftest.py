@@ -89,7 +89,7 @@ def load(path: str) -> ModuleType:
 
 @pytest.fixture(scope="session")
 def fork_servers() -> Iterator[Any]:
-    from iotdb_cluster.tools.loopback import spawn
+    from iotdb_cluster.cli.local_cluster.loopback import spawn
 
     with closing(load("cluster/fork_server.py").ForkServers(spawn)) as servers:
         yield servers
@@ -100,7 +100,9 @@ def fork_nodes(request: pytest.FixtureRequest) -> Iterator[None]:
     """Apply `--fork-nodes`, except to modules marked `never_fork`."""
     with pytest.MonkeyPatch.context() as patch:
         if request.config.getoption("fork_nodes") and not request.node.get_closest_marker("never_fork"):
-            patch.setattr("iotdb_cluster.tools.loopback.spawn", request.getfixturevalue("fork_servers").spawn)
+            patch.setattr(
+                "iotdb_cluster.cli.local_cluster.loopback.spawn", request.getfixturevalue("fork_servers").spawn
+            )
         yield
 
 

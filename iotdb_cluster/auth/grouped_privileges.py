@@ -13,7 +13,7 @@ from typing import Any
 
 from iotdb_cluster.auth.privileges import OPERATION_PRIVILEGES, Privilege
 from iotdb_cluster.common.cache import cached
-from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.schema.choice import GRANTS_CACHED_MAX
 from iotdb_cluster.schema.globs import Glob
 from iotdb_cluster.schema.paths import split_path

@@ -6,8 +6,8 @@ import hashlib
 import hmac
 
 from iotdb_cluster.common.cache import Cache
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.limits import VERIFIED_PASSWORDS_MAX
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import VERIFIED_PASSWORDS_MAX
 
 PASSWORD_CHARS_MIN = 4
 PASSWORD_CHARS_MAX = 1_024

@@ -17,7 +17,7 @@ from iotdb_cluster.auth.grouped_privileges import (
 )
 from iotdb_cluster.auth.privileges import ALTERNATIVES, OPERATION_PRIVILEGES, PATH_PRIVILEGES, Privilege
 from iotdb_cluster.common.cache import cached
-from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.schema.choice import GRANTS_CACHED_MAX
 from iotdb_cluster.schema.globs import Glob
 from iotdb_cluster.schema.paths import ROOT, PathPattern, split_path

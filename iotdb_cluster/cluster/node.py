@@ -57,13 +57,13 @@ from iotdb_cluster.cluster.transport import (
     messages,
     security_of,
 )
-from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.rpc import ClientService, Session
 from iotdb_cluster.rpc.peer_messages import PeerIdentity
+from iotdb_cluster.runtime.tasks import Tasks, cancelled
+from iotdb_cluster.runtime.world import World
 from iotdb_cluster.sql import warm_up
-from iotdb_cluster.tasks import Tasks, cancelled
-from iotdb_cluster.world import World
 
 
 class Node:

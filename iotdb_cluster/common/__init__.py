@@ -1,1 +1,1 @@
-"""Small utilities that any package may import. They import no other package of the server."""
+"""Definitions that any package may import: errors, limits, columns, caches and small value types."""

@@ -15,7 +15,7 @@ from collections.abc import Callable, Hashable
 from dataclasses import dataclass, replace
 from typing import Any, Generic, Protocol, TypeVar
 
-from iotdb_cluster.errors import check
+from iotdb_cluster.common.errors import check
 
 K = TypeVar("K", bound=Hashable)
 V = TypeVar("V")

@@ -31,7 +31,8 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.columns import (
+from iotdb_cluster.common.cache import cached
+from iotdb_cluster.common.columns import (
     NULL,
     Block,
     BoolArray,
@@ -45,8 +46,7 @@ from iotdb_cluster.columns import (
     offsets_of,
     shape_of,
 )
-from iotdb_cluster.common.cache import cached
-from iotdb_cluster.errors import CorruptData, check
+from iotdb_cluster.common.errors import CorruptData, check
 
 SHAPES_MAX = 65_536  # size of the caches of shapes, which are cleared when full
 _COUNTS = struct.Struct(">HI")

@@ -7,8 +7,8 @@ from typing import Annotated, Any, ClassVar, Self, TypeAlias
 
 import msgspec
 
-from iotdb_cluster.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.packing import typed
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.packing import typed
 
 Count: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=INT64_MAX)]
 Time: TypeAlias = Annotated[int, msgspec.Meta(ge=INT64_MIN, le=INT64_MAX)]

@@ -13,12 +13,12 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
+from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.packing import Envelope, pack, unpack
 from iotdb_cluster.data.state import ImportState
-from iotdb_cluster.errors import CorruptData
-from iotdb_cluster.packing import Envelope, pack, unpack
+from iotdb_cluster.runtime.world import FileSystem, read_file, replace_file
 from iotdb_cluster.schema import TreeSnapshot
 from iotdb_cluster.storage import AnyFlushJob
-from iotdb_cluster.world import FileSystem, read_file, replace_file
 
 _ENVELOPE = Envelope("a checkpoint", b"DATAGRP", 1, length=True)
 

@@ -7,10 +7,10 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from iotdb_cluster.columns import DataType
+from iotdb_cluster.common.columns import DataType
+from iotdb_cluster.common.packing import pack
 from iotdb_cluster.data.digests import Pinned
 from iotdb_cluster.data.group import DataGroup
-from iotdb_cluster.packing import pack
 from iotdb_cluster.schema import PathPattern, SchemaTree
 from iotdb_cluster.storage import UnitReader, digest_of
 

@@ -14,8 +14,8 @@ from dataclasses import dataclass
 
 import crc32c
 
+from iotdb_cluster.runtime.world import FileSystem
 from iotdb_cluster.storage import Store
-from iotdb_cluster.world import FileSystem
 
 MANIFEST = "manifest"
 

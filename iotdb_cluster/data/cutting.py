@@ -13,7 +13,7 @@ from typing import Any, TypeAlias
 
 import numpy as np
 
-from iotdb_cluster.columns import (
+from iotdb_cluster.common.columns import (
     NULL,
     Array,
     Block,
@@ -29,10 +29,10 @@ from iotdb_cluster.columns import (
     factorize,
     offsets_of,
 )
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import ENTRY_BLOCKS_MAX, ENTRY_BYTES_MAX
 from iotdb_cluster.data.blocks import block_overhead, encoded_bytes
 from iotdb_cluster.data.entries import HEADER_BYTES
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.limits import ENTRY_BLOCKS_MAX, ENTRY_BYTES_MAX
 
 RowsOf: TypeAlias = Int64Array | None
 _OVERHEAD = HEADER_BYTES + 6

@@ -15,10 +15,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
+from iotdb_cluster.common.request_ids import NO_REQUEST
 from iotdb_cluster.data.entries import DeleteRetire, DeleteUnit, Header, IntentKind
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.data.intents import Intent
-from iotdb_cluster.requests import NO_REQUEST
 
 
 @dataclass(frozen=True, slots=True)

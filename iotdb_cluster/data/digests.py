@@ -6,7 +6,7 @@ import hashlib
 from collections.abc import Mapping
 from typing import Any, Self
 
-from iotdb_cluster.packing import pack
+from iotdb_cluster.common.packing import pack
 from iotdb_cluster.schema import SchemaTree, TreeSnapshot
 from iotdb_cluster.storage import Store, UnitId, UnitReader
 

@@ -29,15 +29,15 @@ from enum import IntEnum
 from itertools import accumulate, pairwise
 from typing import Any, ClassVar, Final, NamedTuple, Self
 
-from iotdb_cluster.columns import Block, Compressor, DataType, Encoding
 from iotdb_cluster.common.cache import cached
+from iotdb_cluster.common.columns import Block, Compressor, DataType, Encoding
+from iotdb_cluster.common.errors import CallerError, CorruptData
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.packing import pack, typed, unpack
+from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.data.blocks import decode_blocks, encode_blocks
 from iotdb_cluster.data.bodies import Body, Count, Kind, ListBody, Time
 from iotdb_cluster.data.moves import Discard, Dissolve, DropSlots, Fence, Import, Own, Ready, Slot
-from iotdb_cluster.errors import CallerError, CorruptData
-from iotdb_cluster.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.packing import pack, typed, unpack
-from iotdb_cluster.requests import RequestId
 from iotdb_cluster.schema import (
     Alter,
     Facts,

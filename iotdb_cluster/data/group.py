@@ -11,8 +11,12 @@ from dataclasses import dataclass, field, replace
 from itertools import count
 from typing import Any
 
-from iotdb_cluster.columns import Block, Rows
 from iotdb_cluster.common.cache import Cache
+from iotdb_cluster.common.columns import Block, Rows
+from iotdb_cluster.common.errors import CallerError, CorruptData, Status, SystemFault, check
+from iotdb_cluster.common.limits import DECODED_BYTES_MAX, DECODED_MAX, ENTRY_BYTES_MAX, INT64_MIN
+from iotdb_cluster.common.packing import pack
+from iotdb_cluster.common.request_ids import Admission, refusal
 from iotdb_cluster.data.bodies import Body, Kind
 from iotdb_cluster.data.checkpoints import (
     Checkpoint,
@@ -63,13 +67,9 @@ from iotdb_cluster.data.schema_slot import (
 from iotdb_cluster.data.set_lookups import check_sets_not_retiring, ensure_sets
 from iotdb_cluster.data.state import GroupState, StorageGroupState, UnitState
 from iotdb_cluster.data.view import GroupView, check_floor
-from iotdb_cluster.errors import CallerError, CorruptData, Status, SystemFault, check
-from iotdb_cluster.limits import DECODED_BYTES_MAX, DECODED_MAX, ENTRY_BYTES_MAX, INT64_MIN
-from iotdb_cluster.packing import pack
-from iotdb_cluster.requests import Admission, refusal
+from iotdb_cluster.runtime.world import FileSystem
 from iotdb_cluster.schema import SchemaTree, split_path
 from iotdb_cluster.storage import Store, StoreOptions, UnitId
-from iotdb_cluster.world import FileSystem
 
 _Creating = EnsureSeries | EnsureSets | CreateSeries
 _LIVES = count(1)

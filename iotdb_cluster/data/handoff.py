@@ -13,16 +13,16 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
 
+from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, Status, SystemFault, check
+from iotdb_cluster.common.limits import ENTRY_BYTES_MAX, KIB
+from iotdb_cluster.common.packing import pack, unpack
+from iotdb_cluster.common.request_ids import RequestWindow
 from iotdb_cluster.data.moves import Discard, Dissolve, DropSlots, Fence, Import, Own, Ready, Runs, runs_of, slots_in
 from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.data.state import GroupState, ImportState, SlotState, StorageGroupState, UnitState
-from iotdb_cluster.errors import CallerError, CorruptData, Moved, Status, SystemFault, check
-from iotdb_cluster.limits import ENTRY_BYTES_MAX, KIB
-from iotdb_cluster.packing import pack, unpack
-from iotdb_cluster.requests import RequestWindow
+from iotdb_cluster.runtime.world import FileSystem
 from iotdb_cluster.schema import SchemaTree, TreeSnapshot
 from iotdb_cluster.storage import Stage, Store, UnitId
-from iotdb_cluster.world import FileSystem
 
 _RECEIVED = re.compile(r"\.[0-9]{20}$")  # the suffix of a directory that was received as a snapshot
 PART_BYTES = ENTRY_BYTES_MAX - 256 * KIB  # the rest of the entry is for the slots: at most 10,000 runs

@@ -11,9 +11,9 @@ from typing import Annotated, Any, ClassVar, TypeAlias
 
 import msgspec
 
+from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.limits import INT64_MAX, SLOTS
 from iotdb_cluster.data.bodies import Body, Count, Kind, ListBody
-from iotdb_cluster.errors import CorruptData
-from iotdb_cluster.limits import INT64_MAX, SLOTS
 
 Slot: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=SLOTS - 1)]
 Runs: TypeAlias = tuple[tuple[Slot, Slot, Annotated[int, msgspec.Meta(ge=1, le=2**32 - 1)]], ...]

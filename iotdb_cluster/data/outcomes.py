@@ -14,7 +14,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, Status
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,6 +11,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
+from iotdb_cluster.common.limits import OPEN_INTENTS_MAX, PARTITIONS_PER_STORAGE_GROUP_MAX
+from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.data.entries import (
     AlterSeries,
     CreateSeries,
@@ -23,9 +26,6 @@ from iotdb_cluster.data.entries import (
 )
 from iotdb_cluster.data.intents import Intent
 from iotdb_cluster.data.state import GroupState, Listed, StorageGroupState
-from iotdb_cluster.errors import CallerError, OutcomeUnknown, Status
-from iotdb_cluster.limits import OPEN_INTENTS_MAX, PARTITIONS_PER_STORAGE_GROUP_MAX
-from iotdb_cluster.requests import RequestId
 from iotdb_cluster.schema import Choice, PathPattern, Series, SeriesSpec, path_does_not_exist, split_path
 
 OPEN_UNIT_DELETES_MAX = 100_000  # (open intent, partition) pairs of one storage group: every checkpoint has them

@@ -9,13 +9,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, Status
+from iotdb_cluster.common.packing import pack, typed, unpack
+from iotdb_cluster.common.request_ids import RequestWindow
 from iotdb_cluster.data.entries import DeleteIntent, Header, IntentKind, OpenUnit
 from iotdb_cluster.data.intents import Intent
 from iotdb_cluster.data.moves import Runs
 from iotdb_cluster.data.outcomes import NotReady, Retiring
-from iotdb_cluster.errors import CallerError, CorruptData, Moved, Status
-from iotdb_cluster.packing import pack, typed, unpack
-from iotdb_cluster.requests import RequestWindow
 from iotdb_cluster.schema import PathPattern, SchemaTree
 
 STATE_VERSION = 3

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
+from iotdb_cluster.common.errors import Moved, StaleSchema
+from iotdb_cluster.common.request_ids import NO_REQUEST
 from iotdb_cluster.data.entries import Header, OpenUnit
 from iotdb_cluster.data.handoff import Export, Handoff
 from iotdb_cluster.data.intents import Intent
@@ -12,8 +14,6 @@ from iotdb_cluster.data.moves import Runs, runs_of
 from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.data.set_lookups import SetLookup, SetRequest, SetSchema, look_up_sets
 from iotdb_cluster.data.state import GroupState, ImportState, StorageGroupState, UnitState
-from iotdb_cluster.errors import Moved, StaleSchema
-from iotdb_cluster.requests import NO_REQUEST
 from iotdb_cluster.schema import PathPattern, Series, split_path
 from iotdb_cluster.storage import PinnedUnit, Stage, Store, UnitId, UnitReader
 

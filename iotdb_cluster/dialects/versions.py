@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from iotdb_cluster.columns import ClientType, Compressor, DataType, Encoding
+from iotdb_cluster.common.columns import ClientType, Compressor, DataType, Encoding
+from iotdb_cluster.common.errors import Status
 from iotdb_cluster.dialects import grammar, queries, show_columns
 from iotdb_cluster.dialects.record import Dialect
 from iotdb_cluster.dialects.status_codes import RENUMBERED_CODES, StatusCodes
-from iotdb_cluster.errors import Status
 
 V0_12 = Dialect(
     name="0.12",

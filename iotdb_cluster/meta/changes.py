@@ -6,8 +6,8 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.limits import SLOTS
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import SLOTS
 from iotdb_cluster.meta.cluster import Cluster, refused
 from iotdb_cluster.meta.fields import Fields, move_of
 from iotdb_cluster.meta.records import META_GROUP, Change, ChangeKind, NodeState, WantedMove

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from iotdb_cluster.errors import CallerError, Status, check
+from iotdb_cluster.common.errors import CallerError, Status, check
 from iotdb_cluster.meta.records import (
     META_GROUP,
     Change,

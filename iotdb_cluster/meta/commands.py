@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from iotdb_cluster import packing
 from iotdb_cluster.auth import GroupedPrivilege, Privilege
+from iotdb_cluster.common import packing
+from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
 from iotdb_cluster.meta.records import NodeAddress
-from iotdb_cluster.requests import NO_REQUEST, RequestId
 
 COMMAND_VERSION = 1
 DATA_REPLICAS_FROM = 100_001  # the first replica id of data groups; the numbers below are for nodes

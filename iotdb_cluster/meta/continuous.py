@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from dataclasses import astuple, dataclass, replace
 from typing import Any
 
-from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta.fields import Fields
 
 

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from iotdb_cluster.auth import GroupedPrivilege, Privilege
-from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta.records import NodeAddress
 
 

@@ -6,8 +6,8 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, TypeAlias
 
-from iotdb_cluster.errors import CallerError
-from iotdb_cluster.limits import SLOT_SALT
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import SLOT_SALT
 from iotdb_cluster.meta.changes import begin_or_alter, may_begin, require_change
 from iotdb_cluster.meta.cluster import META_VOTERS_MAX, Cluster, refused
 from iotdb_cluster.meta.fields import Fields, address_of

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.limits import SLOTS
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import SLOTS
 from iotdb_cluster.meta.changes import require_change
 from iotdb_cluster.meta.cluster import Cluster, refused
 from iotdb_cluster.meta.fields import Fields

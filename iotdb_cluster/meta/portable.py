@@ -12,7 +12,7 @@ from dataclasses import asdict, dataclass
 from typing import Any, TypeAlias
 
 from iotdb_cluster.auth import AuthState
-from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta.continuous import ContinuousQueries, ContinuousQuery
 from iotdb_cluster.meta.templates import Templates
 from iotdb_cluster.meta.ttls import TtlRules

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, NamedTuple
 
-from iotdb_cluster.errors import CallerError
-from iotdb_cluster.places import place_text
+from iotdb_cluster.common.addresses import place_text
+from iotdb_cluster.common.errors import CallerError
 
 META_GROUP = 0  # its group id; a data group's is the identifier of its header
 

@@ -6,9 +6,10 @@ from collections.abc import Callable, Mapping
 from types import MappingProxyType
 from typing import Any
 
-from iotdb_cluster import packing
 from iotdb_cluster.auth import AuthState
-from iotdb_cluster.errors import CallerError, CorruptData, Status, check
+from iotdb_cluster.common import packing
+from iotdb_cluster.common.errors import CallerError, CorruptData, Status, check
+from iotdb_cluster.common.request_ids import Admission, RequestId, RequestWindow, refusal
 from iotdb_cluster.meta import changes, groups, members, moves, portable
 from iotdb_cluster.meta.cluster import Cluster, refused
 from iotdb_cluster.meta.commands import COMMAND_VERSION
@@ -20,7 +21,6 @@ from iotdb_cluster.meta.storage_groups import StorageGroups
 from iotdb_cluster.meta.templates import Templates
 from iotdb_cluster.meta.ttls import BELOW, TtlRules
 from iotdb_cluster.partition import PartitionTable, Ring, SlotMap
-from iotdb_cluster.requests import Admission, RequestId, RequestWindow, refusal
 from iotdb_cluster.schema.globs import Glob
 from iotdb_cluster.schema.paths import PathPattern
 

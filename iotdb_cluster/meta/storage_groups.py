@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any
 
-from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta.records import StorageGroup
 from iotdb_cluster.schema.globs import Glob
 from iotdb_cluster.schema.paths import PathPattern, check_storage_group_path, path_does_not_exist, split_path

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.limits import TEMPLATE_COLUMNS_MAX, TEMPLATES_MAX
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import TEMPLATE_COLUMNS_MAX, TEMPLATES_MAX
 from iotdb_cluster.schema.paths import join_path, split_path
 
 

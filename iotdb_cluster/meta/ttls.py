@@ -10,8 +10,8 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.limits import TTL_RULES_MAX
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import TTL_RULES_MAX
 from iotdb_cluster.schema.paths import PathPattern, join_path, split_path
 
 BELOW = ".**"

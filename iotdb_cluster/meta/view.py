@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from iotdb_cluster.errors import check
+from iotdb_cluster.common.errors import check
 from iotdb_cluster.meta.cluster import META_VOTERS_MAX
 from iotdb_cluster.meta.records import Group, NodeState, Replica, Role
 from iotdb_cluster.meta.state import MetaState

@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_right, insort
 from collections.abc import Iterable, Mapping, Sequence
 
-from iotdb_cluster.errors import check
+from iotdb_cluster.common.errors import check
 from iotdb_cluster.partition.view import Slots
 
 LOAD_TOLERANCE = 0.02  # a group whose load is at most this fraction above the average keeps its slots

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from iotdb_cluster.errors import check
+from iotdb_cluster.common.errors import check
 from iotdb_cluster.partition.balance import even_moves, load_moves
 from iotdb_cluster.partition.view import ClusterView, GroupView, ReplicaView, Slots
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Iterable
 
-from iotdb_cluster.errors import check
+from iotdb_cluster.common.errors import check
 
 
 class Ring:

@@ -13,7 +13,7 @@ import numpy as np
 import numpy.typing as npt
 
 from iotdb_cluster.common.cache import cached
-from iotdb_cluster.limits import SLOT_SALT, SLOTS
+from iotdb_cluster.common.limits import SLOT_SALT, SLOTS
 
 CACHED_SLOTS_MAX = 65_536
 _INT64 = struct.Struct(">q")

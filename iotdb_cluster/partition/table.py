@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from itertools import groupby
 from typing import Any
 
-from iotdb_cluster.errors import check
-from iotdb_cluster.limits import SLOTS
+from iotdb_cluster.common.errors import check
+from iotdb_cluster.common.limits import SLOTS
 
 
 class PartitionTable:

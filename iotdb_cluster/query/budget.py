@@ -14,10 +14,10 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, Protocol, TypeVar
 
-from iotdb_cluster.columns import Array, Column, RowBatch, TextColumn
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.interruption import Abandoned, counter_lock, is_brief
-from iotdb_cluster.limits import KIB, MIB, QUERY_MEMORY_BYTES, SMALL_QUERY_BYTES, SMALL_QUERY_PART
+from iotdb_cluster.common.columns import Array, Column, RowBatch, TextColumn
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import KIB, MIB, QUERY_MEMORY_BYTES, SMALL_QUERY_BYTES, SMALL_QUERY_PART
+from iotdb_cluster.runtime.cancellation import Abandoned, counter_lock, is_brief
 
 T = TypeVar("T")
 

@@ -14,9 +14,19 @@ from typing import Any, Final, TypeAlias
 import msgspec
 import numpy as np
 
-from iotdb_cluster.columns import Column, DataType, RowBatch
-from iotdb_cluster.errors import CorruptData
-from iotdb_cluster.packing import join, pack, pack_columns, pack_rows, split, typed, unpack, unpack_columns, unpack_rows
+from iotdb_cluster.common.columns import Column, DataType, RowBatch
+from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.packing import (
+    join,
+    pack,
+    pack_columns,
+    pack_rows,
+    split,
+    typed,
+    unpack,
+    unpack_columns,
+    unpack_rows,
+)
 from iotdb_cluster.query.device_pages import Page
 from iotdb_cluster.query.device_states import States, StatesByKind
 from iotdb_cluster.query.partials import Partials, concat, take

@@ -12,8 +12,8 @@ from itertools import chain
 
 import numpy as np
 
-from iotdb_cluster.columns import Array, RowBatch, TextColumn
-from iotdb_cluster.limits import COMPACTED_PAGE_ROWS, MIB
+from iotdb_cluster.common.columns import Array, RowBatch, TextColumn
+from iotdb_cluster.common.limits import COMPACTED_PAGE_ROWS, MIB
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
 from iotdb_cluster.query.operators.joining import concat_rows, row_sizes
 

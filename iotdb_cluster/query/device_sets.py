@@ -14,11 +14,11 @@ import msgspec
 import numpy as np
 from msgspec import structs
 
-from iotdb_cluster.columns import Array, Int64Array
 from iotdb_cluster.common.cache import cached
-from iotdb_cluster.interruption import interruptible
-from iotdb_cluster.limits import INT64_MIN
+from iotdb_cluster.common.columns import Array, Int64Array
+from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.query.requests import Measurement, SeriesInfo
+from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.schema import Choice, Facts, Glob, SchemaView, Series
 from iotdb_cluster.schema.choice import EVERYTHING
 from iotdb_cluster.schema.series import HIDDEN_TYPE

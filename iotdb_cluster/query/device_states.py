@@ -8,13 +8,13 @@ from typing import NamedTuple, TypeAlias
 
 import numpy as np
 
-from iotdb_cluster.columns import Array, BoolArray, Column, DataType, Int64Array, offsets_of, spread
+from iotdb_cluster.common.columns import Array, BoolArray, Column, DataType, Int64Array, offsets_of, spread
 from iotdb_cluster.query import partials
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.partials import Partials
 from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.storage import DeviceRows, merged_sums, segment_bounds
-from iotdb_cluster.storage.sums import segment_sums
+from iotdb_cluster.storage.statistics.sums import segment_sums
 
 UNREDUCED_BYTES = 4 << 20  # of states that are collected before they are reduced
 PIECE_BYTES = 1_000  # the Python objects of one piece

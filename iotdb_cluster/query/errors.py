@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, Status
 
 
 def refuse(text: str) -> CallerError:

@@ -8,8 +8,8 @@ from typing import Any
 
 from msgspec import structs
 
-from iotdb_cluster.columns import DataType
-from iotdb_cluster.limits import SCAN_BATCH_ROWS
+from iotdb_cluster.common.columns import DataType
+from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
 from iotdb_cluster.query.operators.basic import Operator
 from iotdb_cluster.query.plan import Plan, QueryContext
 from iotdb_cluster.query.planner import prepare_query

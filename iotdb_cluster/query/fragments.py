@@ -13,15 +13,15 @@ from itertools import pairwise
 
 import numpy as np
 
-from iotdb_cluster.columns import Column, DataType, Int64Array, RowBatch
-from iotdb_cluster.interruption import interruptible
-from iotdb_cluster.limits import INT64_MAX, INT64_MIN, KIB, SCAN_BATCH_BYTES
+from iotdb_cluster.common.columns import Column, DataType, Int64Array, RowBatch
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, KIB, SCAN_BATCH_BYTES
 from iotdb_cluster.query import partials
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
 from iotdb_cluster.query.device_rows import device_batches
 from iotdb_cluster.query.operators.joining import Source, concat_rows, next_rows, row_sizes
 from iotdb_cluster.query.partials import Partials
 from iotdb_cluster.query.requests import Needs, Point, SeriesInfo
+from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage import ReadInterface, Statistics, round_values, statistics_of
 
 DEVICE_ROWS_MIN = 256  # rows of one device that are read ahead at least, where a batch has so many

@@ -7,8 +7,8 @@ from typing import TypeAlias
 
 import numpy as np
 
-from iotdb_cluster.columns import BoolArray, Int64Array
-from iotdb_cluster.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.columns import BoolArray, Int64Array
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 
 Intervals: TypeAlias = tuple[tuple[int, int], ...]
 """Inclusive intervals of time: ascending, disjoint, and with a gap between neighbours."""

@@ -11,9 +11,9 @@ from typing import TypeAlias, TypeVar
 
 import numpy as np
 
-from iotdb_cluster.columns import Int64Array
-from iotdb_cluster.interruption import interruption_point
+from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.query.budget import Reservation
+from iotdb_cluster.runtime.cancellation import interruption_point
 
 State = TypeVar("State")
 Reduce: TypeAlias = Callable[[Sequence[State], Int64Array | None, Int64Array, int], State]

@@ -15,9 +15,18 @@ from typing import Any, TypeAlias
 import numpy as np
 import numpy.typing as npt
 
-from iotdb_cluster.columns import BoolArray, Column, DataType, Int64Array, TextColumn, Values, concat_values, spread
-from iotdb_cluster.errors import check
-from iotdb_cluster.limits import INT64_MAX, INT64_MIN, SCAN_BATCH_BYTES
+from iotdb_cluster.common.columns import (
+    BoolArray,
+    Column,
+    DataType,
+    Int64Array,
+    TextColumn,
+    Values,
+    concat_values,
+    spread,
+)
+from iotdb_cluster.common.errors import check
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, SCAN_BATCH_BYTES
 from iotdb_cluster.query.budget import Reservation, repeated
 from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.storage import merged_sums, segment_bounds

@@ -11,12 +11,12 @@ from typing import Any
 import numpy as np
 import regex
 
-from iotdb_cluster.columns import BoolArray, TextColumn
 from iotdb_cluster.common.cache import cached
-from iotdb_cluster.interruption import Abandoned, interruption_point, is_brief, thread_seconds
+from iotdb_cluster.common.columns import BoolArray, TextColumn
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.errors import refuse
 from iotdb_cluster.query.regex_size import compiled_nodes
+from iotdb_cluster.runtime.cancellation import Abandoned, interruption_point, is_brief, thread_seconds
 
 REGEX_SECONDS_MAX = 1.0  # of one text, in CPU time of its thread; what is usual takes microseconds
 REGEX_LONGER_MAX = 4.0  # times as much time as before, where other threads used that up

@@ -7,9 +7,8 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.columns import Column, DataType, Int64Array
-from iotdb_cluster.interruption import interruptible
-from iotdb_cluster.limits import SCAN_BATCH_BYTES
+from iotdb_cluster.common.columns import Column, DataType, Int64Array
+from iotdb_cluster.common.limits import SCAN_BATCH_BYTES
 from iotdb_cluster.query import fragments, partials
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
 from iotdb_cluster.query.device_pages import Page, batch_of, first_devices, joined
@@ -39,6 +38,7 @@ from iotdb_cluster.query.requests import (
     ScanDevices,
     SeriesInfo,
 )
+from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage import DeviceRows, PointCounts, has_long_history, latest_points, round_values, scan_devices
 from iotdb_cluster.storage.device_scan import SLICE_CELLS
 

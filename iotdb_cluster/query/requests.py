@@ -18,8 +18,8 @@ from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 import msgspec
 
-from iotdb_cluster.columns import Compressor, DataType, Encoding, Int64Array, Tablet
-from iotdb_cluster.limits import INT64_MIN
+from iotdb_cluster.common.columns import Compressor, DataType, Encoding, Int64Array, Tablet
+from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.schema import EVERYTHING, Choice
 from iotdb_cluster.schema.series import HIDDEN_TYPE
 

@@ -14,10 +14,10 @@ from typing import Any, TypeVar
 
 import numpy as np
 
-from iotdb_cluster.columns import Column, DataType, RowBatch
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.limits import INT64_MIN, QUERY_IDS_PER_NODE
-from iotdb_cluster.precision import from_ms
+from iotdb_cluster.common.columns import Column, DataType, RowBatch
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import INT64_MIN, QUERY_IDS_PER_NODE
+from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.query import requests
 from iotdb_cluster.query.functions.registry import list_functions
 from iotdb_cluster.query.plan import Plan, QueryContext, header_of, in_memory

@@ -7,12 +7,12 @@ from typing import Protocol, TypeAlias
 
 import numpy as np
 
-from iotdb_cluster.columns import Int64Array
-from iotdb_cluster.errors import CallerError
-from iotdb_cluster.interruption import interruptible
-from iotdb_cluster.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.precision import PER_SECOND
+from iotdb_cluster.common.columns import Int64Array
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.query.errors import refuse
+from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.sql.ast.statements import GroupByTime
 
 Bounds: TypeAlias = tuple[Int64Array, Int64Array, Int64Array]

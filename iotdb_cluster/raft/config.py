@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from random import Random
 
-from iotdb_cluster import limits
-from iotdb_cluster.errors import check
+from iotdb_cluster.common import limits
+from iotdb_cluster.common.errors import check
 from iotdb_cluster.raft.message import LOCAL_APPLY, NO_NODE, LogView
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from iotdb_cluster.errors import check
+from iotdb_cluster.common.errors import check
 from iotdb_cluster.raft.config import Config
 from iotdb_cluster.raft.log import RaftLog
 from iotdb_cluster.raft.membership import ChangeRefused, Configuration, Members, apply_change, restore

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from iotdb_cluster.errors import check
+from iotdb_cluster.common.errors import check
 from iotdb_cluster.raft.core import Core
 from iotdb_cluster.raft.message import ENTRY_OVERHEAD_BYTES, Entries, EntryKind, MessageType, Role
 from iotdb_cluster.raft.progress import ProgressState

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from iotdb_cluster.errors import CorruptData, check
+from iotdb_cluster.common.errors import CorruptData, check
 from iotdb_cluster.raft.core import Core
 from iotdb_cluster.raft.membership import ChangeRefused
 from iotdb_cluster.raft.message import (

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from iotdb_cluster.errors import InvariantViolation, check
+from iotdb_cluster.common.errors import InvariantViolation, check
 from iotdb_cluster.raft.message import (
     ENTRY_OVERHEAD_BYTES,
     NO_ENTRIES,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from iotdb_cluster.errors import check
+from iotdb_cluster.common.errors import check
 from iotdb_cluster.raft.message import (
     Compacted,
     ConfState,

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import Final, NamedTuple, Protocol
 
-from iotdb_cluster.errors import CorruptData, check
+from iotdb_cluster.common.errors import CorruptData, check
 
 NO_NODE: Final = 0
 NO_LIMIT: Final = (1 << 64) - 1

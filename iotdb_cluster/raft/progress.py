@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from enum import IntEnum
 
-from iotdb_cluster.errors import check
+from iotdb_cluster.common.errors import check
 
 
 class ProgressState(IntEnum):

@@ -16,7 +16,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Final
 
-from iotdb_cluster.errors import check
+from iotdb_cluster.common.errors import check
 from iotdb_cluster.raft import fast_path
 from iotdb_cluster.raft.config import Config
 from iotdb_cluster.raft.election import ordered_timeout

@@ -13,8 +13,8 @@ from __future__ import annotations
 import struct
 from itertools import accumulate, pairwise
 
-from iotdb_cluster.errors import CorruptData, check
-from iotdb_cluster.limits import FRAME_BYTES_MAX
+from iotdb_cluster.common.errors import CorruptData, check
+from iotdb_cluster.common.limits import FRAME_BYTES_MAX
 from iotdb_cluster.raft.message import (
     LOCAL_TYPES,
     NO_ENTRIES,

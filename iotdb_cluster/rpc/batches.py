@@ -13,7 +13,7 @@ from typing import Any, NamedTuple, TypeAlias, cast
 
 import numpy as np
 
-from iotdb_cluster.columns import (
+from iotdb_cluster.common.columns import (
     NULL,
     Array,
     Block,
@@ -28,7 +28,7 @@ from iotdb_cluster.columns import (
     offsets_of,
     pick,
 )
-from iotdb_cluster.limits import MIB
+from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.rpc.layouts import Grouping, Layout, Layouts
 from iotdb_cluster.rpc.lists import Extents, unaligned
 from iotdb_cluster.rpc.row_order import device_keys

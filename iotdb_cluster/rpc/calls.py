@@ -10,9 +10,9 @@ from collections.abc import Awaitable, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol, TypeVar
 
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import SESSIONS_PER_CONNECTION_MAX
 from iotdb_cluster.dialects import Dialect
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.limits import SESSIONS_PER_CONNECTION_MAX
 from iotdb_cluster.rpc.cursors import Login
 from iotdb_cluster.rpc.handler import (
     ClientHandler,
@@ -23,7 +23,7 @@ from iotdb_cluster.rpc.handler import (
 )
 from iotdb_cluster.rpc.idl import client
 from iotdb_cluster.rpc.replies import EXECUTED, NOT_LOGGED_IN, never_400, status
-from iotdb_cluster.world import Workers
+from iotdb_cluster.runtime.world import Workers
 
 T = TypeVar("T")
 PROTOCOL_V3 = 2

@@ -14,7 +14,7 @@ from thriftpy2.protocol.compact import TCompactProtocol
 from thriftpy2.protocol.cybin import TCyBinaryProtocol  # type: ignore[attr-defined]
 from thriftpy2.transport.memory import TCyMemoryBuffer  # type: ignore[attr-defined]
 
-from iotdb_cluster.limits import NESTING_DEPTH_MAX
+from iotdb_cluster.common.limits import NESTING_DEPTH_MAX
 from iotdb_cluster.rpc.wire import (
     BINARY,
     BOOL,

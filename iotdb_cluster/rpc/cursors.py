@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from iotdb_cluster.columns import Column, RowBatch, TextColumn, bytes_of_text
+from iotdb_cluster.common.columns import Column, RowBatch, TextColumn, bytes_of_text
+from iotdb_cluster.common.errors import CallerError, Status, check
+from iotdb_cluster.common.limits import FETCH_ROWS_DEFAULT, FETCH_ROWS_MAX, RESPONSE_BYTES_MAX, SESSION_QUERIES_MAX
 from iotdb_cluster.dialects import Dialect
-from iotdb_cluster.errors import CallerError, Status, check
-from iotdb_cluster.limits import FETCH_ROWS_DEFAULT, FETCH_ROWS_MAX, RESPONSE_BYTES_MAX, SESSION_QUERIES_MAX
 from iotdb_cluster.rpc.handler import ResultHeader, ResultSet, Session
 from iotdb_cluster.rpc.idl import client
 from iotdb_cluster.rpc.results import (
@@ -20,7 +20,7 @@ from iotdb_cluster.rpc.results import (
     split_columns,
     split_rows,
 )
-from iotdb_cluster.world import Pool, Workers
+from iotdb_cluster.runtime.world import Pool, Workers
 
 T = TypeVar("T")
 

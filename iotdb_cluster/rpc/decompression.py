@@ -6,7 +6,7 @@ import zlib
 
 import zstandard
 
-from iotdb_cluster.limits import KIB
+from iotdb_cluster.common.limits import KIB
 
 GZIP, ZLIB, RAW_DEFLATE = 16 + zlib.MAX_WBITS, zlib.MAX_WBITS, -zlib.MAX_WBITS
 PIECE_BYTES = 256 * KIB  # of output at a time

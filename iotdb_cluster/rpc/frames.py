@@ -10,7 +10,7 @@ import asyncio
 import struct
 from typing import cast
 
-from iotdb_cluster.limits import RECEIVE_BYTES_MAX
+from iotdb_cluster.common.limits import RECEIVE_BYTES_MAX
 from iotdb_cluster.rpc.wire import Buffer
 
 HEAD_BYTES = 4

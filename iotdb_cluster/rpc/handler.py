@@ -11,9 +11,9 @@ from dataclasses import dataclass, replace
 from enum import Enum
 from typing import Literal, Protocol, TypeAlias
 
-from iotdb_cluster.columns import Block, Column, DataType, Int64Array, RowBatch
+from iotdb_cluster.common.columns import Block, Column, DataType, Int64Array, RowBatch
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect, dialect_of_login
-from iotdb_cluster.errors import CallerError
 
 StatementKind: TypeAlias = Literal["any", "query", "update"]
 MetadataKind: TypeAlias = Literal["METADATA_IN_JSON", "COLUMN", "ALL_COLUMNS"]

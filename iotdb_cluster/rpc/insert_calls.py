@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from itertools import compress
 from typing import Any
 
-from iotdb_cluster.errors import CallerError, Status, check
-from iotdb_cluster.outcomes import most_severe
+from iotdb_cluster.common.errors import CallerError, Status, check
+from iotdb_cluster.common.outcomes import most_severe
 from iotdb_cluster.rpc.calls import Caller, login_of, require_equal
 from iotdb_cluster.rpc.handler import InsertKind, Redirect, Session, TextRow
 from iotdb_cluster.rpc.replies import never_400, several_status, status_of

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.limits import KIB, MIB, RPC_MEMO_BYTES_MAX
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import KIB, MIB, RPC_MEMO_BYTES_MAX
 from iotdb_cluster.rpc.batches import Records, Tablets, read_records, read_tablets
 from iotdb_cluster.rpc.caches import PrefixCache, Reader
 from iotdb_cluster.rpc.handler import InsertKind

@@ -16,8 +16,8 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.columns import Int64Array, offsets_of
-from iotdb_cluster.limits import MIB
+from iotdb_cluster.common.columns import Int64Array, offsets_of
+from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.rpc.caches import ComputedCache, Reader, decoded_bytes
 from iotdb_cluster.rpc.wire import BINARY, I32, I64, LIST, STRING, Buffer, Extent, Malformed, Wire, guarded
 

@@ -13,11 +13,10 @@ from itertools import chain
 
 import lz4.block
 
-from iotdb_cluster.columns import ClientType, Compressor, DataType, Encoding
 from iotdb_cluster.common.cache import cached
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.interruption import OrderlyLock
-from iotdb_cluster.limits import (
+from iotdb_cluster.common.columns import ClientType, Compressor, DataType, Encoding
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import (
     DECODE_INLINE_BYTES_MAX,
     EXPANDED_TABLET_BYTES,
     EXPANDED_TABLET_RATIO,
@@ -30,6 +29,7 @@ from iotdb_cluster.limits import (
 from iotdb_cluster.rpc.decompression import inflate, unzstd
 from iotdb_cluster.rpc.tsfile_columns import decoded, is_compiled
 from iotdb_cluster.rpc.wire import Buffer, Extent
+from iotdb_cluster.runtime.cancellation import OrderlyLock
 
 _U32 = struct.Struct(">I").unpack_from
 _KINDS = {int(kind): kind.kept for kind in ClientType}

@@ -10,8 +10,9 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import TypeAlias
 
-from iotdb_cluster.errors import CallerError, OutcomeUnknown, Status
-from iotdb_cluster.limits import (
+from iotdb_cluster.common.addresses import place_text
+from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
+from iotdb_cluster.common.limits import (
     CONNECT_TIMEOUT_MS,
     FRAME_BYTES_MAX,
     PEER_BACKOFF_MS_MAX,
@@ -23,7 +24,6 @@ from iotdb_cluster.limits import (
     PEER_RECONNECT_WAIT_MS,
     PEER_SILENCE_MS_MAX,
 )
-from iotdb_cluster.places import place_text
 from iotdb_cluster.rpc.frames import HEAD_BYTES, Frames, ReceiveBudget
 from iotdb_cluster.rpc.idl import node
 from iotdb_cluster.rpc.peer_messages import (
@@ -37,8 +37,8 @@ from iotdb_cluster.rpc.peer_messages import (
 )
 from iotdb_cluster.rpc.secret import OPEN, PeerSecurity, introduce
 from iotdb_cluster.rpc.wire import BINARY, Buffer, Malformed, guarded
-from iotdb_cluster.tasks import cancelled
-from iotdb_cluster.world import World
+from iotdb_cluster.runtime.tasks import cancelled
+from iotdb_cluster.runtime.world import World
 
 _log = logging.getLogger(__name__)
 Body: TypeAlias = bytes | bytearray | memoryview | Sequence[bytes | bytearray | memoryview]

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from iotdb_cluster.errors import CallerError, Moved, NotLeader, OutcomeUnknown, StaleSchema, Status
+from iotdb_cluster.common.errors import CallerError, Moved, NotLeader, OutcomeUnknown, StaleSchema, Status
 from iotdb_cluster.rpc.checker import decode, encode
 from iotdb_cluster.rpc.frames import HEAD_BYTES
 from iotdb_cluster.rpc.idl import node

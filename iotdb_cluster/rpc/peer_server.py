@@ -8,8 +8,8 @@ import math
 from collections.abc import Awaitable, Callable, Container, Mapping, Sequence
 from typing import TypeAlias
 
-from iotdb_cluster.errors import CallerError, InvariantViolation, Status
-from iotdb_cluster.limits import FRAME_BYTES_MAX, MIB, PEER_CALLS_MAX, PEER_OUTPUT_BYTES_MAX
+from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status
+from iotdb_cluster.common.limits import FRAME_BYTES_MAX, MIB, PEER_CALLS_MAX, PEER_OUTPUT_BYTES_MAX
 from iotdb_cluster.rpc.frames import HEAD_BYTES, Frames, ReceiveBudget
 from iotdb_cluster.rpc.idl import node
 from iotdb_cluster.rpc.peer_messages import (
@@ -26,9 +26,9 @@ from iotdb_cluster.rpc.peer_messages import (
 )
 from iotdb_cluster.rpc.secret import NO_TLS, OPEN, Examination, PeerSecurity
 from iotdb_cluster.rpc.wire import BINARY, Buffer, Malformed, Message, guarded
-from iotdb_cluster.tasks import cancelled
-from iotdb_cluster.tls import is_encrypted
-from iotdb_cluster.world import Server, World
+from iotdb_cluster.runtime.tasks import cancelled
+from iotdb_cluster.runtime.tls import is_encrypted
+from iotdb_cluster.runtime.world import Server, World
 
 _log = logging.getLogger(__name__)
 

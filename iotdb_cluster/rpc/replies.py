@@ -8,9 +8,9 @@ from typing import Any
 from thriftpy2.thrift import TApplicationException
 
 from iotdb_cluster.common.cache import cached
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.outcomes import Outcome, is_transient, outcome_of
 from iotdb_cluster.dialects import Dialect
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.outcomes import Outcome, is_transient, outcome_of
 from iotdb_cluster.rpc.checker import encode
 from iotdb_cluster.rpc.handler import Redirect, Session
 from iotdb_cluster.rpc.idl import client

@@ -12,7 +12,7 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.columns import Column, DataType, Int64Array, RowBatch, TextColumn
+from iotdb_cluster.common.columns import Column, DataType, Int64Array, RowBatch, TextColumn
 
 INLINE_BYTES_MAX = 1 << 20  # beyond any of these limits a block is packed on a worker thread: bytes of values, ...
 INLINE_COLUMNS_MAX = 500  # ... columns, ...

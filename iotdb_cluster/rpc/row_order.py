@@ -7,7 +7,7 @@ from itertools import pairwise
 
 import numpy as np
 
-from iotdb_cluster.columns import Int64Array
+from iotdb_cluster.common.columns import Int64Array
 
 _QUOTES = dict.fromkeys(map(ord, '`"\\'))
 

@@ -12,9 +12,9 @@ import random
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
-from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.rpc.peer_messages import PeerIdentity, Proof, hello_message
-from iotdb_cluster.tls import Tls
+from iotdb_cluster.runtime.tls import Tls
 
 NONCE_BYTES = 32
 _CALLER, _CALLED = b"caller", b"called"  # neither end's proof can serve as the other's

@@ -8,9 +8,8 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
-from iotdb_cluster.dialects import Dialect
-from iotdb_cluster.errors import CallerError, InvariantViolation, Status
-from iotdb_cluster.limits import (
+from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status
+from iotdb_cluster.common.limits import (
     ANSWER_BYTES_MAX,
     CALL_BYTES_MAX,
     CLIENT_OUTPUT_BYTES_MAX,
@@ -22,6 +21,7 @@ from iotdb_cluster.limits import (
     MIB,
     PIPELINED_CALLS_MAX,
 )
+from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.rpc.calls import Limits
 from iotdb_cluster.rpc.checker import decode
 from iotdb_cluster.rpc.cursors import Login
@@ -47,9 +47,9 @@ from iotdb_cluster.rpc.tallies import PublishedMessages, Tallies, Tally
 from iotdb_cluster.rpc.values import Insert
 from iotdb_cluster.rpc.wire import Buffer, Malformed, Message, MessageKind, Wire, guarded, wire_of
 from iotdb_cluster.rpc.zones import canonical_zone, is_offset
-from iotdb_cluster.tasks import cancelled
-from iotdb_cluster.tls import Tls, is_encrypted
-from iotdb_cluster.world import Pool, Server, World
+from iotdb_cluster.runtime.tasks import cancelled
+from iotdb_cluster.runtime.tls import Tls, is_encrypted
+from iotdb_cluster.runtime.world import Pool, Server, World
 
 _log = logging.getLogger(__name__)
 T = TypeVar("T")

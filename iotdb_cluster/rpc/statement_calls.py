@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from iotdb_cluster.columns import DataType
+from iotdb_cluster.common.columns import DataType
+from iotdb_cluster.common.errors import CallerError, Status, check
 from iotdb_cluster.dialects import CURRENT_DIALECT, with_exact_patterns
-from iotdb_cluster.errors import CallerError, Status, check
 from iotdb_cluster.rpc.calls import Caller, done, in_time, login_of, timeout_ms_of
 from iotdb_cluster.rpc.cursors import Cursor, Login, fetch_rows
 from iotdb_cluster.rpc.handler import Done, ResultSet, StatementKind

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from iotdb_cluster.durations import Durations
-from iotdb_cluster.outcomes import Outcome
+from iotdb_cluster.common.histogram import Durations
+from iotdb_cluster.common.outcomes import Outcome
 
 OTHERS = "other"  # methods that are unknown or do nothing
 

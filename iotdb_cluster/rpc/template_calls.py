@@ -5,9 +5,9 @@ from __future__ import annotations
 import struct
 from typing import Any
 
-from iotdb_cluster.columns import ClientType, Compressor, Encoding, TextColumn
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.limits import FETCH_ROWS_MAX
+from iotdb_cluster.common.columns import ClientType, Compressor, Encoding, TextColumn
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import FETCH_ROWS_MAX
 from iotdb_cluster.rpc.calls import Caller, create_template, done, login_of, set_template
 from iotdb_cluster.rpc.handler import Done, ResultSet, Session
 from iotdb_cluster.rpc.idl import client

@@ -14,8 +14,8 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.limits import COLUMN_DECODER_BYTES_MAX
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import COLUMN_DECODER_BYTES_MAX
 
 _ASKED = struct.Struct("<5i")  # rows, columns, begin and end of the input, begin of the output
 _FOUND = struct.Struct("<4i")  # behind them: reason of a failure, column, end of the first column, end of the output

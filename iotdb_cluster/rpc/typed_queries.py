@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from enum import IntEnum
 from typing import Any
 
-from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, Status
 
 _PATH = re.compile(r"root(?:\.(?:`(?:``|[^`])+`|[\w:@#${}*]+))+")
 

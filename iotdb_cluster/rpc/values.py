@@ -14,7 +14,8 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.columns import (
+from iotdb_cluster.common.cache import cached
+from iotdb_cluster.common.columns import (
     NULL,
     Block,
     BoolArray,
@@ -29,9 +30,8 @@ from iotdb_cluster.columns import (
     client_shape,
     text_of_bytes,
 )
-from iotdb_cluster.common.cache import cached
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.limits import RPC_PLANS_MAX, TABLET_COLUMNS_MAX, TABLET_ROWS_MAX
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import RPC_PLANS_MAX, TABLET_COLUMNS_MAX, TABLET_ROWS_MAX
 from iotdb_cluster.rpc.handler import InsertKind, TextRow
 from iotdb_cluster.rpc.wire import Buffer, Extent
 

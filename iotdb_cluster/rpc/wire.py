@@ -17,7 +17,7 @@ from typing import ClassVar, NamedTuple, Protocol, TypeAlias, TypeVar
 
 import numpy as np
 
-from iotdb_cluster.limits import NESTING_DEPTH_MAX
+from iotdb_cluster.common.limits import NESTING_DEPTH_MAX
 
 Buffer: TypeAlias = bytes | bytearray
 Extent: TypeAlias = tuple[int, int]  # [start, stop) within the frame

@@ -16,9 +16,9 @@ import msgspec
 import numpy as np
 import zstandard
 
-from iotdb_cluster import packing
-from iotdb_cluster.columns import Compressor, DataType, Encoding
-from iotdb_cluster.errors import CorruptData
+from iotdb_cluster.common import packing
+from iotdb_cluster.common.columns import Compressor, DataType, Encoding
+from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.schema.device_index import Page
 from iotdb_cluster.schema.facts import Facts, Labels, Pairs, interned_facts, interned_labels
 from iotdb_cluster.schema.measurement_sets import LabelSet, MeasurementSet

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 
-from iotdb_cluster.interruption import interruptible
+from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.schema.choice import Choice
 from iotdb_cluster.schema.device_patterns import glob_nodes, split_series_pattern
 from iotdb_cluster.schema.globs import ANY, ANY_DEPTH, Glob, is_glob_node

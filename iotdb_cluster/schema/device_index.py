@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import compress
 from typing import NamedTuple, TypeAlias
 
-from iotdb_cluster.interruption import interruption_point
+from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.schema.device_patterns import DevicePattern
 from iotdb_cluster.schema.measurement_sets import NO_LABELS, NO_MEASUREMENTS, LabelSet, MeasurementSet
 

@@ -11,7 +11,7 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.columns import Column, DataType
+from iotdb_cluster.common.columns import Column, DataType
 
 _PLAIN_MIN, _PLAIN_MAX = 1e-3, 1e7  # between them floating numbers are written without an exponent
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
-from iotdb_cluster.columns import ClientType, Column
-from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.common.columns import ClientType, Column
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.schema.cells import Cell, Faults, Moment, infer_cell, read_cells, read_date, read_each, read_value
 from iotdb_cluster.schema.inference import InferenceRules, Value, convert, infer_type, insert_failure
 from iotdb_cluster.schema.paths import path_does_not_exist

@@ -14,9 +14,9 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from iotdb_cluster import limits
+from iotdb_cluster.common import limits
 from iotdb_cluster.common.cache import cached
-from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, Status
 
 ROOT = "root"
 _ANY_NODE = r'(?:"(?:[^"\\]|\\.)*"|[^."]+)'

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from itertools import chain, groupby, islice, repeat
 from operator import itemgetter
 
-from iotdb_cluster.interruption import interruption_point
+from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.schema.choice import EVERYTHING, Choice
 from iotdb_cluster.schema.device_index import PAGE_DEVICES_MAX, DeviceIndex, Page
 from iotdb_cluster.schema.device_patterns import DevicePattern, Nodes, group_by_ancestor, split_series_pattern

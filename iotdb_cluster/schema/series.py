@@ -7,11 +7,11 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, fields
 from typing import Any, NoReturn, Self
 
-from iotdb_cluster.columns import Compressor, DataType, Encoding
+from iotdb_cluster.common.columns import Compressor, DataType, Encoding
+from iotdb_cluster.common.errors import CallerError, CorruptData, Status
+from iotdb_cluster.common.limits import TAG_BYTES_MAX
+from iotdb_cluster.common.packing import typed
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
-from iotdb_cluster.errors import CallerError, CorruptData, Status
-from iotdb_cluster.limits import TAG_BYTES_MAX
-from iotdb_cluster.packing import typed
 from iotdb_cluster.schema.paths import split_device
 
 HIDDEN = "$"  # begins the keys of properties that clients neither set nor see: `declaration` says which

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from sys import intern
 
-from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.schema.checkpoint import decode_schema
 from iotdb_cluster.schema.device_index import ALL_DEVICES, DeviceIndex, Page, Span
 from iotdb_cluster.schema.facts import Facts, Labels, facts_of, labels_of

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from itertools import chain, islice
 
-from iotdb_cluster.limits import PATH_NODES_MAX
+from iotdb_cluster.common.limits import PATH_NODES_MAX
 from iotdb_cluster.schema.checkpoint import encode_schema
 from iotdb_cluster.schema.choice import EVERYTHING, Aliases, Choice
 from iotdb_cluster.schema.device_index import PAGE_DEVICES_MAX, DeviceIndex

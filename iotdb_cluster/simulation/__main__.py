@@ -17,7 +17,7 @@ from pathlib import Path
 
 import click
 
-from iotdb_cluster.precision import PER_MS
+from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.simulation.growth import run_sequence
 from iotdb_cluster.simulation.runs import Run, runs
 from iotdb_cluster.simulation.swarm import run_seed

@@ -10,13 +10,13 @@ from typing import Any, NamedTuple, TypeAlias
 
 import numpy as np
 
-from iotdb_cluster.columns import DataType
-from iotdb_cluster.errors import CallerError, OutcomeUnknown, Status
+from iotdb_cluster.cli.client.result_blocks import decode_ts_block
+from iotdb_cluster.common.columns import DataType
+from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
 from iotdb_cluster.rpc.checker import decode, encode
 from iotdb_cluster.rpc.idl import client
 from iotdb_cluster.rpc.wire import BINARY, MessageKind
-from iotdb_cluster.tools.cli_blocks import decode_ts_block
-from iotdb_cluster.world import World
+from iotdb_cluster.runtime.world import World
 
 GOOD = (200, 707)
 UNKNOWN = frozenset({Status.TIME_OUT, Status.INTERNAL_SERVER_ERROR})  # what was asked for may still take effect

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 
-from iotdb_cluster.errors import CallerError
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.simulation.client import UNKNOWN, Record, SimulatedClient, Value
 from iotdb_cluster.simulation.nodes import FLEET_NODE, Written
 

@@ -20,9 +20,9 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Literal
 
-from iotdb_cluster.errors import check
+from iotdb_cluster.common.errors import check
+from iotdb_cluster.runtime.world import File
 from iotdb_cluster.simulation.pages import MANNERS, PAGE_BYTES, Inode
-from iotdb_cluster.world import File
 
 Operation = Literal[
     "read", "write", "sync", "truncate", "open", "rename", "remove", "make_directories", "sync_directory", "lock"

@@ -9,12 +9,12 @@ from dataclasses import dataclass
 from itertools import count
 from typing import Any
 
-from iotdb_cluster.errors import CallerError
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.runtime.world import World
 from iotdb_cluster.simulation.checker import check_history, count_bounds
 from iotdb_cluster.simulation.client import UNKNOWN, Record, SimulatedClient, Value
 from iotdb_cluster.simulation.history import Action, Count, Delete, History, Last, Operation, Read, Write
 from iotdb_cluster.simulation.nodes import CLIENT_PORT
-from iotdb_cluster.world import World
 
 DATABASE = "root.fleet"
 DEVICES, SITES, CELLS = 12, 3, 6

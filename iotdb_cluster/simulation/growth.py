@@ -18,10 +18,11 @@ from typing import Any, Final
 from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.cluster.membership import OtherSettings, Refused
 from iotdb_cluster.cluster.node import Node
-from iotdb_cluster.columns import DataType
-from iotdb_cluster.errors import CallerError
-from iotdb_cluster.limits import KIB, MIB, READ_TIMEOUT_MS, WRITE_TIMEOUT_MS
-from iotdb_cluster.precision import from_ms
+from iotdb_cluster.common.columns import DataType
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import KIB, MIB, READ_TIMEOUT_MS, WRITE_TIMEOUT_MS
+from iotdb_cluster.common.precision import from_ms
+from iotdb_cluster.runtime.world import World
 from iotdb_cluster.schema.inference import InferenceRules
 from iotdb_cluster.simulation.aftermath import check_nothing_is_left
 from iotdb_cluster.simulation.checker import check_history
@@ -42,7 +43,6 @@ from iotdb_cluster.simulation.nodes import (
 from iotdb_cluster.simulation.swarm import SwarmFailure, SwarmResult, cheap_passwords, command
 from iotdb_cluster.simulation.workloads import Clients, Workload, registers
 from iotdb_cluster.simulation.world import Simulation
-from iotdb_cluster.world import World
 
 NODES_MAX: Final = 6
 CLIENTS: Final = 3

@@ -16,7 +16,7 @@ import crc32c
 
 from iotdb_cluster.cluster.multiraft import Group, Outcome, StateMachine
 from iotdb_cluster.cluster.node import Node
-from iotdb_cluster.errors import SystemFault, check
+from iotdb_cluster.common.errors import SystemFault, check
 from iotdb_cluster.raft import Compacted, ConfState, Entries, HardState, Snapshot, Unavailable
 from iotdb_cluster.simulation.disk import PowerCut
 from iotdb_cluster.simulation.world import Simulation

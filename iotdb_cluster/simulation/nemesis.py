@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from iotdb_cluster.cluster.node import Node
-from iotdb_cluster.errors import CorruptData, SystemFault
+from iotdb_cluster.common.errors import CorruptData, SystemFault
 from iotdb_cluster.simulation.damage import flip_a_bit
 from iotdb_cluster.simulation.plan import FAILING, STALE, Plan
 from iotdb_cluster.simulation.transport import NetworkFaults

@@ -18,10 +18,10 @@ from dataclasses import dataclass
 from itertools import count
 from typing import Any
 
-from iotdb_cluster.errors import check
+from iotdb_cluster.common.errors import check
+from iotdb_cluster.runtime.tls import Tls
 from iotdb_cluster.simulation.loop import VirtualLoop
 from iotdb_cluster.simulation.transport import Direction, NetworkFaults, SimulatedTransport
-from iotdb_cluster.tls import Tls
 
 _WILDCARDS = ("", "0.0.0.0", "::")
 _LOOPBACK = ("127.0.0.1", "localhost", "::1")

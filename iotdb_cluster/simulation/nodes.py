@@ -13,13 +13,12 @@ from typing import Any
 
 from iotdb_cluster.cluster.config import NodeAddress, Settings
 from iotdb_cluster.cluster.node import Node
-from iotdb_cluster.errors import CallerError
-from iotdb_cluster.limits import KIB, MIB
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import KIB, MIB
+from iotdb_cluster.runtime.world import World
 from iotdb_cluster.simulation.client import UNKNOWN, Record, SimulatedClient, ask_admin
 from iotdb_cluster.simulation.world import Main
-from iotdb_cluster.storage import chunk_layout
-from iotdb_cluster.storage.chunk import rewrite
-from iotdb_cluster.world import World
+from iotdb_cluster.storage.chunk import layout, rewrite
 
 META_PORT, DATA_PORT, CLIENT_PORT, NODETOOL_PORT = 9003, 40010, 55560, 31999
 PARTITION_MS = 1_000
@@ -67,12 +66,12 @@ def node_settings(name: str, founders: Iterable[str] = NAMES, **changes: Any) ->
 @contextmanager
 def small_groups() -> Iterator[None]:
     """Lower the storage thresholds, so that tiny fleets get row groups as well as table groups of several pages."""
-    shipped = rewrite.SHORT_ROWS, chunk_layout.TABLE_PAGE_ROWS
-    rewrite.SHORT_ROWS, chunk_layout.TABLE_PAGE_ROWS = 4, 8
+    shipped = rewrite.SHORT_ROWS, layout.TABLE_PAGE_ROWS
+    rewrite.SHORT_ROWS, layout.TABLE_PAGE_ROWS = 4, 8
     try:
         yield
     finally:
-        rewrite.SHORT_ROWS, chunk_layout.TABLE_PAGE_ROWS = shipped
+        rewrite.SHORT_ROWS, layout.TABLE_PAGE_ROWS = shipped
 
 
 def node_main(settings: Settings) -> Main:

@@ -6,7 +6,7 @@ import random
 from dataclasses import dataclass
 from typing import Final
 
-from iotdb_cluster.limits import KIB, MIB
+from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.simulation.disk import Operation
 from iotdb_cluster.simulation.transport import NetworkFaults
 

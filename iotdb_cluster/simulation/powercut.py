@@ -26,6 +26,7 @@ from pathlib import Path
 
 import click
 
+from iotdb_cluster.runtime.world import World
 from iotdb_cluster.simulation import cut_load
 from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.forks import Forks
@@ -42,7 +43,6 @@ from iotdb_cluster.simulation.nodes import (
 )
 from iotdb_cluster.simulation.swarm import cheap_passwords
 from iotdb_cluster.simulation.world import Simulation
-from iotdb_cluster.world import World
 
 WRITERS = 2
 UNTIL_CUT_MS = 120_000

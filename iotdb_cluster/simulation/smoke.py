@@ -11,8 +11,9 @@ import random
 from dataclasses import dataclass
 from typing import Any
 
-from iotdb_cluster.errors import CallerError
-from iotdb_cluster.limits import KIB
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import KIB
+from iotdb_cluster.runtime.world import World
 from iotdb_cluster.simulation.client import UNKNOWN, SimulatedClient
 from iotdb_cluster.simulation.nodes import (
     CLIENT_PORT,
@@ -26,7 +27,6 @@ from iotdb_cluster.simulation.nodes import (
 )
 from iotdb_cluster.simulation.transport import NetworkFaults
 from iotdb_cluster.simulation.world import Simulation
-from iotdb_cluster.world import World
 
 DEVICES = 4
 WRITERS = 3

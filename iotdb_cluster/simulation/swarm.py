@@ -18,10 +18,11 @@ from typing import Any
 from iotdb_cluster.auth import passwords
 from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.cluster.node import Node
-from iotdb_cluster.columns import DataType
-from iotdb_cluster.limits import CLOCK_DRIFT_MAX
-from iotdb_cluster.precision import from_ms
+from iotdb_cluster.common.columns import DataType
+from iotdb_cluster.common.limits import CLOCK_DRIFT_MAX
+from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.rpc.peer_messages import PeerIdentity
+from iotdb_cluster.runtime.world import World
 from iotdb_cluster.schema.inference import InferenceRules
 from iotdb_cluster.simulation.aftermath import check_nothing_is_left, has_leaders
 from iotdb_cluster.simulation.checker import check_history
@@ -43,7 +44,6 @@ from iotdb_cluster.simulation.nodes import (
 from iotdb_cluster.simulation.plan import LEFT_OUT, Plan, Shape
 from iotdb_cluster.simulation.workloads import Clients, Register, Workload, registers
 from iotdb_cluster.simulation.world import Simulation, SimulationTimeout
-from iotdb_cluster.world import World
 
 FORMED_MS = 60_000
 LASTS_MS = 60_000  # a run, at least

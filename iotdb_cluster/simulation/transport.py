@@ -12,7 +12,7 @@ from contextvars import Context
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-from iotdb_cluster.errors import check
+from iotdb_cluster.common.errors import check
 from iotdb_cluster.simulation.loop import VirtualLoop
 
 _HIGH_WATER = 64 * 1024

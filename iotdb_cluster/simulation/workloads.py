@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from itertools import count
 
-from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.simulation.client import UNKNOWN, SimulatedClient
 from iotdb_cluster.simulation.history import Action, Count, Delete, History, Last, Operation, Read, State, Write
 

@@ -13,12 +13,12 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, TypeVar
 
-from iotdb_cluster.errors import check
-from iotdb_cluster.interruption import Abandoned, Work
+from iotdb_cluster.common.errors import check
+from iotdb_cluster.runtime.cancellation import Abandoned, Work
+from iotdb_cluster.runtime.world import Pool, World
 from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 from iotdb_cluster.simulation.loop import NODE_RUN, NodeRun, VirtualLoop
 from iotdb_cluster.simulation.network import SimulatedNetwork
-from iotdb_cluster.world import Pool, World
 
 T = TypeVar("T")
 Main = Callable[[World], Coroutine[Any, Any, Any]]

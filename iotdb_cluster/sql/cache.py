@@ -14,8 +14,8 @@ from typing import NamedTuple, TypeAlias
 from msgspec import structs
 
 from iotdb_cluster.common.cache import Cache
+from iotdb_cluster.common.limits import INT64_MAX, STATEMENT_CACHE_CHARS_MAX, STATEMENT_CACHE_ENTRIES_MAX
 from iotdb_cluster.dialects import Dialect
-from iotdb_cluster.limits import INT64_MAX, STATEMENT_CACHE_CHARS_MAX, STATEMENT_CACHE_ENTRIES_MAX
 from iotdb_cluster.sql.ast.expressions import Binary, Call, Constant, ConstantKind, Expression, Path, TimeOperand
 from iotdb_cluster.sql.ast.queries import Item, Query
 from iotdb_cluster.sql.ast.statements import GroupByTime, Statement

@@ -10,8 +10,8 @@ import re
 from typing import NamedTuple
 
 from iotdb_cluster.common.cache import cached
-from iotdb_cluster.errors import CallerError
-from iotdb_cluster.limits import INT64_MAX, INT64_MIN, STATEMENT_CACHE_CHARS_MAX, STATEMENT_CHARS_MAX
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, STATEMENT_CACHE_CHARS_MAX, STATEMENT_CHARS_MAX
 from iotdb_cluster.schema import Cell
 from iotdb_cluster.sql.ast.statements import Insert
 from iotdb_cluster.sql.times import DATE, ParseContext, time_of

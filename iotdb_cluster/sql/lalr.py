@@ -9,9 +9,9 @@ from lark import Lark
 from lark.exceptions import UnexpectedToken
 from lark.lexer import Lexer
 
+from iotdb_cluster.common.errors import CallerError, InvariantViolation, check
+from iotdb_cluster.common.limits import STATEMENT_CHARS_MAX
 from iotdb_cluster.common.parser_tables import lalr_parser
-from iotdb_cluster.errors import CallerError, InvariantViolation, check
-from iotdb_cluster.limits import STATEMENT_CHARS_MAX
 from iotdb_cluster.sql.source import SOURCE, Source, shown, syntax_error
 from iotdb_cluster.sql.times import too_deep
 

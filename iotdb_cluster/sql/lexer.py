@@ -14,7 +14,7 @@ from typing import Any, ClassVar
 from lark.common import LexerConf
 from lark.lexer import Lexer, Token
 
-from iotdb_cluster.limits import STATEMENT_DEPTH_MAX, STATEMENT_TOKENS_MAX
+from iotdb_cluster.common.limits import STATEMENT_DEPTH_MAX, STATEMENT_TOKENS_MAX
 from iotdb_cluster.sql.source import Source, syntax_error
 from iotdb_cluster.sql.times import DATE
 

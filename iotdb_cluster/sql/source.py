@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from contextvars import ContextVar
 
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
-from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.sql.times import ParseContext
 
 _SHOWN_CHARS_MAX = 100

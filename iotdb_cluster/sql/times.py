@@ -7,9 +7,9 @@ from calendar import monthrange
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, tzinfo
 
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.limits import EXPRESSION_DEPTH_MAX, INT64_MAX, INT64_MIN
-from iotdb_cluster.precision import PER_MS, PER_SECOND
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import EXPRESSION_DEPTH_MAX, INT64_MAX, INT64_MIN
+from iotdb_cluster.common.precision import PER_MS, PER_SECOND
 from iotdb_cluster.sql.ast.statements import Duration
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)

@@ -13,7 +13,7 @@ Failures: `SystemFault` where the disk fails, `CorruptData` (a SystemFault) wher
 `InvariantViolation` where the caller breaks the order of positions.
 """
 
-from iotdb_cluster.storage.chunk_view import chunk_facts
+from iotdb_cluster.storage.chunk.inspection import chunk_facts
 from iotdb_cluster.storage.compaction import hidden_upto
 from iotdb_cluster.storage.copies import MirroredUnit, PinnedUnit
 from iotdb_cluster.storage.device_scan import DeviceRows, has_long_history, scan_devices
@@ -21,14 +21,14 @@ from iotdb_cluster.storage.digest import digest_of
 from iotdb_cluster.storage.interface import ReadInterface
 from iotdb_cluster.storage.jobs import CompactionJob, FlushJob
 from iotdb_cluster.storage.latest import LatestPoints, latest_points
-from iotdb_cluster.storage.point_counts import PointCounts
 from iotdb_cluster.storage.reader import UnitReader
-from iotdb_cluster.storage.segments import segment_bounds
-from iotdb_cluster.storage.series_statistics import statistics_of
-from iotdb_cluster.storage.shared_jobs import AnyCompactionJob, AnyFlushJob
+from iotdb_cluster.storage.shared.jobs import AnyCompactionJob, AnyFlushJob
 from iotdb_cluster.storage.stage import Stage, StagedUnit, checksum_of
+from iotdb_cluster.storage.statistics.point_counts import PointCounts
+from iotdb_cluster.storage.statistics.segments import segment_bounds
+from iotdb_cluster.storage.statistics.series import statistics_of
+from iotdb_cluster.storage.statistics.sums import merged_sums, round_values
 from iotdb_cluster.storage.store import Store
-from iotdb_cluster.storage.sums import merged_sums, round_values
 from iotdb_cluster.storage.tombstones import Tombstone
 from iotdb_cluster.storage.types import (
     FileInfo,

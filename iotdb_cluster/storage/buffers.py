@@ -7,9 +7,9 @@ from array import array
 
 import numpy as np
 
-from iotdb_cluster.columns import Int64Array, Rows, Shape, Tablet
-from iotdb_cluster.interruption import Abandoned, is_brief
-from iotdb_cluster.limits import BRIEF_SORTED_MAX, MIB
+from iotdb_cluster.common.columns import Int64Array, Rows, Shape, Tablet
+from iotdb_cluster.common.limits import BRIEF_SORTED_MAX, MIB
+from iotdb_cluster.runtime.cancellation import Abandoned, is_brief
 from iotdb_cluster.storage.device_names import GrowingNames
 from iotdb_cluster.storage.runs import Run, Written
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from typing import Any, TypeVar
 
-from iotdb_cluster.columns import Column
 from iotdb_cluster.common import cache
-from iotdb_cluster.limits import PAGE_CACHE_BYTES
+from iotdb_cluster.common.columns import Column
+from iotdb_cluster.common.limits import PAGE_CACHE_BYTES
 
 T = TypeVar("T")
 SEEN_PAGES_MAX = 8_192  # keys of pages that were decoded once, some 200 bytes each

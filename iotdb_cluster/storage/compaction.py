@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from iotdb_cluster.limits import KIB, MIB
-from iotdb_cluster.storage.chunk_reader import ChunkFile
-from iotdb_cluster.storage.parts import FilePart, UnitFile
+from iotdb_cluster.common.limits import KIB, MIB
+from iotdb_cluster.storage.chunk.reader import ChunkFile
+from iotdb_cluster.storage.shared.parts import FilePart, UnitFile
 from iotdb_cluster.storage.tombstones import Tombstone
 from iotdb_cluster.storage.types import FileInfo, MergeRequest, StoreOptions
 from iotdb_cluster.storage.unit import Unit, settled_at

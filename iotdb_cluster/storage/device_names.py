@@ -10,9 +10,9 @@ from typing import NamedTuple
 
 import numpy as np
 
-from iotdb_cluster.columns import Array, Int64Array
-from iotdb_cluster.interruption import interruption_point
-from iotdb_cluster.limits import MIB
+from iotdb_cluster.common.columns import Array, Int64Array
+from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.storage.tombstones import Tombstone
 
 NAMES_PER_STEP = 8_192  # handled by one call that holds the interpreter lock

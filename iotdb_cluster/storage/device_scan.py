@@ -12,10 +12,10 @@ from typing import NamedTuple
 
 import numpy as np
 
-from iotdb_cluster.columns import BoolArray, Column, DataType, Int32Array, Int64Array, TextColumn, offsets_of
-from iotdb_cluster.interruption import interruption_point
+from iotdb_cluster.common.columns import BoolArray, Column, DataType, Int32Array, Int64Array, TextColumn, offsets_of
+from iotdb_cluster.runtime.cancellation import interruption_point
+from iotdb_cluster.storage.chunk.grouping import SeriesKey
 from iotdb_cluster.storage.device_table import RowIndex, group_starts, row_ranges, sort_rows
-from iotdb_cluster.storage.grouping import SeriesKey
 from iotdb_cluster.storage.snapshot import SnapshotReader
 from iotdb_cluster.storage.table_sources import Located, Piece, Selection, file_uses, reporting, table_sources
 from iotdb_cluster.storage.tables import Table, collapse, concat_optional, finished

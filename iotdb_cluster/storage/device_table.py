@@ -7,9 +7,9 @@ from typing import NamedTuple, Protocol, TypeAlias
 
 import numpy as np
 
-from iotdb_cluster.columns import BoolArray, Column, Int64Array
+from iotdb_cluster.common.columns import BoolArray, Column, Int64Array
+from iotdb_cluster.storage.chunk.grouping import SeriesKey
 from iotdb_cluster.storage.device_names import DeviceNames
-from iotdb_cluster.storage.grouping import SeriesKey
 
 RowIndex: TypeAlias = slice | Int64Array  # a slice has a start and a stop; an array is not empty
 SORTED_RUNS_MAX = 64  # up to this many, merging sorted runs is faster than sorting afresh

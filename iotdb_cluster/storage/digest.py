@@ -7,11 +7,11 @@ from hashlib import blake2b
 
 import numpy as np
 
-from iotdb_cluster.columns import Column, DataType, Int64Array, TextColumn, native, offsets_of
-from iotdb_cluster.interruption import interruptible
+from iotdb_cluster.common.columns import Column, DataType, Int64Array, TextColumn, native, offsets_of
+from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.inventory import DeviceGroup, Inventory
-from iotdb_cluster.storage.segments import to_bits
 from iotdb_cluster.storage.snapshot import SnapshotReader
+from iotdb_cluster.storage.statistics.segments import to_bits
 from iotdb_cluster.storage.table_sources import Piece
 
 Series = tuple[str, str, DataType]

@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 
-from iotdb_cluster.errors import SystemFault
-from iotdb_cluster.world import File, FileSystem, make_durable_directories, replace_file
+from iotdb_cluster.common.errors import SystemFault
+from iotdb_cluster.runtime.world import File, FileSystem, make_durable_directories, replace_file
 
 BUFFER_BYTES = 1 << 20  # bytes gathered before a write
 

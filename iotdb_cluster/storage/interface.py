@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Protocol
 
-from iotdb_cluster.columns import DataType, Int64Array, RowBatch, Values
-from iotdb_cluster.limits import SCAN_BATCH_ROWS
-from iotdb_cluster.storage.parts import FilePart
+from iotdb_cluster.common.columns import DataType, Int64Array, RowBatch, Values
+from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
+from iotdb_cluster.storage.shared.parts import FilePart
+from iotdb_cluster.storage.statistics.windows import BlockSource
 from iotdb_cluster.storage.types import Point
-from iotdb_cluster.storage.windows import BlockSource
 
 
 class ReadInterface(Protocol):

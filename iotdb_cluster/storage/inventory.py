@@ -8,14 +8,14 @@ from itertools import compress
 
 import numpy as np
 
-from iotdb_cluster.columns import BoolArray, Int64Array
-from iotdb_cluster.interruption import interruptible
-from iotdb_cluster.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.storage.chunk_reader import Group
+from iotdb_cluster.common.columns import BoolArray, Int64Array
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.runtime.cancellation import interruptible
+from iotdb_cluster.storage.chunk.grouping import SPARSE_FACTOR, SeriesKey, families, shared_groups
+from iotdb_cluster.storage.chunk.reader import Group
 from iotdb_cluster.storage.device_names import sorted_union
 from iotdb_cluster.storage.device_scan import Scan, pieces_of
 from iotdb_cluster.storage.device_table import device_shape, group_starts
-from iotdb_cluster.storage.grouping import SPARSE_FACTOR, SeriesKey, families, shared_groups
 from iotdb_cluster.storage.snapshot import SnapshotReader
 from iotdb_cluster.storage.table_sources import Located, Piece, Selection, file_uses, reporting, table_sources
 

@@ -6,23 +6,23 @@ import posixpath
 from collections.abc import Callable, Collection, Generator, Iterator, Sequence
 from typing import NamedTuple, Protocol, TypeVar
 
-from iotdb_cluster.errors import SystemFault
-from iotdb_cluster.limits import COMPACTED_PAGE_ROWS, PAGE_ROWS
+from iotdb_cluster.common.errors import SystemFault
+from iotdb_cluster.common.limits import COMPACTED_PAGE_ROWS, PAGE_ROWS
+from iotdb_cluster.runtime.world import FileSystem
 from iotdb_cluster.storage.caches import Cache
 from iotdb_cluster.storage.chunk.index import cache_directory
+from iotdb_cluster.storage.chunk.reader import ChunkFile
 from iotdb_cluster.storage.chunk.rewrite import rewrite
-from iotdb_cluster.storage.chunk_reader import ChunkFile
-from iotdb_cluster.storage.chunk_writer import ChunkWriter
+from iotdb_cluster.storage.chunk.writer import ChunkWriter
 from iotdb_cluster.storage.durable import disk_faults, make_directory
 from iotdb_cluster.storage.filenames import chunk_name
 from iotdb_cluster.storage.manifest import Manifest
 from iotdb_cluster.storage.memtable import Memtable
-from iotdb_cluster.storage.parts import UnitFile
 from iotdb_cluster.storage.reader import UnitReader
-from iotdb_cluster.storage.shared_files import SharedFiles
+from iotdb_cluster.storage.shared.files import SharedFiles
+from iotdb_cluster.storage.shared.parts import UnitFile
 from iotdb_cluster.storage.types import FileInfo, Position, StoreOptions, UnitId
 from iotdb_cluster.storage.unit import Sealed, Unit
-from iotdb_cluster.world import FileSystem
 
 T = TypeVar("T")
 

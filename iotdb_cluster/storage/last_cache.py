@@ -9,9 +9,9 @@ from __future__ import annotations
 import threading
 from typing import NamedTuple
 
-from iotdb_cluster.columns import DataType
 from iotdb_cluster.common.cache import Cache
-from iotdb_cluster.limits import LAST_CACHE_SERIES_MAX
+from iotdb_cluster.common.columns import DataType
+from iotdb_cluster.common.limits import LAST_CACHE_SERIES_MAX
 from iotdb_cluster.storage.types import Point
 
 POINT_BYTES = 400  # of one, with its key

@@ -12,13 +12,22 @@ from typing import NamedTuple
 
 import numpy as np
 
-from iotdb_cluster.columns import BoolArray, Column, DataType, Int64Array, Values, concat_values, offsets_of, spread
-from iotdb_cluster.interruption import interruptible
-from iotdb_cluster.limits import INT64_MAX, INT64_MIN, MIB
+from iotdb_cluster.common.columns import (
+    BoolArray,
+    Column,
+    DataType,
+    Int64Array,
+    Values,
+    concat_values,
+    offsets_of,
+    spread,
+)
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
+from iotdb_cluster.runtime.cancellation import interruptible
+from iotdb_cluster.storage.chunk.grouping import SeriesKey
 from iotdb_cluster.storage.chunk.table_reader import TableGroup
 from iotdb_cluster.storage.device_scan import SLICE_CELLS
 from iotdb_cluster.storage.device_table import DeviceTable, group_starts, row_ranges
-from iotdb_cluster.storage.grouping import SeriesKey
 from iotdb_cluster.storage.reader import UnitReader
 from iotdb_cluster.storage.table_sources import (
     Located,

@@ -10,13 +10,13 @@ import struct
 from dataclasses import dataclass, field
 from typing import Any
 
-from iotdb_cluster.errors import CorruptData, SystemFault
+from iotdb_cluster.common.errors import CorruptData, SystemFault
+from iotdb_cluster.runtime.world import FileSystem
 from iotdb_cluster.storage.durable import disk_faults
 from iotdb_cluster.storage.filenames import MANIFEST, chunk_name, shared_path
 from iotdb_cluster.storage.record_file import RecordFile, replay, whole_file
 from iotdb_cluster.storage.tombstones import Tombstone
 from iotdb_cluster.storage.types import FileInfo, Position
-from iotdb_cluster.world import FileSystem
 
 VERSION = 2  # 2: files have their first and last time
 HEADER = struct.pack("<8sHxx", b"ITSMANIF", VERSION)

@@ -15,16 +15,16 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 
 import numpy as np
 
-from iotdb_cluster.columns import Block, Column, Devices, Int64Array, Rows, Shape
-from iotdb_cluster.errors import check
-from iotdb_cluster.interruption import OrderlyLock, interruption_point
-from iotdb_cluster.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.columns import Block, Column, Devices, Int64Array, Rows, Shape
+from iotdb_cluster.common.errors import check
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.runtime.cancellation import OrderlyLock, interruption_point
 from iotdb_cluster.storage.buffers import Buffer
+from iotdb_cluster.storage.chunk.grouping import SeriesKey
 from iotdb_cluster.storage.device_names import GrowingNames
 from iotdb_cluster.storage.device_table import RowIndex, sort_rows
-from iotdb_cluster.storage.grouping import SeriesKey
 from iotdb_cluster.storage.runs import Run, Written
-from iotdb_cluster.storage.segments import Total
+from iotdb_cluster.storage.statistics.segments import Total
 from iotdb_cluster.storage.tables import Table, collapse, concat_optional
 from iotdb_cluster.storage.tombstones import Tombstone
 from iotdb_cluster.storage.types import Point, Position

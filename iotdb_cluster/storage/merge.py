@@ -8,9 +8,9 @@ from typing import Protocol
 
 import numpy as np
 
-from iotdb_cluster.columns import Int64Array
-from iotdb_cluster.interruption import interruption_point
-from iotdb_cluster.limits import PAGE_ROWS
+from iotdb_cluster.common.columns import Int64Array
+from iotdb_cluster.common.limits import PAGE_ROWS
+from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.storage.tables import Table, concat_optional, join, reverse
 
 GATHER_PART = 8  # pieces smaller than this part of a batch are gathered rather than handed out

@@ -9,23 +9,23 @@ from operator import itemgetter
 
 import numpy as np
 
-from iotdb_cluster.columns import DataType, Int64Array, RowBatch, Values
-from iotdb_cluster.errors import CorruptData, check
-from iotdb_cluster.limits import INT64_MAX, INT64_MIN, SCAN_BATCH_ROWS
-from iotdb_cluster.storage.chunk_reader import GroupSource
+from iotdb_cluster.common.columns import DataType, Int64Array, RowBatch, Values
+from iotdb_cluster.common.errors import CorruptData, check
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, SCAN_BATCH_ROWS
+from iotdb_cluster.storage.chunk.grouping import SeriesKey
+from iotdb_cluster.storage.chunk.reader import GroupSource
 from iotdb_cluster.storage.digest import digest_of, series_of
-from iotdb_cluster.storage.grouping import SeriesKey
 from iotdb_cluster.storage.last_cache import LastCache, LastPoint
 from iotdb_cluster.storage.memtable import Memtable
 from iotdb_cluster.storage.merge import MemorySource, Source, in_batches, merged
-from iotdb_cluster.storage.parts import FilePart, UnitFile, whole_file
-from iotdb_cluster.storage.segments import Total
-from iotdb_cluster.storage.series_statistics import statistics_of
+from iotdb_cluster.storage.shared.parts import FilePart, UnitFile, whole_file
 from iotdb_cluster.storage.snapshot import Snapshot
+from iotdb_cluster.storage.statistics.segments import Total
+from iotdb_cluster.storage.statistics.series import statistics_of
+from iotdb_cluster.storage.statistics.windows import BlockSource, StoredBlocks
 from iotdb_cluster.storage.tables import Table, finished, live_rows
 from iotdb_cluster.storage.tombstones import NOTHING_DELETED, Ranges, ranges_of
 from iotdb_cluster.storage.types import Point, Statistics, UnitId
-from iotdb_cluster.storage.windows import BlockSource, StoredBlocks
 
 
 class UnitReader:

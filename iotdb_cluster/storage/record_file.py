@@ -19,10 +19,10 @@ from typing import Any
 
 from crc32c import crc32c
 
-from iotdb_cluster.errors import CorruptData, SystemFault
-from iotdb_cluster.limits import MIB
+from iotdb_cluster.common.errors import CorruptData, SystemFault
+from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.runtime.world import File, FileSystem, disk_is_full
 from iotdb_cluster.storage.durable import append_and_sync, disk_faults, replace_atomically
-from iotdb_cluster.world import File, FileSystem, disk_is_full
 
 RECORD = struct.Struct("<III")
 MARK = 0x5AC3_96E1

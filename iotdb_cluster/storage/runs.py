@@ -7,11 +7,20 @@ from typing import NamedTuple
 
 import numpy as np
 
-from iotdb_cluster.columns import BoolArray, Column, DataType, Int64Array, Shape, Tablet, concat_columns, shape_of
+from iotdb_cluster.common.columns import (
+    BoolArray,
+    Column,
+    DataType,
+    Int64Array,
+    Shape,
+    Tablet,
+    concat_columns,
+    shape_of,
+)
+from iotdb_cluster.storage.chunk.grouping import SeriesKey
 from iotdb_cluster.storage.device_names import DeviceNames
 from iotdb_cluster.storage.device_table import RowIndex, group_starts, sort_rows
-from iotdb_cluster.storage.grouping import SeriesKey
-from iotdb_cluster.storage.segments import Total, total_of_points
+from iotdb_cluster.storage.statistics.segments import Total, total_of_points
 from iotdb_cluster.storage.tables import concat_optional
 
 TOTALS_CACHED_MAX = 4_096  # series of a run whose statistics are cached

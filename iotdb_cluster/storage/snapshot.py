@@ -6,10 +6,10 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from iotdb_cluster.errors import CorruptData
-from iotdb_cluster.storage.grouping import SeriesKey
+from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.storage.chunk.grouping import SeriesKey
 from iotdb_cluster.storage.memtable import Memtable
-from iotdb_cluster.storage.parts import UnitFile
+from iotdb_cluster.storage.shared.parts import UnitFile
 from iotdb_cluster.storage.tables import Table
 from iotdb_cluster.storage.tombstones import Tombstone
 from iotdb_cluster.storage.types import UnitId

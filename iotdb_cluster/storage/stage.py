@@ -12,13 +12,13 @@ from collections.abc import Container, Sequence
 from dataclasses import replace
 from typing import Any, NamedTuple
 
-from iotdb_cluster.errors import CorruptData
-from iotdb_cluster.packing import pack, unpack
+from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.packing import pack, unpack
+from iotdb_cluster.runtime.world import FileSystem, file_checksum, read_file
 from iotdb_cluster.storage.durable import disk_faults, make_directory, open_file, replace_atomically
 from iotdb_cluster.storage.filenames import MANIFEST, MANIFEST_NEW, parse_unit_name
 from iotdb_cluster.storage.manifest import Manifest, manifest_bytes
 from iotdb_cluster.storage.types import FileInfo, UnitId
-from iotdb_cluster.world import FileSystem, file_checksum, read_file
 
 NOTE = "note"
 WHOLE = "whole"

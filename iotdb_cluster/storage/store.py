@@ -7,16 +7,16 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import groupby, islice
 from operator import attrgetter
 
-from iotdb_cluster.columns import Block
-from iotdb_cluster.errors import CorruptData, check
-from iotdb_cluster.limits import (
+from iotdb_cluster.common.columns import Block
+from iotdb_cluster.common.errors import CorruptData, check
+from iotdb_cluster.common.limits import (
     INT64_MIN,
     SHARED_COMPACTED_MAX,
     SHARED_FLUSH_BYTES,
     SHARED_MEMTABLE_BYTES,
     SHARED_UNITS_MAX,
 )
-from iotdb_cluster.storage.chunk_reader import ChunkFile
+from iotdb_cluster.storage.chunk.reader import ChunkFile
 from iotdb_cluster.storage.compaction import Choice, choose, expiry_pays, hidden_upto, stranded_parts
 from iotdb_cluster.storage.copies import PinnedUnit
 from iotdb_cluster.storage.durable import disk_faults
@@ -24,14 +24,14 @@ from iotdb_cluster.storage.filenames import parse_chunk_name
 from iotdb_cluster.storage.jobs import CompactionJob, FlushJob
 from iotdb_cluster.storage.manifest import ManifestState, manifest_bytes
 from iotdb_cluster.storage.memtable import Memtable
-from iotdb_cluster.storage.parts import FilePart, UnitFile
 from iotdb_cluster.storage.reader import UnitReader
-from iotdb_cluster.storage.shared_jobs import (
+from iotdb_cluster.storage.shared.jobs import (
     AnyCompactionJob,
     AnyFlushJob,
     SharedCompactionJob,
     SharedFlushJob,
 )
+from iotdb_cluster.storage.shared.parts import FilePart, UnitFile
 from iotdb_cluster.storage.snapshot import Snapshot
 from iotdb_cluster.storage.survey import SURVEY_UNITS_MAX, Subject, Survey, unsurveyed
 from iotdb_cluster.storage.tombstones import Tombstone

@@ -7,10 +7,10 @@ from typing import NamedTuple
 
 import numpy as np
 
-from iotdb_cluster.errors import CorruptData
-from iotdb_cluster.storage.chunk_reader import ChunkFile
-from iotdb_cluster.storage.parts import UnitFile, whole_file
+from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.storage.chunk.reader import ChunkFile
 from iotdb_cluster.storage.reader import UnitReader
+from iotdb_cluster.storage.shared.parts import UnitFile, whole_file
 from iotdb_cluster.storage.tombstones import Tombstone
 from iotdb_cluster.storage.types import FileInfo, Float64Array, UnitId
 from iotdb_cluster.storage.unit import HiddenShare, Unit, settled_at

@@ -9,15 +9,15 @@ from typing import NamedTuple
 
 import numpy as np
 
-from iotdb_cluster.columns import BoolArray, Column, DataType, Int64Array, offsets_of
-from iotdb_cluster.errors import CorruptData
-from iotdb_cluster.interruption import interruptible
-from iotdb_cluster.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.storage.chunk_reader import ChunkFile
+from iotdb_cluster.common.columns import BoolArray, Column, DataType, Int64Array, offsets_of
+from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.runtime.cancellation import interruptible
+from iotdb_cluster.storage.chunk.grouping import SeriesKey
+from iotdb_cluster.storage.chunk.reader import ChunkFile
 from iotdb_cluster.storage.device_names import NO_DEVICES, DeviceNames
 from iotdb_cluster.storage.device_table import DeviceTable, RowIndex, row_ranges
-from iotdb_cluster.storage.grouping import SeriesKey
-from iotdb_cluster.storage.parts import UnitFile, whole_file
+from iotdb_cluster.storage.shared.parts import UnitFile, whole_file
 from iotdb_cluster.storage.snapshot import Snapshot, SnapshotReader
 from iotdb_cluster.storage.tables import Table, live_rows
 from iotdb_cluster.storage.tombstones import Ranges, Tombstone

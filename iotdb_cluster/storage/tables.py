@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from iotdb_cluster.columns import BoolArray, Column, DataType, Int64Array, TextColumn, concat_columns, native
+from iotdb_cluster.common.columns import BoolArray, Column, DataType, Int64Array, TextColumn, concat_columns, native
 
 
 @dataclass(slots=True)

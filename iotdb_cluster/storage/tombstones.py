@@ -11,9 +11,9 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.columns import BoolArray, Column, Int64Array
 from iotdb_cluster.common.cache import cached
-from iotdb_cluster.errors import CorruptData
+from iotdb_cluster.common.columns import BoolArray, Column, Int64Array
+from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.storage.types import Position
 
 _TOKEN = re.compile(r"\\.|\[\^?\]?(?:\\.|[^]\\])*\]|\(\?s:|.", re.DOTALL)  # of a regular expression

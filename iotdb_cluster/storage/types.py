@@ -9,9 +9,9 @@ from typing import Any, NamedTuple, TypeAlias
 import numpy as np
 import numpy.typing as npt
 
-from iotdb_cluster.columns import Int64Array, Values
-from iotdb_cluster.errors import CorruptData
-from iotdb_cluster.limits import MIB
+from iotdb_cluster.common.columns import Int64Array, Values
+from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.limits import MIB
 
 Position: TypeAlias = tuple[int, int]  # (slot epoch, log index)
 Point: TypeAlias = tuple[int, Any]  # (time, value): bool, int, float (float32 widened), or bytes for TEXT

@@ -8,10 +8,10 @@ from collections.abc import Collection, Iterable, Mapping
 from itertools import count
 from typing import NamedTuple
 
-from iotdb_cluster.limits import INT64_MIN
+from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.storage.manifest import Manifest, ManifestState
 from iotdb_cluster.storage.memtable import Memtable
-from iotdb_cluster.storage.parts import UnitFile
+from iotdb_cluster.storage.shared.parts import UnitFile
 from iotdb_cluster.storage.tombstones import Tombstone
 from iotdb_cluster.storage.types import FileInfo, MergeRequest, Position, UnitId
 

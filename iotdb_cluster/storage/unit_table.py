@@ -7,9 +7,10 @@ import threading
 from collections.abc import Callable, Iterable
 from typing import Self
 
-from iotdb_cluster.errors import CorruptData, SystemFault, check
+from iotdb_cluster.common.errors import CorruptData, SystemFault, check
+from iotdb_cluster.runtime.world import FileSystem, read_file
 from iotdb_cluster.storage.caches import Cache
-from iotdb_cluster.storage.chunk_reader import ChunkFile
+from iotdb_cluster.storage.chunk.reader import ChunkFile
 from iotdb_cluster.storage.copies import MirroredUnit
 from iotdb_cluster.storage.durable import disk_faults, make_directory, open_file, replace_atomically
 from iotdb_cluster.storage.filenames import (
@@ -23,11 +24,10 @@ from iotdb_cluster.storage.filenames import (
 from iotdb_cluster.storage.last_cache import LastCache
 from iotdb_cluster.storage.manifest import Manifest, ManifestState, manifest_bytes
 from iotdb_cluster.storage.memtable import Memtable
-from iotdb_cluster.storage.parts import UnitFile
-from iotdb_cluster.storage.shared_files import SharedFiles
+from iotdb_cluster.storage.shared.files import SharedFiles
+from iotdb_cluster.storage.shared.parts import UnitFile
 from iotdb_cluster.storage.types import Position, StoreOptions, UnitId
 from iotdb_cluster.storage.unit import Sealed, Unit
-from iotdb_cluster.world import FileSystem, read_file
 
 _BEFORE_ALL: Position = (0, 0)
 

@@ -1,1 +1,1 @@
-"""The commands: each module is one, thin; `sbin/` and `python -m iotdb_cluster.tools.<name>` start them."""
+"""Keeps `python -m iotdb_cluster.tools.NAME` working. The commands are in `cli`."""

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from iotdb_cluster.auth import AuthState, GroupedPrivilege, Privilege, detailed_code, named_privileges
-from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, Status
 
 SERIES = ["root.a.d.s", "root.a.d.t", "root.a.e.s", "root.b.d.s"]
 PATTERNS = ["root.**", "root.a.**", "root.a.d.**", "root.a.d.s"]

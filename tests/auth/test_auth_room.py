@@ -21,7 +21,7 @@ from iotdb_cluster.auth import (
     privilege_of,
     verify_password,
 )
-from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, Status
 
 READ, INSERT = Privilege.READ_TIMESERIES, Privilege.INSERT_TIMESERIES
 

@@ -15,8 +15,8 @@ from typing import Any
 
 import pytest
 
+from iotdb_cluster.cli.client.connection import Connection
 from iotdb_cluster.dialects import V1_0
-from iotdb_cluster.tools.cli_connection import Connection
 from tests.security.certificates import PAGE, make_authority, make_certificate
 
 HERE = Path(__file__).parent

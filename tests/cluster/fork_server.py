@@ -97,7 +97,7 @@ def _startup_part(environment: Mapping[str, str]) -> dict[str, str]:
 
 def _preload() -> None:
     os.environ["OPENBLAS_NUM_THREADS"] = "1"  # as `iotdb` does; threads do not survive a fork
-    import iotdb_cluster.tools.node  # noqa: F401
+    import iotdb_cluster.server.node  # noqa: F401
     from iotdb_cluster import sql
     from iotdb_cluster.rpc import idl
 
@@ -105,7 +105,7 @@ def _preload() -> None:
 
 
 def _become_node(request: dict[str, Any]) -> int:
-    from iotdb_cluster.tools.main import main
+    from iotdb_cluster.cli.main import main
 
     os.setsid()
     os.chdir(request["directory"])

@@ -19,7 +19,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
-from iotdb_cluster.tools.loopback import Loopback, Member
+from iotdb_cluster.cli.local_cluster.loopback import Loopback, Member
 
 ROOT = Path(__file__).parents[2]
 # The distance of two offsets: no test has nodes for more ports of a kind. Ports for clients lie above those that the

@@ -20,7 +20,7 @@ from iotdb_cluster.cluster.multiraft.heartbeats import Commits, Quiesced
 from iotdb_cluster.cluster.multiraft.outbox import NodeMessage
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Calls
-from iotdb_cluster.limits import KIB, LOG_CACHE_BYTES_MAX
+from iotdb_cluster.common.limits import KIB, LOG_CACHE_BYTES_MAX
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.raft import (
     UNORDERED,
@@ -34,9 +34,9 @@ from iotdb_cluster.raft import (
     decode_message,
     encode_message,
 )
+from iotdb_cluster.runtime.world import Pool, World
 from iotdb_cluster.simulation import NodeRun, SimulatedClock, SimulatedDisk, SimulatedWorkers, VirtualLoop
 from iotdb_cluster.simulation.loop import NODE_RUN
-from iotdb_cluster.world import Pool, World
 
 T = TypeVar("T")
 TICK_MS = 100

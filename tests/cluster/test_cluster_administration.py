@@ -13,10 +13,10 @@ from typing import Any
 import numpy as np
 import pytest
 
+from iotdb_cluster.cli.client.connection import Connection, Disconnected, Refused, Results
 from iotdb_cluster.cluster.config.keys import CLUSTER_FILE, ENGINE_FILE
-from iotdb_cluster.limits import QUERY_IDS_PER_NODE
+from iotdb_cluster.common.limits import QUERY_IDS_PER_NODE
 from iotdb_cluster.rpc.idl import client
-from iotdb_cluster.tools.cli_connection import Connection, Disconnected, Refused, Results
 
 WAIT_S = 30
 

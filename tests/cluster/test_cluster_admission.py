@@ -9,11 +9,11 @@ import pytest
 from iotdb_cluster.cluster.config import NodeAddress, Settings
 from iotdb_cluster.cluster.replicas.admission import WAIT_MS_MAX, AdmissionControl, DiskSpace
 from iotdb_cluster.cluster.transport.calls import Deadline
-from iotdb_cluster.columns import Column, DataType, Tablet, shape_of
+from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
 from iotdb_cluster.data import Header, OpenUnit, encode, encode_insert
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.limits import MIB
-from iotdb_cluster.requests import NO_REQUEST, RequestId
 from iotdb_cluster.simulation import Simulation
 
 INSERT = encode_insert(

@@ -24,10 +24,10 @@ from iotdb_cluster.cluster.transport import (
 from iotdb_cluster.cluster.transport.calls import READ_INLINE_BYTES
 from iotdb_cluster.cluster.transport.failures import read_answer, refusal, success
 from iotdb_cluster.cluster.transport.messages import CONTENT, PROPOSE, PROPOSE_TOGETHER, Failure, OfGroup
+from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, NotLeader, OutcomeUnknown, StaleSchema, Status
+from iotdb_cluster.common.packing import unpack
+from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.data import NotReady, Retiring, StaleRequest
-from iotdb_cluster.errors import CallerError, CorruptData, Moved, NotLeader, OutcomeUnknown, StaleSchema, Status
-from iotdb_cluster.packing import unpack
-from iotdb_cluster.requests import RequestId
 from tests.cluster.shell import run_virtual, world_of
 
 FAILURES: list[CallerError] = [

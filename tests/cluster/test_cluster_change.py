@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from iotdb_cluster.errors import CallerError
-from iotdb_cluster.limits import SLOTS
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import SLOTS
 from iotdb_cluster.meta import Role
 from iotdb_cluster.raft import ConfState
 from iotdb_cluster.simulation.nodes import META_PORT, node_name

@@ -9,16 +9,16 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.cluster.config import NodeAddress, Settings
-from iotdb_cluster.cluster.coordinator.catalog import Catalog, Place
-from iotdb_cluster.cluster.coordinator.known import Known, StorageGroupRef, WriteOptions
-from iotdb_cluster.cluster.coordinator.owners import Owners
-from iotdb_cluster.cluster.coordinator.schema_changes import SchemaChanges
+from iotdb_cluster.cluster.coordinator.read.owners import Owners
+from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog, Place
+from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
+from iotdb_cluster.cluster.coordinator.write.resolved_series import Known, StorageGroupRef, WriteOptions
 from iotdb_cluster.cluster.transport import Deadline, Leaders
-from iotdb_cluster.columns import ClientType, DataType, shape_of
+from iotdb_cluster.common.columns import ClientType, DataType, shape_of
+from iotdb_cluster.common.errors import CallerError, Moved, OutcomeUnknown, Status
+from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.data import decode_header
 from iotdb_cluster.dialects import V1_0
-from iotdb_cluster.errors import CallerError, Moved, OutcomeUnknown, Status
-from iotdb_cluster.requests import RequestId
 from iotdb_cluster.schema import SeriesSpec
 from tests.cluster.shell import context_of, run_virtual, world_of
 

@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.cluster.config import NodeAddress, Settings
-from iotdb_cluster.cluster.coordinator.catalog import Catalog
-from iotdb_cluster.cluster.coordinator.schema_changes import SchemaChanges
+from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog
+from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
 from iotdb_cluster.cluster.transport import Calls, Deadline, Leaders
 from iotdb_cluster.cluster.transport.messages import RETIRED
-from iotdb_cluster.errors import CallerError, NotLeader, Status
+from iotdb_cluster.common.errors import CallerError, NotLeader, Status
 from tests.cluster.shell import context_of, run_virtual, world_of
 
 

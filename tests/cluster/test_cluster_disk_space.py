@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.cluster.maintenance import expiry
-from iotdb_cluster.limits import KIB, MIB
+from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.simulation import SimulatedDisk
 from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.nodes import CLIENT_PORT

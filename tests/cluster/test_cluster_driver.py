@@ -11,8 +11,8 @@ import pytest
 from iotdb_cluster.cluster.log import Compact
 from iotdb_cluster.cluster.multiraft import apply_budget
 from iotdb_cluster.cluster.multiraft.group import Outcome
-from iotdb_cluster.errors import NotLeader, OutcomeUnknown
-from iotdb_cluster.limits import KIB
+from iotdb_cluster.common.errors import NotLeader, OutcomeUnknown
+from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.raft import Entries, MessageType
 from iotdb_cluster.simulation import VirtualLoop
 from tests.cluster.shell import TICK_MS, Cluster, run_virtual, watch_reads

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from iotdb_cluster.cluster.membership.reconcilers import Reconcilers
-from iotdb_cluster.tasks import cancelled
+from iotdb_cluster.runtime.tasks import cancelled
 from tests.cluster.shell import context_of, run_virtual, world_of
 
 

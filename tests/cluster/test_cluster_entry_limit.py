@@ -10,7 +10,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.limits import ENTRY_BYTES_MAX, MIB
+from iotdb_cluster.common.limits import ENTRY_BYTES_MAX, MIB
 
 DOUBLE, TEXT = 4, 5
 CELLS = ENTRY_BYTES_MAX // 16  # a time and a DOUBLE each

@@ -11,7 +11,7 @@ import pytest
 from iotdb_cluster.cluster.config import NodeAddress, Settings
 from iotdb_cluster.cluster.membership.admin_api import MembershipApi
 from iotdb_cluster.cluster.transport import Calls, Method, NodePeers, messages
-from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta import Node as NodeRecord
 from iotdb_cluster.meta import commands
 from iotdb_cluster.simulation.nodes import META_PORT, node_name

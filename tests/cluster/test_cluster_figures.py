@@ -8,10 +8,10 @@ import pytest
 
 from iotdb_cluster.cluster.operations.growth import bytes_per_day
 from iotdb_cluster.cluster.transport import messages
-from iotdb_cluster.errors import CallerError
-from iotdb_cluster.limits import HOTTEST_WATCHED_MS
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import HOTTEST_WATCHED_MS
+from iotdb_cluster.server.findings import findings
 from iotdb_cluster.storage import FileInfo, UnitId
-from iotdb_cluster.tools.findings import findings
 from tests.cluster.trial import Trial
 
 

@@ -11,7 +11,7 @@ import pytest
 
 from iotdb_cluster.cluster.membership.forced_meta_recovery import CHECK_MS
 from iotdb_cluster.cluster.transport import messages
-from iotdb_cluster.errors import CallerError
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.meta import LEVEL, META_GROUP, commands
 from iotdb_cluster.simulation.nodes import ask_node, node_address, node_name, nodetool_port
 from tests.cluster.trial import LoadedTrial

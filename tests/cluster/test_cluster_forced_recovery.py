@@ -11,7 +11,7 @@ import pytest
 from iotdb_cluster.cluster.replicas.forced_recovery import ForcedRecovery, apply_to, winner
 from iotdb_cluster.cluster.transport.calls import Deadline
 from iotdb_cluster.cluster.transport.messages import LOG_END, LogEnd, OfReplica
-from iotdb_cluster.limits import APPLY_ENTRIES_MAX
+from iotdb_cluster.common.limits import APPLY_ENTRIES_MAX
 from iotdb_cluster.raft import ConfState
 from tests.cluster.shell import context_of, run_virtual, world_of
 

@@ -6,8 +6,8 @@ import contextlib
 
 import pytest
 
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.limits import KIB, MIB
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import KIB, MIB
 from tests.cluster.trial import Trial
 
 RESERVE = 1 * MIB

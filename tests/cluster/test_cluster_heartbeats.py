@@ -20,7 +20,7 @@ from iotdb_cluster.cluster.multiraft.heartbeats import (
     HeartbeatSender,
     Quiesced,
 )
-from iotdb_cluster.errors import CorruptData, NotLeader, OutcomeUnknown
+from iotdb_cluster.common.errors import CorruptData, NotLeader, OutcomeUnknown
 from iotdb_cluster.raft import MessageType, Role
 from tests.cluster.shell import TICK_MS, Cluster, run_virtual
 

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.columns import ClientType
+from iotdb_cluster.cli.client.connection import Connection
+from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.rpc.idl import client as idl
-from iotdb_cluster.tools.cli_connection import Connection
 
 VALUES: dict[str, tuple[str, Any]] = {
     "BOOLEAN": ("?", True),

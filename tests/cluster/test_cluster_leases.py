@@ -13,8 +13,8 @@ import pytest
 
 from iotdb_cluster.cluster.log import open_identity
 from iotdb_cluster.cluster.replicas import Replicas, promise_ms
-from iotdb_cluster.errors import CallerError
-from iotdb_cluster.limits import CLOCK_DRIFT_MAX
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import CLOCK_DRIFT_MAX
 from iotdb_cluster.raft import MessageType
 from iotdb_cluster.simulation import SimulatedDisk
 from iotdb_cluster.simulation.nodes import node_settings

@@ -25,13 +25,13 @@ from iotdb_cluster.cluster.serving.writes import WriteServing
 from iotdb_cluster.cluster.transport.calls import Deadline
 from iotdb_cluster.cluster.transport.messages import FLUSH, Flush
 from iotdb_cluster.cluster.transport.proposals import GROUP
-from iotdb_cluster.errors import CallerError, InvariantViolation, Moved, NotLeader, Status
-from iotdb_cluster.limits import MIB
+from iotdb_cluster.common.errors import CallerError, InvariantViolation, Moved, NotLeader, Status
+from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.meta import commands
 from iotdb_cluster.raft import ConfState, Entries, Message, MessageType, Snapshot
-from iotdb_cluster.requests import RequestId
+from iotdb_cluster.runtime.tasks import cancelled
 from iotdb_cluster.simulation import SimulatedDisk
-from iotdb_cluster.tasks import cancelled
 from tests.cluster.shell import context_of, run_virtual, world_of
 from tests.cluster.trial import LoadedTrial
 

@@ -11,6 +11,7 @@ import pytest
 from click.testing import CliRunner
 from msgspec import to_builtins
 
+from iotdb_cluster.cli.nodetool import members
 from iotdb_cluster.cluster.config.settings import NodeAddress, Settings
 from iotdb_cluster.cluster.log import Identity
 from iotdb_cluster.cluster.membership.bootstrap import OtherSettings, Refused
@@ -24,11 +25,10 @@ from iotdb_cluster.cluster.membership.join import (
     write_joined,
 )
 from iotdb_cluster.cluster.transport.messages import Join, Members, MoveProgress, NodeInfo
-from iotdb_cluster.errors import CallerError, CorruptData, Status, SystemFault
-from iotdb_cluster.limits import MOVE_BYTES_MAX, MOVE_EMPTY_SLOTS_MAX, MOVE_UNITS_MAX
+from iotdb_cluster.common.errors import CallerError, CorruptData, Status, SystemFault
+from iotdb_cluster.common.limits import MOVE_BYTES_MAX, MOVE_EMPTY_SLOTS_MAX, MOVE_UNITS_MAX
 from iotdb_cluster.partition.plan import CreateGroup, Finish, MoveSlots, RemoveNode
-from iotdb_cluster.tools import nodetool_members
-from iotdb_cluster.world import RealFileSystem, World
+from iotdb_cluster.runtime.world import RealFileSystem, World
 
 SEEDS = tuple(NodeAddress("127.0.0.1", 9003 + 2 * i, 40010 + 2 * i, 55560 + i) for i in range(3))
 MINE = NodeAddress("127.0.0.1", 9009, 40016, 55563)
@@ -217,9 +217,9 @@ class Answers:
 
 
 def test_nodetool_shows_moves() -> None:
-    shown = CliRunner().invoke(nodetool_members.migration, obj=Answers(), catch_exceptions=False).output
+    shown = CliRunner().invoke(members.migration, obj=Answers(), catch_exceptions=False).output
     assert f"{3:<20}->{1:>14} to {4:<12}\nmove 7: slots 0-2; copying, 1.0 of 2.0 MiB\n" in shown
-    shown = CliRunner().invoke(nodetool_members.rebalance, obj=Answers(), catch_exceptions=False).output
+    shown = CliRunner().invoke(members.rebalance, obj=Answers(), catch_exceptions=False).output
     assert shown.startswith("3 slots from group 1 to group 4\n")
 
 

@@ -13,8 +13,8 @@ from iotdb_cluster.cluster.membership.reconcilers import Reconcilers
 from iotdb_cluster.cluster.migration import moves, source, target
 from iotdb_cluster.cluster.migration.file_copy import ListedFile
 from iotdb_cluster.cluster.transport import messages
+from iotdb_cluster.common.errors import CallerError, OutcomeUnknown
 from iotdb_cluster.data import Ready
-from iotdb_cluster.errors import CallerError, OutcomeUnknown
 from iotdb_cluster.meta import commands
 from iotdb_cluster.simulation import SimulatedDisk, Simulation
 from iotdb_cluster.simulation.client import SimulatedClient

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.errors import InvariantViolation
+from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.simulation.nodes import node_name, nodetool_port
 from tests.cluster.trial import Trial
 

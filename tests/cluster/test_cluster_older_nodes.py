@@ -8,7 +8,7 @@ import pytest
 
 from iotdb_cluster.cluster.transport import messages
 from iotdb_cluster.cluster.transport.methods import Method
-from iotdb_cluster.errors import CallerError
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.meta import LEVEL
 from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.nodes import CLIENT_PORT, node_name

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from iotdb_cluster.cluster.coordinator.open_units import TOGETHER_MAX
-from iotdb_cluster.cluster.coordinator.parts import Failure
+from iotdb_cluster.cluster.coordinator.write.open_units import TOGETHER_MAX
+from iotdb_cluster.cluster.coordinator.write.parts import Failure
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry
+from iotdb_cluster.common.errors import CallerError, Moved, Status
+from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.data import Kind, decode_header
-from iotdb_cluster.errors import CallerError, Moved, Status
-from iotdb_cluster.requests import RequestId
 from tests.cluster.shell import run_virtual, world_of
 from tests.cluster.test_cluster_writes import INTERVAL, FakeCatalog, FakeProposals, tablet, writer_with
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from iotdb_cluster.cluster.operations.overlay import Overlay
-from iotdb_cluster.world import FileSystem, RealFileSystem
+from iotdb_cluster.runtime.world import FileSystem, RealFileSystem
 
 NAMES = ("a", "b", "c.new", "d")
 

@@ -9,7 +9,7 @@ from types import ModuleType
 
 import pytest
 
-from iotdb_cluster.world import real_world
+from iotdb_cluster.runtime.world import real_world
 
 
 async def test_a_port_that_a_connection_of_ours_was_given_can_be_listened_on() -> None:

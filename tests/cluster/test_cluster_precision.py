@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.precision import PER_SECOND
+from iotdb_cluster.common.precision import PER_SECOND
 
 JANUARY_2021 = 1_609_459_200
 DAY = 86_400

@@ -17,6 +17,7 @@ from iotdb_cluster.auth.privileges import (
     PATH_PRIVILEGES,
     Privilege,
 )
+from iotdb_cluster.cli.client.connection import Connection, Refused, Results, first_bad
 from iotdb_cluster.dialects import CURRENT_DIALECT, DEFAULT_DIALECT
 from iotdb_cluster.query.planner.checks import operation_of
 from iotdb_cluster.rpc.idl import client
@@ -25,7 +26,6 @@ from iotdb_cluster.rpc.methods import IGNORED, METHODS, NOT_SUPPORTED
 from iotdb_cluster.sql import ParseContext, parse
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.statements import Statement
-from iotdb_cluster.tools.cli_connection import Connection, Refused, Results, first_bad
 
 PRIVILEGES = list(Privilege)
 NO_PERMISSION = {803: 602, 817: 602}  # as clients of 1.0 and later are told

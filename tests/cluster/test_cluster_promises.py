@@ -19,7 +19,7 @@ from iotdb_cluster.cluster.multiraft.group import Group
 from iotdb_cluster.cluster.multiraft.heartbeats import CoalescedHeartbeat, HeartbeatAnswer
 from iotdb_cluster.cluster.multiraft.outbox import PeerOutbox
 from iotdb_cluster.cluster.replicas.lifecycle import Replicas
-from iotdb_cluster.errors import InvariantViolation
+from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.raft import Entries, Message, MessageType
 from iotdb_cluster.rpc.peer_messages import PeerIdentity
 from tests.cluster.shell import Cluster, run_virtual, world_of

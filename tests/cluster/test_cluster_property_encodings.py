@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
+from iotdb_cluster.cli.client.connection import Connection, Refused
+from iotdb_cluster.cli.local_cluster.loopback import Loopback
 from iotdb_cluster.cluster.config import CLUSTER_FILE, ENGINE_FILE, BadConfiguration
-from iotdb_cluster.tools.arguments import Arguments, read_settings
-from iotdb_cluster.tools.cli_connection import Connection, Refused
-from iotdb_cluster.tools.loopback import Loopback
+from iotdb_cluster.server.arguments import Arguments, read_settings
 
 TEXT = "max_deduplicated_path_num=5000\n# Kühlung… slow_query_threshold=1\n# in C:\\data\\\nwal_dir=/srv/Kühlung\n"
 FILES = {

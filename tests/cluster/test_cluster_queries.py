@@ -12,13 +12,13 @@ import numpy as np
 import pytest
 
 from iotdb_cluster.auth import AuthState, Privilege
-from iotdb_cluster.cluster.coordinator.queries import Queries, _Runner, _Running
+from iotdb_cluster.cluster.coordinator.read.queries import Queries, _Runner, _Running
 from iotdb_cluster.cluster.serving import PointServing
 from iotdb_cluster.cluster.transport import Answer, Deadline, Method, Question, messages
-from iotdb_cluster.columns import Column, DataType, RowBatch
+from iotdb_cluster.common.columns import Column, DataType, RowBatch
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import CURSOR_IDLE_MS_MAX
 from iotdb_cluster.dialects import V0_12
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.limits import CURSOR_IDLE_MS_MAX
 from iotdb_cluster.query import codec
 from iotdb_cluster.query.budget import Account, NodeBudget
 from iotdb_cluster.query.requests import (
@@ -32,9 +32,9 @@ from iotdb_cluster.query.requests import (
     Steps,
 )
 from iotdb_cluster.rpc.handler import Session
+from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.simulation import SimulatedWorkers, VirtualLoop
 from iotdb_cluster.sql import ParseContext, parse
-from iotdb_cluster.world import Pool
 from tests.cluster.shell import context_of, run_virtual, world_of
 
 

@@ -12,10 +12,10 @@ import pytest
 from iotdb_cluster.cluster.migration.target import MoveTarget, _Fetching
 from iotdb_cluster.cluster.transport.calls import Deadline
 from iotdb_cluster.cluster.transport.messages import MOVE_FETCH, FetchMove, FetchProgress, FetchRound
+from iotdb_cluster.common.errors import CallerError, CorruptData, InvariantViolation, Status
 from iotdb_cluster.data import Runs
-from iotdb_cluster.errors import CallerError, CorruptData, InvariantViolation, Status
-from iotdb_cluster.tasks import cancelled
-from iotdb_cluster.world import World
+from iotdb_cluster.runtime.tasks import cancelled
+from iotdb_cluster.runtime.world import World
 from tests.cluster.shell import context_of, run_virtual, world_of
 
 MOVE, GROUP, STOPS_S = 50, 7, 3.0

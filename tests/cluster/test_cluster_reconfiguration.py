@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.cluster.membership.controller import MembershipController
-from iotdb_cluster.errors import CallerError
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.meta import commands
 from iotdb_cluster.raft import ConfChange, ConfChangeSingle, ConfChangeType, ConfState
 from iotdb_cluster.simulation.nodes import node_name

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.cluster.migration.file_copy import Fetcher
-from iotdb_cluster.errors import CallerError
+from iotdb_cluster.common.errors import CallerError
 from tests.cluster.trial import Trial
 
 

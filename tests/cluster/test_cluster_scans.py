@@ -9,14 +9,14 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.cluster.coordinator.catalog import Catalog, Place
-from iotdb_cluster.cluster.coordinator.known import StorageGroupRef
-from iotdb_cluster.cluster.coordinator.owners import Share
-from iotdb_cluster.cluster.coordinator.scans import Interrupted, Scan, ScanContext, close_scans
+from iotdb_cluster.cluster.coordinator.read.owners import Share
+from iotdb_cluster.cluster.coordinator.read.scans import Interrupted, Scan, ScanContext, close_scans
+from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog, Place
+from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
 from iotdb_cluster.cluster.transport import Calls, Deadline, messages
-from iotdb_cluster.columns import Column, DataType, RowBatch
-from iotdb_cluster.errors import CallerError, Moved, Status
-from iotdb_cluster.packing import pack
+from iotdb_cluster.common.columns import Column, DataType, RowBatch
+from iotdb_cluster.common.errors import CallerError, Moved, Status
+from iotdb_cluster.common.packing import pack
 from iotdb_cluster.query import codec
 from iotdb_cluster.query.requests import OpenScan, Pull
 from tests.cluster.shell import context_of, run_virtual, world_of

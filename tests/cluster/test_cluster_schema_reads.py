@@ -9,7 +9,7 @@ from typing import Any
 from iotdb_cluster.cluster.serving.schema import SchemaServing
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import SCHEMA, SchemaQuestion
-from iotdb_cluster.columns import DataType
+from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.schema import SchemaTree, SeriesSpec
 from tests.cluster.shell import context_of, run_virtual, world_of
 

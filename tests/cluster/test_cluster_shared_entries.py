@@ -8,14 +8,14 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.cluster.coordinator.parts import Failure
-from iotdb_cluster.cluster.coordinator.shared_entries import WAITING_BYTES_MAX
 from iotdb_cluster.cluster.coordinator.write.lanes import WAIT_MS_MAX
-from iotdb_cluster.cluster.coordinator.writes import Writer
+from iotdb_cluster.cluster.coordinator.write.parts import Failure
+from iotdb_cluster.cluster.coordinator.write.shared_entries import WAITING_BYTES_MAX
+from iotdb_cluster.cluster.coordinator.write.writer import Writer
 from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.common.errors import CallerError, InvariantViolation, OutcomeUnknown, StaleSchema, Status
 from iotdb_cluster.data import Kind
-from iotdb_cluster.errors import CallerError, InvariantViolation, OutcomeUnknown, StaleSchema, Status
-from iotdb_cluster.world import World
+from iotdb_cluster.runtime.world import World
 from tests.cluster.shell import run_virtual, world_of
 from tests.cluster.test_cluster_writes import INTERVAL, FakeCatalog, FakeProposals, Refuse, tablet, writer_with
 

@@ -6,11 +6,11 @@ from types import SimpleNamespace
 from typing import Any
 
 from iotdb_cluster.cluster.membership.slot_reconciliation import due_decisions
+from iotdb_cluster.common.request_ids import NO_REQUEST
 from iotdb_cluster.data import DataGroup, Discard, DropSlots, Fence, Header, Import, Own, Ready, encode, runs_of
 from iotdb_cluster.data.handoff import Export
 from iotdb_cluster.data.state import GroupState
 from iotdb_cluster.partition import PartitionTable
-from iotdb_cluster.requests import NO_REQUEST
 from iotdb_cluster.simulation import SimulatedDisk
 
 A, B, C = 1, 2, 3

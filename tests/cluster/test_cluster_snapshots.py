@@ -13,12 +13,12 @@ from iotdb_cluster.cluster.log import make_durable_directories, replace_file
 from iotdb_cluster.cluster.replicas import snapshots, staging
 from iotdb_cluster.cluster.replicas.meta_replica import MetaMachine
 from iotdb_cluster.cluster.replicas.staging import Stage, Wanted, live_directory
+from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.data import DataGroup
-from iotdb_cluster.errors import CorruptData
-from iotdb_cluster.limits import KIB
 from iotdb_cluster.raft import Snapshot
+from iotdb_cluster.runtime.world import FileSystem, Pool
 from iotdb_cluster.simulation import PowerCut, SimulatedDisk, SimulatedWorkers
-from iotdb_cluster.world import FileSystem, Pool
 from tests.cluster.trial import Trial
 
 LOG_BYTES_MAX = 512 * KIB

@@ -14,9 +14,9 @@ from iotdb_cluster.cluster.membership.bootstrap import (
 )
 from iotdb_cluster.cluster.transport import packed
 from iotdb_cluster.cluster.transport.messages import NODE_INFO, NodeInfo
-from iotdb_cluster.errors import CallerError, Status, SystemFault
+from iotdb_cluster.common.errors import CallerError, Status, SystemFault
 from iotdb_cluster.meta import UNIT_KEY
-from iotdb_cluster.world import World
+from iotdb_cluster.runtime.world import World
 
 SEEDS = tuple(NodeAddress("127.0.0.1", 9003 + 2 * i, 40010 + 2 * i, 55560 + i) for i in range(3))
 

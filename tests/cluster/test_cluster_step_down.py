@@ -9,7 +9,7 @@ import pytest
 
 from iotdb_cluster.cluster.transport.messages import PING
 from iotdb_cluster.cluster.transport.methods import Method
-from iotdb_cluster.errors import CallerError
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.simulation.nodes import DATA_PORT, META_PORT, node_name
 from tests.cluster.trial import Trial
 

@@ -7,7 +7,7 @@ import pytest
 from iotdb_cluster.cluster.membership.join import CURRENT_MEMBERS
 from iotdb_cluster.cluster.multiraft import Channel
 from iotdb_cluster.cluster.transport import NodePeers, messages, packed
-from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta import LEVEL
 from iotdb_cluster.rpc.peer_messages import PeerIdentity
 from iotdb_cluster.simulation.nodes import node_address, node_name

@@ -11,9 +11,9 @@ from iotdb_cluster.cluster.maintenance import checkpoints
 from iotdb_cluster.cluster.maintenance.expiry import READ_TTL_MS, Expiry
 from iotdb_cluster.cluster.replicas.meta_access import MetaAccess
 from iotdb_cluster.cluster.transport.proposals import Proposals
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.data import Kind, decode_header
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.requests import RequestId
 from iotdb_cluster.storage import Store
 from tests.cluster.trial import Trial
 

@@ -12,9 +12,9 @@ from collections.abc import AsyncIterator, Callable
 import pytest
 import pytest_asyncio
 
-from iotdb_cluster.interruption import interruption_point
-from iotdb_cluster.limits import LONG_THREADS_FIRST, PASSWORD_THREADS, SHORT_THREADS, UPKEEP_THREADS
-from iotdb_cluster.world import Pool, Workers, real_world
+from iotdb_cluster.common.limits import LONG_THREADS_FIRST, PASSWORD_THREADS, SHORT_THREADS, UPKEEP_THREADS
+from iotdb_cluster.runtime.cancellation import interruption_point
+from iotdb_cluster.runtime.world import Pool, Workers, real_world
 
 BUSY = 3 * LONG_THREADS_FIRST
 PATIENCE_S = 10  # of a busy machine; without the pools all of these would wait for ever

@@ -12,22 +12,22 @@ import numpy as np
 import pytest
 
 from iotdb_cluster.cluster.config import NodeAddress, Settings
-from iotdb_cluster.cluster.coordinator.auto_creation import AutoCreation
-from iotdb_cluster.cluster.coordinator.catalog import Catalog, Place
-from iotdb_cluster.cluster.coordinator.known import Known, StorageGroupRef
-from iotdb_cluster.cluster.coordinator.parts import WAVE_BYTES, Failure
-from iotdb_cluster.cluster.coordinator.privileges import Privileges
-from iotdb_cluster.cluster.coordinator.writes import Writer
+from iotdb_cluster.cluster.coordinator.access.privileges import Privileges
+from iotdb_cluster.cluster.coordinator.schema.auto_creation import AutoCreation
+from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog, Place
+from iotdb_cluster.cluster.coordinator.write.parts import WAVE_BYTES, Failure
+from iotdb_cluster.cluster.coordinator.write.resolved_series import Known, StorageGroupRef
+from iotdb_cluster.cluster.coordinator.write.writer import Writer
 from iotdb_cluster.cluster.multiraft import Outcome
 from iotdb_cluster.cluster.serving.writes import WriteServing
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry
-from iotdb_cluster.columns import Column, DataType, Tablet, shape_of
+from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
+from iotdb_cluster.common.errors import CallerError, Moved, OutcomeUnknown, StaleSchema, Status
+from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.data import INSERTS, Header, Kind, decode_header, decode_points, times_of, units_of
-from iotdb_cluster.errors import CallerError, Moved, OutcomeUnknown, StaleSchema, Status
 from iotdb_cluster.meta import LEVEL
-from iotdb_cluster.requests import RequestId
-from iotdb_cluster.tasks import Tasks
-from iotdb_cluster.world import World
+from iotdb_cluster.runtime.tasks import Tasks
+from iotdb_cluster.runtime.world import World
 from tests.cluster.shell import context_of, run_virtual, world_of
 
 INTERVAL = 100

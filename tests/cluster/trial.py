@@ -13,11 +13,12 @@ from iotdb_cluster.cluster.multiraft import Group
 from iotdb_cluster.cluster.node import Node
 from iotdb_cluster.cluster.replicas import DataMachine
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.meta import Group as GroupRecord
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.raft import ConfState
-from iotdb_cluster.requests import RequestId
+from iotdb_cluster.runtime.world import World
 from iotdb_cluster.simulation import SimulatedDisk, Simulation
 from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.nodes import (
@@ -31,7 +32,6 @@ from iotdb_cluster.simulation.nodes import (
     until_serving,
     verify,
 )
-from iotdb_cluster.world import World
 
 DEVICES = 3
 

@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 
 from iotdb_cluster.cluster.log.batch import encode_batch, read_head, read_table
 from iotdb_cluster.cluster.log.record import Append, Kind, decode_content, decode_terms
-from iotdb_cluster.errors import CorruptData
-from iotdb_cluster.limits import LOG_COMPRESS_BYTES_MIN, LOG_SAMPLE_BYTES
+from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.limits import LOG_COMPRESS_BYTES_MIN, LOG_SAMPLE_BYTES
 from iotdb_cluster.raft import Entries
 
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.cluster.log import DurableLog
-from iotdb_cluster.errors import CorruptData
+from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.simulation import PowerCut
 
 

@@ -7,7 +7,7 @@ import random
 import pytest
 
 from iotdb_cluster.cluster.log import Identity, open_identity, read_identity, set_identifier
-from iotdb_cluster.errors import CorruptData, InvariantViolation, SystemFault
+from iotdb_cluster.common.errors import CorruptData, InvariantViolation, SystemFault
 from iotdb_cluster.simulation import PowerCut, SimulatedDisk
 
 LOG = "/node/log"

@@ -25,7 +25,7 @@ from iotdb_cluster.cluster.log import (
 )
 from iotdb_cluster.cluster.log.reads import LogReads
 from iotdb_cluster.cluster.log.replica_log import EntryCache
-from iotdb_cluster.errors import CorruptData, InvariantViolation
+from iotdb_cluster.common.errors import CorruptData, InvariantViolation
 from iotdb_cluster.raft import (
     Compacted,
     ConfState,
@@ -507,7 +507,7 @@ def test_describe_tells_all_and_changes_nothing(make_bench: Any, kit: Any) -> No
 
 
 def test_without_workers_and_on_the_real_files(tmp_path: Any) -> None:
-    from iotdb_cluster.world import RealFileSystem
+    from iotdb_cluster.runtime.world import RealFileSystem
 
     files = RealFileSystem()
     options = LogOptions(segment_bytes=1 << 20)

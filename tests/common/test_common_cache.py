@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from iotdb_cluster.common.cache import Cache, CacheStatistics, cache_statistics, cached, clear_caches
-from iotdb_cluster.errors import InvariantViolation
+from iotdb_cluster.common.errors import InvariantViolation
 
 
 @pytest.mark.parametrize("seed", range(3))

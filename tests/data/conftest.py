@@ -5,9 +5,9 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
-from iotdb_cluster.columns import Column, DataType, Rows, Tablet, TextColumn, shape_of
+from iotdb_cluster.common.columns import Column, DataType, Rows, Tablet, TextColumn, shape_of
+from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.data import Header, encode_insert, encode_units
-from iotdb_cluster.requests import RequestId
 
 
 @pytest.fixture(scope="session")

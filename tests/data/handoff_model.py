@@ -26,7 +26,10 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.columns import Column, DataType, Tablet, shape_of
+from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
+from iotdb_cluster.common.errors import CallerError, CorruptData, Status
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
 from iotdb_cluster.data import (
     Body,
     DataGroup,
@@ -54,9 +57,6 @@ from iotdb_cluster.data import (
     encode_insert,
     runs_of,
 )
-from iotdb_cluster.errors import CallerError, CorruptData, Status
-from iotdb_cluster.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.requests import NO_REQUEST, RequestId
 from iotdb_cluster.schema import PathPattern, SeriesSpec
 from iotdb_cluster.simulation import PowerCut, SimulatedDisk
 from iotdb_cluster.storage import StagedUnit, UnitId

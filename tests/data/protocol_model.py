@@ -27,7 +27,10 @@ from unittest import mock
 
 import numpy as np
 
-from iotdb_cluster.columns import Column, DataType, Tablet, shape_of
+from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
+from iotdb_cluster.common.errors import CallerError, Moved, OutcomeUnknown, StaleSchema, Status
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.request_ids import NO_REQUEST, Admission, RequestId, RequestWindow
 from iotdb_cluster.data import (
     DataGroup,
     DeleteAction,
@@ -51,9 +54,6 @@ from iotdb_cluster.data import (
     group as group_module,
 )
 from iotdb_cluster.data.state import StorageGroupState
-from iotdb_cluster.errors import CallerError, Moved, OutcomeUnknown, StaleSchema, Status
-from iotdb_cluster.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.requests import NO_REQUEST, Admission, RequestId, RequestWindow
 from iotdb_cluster.schema import PathPattern, SeriesSpec
 from iotdb_cluster.simulation import SimulatedDisk
 

@@ -10,7 +10,20 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from iotdb_cluster.columns import Block, Column, Compressor, DataType, Encoding, Rows, Tablet, TextColumn, shape_of
+from iotdb_cluster.common.columns import (
+    Block,
+    Column,
+    Compressor,
+    DataType,
+    Encoding,
+    Rows,
+    Tablet,
+    TextColumn,
+    shape_of,
+)
+from iotdb_cluster.common.errors import CorruptData, InvariantViolation
+from iotdb_cluster.common.limits import ENTRY_BYTES_MAX, ENTRY_POINTS_BYTES_MAX
+from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
 from iotdb_cluster.data import (
     INSERTS,
     UNIT_BYTES,
@@ -47,9 +60,6 @@ from iotdb_cluster.data import (
 )
 from iotdb_cluster.data.blocks import encoded_bytes
 from iotdb_cluster.data.entries import HEADER_BYTES
-from iotdb_cluster.errors import CorruptData, InvariantViolation
-from iotdb_cluster.limits import ENTRY_BYTES_MAX, ENTRY_POINTS_BYTES_MAX
-from iotdb_cluster.requests import NO_REQUEST, RequestId
 from iotdb_cluster.schema import Alter, PathPattern, SeriesSpec
 
 HEADER = Header(RequestId(3, 7, 12345678901, 12345678900), 2**40, 9_999, 5, 77, -12)

@@ -9,7 +9,9 @@ from collections.abc import Callable
 import numpy as np
 import pytest
 
-from iotdb_cluster.columns import Block, Column, DataType, Rows, Tablet, shape_of
+from iotdb_cluster.common.columns import Block, Column, DataType, Rows, Tablet, shape_of
+from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
 from iotdb_cluster.data import (
     AlterSeries,
     DataGroup,
@@ -28,8 +30,6 @@ from iotdb_cluster.data import (
     encode,
     encode_insert,
 )
-from iotdb_cluster.errors import CorruptData
-from iotdb_cluster.requests import NO_REQUEST, RequestId
 from iotdb_cluster.schema import Alter, PathPattern, SeriesSpec
 from iotdb_cluster.simulation import PowerCut, SimulatedDisk
 

@@ -11,7 +11,10 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.columns import Column, DataType, Encoding, Rows, Tablet, shape_of
+from iotdb_cluster.common.columns import Column, DataType, Encoding, Rows, Tablet, shape_of
+from iotdb_cluster.common.errors import CallerError, CorruptData, InvariantViolation, Moved, StaleSchema, Status
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
 from iotdb_cluster.data import (
     DONE,
     AlterSeries,
@@ -41,9 +44,6 @@ from iotdb_cluster.data import (
     encode_units,
 )
 from iotdb_cluster.data.state import GroupState, SlotState
-from iotdb_cluster.errors import CallerError, CorruptData, InvariantViolation, Moved, StaleSchema, Status
-from iotdb_cluster.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.requests import NO_REQUEST, RequestId
 from iotdb_cluster.schema import Alter, PathPattern, SeriesSpec, template_facts
 from iotdb_cluster.simulation import PowerCut, SimulatedDisk
 from iotdb_cluster.storage import UnitId

@@ -14,9 +14,9 @@ from unittest import mock
 
 import pytest
 
+from iotdb_cluster.common.request_ids import RequestWindow
 from iotdb_cluster.data import state as state_module
 from iotdb_cluster.data.handoff import Handoff
-from iotdb_cluster.requests import RequestWindow
 
 
 def _load() -> ModuleType:

@@ -1,8 +1,8 @@
 """The log entries of cluster level 4, byte for byte: nodes replay them after an upgrade."""
 
+from iotdb_cluster.common.request_ids import NO_REQUEST
 from iotdb_cluster.data import ExpirePaths, Header, decode, encode
 from iotdb_cluster.meta import commands
-from iotdb_cluster.requests import NO_REQUEST
 
 
 def test_expire_paths() -> None:

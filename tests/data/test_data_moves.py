@@ -10,7 +10,11 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.columns import Column, DataType, Tablet, shape_of
+from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
+from iotdb_cluster.common.errors import CallerError, CorruptData, Moved
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.packing import unpack
+from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
 from iotdb_cluster.data import (
     DONE,
     Body,
@@ -40,10 +44,6 @@ from iotdb_cluster.data import (
     runs_of,
 )
 from iotdb_cluster.data.state import GroupState
-from iotdb_cluster.errors import CallerError, CorruptData, Moved
-from iotdb_cluster.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.packing import unpack
-from iotdb_cluster.requests import NO_REQUEST, RequestId
 from iotdb_cluster.schema import PathPattern, SchemaTree, SeriesSpec
 from iotdb_cluster.simulation import PowerCut, SimulatedDisk
 from iotdb_cluster.storage import StagedUnit, checksum_of

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from iotdb_cluster.columns import DataType, Encoding
+from iotdb_cluster.common.columns import DataType, Encoding
+from iotdb_cluster.common.packing import typed
 from iotdb_cluster.data import (
     CreateSeries,
     DataGroup,
@@ -17,7 +18,6 @@ from iotdb_cluster.data import (
     encode,
 )
 from iotdb_cluster.data.checkpoints import load_newest
-from iotdb_cluster.packing import typed
 from iotdb_cluster.schema import PathPattern, SeriesSpec, facts_of
 from tests.data.test_data_group import SG, SLOT, Log
 

@@ -9,8 +9,7 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.columns import ClientType
-from iotdb_cluster.files import (
+from iotdb_cluster.cli.import_export.files import (
     Counts,
     Options,
     Overwrites,
@@ -23,6 +22,7 @@ from iotdb_cluster.files import (
     plan_of,
     sources_of,
 )
+from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.sql.names import shown_path
 
 

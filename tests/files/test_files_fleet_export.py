@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
+from iotdb_cluster.cli.client.connection import Connection, Results
+from iotdb_cluster.cli.import_export.export_command import export_command
+from iotdb_cluster.cli.import_export.files import Options
+from iotdb_cluster.cli.import_export.importer import Screen, import_files
 from iotdb_cluster.dialects import V1_0
-from iotdb_cluster.files import Options
-from iotdb_cluster.tools.cli_connection import Connection, Results
-from iotdb_cluster.tools.export_files import export_command
-from iotdb_cluster.tools.importing import Screen, import_files
 
 # Import gives some of these names a special role in other files.
 CELLS = {

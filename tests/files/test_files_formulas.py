@@ -13,9 +13,9 @@ from typing import Any
 import pyarrow as pa
 import pytest
 
-from iotdb_cluster.files.formulas import escape_formulas, unescape_formulas
+from iotdb_cluster.cli.import_export.files.formulas import escape_formulas, unescape_formulas
 
-STATIC = Path(__file__).parents[2] / "iotdb_cluster" / "web" / "console" / "static"
+STATIC = Path(__file__).parents[2] / "iotdb_cluster" / "server" / "http" / "console" / "static"
 FORMULAS = [
     *("=1+1", "@SUM(A1)", "+A1", "-A1", "-2+3", "-1*2", "+cmd|' /C calc'!A0", "-1+cmd|x", "-5 a|b!c", "-SUM(1,2)"),
     *("\t=1", "\r=1", " =1", "＝1", "'=1", "''@x", '=HYPERLINK("x","y")', "-5\n=1"),

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.files import Counts, Unclear, records
+from iotdb_cluster.cli.import_export.files import Counts, Unclear, records
 
 Load = Callable[..., Any]
 T1, T2, T3 = (f"2024-03-14T10:00:0{second}Z" for second in (1, 2, 3))

@@ -8,7 +8,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from iotdb_cluster.files import Counts, Unclear, overwrites, records
+from iotdb_cluster.cli.import_export.files import Counts, Unclear, overwrites, records
 
 Load = Callable[..., Any]
 T = "2024-03-14T10:00:00Z"

@@ -8,8 +8,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from iotdb_cluster.columns import ClientType
-from iotdb_cluster.files import (
+from iotdb_cluster.cli.import_export.files import (
     Batch,
     Counts,
     Options,
@@ -21,7 +20,8 @@ from iotdb_cluster.files import (
     nothing_known,
     plan_of,
 )
-from iotdb_cluster.precision import PER_SECOND
+from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.common.precision import PER_SECOND
 
 FILE = "f.csv"
 

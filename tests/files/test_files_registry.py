@@ -9,8 +9,8 @@ from typing import Any
 import pyarrow as pa
 import pytest
 
-from iotdb_cluster.files import formats, sources_of
-from iotdb_cluster.files.formats.registry import all_formats
+from iotdb_cluster.cli.import_export.files import formats, sources_of
+from iotdb_cluster.cli.import_export.files.formats.registry import all_formats
 
 GUIDE = Path(__file__).parents[2] / "CONTRIBUTING.md"
 

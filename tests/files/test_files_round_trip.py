@@ -13,14 +13,14 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.columns import Column, DataType, Tablet, shape_of
+from iotdb_cluster.cli.client.connection import Connection, Disconnected, Results, first_bad
+from iotdb_cluster.cli.import_export import tablets
+from iotdb_cluster.cli.import_export.files import Counts, Options
+from iotdb_cluster.cli.import_export.import_session import Unconfirmed
+from iotdb_cluster.cli.import_export.importer import Screen, import_files
+from iotdb_cluster.cli.import_export.tablets import request_of
+from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
 from iotdb_cluster.dialects import V1_0
-from iotdb_cluster.files import Counts, Options
-from iotdb_cluster.tools import tablets
-from iotdb_cluster.tools.cli_connection import Connection, Disconnected, Results, first_bad
-from iotdb_cluster.tools.import_session import Unconfirmed
-from iotdb_cluster.tools.importing import Screen, import_files
-from iotdb_cluster.tools.tablets import request_of
 
 ROOT = Path(__file__).parents[2]
 WAIT_S = 120

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.columns import ClientType
-from iotdb_cluster.files import Options, Unclear, check_rounding, plan_of, sources_of
+from iotdb_cluster.cli.import_export.files import Options, Unclear, check_rounding, plan_of, sources_of
+from iotdb_cluster.common.columns import ClientType
 
 Load = Callable[..., Any]
 T1, T2 = "2024-03-14T10:00:00Z", "2024-03-14T10:01:00Z"

@@ -18,17 +18,17 @@ from click.testing import CliRunner, Result
 from hypothesis import HealthCheck, Phase, example, given, settings
 from hypothesis import strategies as st
 
-from iotdb_cluster.columns import ClientType, Column, Tablet, client_shape
+from iotdb_cluster.cli.client.connection import Connection, Disconnected, Results
+from iotdb_cluster.cli.import_export.export_command import export_command
+from iotdb_cluster.cli.import_export.files import Options, records
+from iotdb_cluster.cli.import_export.import_command import import_command
+from iotdb_cluster.cli.import_export.import_session import Unconfirmed
+from iotdb_cluster.cli.import_export.importer import Screen, import_files
+from iotdb_cluster.cli.import_export.tablets import request_of
+from iotdb_cluster.common.columns import ClientType, Column, Tablet, client_shape
 from iotdb_cluster.dialects import V1_0
-from iotdb_cluster.files import Options, records
 from iotdb_cluster.rpc.idl import client
 from iotdb_cluster.sql.names import node_of
-from iotdb_cluster.tools.cli_connection import Connection, Disconnected, Results
-from iotdb_cluster.tools.export_files import export_command
-from iotdb_cluster.tools.import_files import import_command
-from iotdb_cluster.tools.import_session import Unconfirmed
-from iotdb_cluster.tools.importing import Screen, import_files
-from iotdb_cluster.tools.tablets import request_of
 
 EXAMPLES = int(os.environ.get("IOTDB_ROUND_TRIPS", 12))
 NUMBERS = count()

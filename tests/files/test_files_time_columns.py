@@ -7,7 +7,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from iotdb_cluster.files import Unclear, records
+from iotdb_cluster.cli.import_export.files import Unclear, records
 
 Load = Callable[..., Any]
 

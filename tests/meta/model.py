@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.errors import CallerError
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.meta import MetaState, NodeAddress, commands
-from iotdb_cluster.requests import RequestId
 
 SETTINGS = {"cluster_name": "c", "replication": 3, "partition_interval_ms": 604_800_000, "hash_salt": 2333}
 AGREED = {

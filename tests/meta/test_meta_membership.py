@@ -8,8 +8,8 @@ from typing import Any
 import crc32c
 import pytest
 
-from iotdb_cluster import packing
-from iotdb_cluster.limits import SLOTS
+from iotdb_cluster.common import packing
+from iotdb_cluster.common.limits import SLOTS
 from iotdb_cluster.meta import META_GROUP, ChangeKind, MetaState, NodeState, Replica, Role, commands
 from iotdb_cluster.meta.commands import DATA_REPLICAS_FROM
 from tests.meta.model import AGREED, Meta, address, bootstrap

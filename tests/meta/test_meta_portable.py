@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.auth import GroupedPrivilege, Privilege
+from iotdb_cluster.common.request_ids import NO_REQUEST
 from iotdb_cluster.meta import MetaState, NodeAddress, commands, portable
-from iotdb_cluster.requests import NO_REQUEST
 
 # To add a field to the meta state: carry it in `meta/portable.py`, give it a value in `populated` and list it here; or
 # add it to `portable.CLUSTER_SPECIFIC` with the reason.

@@ -8,12 +8,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from iotdb_cluster import packing
 from iotdb_cluster.auth import Privilege
-from iotdb_cluster.errors import CorruptData, InvariantViolation, OutcomeUnknown, Status
-from iotdb_cluster.limits import INT64_MAX, SLOTS
+from iotdb_cluster.common import packing
+from iotdb_cluster.common.errors import CorruptData, InvariantViolation, OutcomeUnknown, Status
+from iotdb_cluster.common.limits import INT64_MAX, SLOTS
+from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.meta import META_GROUP, META_VOTERS_MAX, UNIT_KEY, MetaState, Replica, commands, marked
-from iotdb_cluster.requests import RequestId
 from iotdb_cluster.schema import PathPattern
 from tests.meta.model import Meta, address, bootstrap
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from iotdb_cluster.errors import CallerError
-from iotdb_cluster.limits import TEMPLATE_COLUMNS_MAX
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import TEMPLATE_COLUMNS_MAX
+from iotdb_cluster.common.request_ids import NO_REQUEST
 from iotdb_cluster.meta import MetaState, commands
-from iotdb_cluster.requests import NO_REQUEST
 
 COLUMN = ("s", "INT32", "RLE", "LZ4")
 

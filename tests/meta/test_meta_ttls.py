@@ -6,11 +6,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from iotdb_cluster.errors import CallerError
-from iotdb_cluster.limits import TTL_RULES_MAX
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import TTL_RULES_MAX
+from iotdb_cluster.common.request_ids import NO_REQUEST
 from iotdb_cluster.meta import MetaState, commands
 from iotdb_cluster.meta.ttls import TtlRules
-from iotdb_cluster.requests import NO_REQUEST
 
 DEVICES = ["root.a", "root.a.b", "root.a.b.c", "root.a.d", 'root.a."x.y".z']
 PATHS = st.sampled_from([*DEVICES, "root.**", "root.a.**", "root.a.b.**", 'root.a."x.y".**'])

@@ -15,12 +15,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.mqtt import Connection, Ingest, Server, packets
-from iotdb_cluster.mqtt.packets import Packet, ProtocolError, Version
-from iotdb_cluster.outcomes import Outcome, outcome_of
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.outcomes import Outcome, outcome_of
 from iotdb_cluster.rpc import Session
 from iotdb_cluster.rpc.tallies import PublishedMessages
+from iotdb_cluster.server.mqtt import Connection, Ingest, Server, packets
+from iotdb_cluster.server.mqtt.packets import Packet, ProtocolError, Version
 from tests.writes.conftest import target as target  # a fixture
 from tests.writes.interfaces import Point, Target, password_of, rows_of, unique, until
 

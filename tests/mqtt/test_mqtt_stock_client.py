@@ -11,8 +11,8 @@ from typing import Any
 import paho.mqtt.client as mqtt
 import pytest
 
-from iotdb_cluster.mqtt.payloads import read_points
-from iotdb_cluster.tools.cli_connection import Connection, Results
+from iotdb_cluster.cli.client.connection import Connection, Results
+from iotdb_cluster.server.mqtt.payloads import read_points
 
 WAIT_S = 20
 MESSAGE_BYTES_MAX = 4_000

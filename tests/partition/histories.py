@@ -10,7 +10,7 @@ from itertools import combinations
 from random import Random
 from typing import Any
 
-from iotdb_cluster.errors import CallerError
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.meta import META_GROUP, Group, MetaState, Role, cluster_view, commands
 from iotdb_cluster.partition import plan
 from iotdb_cluster.partition.view import ClusterView

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from iotdb_cluster.errors import InvariantViolation
+from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.partition.balance import even_moves, load_moves, quotas
 from iotdb_cluster.partition.plan import (
     AddMetaMember,

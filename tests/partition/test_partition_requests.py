@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from iotdb_cluster.errors import InvariantViolation, OutcomeUnknown
-from iotdb_cluster.limits import REQUESTS_AHEAD_MAX
-from iotdb_cluster.requests import NO_REQUEST, Admission, RequestId, RequestWindow, refusal
+from iotdb_cluster.common.errors import InvariantViolation, OutcomeUnknown
+from iotdb_cluster.common.limits import REQUESTS_AHEAD_MAX
+from iotdb_cluster.common.request_ids import NO_REQUEST, Admission, RequestId, RequestWindow, refusal
 
 
 class Model:

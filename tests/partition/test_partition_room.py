@@ -11,8 +11,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from iotdb_cluster.errors import InvariantViolation
-from iotdb_cluster.limits import SLOTS
+from iotdb_cluster.common.errors import InvariantViolation
+from iotdb_cluster.common.limits import SLOTS
 from iotdb_cluster.partition import (
     PartitionTable,
     Ring,

@@ -14,9 +14,9 @@ import numpy as np
 import pytest
 from msgspec.structs import replace
 
-from iotdb_cluster.columns import Column, Compressor, DataType, Encoding, RowBatch
-from iotdb_cluster.errors import CallerError
-from iotdb_cluster.limits import INT64_MAX
+from iotdb_cluster.common.columns import Column, Compressor, DataType, Encoding, RowBatch
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.query import Plan, QueryContext, codec, drive, fragments, prepare
 from iotdb_cluster.query import requests as ask
 from iotdb_cluster.query.requests import SeriesInfo
@@ -24,8 +24,8 @@ from iotdb_cluster.schema import Glob, PathPattern, split_device, split_path
 from iotdb_cluster.sql import ParseContext, parse
 from iotdb_cluster.sql.ast import statements as st
 from iotdb_cluster.storage.merge import MemorySource
+from iotdb_cluster.storage.statistics.windows import BlockSource
 from iotdb_cluster.storage.tables import Table
-from iotdb_cluster.storage.windows import BlockSource
 
 DEFAULT_ENCODING = {
     DataType.BOOLEAN: Encoding.RLE,

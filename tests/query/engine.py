@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import Any
 
-from iotdb_cluster.columns import RowBatch
+from iotdb_cluster.common.columns import RowBatch
+from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.dialects import V1_0, Dialect
-from iotdb_cluster.limits import MIB
 from iotdb_cluster.query import QueryContext, drive, prepare
 from iotdb_cluster.query.budget import Account, NodeBudget
 from iotdb_cluster.sql import ParseContext, parse

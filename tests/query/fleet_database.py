@@ -14,8 +14,8 @@ from typing import Any
 import numpy as np
 from msgspec import structs
 
-from iotdb_cluster.columns import Column, DataType, Encoding, Tablet, shape_of
-from iotdb_cluster.limits import INT64_MIN
+from iotdb_cluster.common.columns import Column, DataType, Encoding, Tablet, shape_of
+from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.query import codec
 from iotdb_cluster.query import requests as ask
 from iotdb_cluster.query.device_pages import merge_scans, parts_by_database
@@ -23,9 +23,9 @@ from iotdb_cluster.query.device_sets import DatabaseSets, fleet_of, select_sets
 from iotdb_cluster.query.device_states import merge_answers
 from iotdb_cluster.query.fragments import Unit
 from iotdb_cluster.query.pushdown import aggregate_devices, scan_pages
+from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.schema import EVERYTHING, SchemaTree, SeriesSpec
 from iotdb_cluster.storage import Store, UnitId
-from iotdb_cluster.world import RealFileSystem
 from tests.query.conftest import Naive
 
 INTERVAL, END = 100, 300  # three time partitions

@@ -10,9 +10,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as some
 
-from iotdb_cluster.columns import Column, DataType
-from iotdb_cluster.errors import CallerError
-from iotdb_cluster.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.columns import Column, DataType
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.query import intervals as filters
 from iotdb_cluster.query.expressions.values import Frame
 from iotdb_cluster.query.operators.sources import Condition

@@ -9,9 +9,9 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.columns import DataType
+from iotdb_cluster.common.columns import DataType
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.dialects import V1_0
-from iotdb_cluster.errors import CallerError
 from iotdb_cluster.query import QueryContext, drive, fragments, prepare, pushdown
 from iotdb_cluster.query import requests as ask
 from iotdb_cluster.query.expressions import compiler

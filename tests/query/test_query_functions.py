@@ -10,9 +10,9 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.columns import Column, DataType, Encoding
+from iotdb_cluster.common.columns import Column, DataType, Encoding
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.dialects import V0_12
-from iotdb_cluster.errors import CallerError
 from iotdb_cluster.query.expressions.compiler import Compiler
 from iotdb_cluster.query.expressions.values import Frame
 from iotdb_cluster.query.functions import aggregates, row_aggregates, sampling, scalar, series, strings

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 
-from iotdb_cluster.columns import Column, DataType
+from iotdb_cluster.common.columns import Column, DataType
 from iotdb_cluster.query.operators.fill import interpolated
 
 

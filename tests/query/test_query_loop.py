@@ -15,7 +15,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.limits import LOOP_BLOCKED_MS_MAX
+from iotdb_cluster.common.limits import LOOP_BLOCKED_MS_MAX
 
 DEVICES, MEASUREMENTS, ROWS = 1_000, 10, 60_000
 TRIES = 3

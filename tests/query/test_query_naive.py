@@ -10,7 +10,7 @@ from typing import Any
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as some
 
-from iotdb_cluster.columns import DataType, Encoding
+from iotdb_cluster.common.columns import DataType, Encoding
 
 KINDS = {
     "root.a.d1.i": (DataType.INT32, None),

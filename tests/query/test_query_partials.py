@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as some
 
-from iotdb_cluster.columns import Column, DataType
+from iotdb_cluster.common.columns import Column, DataType
 from iotdb_cluster.query import partials
 from iotdb_cluster.query.functions.aggregates import SUM_OR_ZERO
 from iotdb_cluster.query.functions.registry import AGGREGATES

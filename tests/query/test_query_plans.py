@@ -10,8 +10,8 @@ import numpy as np
 import pytest
 from msgspec.structs import replace
 
-from iotdb_cluster.columns import DataType
-from iotdb_cluster.errors import CallerError, CorruptData
+from iotdb_cluster.common.columns import DataType
+from iotdb_cluster.common.errors import CallerError, CorruptData
 from iotdb_cluster.query import codec, drive, is_planned, prepare
 from iotdb_cluster.query import requests as ask
 from iotdb_cluster.query.plan import QueryContext

@@ -14,9 +14,9 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from iotdb_cluster.columns import DataType
+from iotdb_cluster.common.columns import DataType
+from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.dialects import V0_12, V1_0
-from iotdb_cluster.precision import PER_SECOND
 from tests.query.engine import table
 
 DAY_S = 86_400

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.columns import DataType
+from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.dialects import V0_13
 from iotdb_cluster.query.budget import Account
 from tests.query.engine import table

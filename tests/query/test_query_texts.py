@@ -8,8 +8,8 @@ import numpy as np
 from hypothesis import given, settings
 from hypothesis import strategies as some
 
-from iotdb_cluster.columns import LONG_TEXT, Column, DataType, RowBatch, TextColumn
-from iotdb_cluster.limits import SCAN_BATCH_BYTES
+from iotdb_cluster.common.columns import LONG_TEXT, Column, DataType, RowBatch, TextColumn
+from iotdb_cluster.common.limits import SCAN_BATCH_BYTES
 from iotdb_cluster.query.fragments import cut
 
 lists = some.lists(

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any
 
 from iotdb_cluster.cluster.node import Node
-from iotdb_cluster.tools.arguments import parse_arguments, read_settings
-from iotdb_cluster.world import real_world
+from iotdb_cluster.runtime.world import real_world
+from iotdb_cluster.server.arguments import parse_arguments, read_settings
 
 START_S_MAX = 60
 

@@ -40,7 +40,7 @@ from describe import (  # noqa: E402
     quoted,
 )
 
-from iotdb_cluster.errors import InvariantViolation  # noqa: E402
+from iotdb_cluster.common.errors import InvariantViolation  # noqa: E402
 from iotdb_cluster.raft import (  # noqa: E402
     LOCAL_APPEND,
     LOCAL_APPLY,

@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from iotdb_cluster.errors import InvariantViolation
+from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.raft import (
     ConfChange,
     ConfChangeSingle,

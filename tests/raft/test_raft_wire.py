@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from iotdb_cluster.errors import CorruptData, InvariantViolation
+from iotdb_cluster.common.errors import CorruptData, InvariantViolation
 from iotdb_cluster.raft import (
     ConfChange,
     ConfChangeSingle,

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from bench.thrift_session import execute_as_0_12
-from iotdb_cluster.storage.chunk_layout import TABLES_VERSION
+from iotdb_cluster.storage.chunk.layout import TABLES_VERSION
 from tests.released.fleet_load import FleetLoad, chunk_versions, compact
 
 HERE = Path(__file__).parent

@@ -64,7 +64,7 @@ def test_a_rolling_upgrade_serves_all_requests_and_changes_formats_only_at_the_e
     traffic = Traffic(cluster.ports)
 
     def start(tree: Path) -> None:
-        monkeypatch.setattr("iotdb_cluster.tools.loopback.CHECKOUT", tree)
+        monkeypatch.setattr("iotdb_cluster.cli.local_cluster.loopback.CHECKOUT", tree)
         cluster.loopback.start()
 
     def wait_for_reads() -> None:

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-STATIC = Path(__file__).parents[2] / "iotdb_cluster" / "web" / "console" / "static"
+STATIC = Path(__file__).parents[2] / "iotdb_cluster" / "server" / "http" / "console" / "static"
 SIZE_MAX = 200_000
 OWN = [path for path in sorted(STATIC.rglob("*.js")) if path.parent.name != "uplot"]
 MARKUP = re.compile(r"innerHTML|outerHTML|insertAdjacentHTML|document\.write|DOMParser|srcdoc|\beval\b|new Function")

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from iotdb_cluster.cli.nodetool.commands import main as nodetool
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.dialects import V1_0
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.tools.nodetool import main as nodetool
 
 ROOT = Path(__file__).parents[2]
 DOCUMENTS = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").rglob("*.md"))]

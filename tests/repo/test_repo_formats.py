@@ -18,7 +18,8 @@ from iotdb_cluster.cluster.log import open_identity, set_identifier
 from iotdb_cluster.cluster.log.recovery import encode_accepted
 from iotdb_cluster.cluster.membership.join import Joined, read_joined, write_joined
 from iotdb_cluster.cluster.replicas.meta_replica import MetaMachine
-from iotdb_cluster.columns import Column, Compressor, DataType, Encoding, RowBatch, Rows, Tablet, shape_of
+from iotdb_cluster.common.columns import Column, Compressor, DataType, Encoding, RowBatch, Rows, Tablet, shape_of
+from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
 from iotdb_cluster.data import (
     AlterSeries,
     Body,
@@ -51,12 +52,11 @@ from iotdb_cluster.query import requests as ask
 from iotdb_cluster.query.codec import decode_answer, decode_request, encode_answer, encode_request
 from iotdb_cluster.query.partials import empty
 from iotdb_cluster.raft import ConfState, Snapshot
-from iotdb_cluster.requests import NO_REQUEST, RequestId
+from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.schema import Alter, PathPattern, SchemaTree, SeriesSpec
 from iotdb_cluster.storage.manifest import ManifestState, manifest_bytes
 from iotdb_cluster.storage.stage import Stage, StagedUnit
 from iotdb_cluster.storage.types import FileInfo
-from iotdb_cluster.world import RealFileSystem
 
 FILES = RealFileSystem()
 READ_DATA = commands.GroupedPrivilege.READ_DATA

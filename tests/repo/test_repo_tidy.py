@@ -70,7 +70,7 @@ def test_public_names_exist() -> None:
 
 
 def test_generated_documents_are_current() -> None:
-    from iotdb_cluster.tools.documents import generated
+    from iotdb_cluster.cli.documents import generated
 
     for path, text in generated().items():
         assert path.read_text() == text, f"run python -m iotdb_cluster.tools.documents: {path}"

@@ -17,8 +17,8 @@ from thriftpy2.protocol.cybin import TCyBinaryProtocol
 from thriftpy2.thrift import TApplicationException
 from thriftpy2.transport.memory import TCyMemoryBuffer
 
-from iotdb_cluster.columns import Block, Column, DataType, RowBatch
-from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.common.columns import Block, Column, DataType, RowBatch
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.rpc import (
     ClientService,
     InsertKind,
@@ -33,7 +33,7 @@ from iotdb_cluster.rpc import (
 from iotdb_cluster.rpc.checker import encode
 from iotdb_cluster.rpc.idl import client as idl
 from iotdb_cluster.rpc.wire import BINARY, COMPACT, Wire
-from iotdb_cluster.world import World, real_world
+from iotdb_cluster.runtime.world import World, real_world
 
 
 class FakeResult:

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from iotdb_cluster.columns import Column, DataType, RowBatch, TextColumn
+from iotdb_cluster.common.columns import Column, DataType, RowBatch, TextColumn
 from iotdb_cluster.rpc.results import pack_ts_block
 from tests.conformance.blocks import Reader
 

@@ -14,7 +14,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from iotdb_cluster import limits
+from iotdb_cluster.common import limits
 from iotdb_cluster.rpc.checker import check_struct, decode, encode
 from iotdb_cluster.rpc.idl import client as idl
 from iotdb_cluster.rpc.inserts import HOT_CALLS, InsertDecoder

@@ -7,8 +7,8 @@ import tracemalloc
 
 import pytest
 
-from iotdb_cluster.errors import CallerError
-from iotdb_cluster.limits import MIB
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.rpc.packed_tablets import unpacked
 from tests.rpc.packed_encoders import DOUBLE, GZIP, LZ4, PLAIN, ZSTD, pack
 

@@ -8,10 +8,10 @@ import numpy as np
 import pytest
 from thriftpy2.thrift import TPayload, TType
 
-from iotdb_cluster import limits
-from iotdb_cluster.columns import Column, DataType, RowBatch
+from iotdb_cluster.common import limits
+from iotdb_cluster.common.columns import Column, DataType, RowBatch
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.dialects import V0_12, V0_13, V1_0
-from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.rpc import ResultHeader
 from iotdb_cluster.rpc.checker import decode, encode
 from iotdb_cluster.rpc.idl import client as idl

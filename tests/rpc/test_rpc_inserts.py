@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from iotdb_cluster.columns import DataType, Rows, Tablet, TextColumn, device_numbers
-from iotdb_cluster.errors import CallerError
+from iotdb_cluster.common.columns import DataType, Rows, Tablet, TextColumn, device_numbers
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.rpc.checker import encode
 from iotdb_cluster.rpc.idl import client as idl
 from iotdb_cluster.rpc.inserts import InsertDecoder

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from iotdb_cluster.columns import ClientType, DataType, Tablet, TextColumn, bytes_of_text, text_of_bytes
+from iotdb_cluster.common.columns import ClientType, DataType, Tablet, TextColumn, bytes_of_text, text_of_bytes
 from iotdb_cluster.rpc.checker import encode
 from iotdb_cluster.rpc.idl import client as idl
 from iotdb_cluster.rpc.inserts import InsertDecoder

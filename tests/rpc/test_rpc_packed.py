@@ -16,9 +16,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from iotdb_cluster import limits
-from iotdb_cluster.columns import Column, TextColumn, Values
-from iotdb_cluster.errors import CallerError
+from iotdb_cluster.common import limits
+from iotdb_cluster.common.columns import Column, TextColumn, Values
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.rpc import tsfile_columns
 from iotdb_cluster.rpc.idl import client as idl
 from iotdb_cluster.rpc.packed_tablets import unpacked
@@ -314,7 +314,7 @@ def test_too_little_address_space() -> None:
     """A decoder reserves 4 GiB of addresses, which `ulimit -v` may forbid."""
     program = """
 import resource
-from iotdb_cluster.errors import CallerError
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.rpc.tsfile_columns import decoded
 resource.setrlimit(resource.RLIMIT_AS, (2 << 30, -1))
 try:

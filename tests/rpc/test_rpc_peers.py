@@ -16,7 +16,7 @@ import pytest_asyncio
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from iotdb_cluster.errors import (
+from iotdb_cluster.common.errors import (
     CallerError,
     InvariantViolation,
     Moved,
@@ -30,7 +30,7 @@ from iotdb_cluster.rpc import peer_messages as messages
 from iotdb_cluster.rpc.frames import framed
 from iotdb_cluster.rpc.idl import node
 from iotdb_cluster.rpc.wire import BINARY, Malformed
-from iotdb_cluster.world import World
+from iotdb_cluster.runtime.world import World
 from tests.cluster.shell import run_virtual, world_of
 
 # ruff: noqa: ARG002

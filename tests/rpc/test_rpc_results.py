@@ -9,7 +9,7 @@ import numpy as np
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from iotdb_cluster.columns import Column, DataType, RowBatch, TextColumn
+from iotdb_cluster.common.columns import Column, DataType, RowBatch, TextColumn
 from iotdb_cluster.rpc.results import pack_aligned, pack_columns, rows_within, split_columns, split_rows
 
 FORMATS = {

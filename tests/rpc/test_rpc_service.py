@@ -12,9 +12,9 @@ import numpy as np
 import pytest
 from thriftpy2.thrift import TApplicationException
 
-from iotdb_cluster import limits
-from iotdb_cluster.columns import Column, DataType, RowBatch, Rows, Tablet, TextColumn
-from iotdb_cluster.errors import CallerError, InvariantViolation, Status
+from iotdb_cluster.common import limits
+from iotdb_cluster.common.columns import Column, DataType, RowBatch, Rows, Tablet, TextColumn
+from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status
 from iotdb_cluster.rpc import InsertKind, Redirect, ResultHeader
 from iotdb_cluster.rpc.frames import Frames
 from iotdb_cluster.rpc.idl import client as idl

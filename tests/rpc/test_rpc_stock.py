@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.columns import Rows
+from iotdb_cluster.common.columns import Rows
 from iotdb_cluster.rpc.wire import COMPACT, Wire
 
 pytest.importorskip("iotdb")

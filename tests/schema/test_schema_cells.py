@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from iotdb_cluster.columns import ClientType, DataType
+from iotdb_cluster.common.columns import ClientType, DataType
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.dialects import V0_13, V1_0
-from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.schema import Cell, InferenceRules, convert, infer_cell, read_cells, rules_for
 
 BOOLEAN, INT32, INT64, FLOAT, DOUBLE, TEXT, TIMESTAMP, DATE, BLOB, STRING = ClientType

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from iotdb_cluster.columns import DataType
+from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.schema import (
     Aliases,
     Choice,

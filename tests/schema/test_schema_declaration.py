@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from iotdb_cluster.columns import ClientType, Compressor, DataType, Encoding
-from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.common.columns import ClientType, Compressor, DataType, Encoding
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.schema import PathPattern, SchemaTree, Series, SeriesSpec, check_spec, declared
 
 WHOLE = "PLAIN RLE TS_2DIFF GORILLA ZIGZAG CHIMP SPRINTZ RLBE"

@@ -8,8 +8,8 @@ import random
 import pytest
 import zstandard
 
-from iotdb_cluster.columns import DataType, Encoding
-from iotdb_cluster.packing import unpack
+from iotdb_cluster.common.columns import DataType, Encoding
+from iotdb_cluster.common.packing import unpack
 from iotdb_cluster.schema import Alter, Choice, Glob, PathPattern, SchemaTree, SeriesSpec, facts_of
 from tests.schema.test_schema_selection import fits
 

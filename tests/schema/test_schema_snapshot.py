@@ -6,8 +6,8 @@ import random
 
 import pytest
 
-from iotdb_cluster.columns import DataType, Encoding
-from iotdb_cluster.errors import CallerError
+from iotdb_cluster.common.columns import DataType, Encoding
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.schema import Alter, PathPattern, SchemaTree, SeriesSpec, TagFilter
 
 NAMES = ["a", "b", "a-b", "c"]

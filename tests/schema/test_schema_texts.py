@@ -12,8 +12,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from iotdb_cluster.columns import Column, DataType
-from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.common.columns import Column, DataType
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.schema import (
     InferenceRules,
     convert,

@@ -11,10 +11,10 @@ from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, RuleBasedStateMachine, invariant, rule
 from msgspec import to_builtins
 
-from iotdb_cluster.columns import DataType, Encoding
+from iotdb_cluster.common.columns import DataType, Encoding
+from iotdb_cluster.common.errors import CallerError, CorruptData, Status
+from iotdb_cluster.common.packing import typed
 from iotdb_cluster.dialects import V0_12
-from iotdb_cluster.errors import CallerError, CorruptData, Status
-from iotdb_cluster.packing import typed
 from iotdb_cluster.schema import (
     Alter,
     PathPattern,

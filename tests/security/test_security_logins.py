@@ -11,14 +11,14 @@ import pytest
 from iotdb.Session import Session
 
 from iotdb_cluster.auth import hash_password
-from iotdb_cluster.cluster.coordinator import logins
-from iotdb_cluster.cluster.coordinator.audit import Audit
-from iotdb_cluster.cluster.coordinator.logins import Logins, place_of
-from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.cluster.coordinator.access import logins
+from iotdb_cluster.cluster.coordinator.access.audit import Audit
+from iotdb_cluster.cluster.coordinator.access.logins import Logins, place_of
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.rpc.checker import decode, encode
 from iotdb_cluster.rpc.idl import client
 from iotdb_cluster.rpc.wire import BINARY
-from iotdb_cluster.world import real_world
+from iotdb_cluster.runtime.world import real_world
 
 GUESSES = 60
 

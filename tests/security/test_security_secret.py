@@ -13,12 +13,12 @@ import pytest
 from iotdb.Session import Session
 from iotdb.utils.IoTDBConstants import TSDataType
 
-from iotdb_cluster.errors import CallerError
+from iotdb_cluster.cli.nodetool.remove import main as remove
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.rpc import PeerIdentity, PeerPool, PeerSecurity, PeerServer
 from iotdb_cluster.rpc.peer_messages import Proof, hello_message
 from iotdb_cluster.rpc.secret import introduce
-from iotdb_cluster.tools.remove import main as remove
-from iotdb_cluster.world import real_world
+from iotdb_cluster.runtime.world import real_world
 from tests.tools.by_hand import ByHand, script
 
 SECRET = "correct horse battery staple"

@@ -21,12 +21,12 @@ from thriftpy2.protocol import TBinaryProtocolFactory
 from thriftpy2.rpc import client_context
 from thriftpy2.transport import TFramedTransportFactory
 
-from iotdb_cluster import tls
 from iotdb_cluster.cluster.config import NodeAddress, Settings
 from iotdb_cluster.rpc import PeerIdentity, PeerPool, PeerSecurity, PeerServer
 from iotdb_cluster.rpc.idl import client as idl
-from iotdb_cluster.tools.credentials import read_credentials
-from iotdb_cluster.world import real_world
+from iotdb_cluster.runtime import tls
+from iotdb_cluster.runtime.world import real_world
+from iotdb_cluster.server.credentials import read_credentials
 from tests.security.certificates import make_authority, make_certificate
 from tests.tools.by_hand import ROOT, ByHand, script
 

@@ -6,15 +6,15 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.cluster.coordinator import local_queries
-from iotdb_cluster.cluster.coordinator.dependencies import Dependencies
-from iotdb_cluster.cluster.coordinator.local_queries import LocalQueries
-from iotdb_cluster.cluster.coordinator.reads import StatementReads
-from iotdb_cluster.cluster.coordinator.result_cache import ResultCache
-from iotdb_cluster.columns import Column, DataType, RowBatch
-from iotdb_cluster.errors import CallerError, OutcomeUnknown
-from iotdb_cluster.interruption import Abandoned, Work
+from iotdb_cluster.cluster.coordinator.read import local_queries
+from iotdb_cluster.cluster.coordinator.read.dependencies import Dependencies
+from iotdb_cluster.cluster.coordinator.read.local_queries import LocalQueries
+from iotdb_cluster.cluster.coordinator.read.reads import StatementReads
+from iotdb_cluster.cluster.coordinator.read.result_cache import ResultCache
+from iotdb_cluster.common.columns import Column, DataType, RowBatch
+from iotdb_cluster.common.errors import CallerError, OutcomeUnknown
 from iotdb_cluster.rpc.handler import ResultHeader
+from iotdb_cluster.runtime.cancellation import Abandoned, Work
 from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.nodes import (
     CLIENT_PORT,

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from iotdb_cluster.errors import CallerError
-from iotdb_cluster.precision import PER_MS
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.nodes import (
     CLIENT_PORT,
@@ -82,7 +82,7 @@ def test_fail_over(seed: int, precision: str, skew_ms: float) -> None:
 
 def test_what_fails_is_left_out_after_some_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
     """A user who may not write yet: the windows until then have no result, and the later ones do."""
-    monkeypatch.setattr("iotdb_cluster.cluster.coordinator.continuous.CONTINUOUS_QUERIES_MAX", 1)
+    monkeypatch.setattr("iotdb_cluster.cluster.coordinator.read.continuous.CONTINUOUS_QUERIES_MAX", 1)
     with Simulation(7) as simulation:
         for name in NAMES:
             simulation.add_node(name, node_main(node_settings(name)))

@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.cluster.coordinator import local_queries
-from iotdb_cluster.cluster.coordinator.reads import StatementReads
-from iotdb_cluster.cluster.coordinator.reads_here import ReadsHere
+from iotdb_cluster.cluster.coordinator.read import local_queries
+from iotdb_cluster.cluster.coordinator.read.local_reads import ReadsHere
+from iotdb_cluster.cluster.coordinator.read.reads import StatementReads
 from iotdb_cluster.cluster.serving import points, schema
-from iotdb_cluster.errors import OutcomeUnknown
+from iotdb_cluster.common.errors import OutcomeUnknown
 from iotdb_cluster.query.requests import AggregateDevices, MatchSets, ScanDevices
 from iotdb_cluster.simulation.client import Record, SimulatedClient
 from iotdb_cluster.simulation.nodes import CLIENT_PORT, node_name

@@ -10,7 +10,7 @@ from iotdb_cluster.simulation.checker import count_bounds
 from iotdb_cluster.simulation.client import Record
 from iotdb_cluster.simulation.history import Delete, History, Operation, Write
 from iotdb_cluster.simulation.nodes import FLEET_NODE, small_groups
-from iotdb_cluster.storage.chunk_writer import ChunkWriter
+from iotdb_cluster.storage.chunk.writer import ChunkWriter
 from tests.cluster.test_cluster_restore import SETTINGS, files_below, run_job, target_with
 from tests.cluster.trial import Trial
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.errors import InvariantViolation
+from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.raft import ConfState, Entries, HardState, Snapshot
 from iotdb_cluster.simulation.damage import flip_a_bit
 from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk

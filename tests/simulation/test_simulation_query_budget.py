@@ -9,11 +9,11 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.cluster.coordinator.local_queries import LocalQueries
-from iotdb_cluster.cluster.coordinator.reads import StatementReads
+from iotdb_cluster.cluster.coordinator.read.local_queries import LocalQueries
+from iotdb_cluster.cluster.coordinator.read.reads import StatementReads
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.serving import PointServing
-from iotdb_cluster.limits import MIB
+from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.nodes import CLIENT_PORT, NAMES, SERVES_AGAIN_MS, node_main, node_settings, until_serving
 from iotdb_cluster.simulation.world import Simulation
@@ -130,8 +130,8 @@ def test_the_data_group_refuses_strings_that_do_not_fit(nodes: Cluster) -> None:
 
 
 def test_the_node_budget_is_shared_and_released(nodes: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("iotdb_cluster.cluster.coordinator.queries.CURSOR_IDLE_MS_MAX", 5_000)
-    monkeypatch.setattr("iotdb_cluster.cluster.coordinator.queries.SMALL_QUERY_BYTES", MIB)
+    monkeypatch.setattr("iotdb_cluster.cluster.coordinator.read.queries.CURSOR_IDLE_MS_MAX", 5_000)
+    monkeypatch.setattr("iotdb_cluster.cluster.coordinator.read.queries.SMALL_QUERY_BYTES", MIB)
     nodes.set(node_query_memory_bytes=12 * MIB)
     clients = [nodes.client() for _ in range(4)]
     ids = [nodes.open(client, SORTED).queryId for client in clients]

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from iotdb_cluster.runtime.world import World
 from iotdb_cluster.simulation import (
     DeadSimulation,
     NodeFailed,
@@ -16,7 +17,6 @@ from iotdb_cluster.simulation import (
     SimulationTimeout,
     VirtualLoop,
 )
-from iotdb_cluster.world import World
 
 PORT = 4000
 

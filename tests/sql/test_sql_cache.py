@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.dialects import DIALECTS, Dialect
-from iotdb_cluster.errors import CallerError
 from iotdb_cluster.sql import ParseContext, parse
 from iotdb_cluster.sql.ast.statements import Statement
 from iotdb_cluster.sql.cache import StatementCache

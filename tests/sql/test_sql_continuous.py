@@ -2,8 +2,8 @@
 
 import pytest
 
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.dialects import V0_13, V1_0, Dialect
-from iotdb_cluster.errors import CallerError
 from iotdb_cluster.sql import ParseContext, parse, parse_window
 from iotdb_cluster.sql.ast.queries import Query, Target
 from iotdb_cluster.sql.ast.statements import (

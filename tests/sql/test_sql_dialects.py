@@ -2,8 +2,8 @@
 
 import pytest
 
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.dialects import V0_12, V0_13, V1_0, Dialect
-from iotdb_cluster.errors import CallerError, Status
 from iotdb_cluster.sql import ParseContext, outline, parse, parse_expression, parse_window
 from iotdb_cluster.sql.ast.expressions import Binary, Constant, ConstantKind, Match, Path
 from iotdb_cluster.sql.ast.queries import Fill, Query, Target

@@ -12,8 +12,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.limits import STATEMENT_CHARS_MAX, STATEMENT_DEPTH_MAX
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import STATEMENT_CHARS_MAX, STATEMENT_DEPTH_MAX
 from iotdb_cluster.sql import ParseContext
 from iotdb_cluster.sql.ast.statements import Statement
 from iotdb_cluster.sql.parser import parse_by_grammar

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.dialects import CURRENT_DIALECT
-from iotdb_cluster.errors import CallerError
 from iotdb_cluster.sql import ParseContext, parse
 from iotdb_cluster.sql.ast.statements import Insert, Statement
 from iotdb_cluster.sql.inserts import scan_insert

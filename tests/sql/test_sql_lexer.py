@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from iotdb_cluster.errors import CallerError
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.sql import ParseContext
 from iotdb_cluster.sql.ast.statements import Duration
 from iotdb_cluster.sql.source import Source

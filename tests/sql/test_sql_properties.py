@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.sql import ParseContext, parse
 from iotdb_cluster.sql.ast.expressions import (
     Binary,

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from iotdb_cluster.columns import Compressor, DataType, Encoding
+from iotdb_cluster.common.columns import Compressor, DataType, Encoding
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.dialects import V0_13, V1_0, Dialect
-from iotdb_cluster.errors import CallerError
 from iotdb_cluster.sql import ParseContext, parse
 from iotdb_cluster.sql.ast.queries import Explain
 from iotdb_cluster.sql.ast.statements import (

@@ -14,7 +14,7 @@ from unittest.mock import patch
 import numpy as np
 import pytest
 
-from iotdb_cluster.columns import Block, Column, DataType, Devices, Rows, Tablet, TextColumn, shape_of
+from iotdb_cluster.common.columns import Block, Column, DataType, Devices, Rows, Tablet, TextColumn, shape_of
 from iotdb_cluster.storage import (
     PointCounts,
     Position,
@@ -32,14 +32,14 @@ KINDS = list(DataType)
 FLOATS = [0.0, -0.0, 1.5, -2.25, 0.1, float("nan"), float("inf"), float("-inf"), 1e300, 5e-324, 1e-3, 123456.789]
 DEVICES = ["root.sg.d0", "root.sg.d1", "root.sg.d10", "root.sg.d1.x"]
 TINY_LIMITS = {
-    "chunk_layout.TABLE_PAGE_ROWS": 5,
+    "chunk.layout.TABLE_PAGE_ROWS": 5,
     "chunk.table_writer.PAGE_BYTES_MAX": 200,
-    "chunk_writer.TABLE_ROWS_MAX": 20,
+    "chunk.writer.TABLE_ROWS_MAX": 20,
     "chunk.rewrite.SHORT_ROWS": 12,
     "chunk.rewrite.FEW_DEVICES": 2,
     "chunk.rewrite.LONG_ROWS": 30,
     "inventory.GROUP_SLICE_CELLS": 90,
-    "grouping.SMALL_GROUP_DEVICES": 2,
+    "chunk.grouping.SMALL_GROUP_DEVICES": 2,
     "latest.SLICE_CELLS": 20,
     "digest.DEVICES_PER_STEP": 3,
     "device_names.NAMES_PER_STEP": 2,
@@ -372,12 +372,12 @@ def tiny_pages() -> Iterator[None]:
     """
     base = "iotdb_cluster.storage."
     with ExitStack() as stack:
-        for module in ("chunk_writer", "merge", "jobs"):
+        for module in ("chunk.writer", "merge", "jobs"):
             stack.enter_context(patch(f"{base}{module}.PAGE_ROWS", 8))
         stack.enter_context(patch(f"{base}jobs.COMPACTED_PAGE_ROWS", 12))
-        stack.enter_context(patch(f"{base}chunk_writer.STATISTICS_ROWS", 2))
-        stack.enter_context(patch(f"{base}chunk_writer.GROUP_ROWS_MAX", 24))
-        stack.enter_context(patch(f"{base}segments.PACKED_BLOCKS_MIN", 5))
+        stack.enter_context(patch(f"{base}chunk.writer.STATISTICS_ROWS", 2))
+        stack.enter_context(patch(f"{base}chunk.writer.GROUP_ROWS_MAX", 24))
+        stack.enter_context(patch(f"{base}statistics.segments.PACKED_BLOCKS_MIN", 5))
         for name, value in TINY_LIMITS.items():
             stack.enter_context(patch(base + name, value))
         yield

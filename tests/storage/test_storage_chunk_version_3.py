@@ -5,11 +5,11 @@ from __future__ import annotations
 import base64
 import random
 
-from iotdb_cluster.columns import DataType
+from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import FileInfo
 from iotdb_cluster.storage.caches import Cache
-from iotdb_cluster.storage.chunk_reader import ChunkFile
+from iotdb_cluster.storage.chunk.reader import ChunkFile
 
 FILE = base64.b64decode(
     "SVRTQ0hVTksDAAAAAAAAAHBjbyEDAIQHBAEEHQAAEEECAOD3////////A7gHAAAAAAAAIAAAAAAAAAAAgEGOkAAAfvfvfAIEAAAAAAAAAgEAAC4A"

@@ -11,13 +11,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from iotdb_cluster.columns import Column, DataType, Tablet, TextColumn, native, shape_of
-from iotdb_cluster.errors import CorruptData
+from iotdb_cluster.common.columns import Column, DataType, Tablet, TextColumn, native, shape_of
+from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.simulation import SimulatedDisk
 from iotdb_cluster.storage import Store, StoreOptions, UnitId
-from iotdb_cluster.storage.codec_ids import CODEC_VERSION, Codec
-from iotdb_cluster.storage.codecs import PageEncoder, decode_values, encode_values
-from iotdb_cluster.storage.number_codecs import Hints
+from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, Codec
+from iotdb_cluster.storage.codecs.numbers import Hints
+from iotdb_cluster.storage.codecs.pages import PageEncoder, decode_values, encode_values
 
 LEVELS = (4, 8)
 U = UnitId(1, 0)

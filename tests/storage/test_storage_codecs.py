@@ -11,14 +11,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.extra.numpy import arrays
 
-from iotdb_cluster.columns import DataType, TextColumn
-from iotdb_cluster.errors import CorruptData
+from iotdb_cluster.common.columns import DataType, TextColumn
+from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.storage import round_values
-from iotdb_cluster.storage.codec_ids import CODEC_VERSION, Codec
-from iotdb_cluster.storage.codecs import decode_values, encode_values
-from iotdb_cluster.storage.number_codecs import Parts, decode_some
-from iotdb_cluster.storage.segments import from_bits, largest_of, segment_bounds, smallest_of, to_bits
-from iotdb_cluster.storage.sums import segment_sums
+from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, Codec
+from iotdb_cluster.storage.codecs.numbers import Parts, decode_some
+from iotdb_cluster.storage.codecs.pages import decode_values, encode_values
+from iotdb_cluster.storage.statistics.segments import from_bits, largest_of, segment_bounds, smallest_of, to_bits
+from iotdb_cluster.storage.statistics.sums import segment_sums
 
 
 def round_trip(kind: DataType, values: Any, level: int = 4) -> Any:

@@ -9,8 +9,8 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.columns import Column, DataType, Tablet, TextColumn, shape_of
-from iotdb_cluster.errors import CorruptData, InvariantViolation, SystemFault
+from iotdb_cluster.common.columns import Column, DataType, Tablet, TextColumn, shape_of
+from iotdb_cluster.common.errors import CorruptData, InvariantViolation, SystemFault
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import MergeRequest, Store, StoreOptions, UnitId, round_values
 from iotdb_cluster.storage.compaction import choose

@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.columns import Column, DataType, Devices, Tablet, shape_of
+from iotdb_cluster.common.columns import Column, DataType, Devices, Tablet, shape_of
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import PointCounts, Store, UnitId, chunk_facts, has_long_history, scan_devices
 from iotdb_cluster.storage.device_names import DeviceNames, GrowingNames

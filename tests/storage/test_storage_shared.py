@@ -8,10 +8,10 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.columns import Block, Column, DataType, Rows, Tablet, shape_of
+from iotdb_cluster.common.columns import Block, Column, DataType, Rows, Tablet, shape_of
+from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.limits import SHARED_UNITS_MAX
 from iotdb_cluster.data.copies import copy_of
-from iotdb_cluster.errors import CorruptData
-from iotdb_cluster.limits import SHARED_UNITS_MAX
 from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 from iotdb_cluster.storage import Store, StoreOptions, UnitId, statistics_of
 

@@ -11,11 +11,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from iotdb_cluster.columns import Column, DataType, Tablet, shape_of
+from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
 from iotdb_cluster.simulation import SimulatedDisk
-from iotdb_cluster.storage import Store, StoreOptions, UnitId, chunk_reader, statistics_of
-from iotdb_cluster.storage.few_totals import joined
-from iotdb_cluster.storage.segments import BLOCK, block_statistics, segment_bounds, to_bits, total_of_points
+from iotdb_cluster.storage import Store, StoreOptions, UnitId, statistics_of
+from iotdb_cluster.storage.chunk import reader as chunk_reader
+from iotdb_cluster.storage.statistics.scalar_totals import joined
+from iotdb_cluster.storage.statistics.segments import BLOCK, block_statistics, segment_bounds, to_bits, total_of_points
 
 SPAN = 100  # times of a unit
 UNITS = [UnitId(1, number) for number in range(4)]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
-from iotdb_cluster.columns import TextColumn
+from iotdb_cluster.common.columns import TextColumn
 
 
 @pytest.mark.parametrize(("count", "length_max"), [(10, 3), (20_000, 9), (3_000, 60), (300, 200)])

@@ -13,12 +13,12 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.columns import Column, DataType, Devices, Rows, Tablet, shape_of
-from iotdb_cluster.interruption import Abandoned, BriefWork, OrderlyLock, Work
-from iotdb_cluster.limits import BRIEF_SORTED_MAX
+from iotdb_cluster.common.columns import Column, DataType, Devices, Rows, Tablet, shape_of
+from iotdb_cluster.common.limits import BRIEF_SORTED_MAX
+from iotdb_cluster.runtime.cancellation import Abandoned, BriefWork, OrderlyLock, Work
+from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import Store, StoreOptions, UnitId, UnitReader
-from iotdb_cluster.world import RealFileSystem
 
 U = UnitId(1, 0)
 LONG = DataType.INT64

@@ -11,12 +11,12 @@ import numpy as np
 import pytest
 from click.testing import CliRunner
 
-from iotdb_cluster.columns import Column, DataType, Tablet, TextColumn, shape_of
-from iotdb_cluster.errors import CorruptData
+from iotdb_cluster.cli.chunk_file import main
+from iotdb_cluster.common.columns import Column, DataType, Tablet, TextColumn, shape_of
+from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.simulation import SimulatedDisk
 from iotdb_cluster.storage import Store, StoreOptions, UnitId, chunk_facts
-from iotdb_cluster.tools.chunk_file import main
-from iotdb_cluster.world import RealFileSystem
 
 U = UnitId(1, 0)
 KINDS = tuple(DataType)

@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from iotdb_cluster.tools.admin_client import AdminUnreachable, ask
-from iotdb_cluster.tools.loopback import Member
+from iotdb_cluster.cli.client.admin_client import AdminUnreachable, ask
+from iotdb_cluster.cli.local_cluster.loopback import Member
 
 ROOT = Path(__file__).parents[2]
 SERVING_S_MAX = 30

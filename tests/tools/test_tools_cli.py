@@ -22,12 +22,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from iotdb_cluster.columns import Column, DataType
-from iotdb_cluster.tools.cli import BadUsage, parse_arguments
-from iotdb_cluster.tools.cli_connection import Connection, Disconnected, PageColumn, Refused, ResultPage, Results
-from iotdb_cluster.tools.cli_tables import lines_of, repaged
-from iotdb_cluster.tools.cli_text import is_open, statements
-from iotdb_cluster.tools.cli_times import TimeFormat, check_pattern
+from iotdb_cluster.cli.client.connection import Connection, Disconnected, PageColumn, Refused, ResultPage, Results
+from iotdb_cluster.cli.shell.cli_command import BadUsage, parse_arguments
+from iotdb_cluster.cli.shell.splitter import is_open, statements
+from iotdb_cluster.cli.shell.tables import lines_of, repaged
+from iotdb_cluster.cli.shell.times import TimeFormat, check_pattern
+from iotdb_cluster.common.columns import Column, DataType
 
 ROOT = Path(__file__).parents[2]
 WAIT_S = 60

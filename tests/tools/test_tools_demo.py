@@ -12,11 +12,12 @@ from types import ModuleType
 
 import pytest
 
+from iotdb_cluster.cli.client import port_hints
+from iotdb_cluster.cli.client.connection import Connection, Results
+from iotdb_cluster.cli.local_cluster import demo
+from iotdb_cluster.cli.local_cluster.loopback import Loopback, Member
+from iotdb_cluster.cli.main import main
 from iotdb_cluster.dialects import V1_0
-from iotdb_cluster.tools import demo, port_hints
-from iotdb_cluster.tools.cli_connection import Connection, Results
-from iotdb_cluster.tools.loopback import Loopback, Member
-from iotdb_cluster.tools.main import main
 
 ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]
@@ -126,7 +127,7 @@ def defaults(processes: ModuleType, monkeypatch: pytest.MonkeyPatch) -> Member:
     member = Member(1, Path(), processes.free_offset())
     monkeypatch.setitem(port_hints.DEFAULT_PORTS, "cluster_rpc_port", member.client_port)
     monkeypatch.setitem(port_hints.DEFAULT_PORTS, "nodetool_port", member.nodetool_port)
-    monkeypatch.setattr("iotdb_cluster.tools.doctor.USUAL_PORTS", ())
+    monkeypatch.setattr("iotdb_cluster.cli.doctor.USUAL_PORTS", ())
     return member
 
 

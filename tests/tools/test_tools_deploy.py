@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 import yaml
 
+from iotdb_cluster.cli.main import COMMANDS
 from iotdb_cluster.cluster.config import Settings
-from iotdb_cluster.tools.arguments import parse_arguments, read_settings
-from iotdb_cluster.tools.main import COMMANDS
+from iotdb_cluster.server.arguments import parse_arguments, read_settings
 
 ROOT = Path(__file__).parents[2]
 DOCKERFILE = (ROOT / "deploy/Dockerfile").read_text().replace("\\\n", "")

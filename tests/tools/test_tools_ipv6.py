@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.tools.ports import HeldPorts
-from iotdb_cluster.world import real_world
+from iotdb_cluster.runtime.world import real_world
+from iotdb_cluster.server.ports import HeldPorts
 from tests.tools.by_hand import ByHand, script
 
 

@@ -13,10 +13,10 @@ from types import ModuleType
 
 import pytest
 
-from iotdb_cluster.tools import loopback
-from iotdb_cluster.tools.loopback import CannotStart, Loopback
-from iotdb_cluster.tools.main import main
-from iotdb_cluster.tools.ports import port_taken
+from iotdb_cluster.cli.local_cluster import loopback
+from iotdb_cluster.cli.local_cluster.loopback import CannotStart, Loopback
+from iotdb_cluster.cli.main import main
+from iotdb_cluster.server.ports import port_taken
 
 ROOT = Path(__file__).parents[2]
 pytestmark = pytest.mark.never_fork
@@ -120,7 +120,7 @@ def test_a_cluster_is_for_this_machine_and_this_user_alone(tmp_path: Path, proce
 def as_nobody(*words: object) -> subprocess.CompletedProcess[str]:
     """The command `iotdb`, by another user than the one who runs the tests; who may not read the program."""
     code = (
-        "import encodings.idna, os, sys, iotdb_cluster.tools.local_cluster, iotdb_cluster.tools.main as program\n"
+        "import encodings.idna, os, sys, iotdb_cluster.cli.local_cluster.commands, iotdb_cluster.cli.main as program\n"
         "os.setgid(65534); os.setuid(65534)\n"
         "sys.exit(program.main(sys.argv[1:]))"
     )

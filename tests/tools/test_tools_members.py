@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.tools.loopback import Member
-from iotdb_cluster.tools.remove import main as remove_main
+from iotdb_cluster.cli.local_cluster.loopback import Member
+from iotdb_cluster.cli.nodetool.remove import main as remove_main
 from tests.tools.by_hand import ByHand, script
 
 SETTLED_S_MAX = 180.0

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from iotdb_cluster.limits import MIB
-from iotdb_cluster.tools.memory import usable_bytes
+from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.server.memory import usable_bytes
 
 SERVICE = "0::/system.slice/iotdb.service\n"
 

@@ -11,7 +11,7 @@ from types import ModuleType
 
 import pytest
 
-from iotdb_cluster.tools.admin_client import ask
+from iotdb_cluster.cli.client.admin_client import ask
 from tests.tools.by_hand import ByHand, script
 
 

@@ -7,8 +7,8 @@ from types import ModuleType
 
 import pytest
 
-from iotdb_cluster.tools import ports
-from iotdb_cluster.tools.ports import HeldPorts, connection_on, port_taken
+from iotdb_cluster.server import ports
+from iotdb_cluster.server.ports import HeldPorts, connection_on, port_taken
 
 
 def connected(port: int) -> tuple[socket.socket, socket.socket, str]:

@@ -11,12 +11,12 @@ from typing import Any
 
 import pytest
 
+from iotdb_cluster.cli.client.connection import Connection, Refused, Results, first_bad
+from iotdb_cluster.cli.client.dialect_fallback import NOTICE, DialectFallback
+from iotdb_cluster.cli.main import main
+from iotdb_cluster.cli.shell.prompt import complete_word
+from iotdb_cluster.cli.shell.splitter import is_open, split_lines, statements
 from iotdb_cluster.dialects import V0_12, V1_0, Dialect
-from iotdb_cluster.tools.cli_connection import Connection, Refused, Results, first_bad
-from iotdb_cluster.tools.cli_fallback import NOTICE, DialectFallback
-from iotdb_cluster.tools.cli_prompt import complete_word
-from iotdb_cluster.tools.cli_text import is_open, split_lines, statements
-from iotdb_cluster.tools.main import main
 
 Run = Callable[..., tuple[int, str, str]]
 VALUES = {

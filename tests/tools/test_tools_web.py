@@ -19,9 +19,9 @@ from urllib.error import HTTPError
 import pytest
 
 from iotdb_cluster.cluster.operations import Metric
-from iotdb_cluster.tls import Tls
-from iotdb_cluster.tools.web import start_web
-from iotdb_cluster.world import real_world
+from iotdb_cluster.runtime.tls import Tls
+from iotdb_cluster.runtime.world import real_world
+from iotdb_cluster.server.http.listener import start_web
 from tests.security.certificates import make_authority, make_certificate
 
 
@@ -109,7 +109,7 @@ def test_a_busy_node_is_watched(processes: ModuleType) -> None:
 def test_passwords_of_other_machines(processes: ModuleType, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """By TLS, or where the configuration says so. Every client counts as another machine here."""
     port, node = 18_080 + processes.free_offset(), Node()
-    monkeypatch.setattr("iotdb_cluster.tools.web.is_loopback", lambda _: False)
+    monkeypatch.setattr("iotdb_cluster.server.http.listener.is_loopback", lambda _: False)
     authority = make_authority(tmp_path)
     files = make_certificate(tmp_path)
     called = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
@@ -134,7 +134,7 @@ def test_clients_that_keep_others_waiting(processes: ModuleType, monkeypatch: py
     """Who sends no whole request is disconnected, a body has a time, and there are only so many connections."""
     port = 18_080 + processes.free_offset()
     for limit, value in (("WEB_IDLE_MS_MAX", 500), ("WEB_BODY_MS_MAX", 300), ("WEB_CONNECTIONS_MAX", 3)):
-        monkeypatch.setattr(f"iotdb_cluster.tools.web.{limit}", value)
+        monkeypatch.setattr(f"iotdb_cluster.server.http.listener.{limit}", value)
 
     def connect(said: bytes = b"") -> socket.socket:
         made = ends.enter_context(socket.create_connection(("127.0.0.1", port), timeout=10))

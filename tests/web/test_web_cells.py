@@ -8,8 +8,8 @@ import numpy as np
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from iotdb_cluster.columns import ClientType, Column, DataType
-from iotdb_cluster.web.cells import printed_floats, read_column, write_cells
+from iotdb_cluster.common.columns import ClientType, Column, DataType
+from iotdb_cluster.server.http.rest.cells import printed_floats, read_column, write_cells
 
 TEXTS = st.text(st.characters(exclude_categories=["Cs"]) | st.sampled_from('"\\\x1e\x1f\x00u01f,'))
 FLOATS = st.floats(width=32) | st.floats(-1000, 1000, width=32).map(lambda value: float(np.float32(round(value, 2))))

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 import zstandard
 
-from iotdb_cluster.limits import MIB
-from iotdb_cluster.web.json_size import decoded_size
+from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.server.http.rest.json_size import decoded_size
 from tests.web.http_calls import Caller
 
 ONE_NODE = pytest.mark.parametrize("cluster", [{"nodes": 1, "query_memory_mb": 2}], indirect=True)

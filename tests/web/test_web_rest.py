@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.limits import WEB_BODY_BYTES_MAX
+from iotdb_cluster.common.limits import WEB_BODY_BYTES_MAX
 from tests.web.http_calls import Caller, recorded
 
 ROOT = Path(__file__).parents[2]

@@ -23,12 +23,12 @@ from typing import Any
 
 import paho.mqtt.client as paho
 
-from iotdb_cluster.columns import ClientType
+from iotdb_cluster.cli.client.connection import Connection, Disconnected, Refused, Results
+from iotdb_cluster.cli.main import main
+from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.common.outcomes import Outcome, outcome_of_code
 from iotdb_cluster.dialects import V0_12, V1_0, Dialect
-from iotdb_cluster.outcomes import Outcome, outcome_of_code
 from iotdb_cluster.rpc.idl import client
-from iotdb_cluster.tools.cli_connection import Connection, Disconnected, Refused, Results
-from iotdb_cluster.tools.main import main
 
 ROOT = Path(__file__).parents[2]
 PASSWORD = "contract-1"
@@ -286,7 +286,7 @@ class SqlInsert(_Thrift):
 
 
 class Rest(Interface):
-    modules = ("web/calls.py", "web/inserts.py")
+    modules = ("server/http/rest/calls.py", "server/http/rest/inserts.py")
 
     def send(self) -> Reply:
         body = {
@@ -308,7 +308,7 @@ class Rest(Interface):
 class Mqtt(Interface):
     """Eclipse Paho with MQTT 5, whose acknowledgements tell stored from rejected. A message for each point."""
 
-    modules = ("mqtt/ingest.py", "mqtt/payloads.py")
+    modules = ("server/mqtt/ingest.py", "server/mqtt/payloads.py")
     reports_errors = False
 
     def __init__(self, target: Target, points: Sequence[Point], user: str = "root") -> None:
@@ -351,7 +351,7 @@ class Mqtt(Interface):
 class Import(Interface):
     """`iotdb import` of a CSV file with typed headers, as exporters write it."""
 
-    modules = ("tools/tablets.py",)
+    modules = ("cli/import_export/tablets.py",)
 
     def send(self) -> Reply:
         file = self.target.cluster.directory / f"{unique('points')}.csv"

@@ -8,10 +8,10 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.columns import Column, DataType, Devices, Rows, Tablet, shape_of
+from iotdb_cluster.common.columns import Column, DataType, Devices, Rows, Tablet, shape_of
+from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.data.blocks import decode_blocks, encode_blocks, encoded_bytes
 from iotdb_cluster.data.cutting import joined_rows, nulls_in, take_rows
-from iotdb_cluster.errors import CorruptData
 
 SHAPE = shape_of(("s",), (DataType.INT32,))
 PACKED = bytes.fromhex("0000000000000007 01 00000001  0000000000000008 01 00000002")

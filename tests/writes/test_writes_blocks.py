@@ -13,22 +13,22 @@ import numpy as np
 import pytest
 
 from iotdb_cluster.cluster.coordinator.client_handler import request_error
-from iotdb_cluster.cluster.coordinator.known import Resolved, StorageGroupRef, WriteOptions
 from iotdb_cluster.cluster.coordinator.write.names import parse_blocks
-from iotdb_cluster.cluster.coordinator.writes import Writer
+from iotdb_cluster.cluster.coordinator.write.resolved_series import Resolved, StorageGroupRef, WriteOptions
+from iotdb_cluster.cluster.coordinator.write.writer import Writer
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry
-from iotdb_cluster.columns import ClientType, Rows, Shape, device_numbers
+from iotdb_cluster.common.columns import ClientType, Rows, Shape, device_numbers
+from iotdb_cluster.common.errors import CallerError, Moved, StaleSchema, Status
+from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.data import INSERTS, cut, decode_header, decode_points, units_of
 from iotdb_cluster.dialects import V1_0
-from iotdb_cluster.errors import CallerError, Moved, StaleSchema, Status
 from iotdb_cluster.meta import FLEET_LEVEL
-from iotdb_cluster.requests import RequestId
 from iotdb_cluster.rpc.checker import decode, encode
 from iotdb_cluster.rpc.idl import client
 from iotdb_cluster.rpc.inserts import InsertDecoder
 from iotdb_cluster.rpc.values import Insert
 from iotdb_cluster.rpc.wire import BINARY, COMPACT, Malformed, Wire
-from iotdb_cluster.tasks import Tasks
+from iotdb_cluster.runtime.tasks import Tasks
 from tests.cluster.shell import context_of, run_virtual, world_of
 from tests.cluster.test_cluster_writes import INTERVAL, SETTINGS, FakeCatalog, FakeProposals
 
@@ -276,9 +276,13 @@ def test_calls_store_and_fail_like_their_rows_one_by_one(first_seed: int, monkey
     async def run(seed: int) -> None:
         rng = random.Random(seed)
         entry_bytes = rng.choice([5_000, 1 << 22])
-        monkeypatch.setattr("iotdb_cluster.cluster.coordinator.parts.ENTRY_POINTS_BYTES_MAX", entry_bytes - 128)
-        monkeypatch.setattr("iotdb_cluster.cluster.coordinator.shared_entries.ENTRY_POINTS_BYTES_MAX", entry_bytes)
-        monkeypatch.setattr("iotdb_cluster.cluster.coordinator.parts.cut", lambda pieces: cut(pieces, entry_bytes))
+        monkeypatch.setattr("iotdb_cluster.cluster.coordinator.write.parts.ENTRY_POINTS_BYTES_MAX", entry_bytes - 128)
+        monkeypatch.setattr(
+            "iotdb_cluster.cluster.coordinator.write.shared_entries.ENTRY_POINTS_BYTES_MAX", entry_bytes
+        )
+        monkeypatch.setattr(
+            "iotdb_cluster.cluster.coordinator.write.parts.cut", lambda pieces: cut(pieces, entry_bytes)
+        )
         monkeypatch.setattr("iotdb_cluster.rpc.batches.BATCH_ITEMS_MAX", rng.choice([50, 16_384]))
         pipeline = Pipeline(rng, rng.choice([FLEET_LEVEL] * 3 + [FLEET_LEVEL - 1]), rng.choice([0, 0.3]))
         schema, points, models = Schema(), {}, random_models(rng)

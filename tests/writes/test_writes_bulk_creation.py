@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
+from iotdb_cluster.cli.client.connection import Connection
 from iotdb_cluster.rpc.idl import client
-from iotdb_cluster.tools.cli_connection import Connection
 from tests.writes.interfaces import Point, Target, connect, rows_of, unique
 
 T0 = 1_700_000_000_000

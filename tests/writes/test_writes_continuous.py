@@ -7,9 +7,9 @@ from contextlib import closing
 
 import numpy as np
 
-from iotdb_cluster.cluster.coordinator.continuous import is_permanent
-from iotdb_cluster.cluster.coordinator.scans import Interrupted
-from iotdb_cluster.errors import CallerError, CreationDenied, Status
+from iotdb_cluster.cluster.coordinator.read.continuous import is_permanent
+from iotdb_cluster.cluster.coordinator.read.scans import Interrupted
+from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
 from iotdb_cluster.rpc.idl import client
 from tests.writes.interfaces import Target, connect, rows_of, until
 

@@ -213,7 +213,9 @@ def test_every_module_that_writes_belongs_to_an_interface() -> None:
     assert writers <= covered, "add the new interface to tests/writes/interfaces.py"
     assert [name for name in covered if _INTERPRETS.search(sources[name])] == []
     # Notations are classified where they are read, but only `series_type` turns the classes into a type.
-    readers = covered | {name for name in sources if name.startswith(("files/", "tools/import", "schema/"))}
+    readers = covered | {
+        name for name in sources if name.startswith(("cli/import_export/files/", "cli/import_export/import", "schema/"))
+    }
     assert {name for name in readers if _PICKS_A_TYPE.search(sources[name])} == {"schema/inference.py"}
     deciders = {name for name, text in sources.items() if re.search(r"(?<!def )\bseries_type\(", text)}
-    assert deciders == {"schema/inference.py", "schema/cells.py", "files/planning.py"}
+    assert deciders == {"schema/inference.py", "schema/cells.py", "cli/import_export/files/planning.py"}

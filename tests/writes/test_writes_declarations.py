@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
+from iotdb_cluster.cli.client.connection import Connection, Refused
 from iotdb_cluster.dialects import V0_12, V0_13, V1_0, Dialect
 from iotdb_cluster.rpc.idl import client
 from iotdb_cluster.rpc.template_calls import create_statement
-from iotdb_cluster.tools.cli_connection import Connection, Refused
 from tests.writes.interfaces import Target, connect, rows_of, unique
 
 SET_ON, USING = 5, 6  # kinds of querySchemaTemplate

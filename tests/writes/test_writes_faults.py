@@ -11,7 +11,7 @@ from types import ModuleType
 
 import pytest
 
-from iotdb_cluster.tools.cli_connection import Disconnected, Refused
+from iotdb_cluster.cli.client.connection import Disconnected, Refused
 from tests.writes.interfaces import (
     INTERFACES,
     ContinuousQuery,

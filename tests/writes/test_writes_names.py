@@ -9,15 +9,22 @@ from typing import Any
 
 import pytest
 
+from iotdb_cluster.cli.client.connection import Connection
 from iotdb_cluster.cluster.coordinator.client_handler import request_error
-from iotdb_cluster.cluster.coordinator.parts import Failure
+from iotdb_cluster.cluster.coordinator.write.parts import Failure
+from iotdb_cluster.common.errors import (
+    READ_ONLY_MESSAGE,
+    CallerError,
+    CreationDenied,
+    OutcomeUnknown,
+    StaleSchema,
+    Status,
+)
+from iotdb_cluster.common.outcomes import Outcome, is_transient, most_severe, outcome_of, outcome_of_code
 from iotdb_cluster.dialects import DIALECTS, V0_12, V0_13, V1_0, Dialect
-from iotdb_cluster.errors import READ_ONLY_MESSAGE, CallerError, CreationDenied, OutcomeUnknown, StaleSchema, Status
-from iotdb_cluster.outcomes import Outcome, is_transient, most_severe, outcome_of, outcome_of_code
 from iotdb_cluster.rpc import InsertKind
 from iotdb_cluster.rpc.idl import client
 from iotdb_cluster.sql.request_names import Quoting, parse_measurements, parse_path
-from iotdb_cluster.tools.cli_connection import Connection
 from tests.writes.interfaces import Point, Target, connect, rows_of, unique
 
 DOUBLE, INT64, GORILLA, SNAPPY = 4, 2, 8, 1

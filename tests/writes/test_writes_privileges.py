@@ -14,9 +14,9 @@ from typing import Any
 
 import pytest
 
+from iotdb_cluster.cli.client.connection import Connection, Refused
 from iotdb_cluster.dialects import V0_12, V1_0, Dialect
 from iotdb_cluster.rpc.idl import client
-from iotdb_cluster.tools.cli_connection import Connection, Refused
 from tests.writes.interfaces import ROOT, Target, connect, rows_of, unique, until
 
 DENIED = (602, 803)

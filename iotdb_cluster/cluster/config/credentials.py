@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from iotdb_cluster.tls import Tls
+from iotdb_cluster.runtime.tls import Tls
 
 
 @dataclass(frozen=True, slots=True, repr=False)

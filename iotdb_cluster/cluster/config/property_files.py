@@ -14,10 +14,10 @@ from typing import Any
 from iotdb_cluster.auth import NAME_CHARS_MIN
 from iotdb_cluster.cluster.config.keys import CLUSTER_FILE, ENGINE_FILE, KEYS, Key
 from iotdb_cluster.cluster.config.settings import Settings, parse_seed
-from iotdb_cluster.columns import DataType
-from iotdb_cluster.limits import MIB
+from iotdb_cluster.common.addresses import place_text, plain_host, read_place
+from iotdb_cluster.common.columns import DataType
+from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.meta import NodeAddress
-from iotdb_cluster.places import place_text, plain_host, read_place
 from iotdb_cluster.schema.inference import InferenceRules
 
 SEGMENT_BYTES_MIN = 16 * MIB  # one Ready must fit, which can hold several entries of 4 MiB

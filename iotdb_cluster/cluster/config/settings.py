@@ -10,11 +10,11 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from iotdb_cluster import limits
 from iotdb_cluster.cluster.config.credentials import Credentials
+from iotdb_cluster.common import limits
+from iotdb_cluster.common.addresses import plain_host, read_place
+from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.meta import UNIT_KEY, NodeAddress
-from iotdb_cluster.places import plain_host, read_place
-from iotdb_cluster.precision import from_ms
 from iotdb_cluster.schema.inference import InferenceRules
 
 

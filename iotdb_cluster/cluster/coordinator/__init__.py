@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from iotdb_cluster.cluster.coordinator.access.audit import Audit
 from iotdb_cluster.cluster.coordinator.assembly import Coordinator
-from iotdb_cluster.cluster.coordinator.audit import Audit
-from iotdb_cluster.cluster.coordinator.schema_changes import SchemaChanges
-from iotdb_cluster.cluster.coordinator.writes import Writer
+from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
+from iotdb_cluster.cluster.coordinator.write.writer import Writer
 
 __all__ = [
     "Audit",

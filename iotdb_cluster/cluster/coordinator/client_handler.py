@@ -6,24 +6,24 @@ import logging
 from collections.abc import Iterable, Sequence
 from itertools import accumulate
 
-from iotdb_cluster.cluster.coordinator.logins import Logins
-from iotdb_cluster.cluster.coordinator.metadata import Metadata
-from iotdb_cluster.cluster.coordinator.parts import Failure
-from iotdb_cluster.cluster.coordinator.privileges import Privileges
-from iotdb_cluster.cluster.coordinator.queries import Queries, StatementCall
-from iotdb_cluster.cluster.coordinator.schema_changes import SchemaChanges
-from iotdb_cluster.cluster.coordinator.series_specs import lossless_notice, paced, parse_request, series_spec
+from iotdb_cluster.cluster.coordinator.access.logins import Logins
+from iotdb_cluster.cluster.coordinator.access.privileges import Privileges
+from iotdb_cluster.cluster.coordinator.read.queries import Queries, StatementCall
+from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
+from iotdb_cluster.cluster.coordinator.schema.metadata import Metadata
+from iotdb_cluster.cluster.coordinator.schema.series_specs import lossless_notice, paced, parse_request, series_spec
 from iotdb_cluster.cluster.coordinator.statements import Statements
 from iotdb_cluster.cluster.coordinator.write.names import parse_blocks
-from iotdb_cluster.cluster.coordinator.write_service import WriteService
-from iotdb_cluster.cluster.coordinator.writes import Writer
+from iotdb_cluster.cluster.coordinator.write.parts import Failure
+from iotdb_cluster.cluster.coordinator.write.service import WriteService
+from iotdb_cluster.cluster.coordinator.write.writer import Writer
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.columns import Block
+from iotdb_cluster.common.addresses import place_text
+from iotdb_cluster.common.columns import Block
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.outcomes import outcome_of
 from iotdb_cluster.dialects import DIALECTS_BY_NAME
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.outcomes import outcome_of
-from iotdb_cluster.places import place_text
 from iotdb_cluster.rpc.handler import (
     Done,
     InsertKind,

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from iotdb_cluster.cluster.coordinator.activity import first_query_id
-from iotdb_cluster.cluster.coordinator.audit import Audit
+from iotdb_cluster.cluster.coordinator.access.audit import Audit
+from iotdb_cluster.cluster.coordinator.admin.activity import first_query_id
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.meta import Role
 from iotdb_cluster.rpc.handler import ClientHandler

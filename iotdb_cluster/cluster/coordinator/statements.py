@@ -9,28 +9,29 @@ from typing import Any
 
 from msgspec import structs
 
-from iotdb_cluster.cluster.coordinator.accounts import Accounts
-from iotdb_cluster.cluster.coordinator.administration import Administration
-from iotdb_cluster.cluster.coordinator.audit import Audit
-from iotdb_cluster.cluster.coordinator.cluster_wide import ClusterWide
-from iotdb_cluster.cluster.coordinator.continuous import Continuous
-from iotdb_cluster.cluster.coordinator.list_tables import list_result
-from iotdb_cluster.cluster.coordinator.privileges import Privileges
-from iotdb_cluster.cluster.coordinator.queries import Queries, StatementCall
-from iotdb_cluster.cluster.coordinator.schema_changes import SchemaChanges
-from iotdb_cluster.cluster.coordinator.series_specs import lossless_notice, statement_spec
-from iotdb_cluster.cluster.coordinator.templates import Templates
-from iotdb_cluster.cluster.coordinator.write_service import WriteService
+from iotdb_cluster.cluster.coordinator.access.accounts import Accounts
+from iotdb_cluster.cluster.coordinator.access.audit import Audit
+from iotdb_cluster.cluster.coordinator.access.list_tables import list_result
+from iotdb_cluster.cluster.coordinator.access.privileges import Privileges
+from iotdb_cluster.cluster.coordinator.admin.administration import Administration
+from iotdb_cluster.cluster.coordinator.admin.cluster_wide import ClusterWide
+from iotdb_cluster.cluster.coordinator.read.continuous import Continuous
+from iotdb_cluster.cluster.coordinator.read.queries import Queries, StatementCall
+from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
+from iotdb_cluster.cluster.coordinator.schema.series_specs import lossless_notice, statement_spec
+from iotdb_cluster.cluster.coordinator.schema.templates import Templates
+from iotdb_cluster.cluster.coordinator.write.service import WriteService
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, STATEMENT_CACHE_CHARS_MAX
+from iotdb_cluster.common.outcomes import most_severe
 from iotdb_cluster.dialects import Dialect
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.limits import INT64_MAX, INT64_MIN, STATEMENT_CACHE_CHARS_MAX
-from iotdb_cluster.outcomes import most_severe
 from iotdb_cluster.partition import partition_bounds
 from iotdb_cluster.query import is_planned
 from iotdb_cluster.rpc.handler import Done, ResultSet, Session, StatementKind
 from iotdb_cluster.rpc.zones import zone_info
+from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.schema import EVERYTHING, Alter, SeriesSpec, split_path
 from iotdb_cluster.schema.globs import is_glob_node
 from iotdb_cluster.sql import ParseContext, is_warm, parse, warm_up
@@ -67,7 +68,6 @@ from iotdb_cluster.sql.ast.statements import (
     UnsetTtl,
     Unsupported,
 )
-from iotdb_cluster.world import Pool
 
 BATCH_ROWS_MAX = 1_000  # INSERTs of a batch that are written in one call
 PARSE_INLINE_CHARS = STATEMENT_CACHE_CHARS_MAX  # longer texts, which are never cached, are parsed on a worker thread

@@ -13,7 +13,7 @@ from iotdb_cluster.cluster.log.replica_log import ReplicaLog
 from iotdb_cluster.cluster.log.room import give_up_room, keep_room
 from iotdb_cluster.cluster.log.viewer import describe, fact_line, log_facts
 from iotdb_cluster.cluster.log.waiting import submitted
-from iotdb_cluster.world import make_durable_directories, replace_file
+from iotdb_cluster.runtime.world import make_durable_directories, replace_file
 
 __all__ = [
     "Append",

@@ -26,8 +26,8 @@ from iotdb_cluster.cluster.log.record import (
     pack_head,
     unpack_heads,
 )
-from iotdb_cluster.errors import CorruptData, check
-from iotdb_cluster.limits import LOG_BLOCK_BYTES
+from iotdb_cluster.common.errors import CorruptData, check
+from iotdb_cluster.common.limits import LOG_BLOCK_BYTES
 
 MAGIC: Final = 0x49434C42  # "ICLB"
 VERSION: Final = 1

@@ -25,9 +25,9 @@ from iotdb_cluster.cluster.log.segment import (
     segment_numbers,
     segment_path,
 )
-from iotdb_cluster.durations import Stopwatch
-from iotdb_cluster.errors import CorruptData, SystemFault, check
-from iotdb_cluster.limits import (
+from iotdb_cluster.common.errors import CorruptData, SystemFault, check
+from iotdb_cluster.common.histogram import Stopwatch
+from iotdb_cluster.common.limits import (
     LOG_BATCH_BYTES_MAX,
     LOG_BLOCK_BYTES,
     LOG_CACHE_BYTES_MAX,
@@ -35,7 +35,15 @@ from iotdb_cluster.limits import (
     LOG_SEGMENT_BYTES,
     LOG_SPARE_SEGMENTS,
 )
-from iotdb_cluster.world import File, FileSystem, Pool, Workers, disk_is_full, make_durable_directories, replace_file
+from iotdb_cluster.runtime.world import (
+    File,
+    FileSystem,
+    Pool,
+    Workers,
+    disk_is_full,
+    make_durable_directories,
+    replace_file,
+)
 
 logger = logging.getLogger(__name__)
 

@@ -17,8 +17,8 @@ from typing import Final
 
 from crc32c import crc32c
 
-from iotdb_cluster.errors import CorruptData, SystemFault, check
-from iotdb_cluster.world import FileSystem, make_durable_directories, read_file, replace_file
+from iotdb_cluster.common.errors import CorruptData, SystemFault, check
+from iotdb_cluster.runtime.world import FileSystem, make_durable_directories, read_file, replace_file
 
 VERSION: Final = 1
 _NODE_FILE: Final = "identity"

@@ -11,9 +11,9 @@ from crc32c import crc32c
 from iotdb_cluster.cluster.log.record import decode_entries
 from iotdb_cluster.cluster.log.replica_log import Fetched, Run
 from iotdb_cluster.cluster.log.segment import Segment
-from iotdb_cluster.errors import CorruptData
+from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.raft import Entries
-from iotdb_cluster.world import Pool, Workers
+from iotdb_cluster.runtime.world import Pool, Workers
 
 logger = logging.getLogger(__name__)
 

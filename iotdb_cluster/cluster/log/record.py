@@ -27,8 +27,8 @@ from typing import Final, TypeAlias
 import lz4.block
 from crc32c import crc32c
 
-from iotdb_cluster.errors import CorruptData, check
-from iotdb_cluster.limits import LOG_COMPRESS_BYTES_MIN, LOG_COMPRESS_RATIO_MAX, LOG_SAMPLE_BYTES
+from iotdb_cluster.common.errors import CorruptData, check
+from iotdb_cluster.common.limits import LOG_COMPRESS_BYTES_MIN, LOG_COMPRESS_RATIO_MAX, LOG_SAMPLE_BYTES
 from iotdb_cluster.raft import ConfState, Entries, EntryKind, HardState
 
 VERSION: Final = 1

@@ -20,9 +20,9 @@ from iotdb_cluster.cluster.log.batch import MAGIC, BatchHead, Placed, padded, re
 from iotdb_cluster.cluster.log.record import Append, Install, Kind, Record, Remove, decode_content, decode_terms
 from iotdb_cluster.cluster.log.replica_log import ReplicaLog
 from iotdb_cluster.cluster.log.segment import FIRST_BATCH, Segment
-from iotdb_cluster.errors import CorruptData
-from iotdb_cluster.limits import LOG_BLOCK_BYTES
-from iotdb_cluster.world import FileSystem, read_file
+from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.limits import LOG_BLOCK_BYTES
+from iotdb_cluster.runtime.world import FileSystem, read_file
 
 
 class Run(NamedTuple):

@@ -18,8 +18,8 @@ from iotdb_cluster.cluster.log.record import (
     changes,
     term_starts,
 )
-from iotdb_cluster.errors import check
-from iotdb_cluster.limits import LOG_READ_AHEAD_BYTES, LOG_READ_AHEAD_RUNS
+from iotdb_cluster.common.errors import check
+from iotdb_cluster.common.limits import LOG_READ_AHEAD_BYTES, LOG_READ_AHEAD_RUNS
 from iotdb_cluster.raft import (
     ENTRY_OVERHEAD_BYTES,
     NO_ENTRIES,

@@ -10,7 +10,7 @@ import posixpath
 from contextlib import closing
 from typing import Final
 
-from iotdb_cluster.world import FileSystem, disk_is_full
+from iotdb_cluster.runtime.world import FileSystem, disk_is_full
 
 _NAME: Final = "room"
 _PIECE_BYTES: Final = 1 << 16

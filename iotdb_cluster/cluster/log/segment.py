@@ -14,9 +14,9 @@ from typing import Final
 
 from crc32c import crc32c
 
-from iotdb_cluster.errors import CorruptData
-from iotdb_cluster.limits import LOG_BLOCK_BYTES, MIB
-from iotdb_cluster.world import File, FileSystem
+from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.limits import LOG_BLOCK_BYTES, MIB
+from iotdb_cluster.runtime.world import File, FileSystem
 
 FIRST_BATCH: Final = LOG_BLOCK_BYTES  # offset of the first batch
 VERSION: Final = 1

@@ -12,9 +12,9 @@ from typing import Any
 from iotdb_cluster.cluster.log.record import Compact, Configuration, Install, Record, State, decode_entries
 from iotdb_cluster.cluster.log.recovery import Found, Run, load_accepted, scan, scan_segment
 from iotdb_cluster.cluster.log.segment import Segment, open_segment, segment_number, segment_numbers
-from iotdb_cluster.errors import CorruptData
+from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.raft import EntryKind
-from iotdb_cluster.world import FileSystem
+from iotdb_cluster.runtime.world import FileSystem
 
 Fact = dict[str, Any]
 

@@ -22,15 +22,15 @@ from iotdb_cluster.cluster.replicas import DataMachine, LowWaterMarks, MetaMachi
 from iotdb_cluster.cluster.serving import PointServing
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import FLUSH, Flush
+from iotdb_cluster.common.errors import CallerError, CorruptData, Status, SystemFault, check
+from iotdb_cluster.common.histogram import Durations
+from iotdb_cluster.common.limits import MIB, UPKEEP_THREADS
 from iotdb_cluster.data import GroupCopy
-from iotdb_cluster.durations import Durations
-from iotdb_cluster.errors import CallerError, CorruptData, Status, SystemFault, check
-from iotdb_cluster.limits import MIB, UPKEEP_THREADS
 from iotdb_cluster.query.requests import FlushTasksInfo
 from iotdb_cluster.raft import ConfState, Snapshot
+from iotdb_cluster.runtime.tasks import completes
+from iotdb_cluster.runtime.world import disk_is_full
 from iotdb_cluster.storage import AnyFlushJob, PinnedUnit, Store, UnitId
-from iotdb_cluster.tasks import completes
-from iotdb_cluster.world import disk_is_full
 
 logger = logging.getLogger(__name__)
 

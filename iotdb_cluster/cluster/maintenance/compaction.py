@@ -15,13 +15,13 @@ from iotdb_cluster.cluster.maintenance.checkpoints import Checkpointer
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import MERGE, Merge
-from iotdb_cluster.durations import Durations
-from iotdb_cluster.errors import CorruptData, SystemFault
-from iotdb_cluster.limits import MIB
+from iotdb_cluster.common.errors import CorruptData, SystemFault
+from iotdb_cluster.common.histogram import Durations
+from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.query.requests import MergeInfo
+from iotdb_cluster.runtime.tasks import completes
+from iotdb_cluster.runtime.world import disk_is_full
 from iotdb_cluster.storage import AnyCompactionJob, MergeRequest, Store, UnitId
-from iotdb_cluster.tasks import completes
-from iotdb_cluster.world import disk_is_full
 
 logger = logging.getLogger(__name__)
 

@@ -8,8 +8,8 @@ from typing import Any
 from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader, read_pinned
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import CONTENT, OfGroup
+from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.data import Content, PinnedContent, merged_digests
-from iotdb_cluster.errors import CallerError, CorruptData, Status
 
 CONTENT_MS = 3_600_000  # a digest reads all data
 

@@ -11,8 +11,8 @@ from typing import NamedTuple
 
 from iotdb_cluster.data import ExpirePaths
 from iotdb_cluster.meta import TtlRules
+from iotdb_cluster.runtime.world import Workers
 from iotdb_cluster.storage import FileInfo, Store, UnitId, UnitReader, hidden_upto
-from iotdb_cluster.world import Workers
 
 # A file is rewritten when newly expired points make up this share of it, ...
 FILE_SHARE_MIN = 0.5

@@ -19,13 +19,13 @@ from iotdb_cluster.cluster.membership.controller import MembershipController, de
 from iotdb_cluster.cluster.membership.join import warn_of_loss
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, NodePeers, messages
+from iotdb_cluster.common.addresses import place_text, read_place
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import SLOTS
 from iotdb_cluster.data import runs_of
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.limits import SLOTS
 from iotdb_cluster.meta import META_GROUP, UNDER_WAY, Node, NodeAddress, cluster_view, commands, refused
 from iotdb_cluster.partition.plan import MoveSlots, complete_plan, rebalance
 from iotdb_cluster.partition.view import ClusterView
-from iotdb_cluster.places import place_text, read_place
 
 logger = logging.getLogger(__name__)
 

@@ -14,10 +14,10 @@ from typing import Any
 
 from iotdb_cluster.cluster.config import NodeAddress, Settings, identifiers
 from iotdb_cluster.cluster.transport.messages import NodeInfo
-from iotdb_cluster.errors import CallerError, Status, SystemFault
+from iotdb_cluster.common.errors import CallerError, Status, SystemFault
+from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.meta import UNIT_KEY, counts_ms
-from iotdb_cluster.precision import from_ms
-from iotdb_cluster.world import World
+from iotdb_cluster.runtime.world import World
 
 logger = logging.getLogger(__name__)
 

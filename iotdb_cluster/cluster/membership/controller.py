@@ -17,9 +17,10 @@ from typing import Any
 from iotdb_cluster.cluster.replicas import NodeContext, replica_that_leads
 from iotdb_cluster.cluster.transport import Deadline, NodePeers
 from iotdb_cluster.cluster.transport.messages import DECOMMISSION, SLOTS_HELD, Exile, OfGroup
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import MOVE_BYTES_MAX, MOVE_EMPTY_SLOTS_MAX, MOVE_UNITS_MAX
+from iotdb_cluster.common.request_ids import NO_REQUEST
 from iotdb_cluster.data import Dissolve, Header, Held, encode
-from iotdb_cluster.errors import CallerError
-from iotdb_cluster.limits import MOVE_BYTES_MAX, MOVE_EMPTY_SLOTS_MAX, MOVE_UNITS_MAX
 from iotdb_cluster.meta import cluster_view, commands
 from iotdb_cluster.partition.plan import (
     AddMetaMember,
@@ -36,8 +37,7 @@ from iotdb_cluster.partition.plan import (
     next_steps,
     waiting_for,
 )
-from iotdb_cluster.requests import NO_REQUEST
-from iotdb_cluster.tasks import completes
+from iotdb_cluster.runtime.tasks import completes
 
 logger = logging.getLogger(__name__)
 

@@ -28,8 +28,8 @@ from iotdb_cluster.cluster.log import Configuration, Install, ReplicaLog, State,
 from iotdb_cluster.cluster.replicas import MetaMachine, NodeContext, Replicas
 from iotdb_cluster.cluster.transport import Answer, Deadline, Method, Question, messages
 from iotdb_cluster.cluster.transport.messages import META_LOG_END, LogEnd, MetaLogEnd, OfNode
-from iotdb_cluster.errors import CallerError, OutcomeUnknown, Status
-from iotdb_cluster.limits import APPLY_BYTES_MAX
+from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
+from iotdb_cluster.common.limits import APPLY_BYTES_MAX
 from iotdb_cluster.meta import MetaState, Role, refused
 from iotdb_cluster.raft import ConfChangeType, ConfState, EntryKind, HardState, decode_conf_change
 

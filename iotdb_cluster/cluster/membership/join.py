@@ -30,10 +30,10 @@ from iotdb_cluster.cluster.membership.bootstrap import (
 )
 from iotdb_cluster.cluster.transport import NodePeers, messages
 from iotdb_cluster.cluster.transport.messages import NodeInfo
-from iotdb_cluster.errors import CallerError, CorruptData, Status, SystemFault
+from iotdb_cluster.common.errors import CallerError, CorruptData, Status, SystemFault
+from iotdb_cluster.common.packing import pack, unpack
 from iotdb_cluster.meta import LEVEL
-from iotdb_cluster.packing import pack, unpack
-from iotdb_cluster.world import FileSystem, World, read_file, replace_file
+from iotdb_cluster.runtime.world import FileSystem, World, read_file, replace_file
 
 logger = logging.getLogger(__name__)
 

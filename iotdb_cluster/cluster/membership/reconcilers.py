@@ -18,6 +18,8 @@ from iotdb_cluster.cluster.membership.slot_reconciliation import due_decisions
 from iotdb_cluster.cluster.multiraft import Group
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.common.errors import CallerError, Moved
+from iotdb_cluster.common.request_ids import NO_REQUEST
 from iotdb_cluster.data import (
     DeleteAction,
     DeleteProgress,
@@ -28,10 +30,8 @@ from iotdb_cluster.data import (
     due_actions,
     encode,
 )
-from iotdb_cluster.errors import CallerError, Moved
 from iotdb_cluster.meta import StorageGroup, commands
-from iotdb_cluster.requests import NO_REQUEST
-from iotdb_cluster.tasks import completes
+from iotdb_cluster.runtime.tasks import completes
 
 logger = logging.getLogger(__name__)
 

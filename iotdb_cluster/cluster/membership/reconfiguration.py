@@ -31,8 +31,8 @@ from iotdb_cluster.cluster.multiraft import Group
 from iotdb_cluster.cluster.replicas import NodeContext, replica_here
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import ACTIVITY, CONFIGURED, DAMAGED_UNITS, Configured, OfGroup
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.limits import LEAVING_QUERIES_MS_MAX
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import LEAVING_QUERIES_MS_MAX
 from iotdb_cluster.meta import META_GROUP, META_VOTERS_MAX, MetaState, Role, commands
 from iotdb_cluster.meta import Group as GroupRecord
 from iotdb_cluster.raft import ConfChange, ConfChangeSingle, ConfChangeTransition, ConfChangeType, ProgressState

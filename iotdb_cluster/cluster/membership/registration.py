@@ -10,11 +10,11 @@ from iotdb_cluster.cluster.log import Identity
 from iotdb_cluster.cluster.membership.bootstrap import Refused, Removed
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport.messages import NodeInfo
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.limits import PARTITIONS_PER_STORAGE_GROUP_MAX
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import PARTITIONS_PER_STORAGE_GROUP_MAX
+from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.meta import LEVEL, MetaState, commands
-from iotdb_cluster.precision import PER_SECOND
-from iotdb_cluster.world import Pool
+from iotdb_cluster.runtime.world import Pool
 
 logger = logging.getLogger(__name__)
 

@@ -14,7 +14,7 @@ from iotdb_cluster.cluster.log import Identity
 from iotdb_cluster.cluster.membership.known_nodes import KnownNodes, Whereabouts
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, NodePeers, messages
-from iotdb_cluster.errors import CallerError
+from iotdb_cluster.common.errors import CallerError
 
 logger = logging.getLogger(__name__)
 

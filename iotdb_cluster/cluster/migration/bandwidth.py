@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Pacer
-from iotdb_cluster.limits import (
+from iotdb_cluster.common.limits import (
     COPY_BUSY_BYTES_PER_S,
     COPY_PIECE_BYTES_BUSY,
     COPY_PIECE_BYTES_MIN,

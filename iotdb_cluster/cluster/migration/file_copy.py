@@ -22,19 +22,19 @@ from iotdb_cluster.cluster.multiraft import Channel
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import COPY_END, COPY_PIECE, EndOfCopy, Listing, Piece
-from iotdb_cluster.data import CopiedFile, DataGroup
-from iotdb_cluster.errors import CallerError, CorruptData, Status
-from iotdb_cluster.limits import (
+from iotdb_cluster.common.errors import CallerError, CorruptData, Status
+from iotdb_cluster.common.limits import (
     COPY_PIECES_IN_FLIGHT,
     COPY_SYNCS_IN_FLIGHT,
     COPY_UNSYNCED_BYTES,
     COPY_UNSYNCED_BYTES_BUSY,
     SNAPSHOT_PIECE_BYTES,
 )
-from iotdb_cluster.packing import pack, unpack
+from iotdb_cluster.common.packing import pack, unpack
+from iotdb_cluster.data import CopiedFile, DataGroup
+from iotdb_cluster.runtime.tasks import cancelled
+from iotdb_cluster.runtime.world import File, World
 from iotdb_cluster.storage import PinnedUnit, UnitId
-from iotdb_cluster.tasks import cancelled
-from iotdb_cluster.world import File, World
 
 logger = logging.getLogger(__name__)
 

@@ -16,13 +16,13 @@ from iotdb_cluster.cluster.multiraft import Group
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, Waits, messages
 from iotdb_cluster.cluster.transport.messages import FetchProgress, MoveProgress
+from iotdb_cluster.common.errors import CallerError, Moved, NotLeader, Status
+from iotdb_cluster.common.limits import MOVE_FINAL_BYTES_MAX, MOVE_ROUND_BYTES, MOVE_ROUNDS_MAX
+from iotdb_cluster.common.request_ids import NO_REQUEST
 from iotdb_cluster.data import Header, Import, Ready, encode, runs_of
-from iotdb_cluster.errors import CallerError, Moved, NotLeader, Status
-from iotdb_cluster.limits import MOVE_FINAL_BYTES_MAX, MOVE_ROUND_BYTES, MOVE_ROUNDS_MAX
 from iotdb_cluster.meta import Move, commands
-from iotdb_cluster.requests import NO_REQUEST
-from iotdb_cluster.tasks import Tasks, cancelled, completes
-from iotdb_cluster.world import World
+from iotdb_cluster.runtime.tasks import Tasks, cancelled, completes
+from iotdb_cluster.runtime.world import World
 
 logger = logging.getLogger(__name__)
 

@@ -18,8 +18,8 @@ from iotdb_cluster.cluster.multiraft import Channel, Group
 from iotdb_cluster.cluster.replicas import NodeContext, applied_here, replica_here
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import DAMAGED_UNITS, MIRROR_OPEN, Listing, OfGroup, OfUnit
+from iotdb_cluster.common.errors import CallerError, CorruptData, Status, SystemFault
 from iotdb_cluster.data import DataGroup
-from iotdb_cluster.errors import CallerError, CorruptData, Status, SystemFault
 from iotdb_cluster.storage import UnitId
 
 logger = logging.getLogger(__name__)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.tasks import completes
+from iotdb_cluster.runtime.tasks import completes
 
 IDLE_ROUND_MS = 1_000
 

@@ -11,11 +11,11 @@ from iotdb_cluster.cluster.migration.rounds import next_round
 from iotdb_cluster.cluster.multiraft import Group
 from iotdb_cluster.cluster.replicas import NodeContext, replica_that_leads
 from iotdb_cluster.cluster.transport import Deadline, messages
+from iotdb_cluster.common.errors import CallerError, CorruptData, Status
+from iotdb_cluster.common.limits import FENCE_MS_INHERITED, FENCE_MS_MAX, SLOWED_MS_FIRST, SLOWED_MS_MAX
+from iotdb_cluster.common.request_ids import NO_REQUEST
 from iotdb_cluster.data import DataGroup, Fence, Header, Import, NotReady, encode, slots_in
-from iotdb_cluster.errors import CallerError, CorruptData, Status
-from iotdb_cluster.limits import FENCE_MS_INHERITED, FENCE_MS_MAX, SLOWED_MS_FIRST, SLOWED_MS_MAX
 from iotdb_cluster.meta import Move, commands
-from iotdb_cluster.requests import NO_REQUEST
 from iotdb_cluster.storage import PinnedUnit, UnitId
 
 logger = logging.getLogger(__name__)

@@ -18,8 +18,8 @@ from iotdb_cluster.cluster.multiraft import Channel
 from iotdb_cluster.cluster.replicas import DataMachine, NodeContext, applied_here, replica_here
 from iotdb_cluster.cluster.transport import Deadline, messages
 from iotdb_cluster.cluster.transport.messages import FetchRound
+from iotdb_cluster.common.errors import CallerError, CorruptData, Status, SystemFault
 from iotdb_cluster.data import Runs
-from iotdb_cluster.errors import CallerError, CorruptData, Status, SystemFault
 from iotdb_cluster.storage import FileInfo, Stage, StagedUnit
 
 logger = logging.getLogger(__name__)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from iotdb_cluster.cluster.multiraft.group import Group
-from iotdb_cluster.limits import APPLY_BYTES_MAX, APPLY_ENTRIES_MAX
+from iotdb_cluster.common.limits import APPLY_BYTES_MAX, APPLY_ENTRIES_MAX
 from iotdb_cluster.raft import Entries
 
 

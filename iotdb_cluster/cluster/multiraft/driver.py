@@ -24,8 +24,8 @@ from iotdb_cluster.cluster.multiraft.heartbeats import CoalescedHeartbeat, Heart
 from iotdb_cluster.cluster.multiraft.outbox import NodeMessage
 from iotdb_cluster.cluster.multiraft.reads import Reads
 from iotdb_cluster.cluster.multiraft.timers import Timers
-from iotdb_cluster.durations import Durations
-from iotdb_cluster.errors import CallerError, Status, check
+from iotdb_cluster.common.errors import CallerError, Status, check
+from iotdb_cluster.common.histogram import Durations
 from iotdb_cluster.raft import (
     LOCAL_APPEND,
     LOCAL_APPLY,
@@ -41,7 +41,7 @@ from iotdb_cluster.raft import (
     UnknownPeer,
     decode_conf_change,
 )
-from iotdb_cluster.world import World
+from iotdb_cluster.runtime.world import World
 
 logger = logging.getLogger(__name__)
 

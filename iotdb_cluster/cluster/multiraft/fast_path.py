@@ -23,8 +23,8 @@ from iotdb_cluster.cluster.multiraft.apply_budget import ApplyBudget
 from iotdb_cluster.cluster.multiraft.group import COMMITS_UNSAVED, Group
 from iotdb_cluster.cluster.multiraft.heartbeats import Commits, Quiesced
 from iotdb_cluster.cluster.multiraft.timers import Timers
-from iotdb_cluster.errors import CorruptData
-from iotdb_cluster.limits import MIB
+from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.raft import COMMITTED, NEEDS_READY, NOTICE, REFUSED, TAKEN, Entries, EntryKind, Message, MessageType
 
 BUSY_GROUPS = 8  # a turn with so many groups is busy: the next one comes soon, and has entries

@@ -9,7 +9,7 @@ from typing import Any, Protocol
 
 from iotdb_cluster.cluster.log import ReplicaLog
 from iotdb_cluster.cluster.multiraft.heartbeats import Quiesced
-from iotdb_cluster.errors import CallerError, NotLeader, OutcomeUnknown, Status, check
+from iotdb_cluster.common.errors import CallerError, NotLeader, OutcomeUnknown, Status, check
 from iotdb_cluster.raft import Configuration, ConfState, Entries, HardState, Message, RawNode, Snapshot
 
 COMMITS_UNSAVED = 256  # entries by which the stored commit index may lag: after a restart the leader tells the rest

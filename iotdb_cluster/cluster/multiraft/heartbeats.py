@@ -26,7 +26,7 @@ from typing import NamedTuple
 
 import mmh3
 
-from iotdb_cluster.errors import CorruptData
+from iotdb_cluster.common.errors import CorruptData
 
 _HEARTBEAT = struct.Struct(">QQBQII")
 _QUIESCED = struct.Struct(">IIQQQQ")

@@ -17,7 +17,7 @@ from typing import NamedTuple, TypeAlias
 from iotdb_cluster.cluster.multiraft.fast_path import AckRow, Acks, AppendRow, Appends
 from iotdb_cluster.cluster.multiraft.group import Group
 from iotdb_cluster.cluster.multiraft.heartbeats import CoalescedHeartbeat, Commits, HeartbeatAnswer, Quiesced
-from iotdb_cluster.errors import CorruptData
+from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.raft import Message, decode_message, encode_message
 
 VERSION = 3

@@ -24,9 +24,9 @@ from dataclasses import dataclass
 
 from iotdb_cluster.cluster.multiraft.group import Group, Lease, ReadRound
 from iotdb_cluster.cluster.multiraft.timers import Timers
-from iotdb_cluster.limits import CLOCK_DRIFT_MAX
+from iotdb_cluster.common.limits import CLOCK_DRIFT_MAX
 from iotdb_cluster.raft import Message, ReadState
-from iotdb_cluster.world import Clock
+from iotdb_cluster.runtime.world import Clock
 
 ROUND_TICKS_MAX = 3  # after which an unconfirmed read index is requested again: messages may be lost
 PROMISE_TICKS_LOST = 2  # of those that keep a promise: the first and the last may be short

@@ -14,8 +14,8 @@ from typing import Annotated, Any, TypeAlias, TypedDict
 import msgspec
 
 from iotdb_cluster.cluster.config import Settings
-from iotdb_cluster.errors import CallerError, InvariantViolation, Status
-from iotdb_cluster.world import Server, World
+from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status
+from iotdb_cluster.runtime.world import Server, World
 
 logger = logging.getLogger(__name__)
 

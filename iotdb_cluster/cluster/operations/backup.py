@@ -27,8 +27,8 @@ from iotdb_cluster.cluster.operations.jobs import Job
 from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import BACKUP_OPEN, BackedUpGroup, OfGroup
+from iotdb_cluster.common.errors import CallerError, CorruptData, Status, check
 from iotdb_cluster.data import GroupCopy
-from iotdb_cluster.errors import CallerError, CorruptData, Status, check
 from iotdb_cluster.raft import Snapshot
 
 BACKUP_FILE, META_FILE = "backup.json", "meta"

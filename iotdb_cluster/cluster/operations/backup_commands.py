@@ -10,7 +10,7 @@ from iotdb_cluster.cluster.operations.backup import Backup
 from iotdb_cluster.cluster.operations.jobs import Job, Jobs
 from iotdb_cluster.cluster.operations.restore import Restore
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, Status
 
 
 class BackupCommands:

@@ -14,8 +14,8 @@ from iotdb_cluster.cluster.config import comparable_values
 from iotdb_cluster.cluster.operations.creation_gaps import creation_gaps
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, NodePeers, messages
-from iotdb_cluster.errors import CallerError, SystemFault
-from iotdb_cluster.limits import CHECKUP_SYNC_MS_MAX, CHECKUP_SYNCS_MAX, KIB
+from iotdb_cluster.common.errors import CallerError, SystemFault
+from iotdb_cluster.common.limits import CHECKUP_SYNC_MS_MAX, CHECKUP_SYNCS_MAX, KIB
 from iotdb_cluster.meta import Node
 
 ASK_MS = 3 * CHECKUP_SYNC_MS_MAX

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from iotdb_cluster.auth import verify_password
 from iotdb_cluster.cluster.config import Settings, is_loopback
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.world import Pool
+from iotdb_cluster.runtime.world import Pool
 
 logger = logging.getLogger(__name__)
 

@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.errors import CallerError, InvariantViolation, Status, SystemFault
-from iotdb_cluster.tasks import cancelled
+from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status, SystemFault
+from iotdb_cluster.runtime.tasks import cancelled
 
 logger = logging.getLogger(__name__)
 

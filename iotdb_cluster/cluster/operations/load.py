@@ -10,11 +10,11 @@ from iotdb_cluster.cluster.coordinator import Coordinator
 from iotdb_cluster.cluster.operations.growth import bytes_per_day
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, messages
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.limits import HOTTEST_DEVICES
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import HOTTEST_DEVICES
+from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.meta import NodeState
-from iotdb_cluster.precision import from_ms
-from iotdb_cluster.world import Pool
+from iotdb_cluster.runtime.world import Pool
 
 DAY_MS = 86_400_000
 PROBE_MS = 1_000  # a node that does not answer within this time is shown as off

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.packing import unpack
 from iotdb_cluster.data import INSERTS, decode_header, decode_points, units_of
-from iotdb_cluster.errors import CorruptData
-from iotdb_cluster.packing import unpack
 
 
 def entry_text(payload: bytes) -> str:

@@ -15,8 +15,8 @@ from iotdb_cluster.cluster.maintenance import Maintenance
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import NodePeers
 from iotdb_cluster.common.cache import CacheStatistics, cache_statistics
-from iotdb_cluster.durations import Durations
-from iotdb_cluster.errors import Status
+from iotdb_cluster.common.errors import Status
+from iotdb_cluster.common.histogram import Durations
 from iotdb_cluster.meta import META_GROUP
 
 Sample: TypeAlias = tuple[Sequence[str], "float | Durations"]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import posixpath
 
-from iotdb_cluster.world import File, FileSystem
+from iotdb_cluster.runtime.world import File, FileSystem
 
 
 class _OverlayFile:

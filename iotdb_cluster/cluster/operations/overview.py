@@ -8,7 +8,7 @@ from typing import Any
 
 from iotdb_cluster.cluster.coordinator import Coordinator
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.errors import CallerError, check
+from iotdb_cluster.common.errors import CallerError, check
 from iotdb_cluster.rpc import Session
 
 ALLOWED = frozenset(("checkup", "groups", "host", "hottest", "load", "migration", "snapshots", "status"))

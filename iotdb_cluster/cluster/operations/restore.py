@@ -28,16 +28,16 @@ from iotdb_cluster.cluster.operations.overlay import Overlay
 from iotdb_cluster.cluster.operations.restore_metadata import MetadataRestore
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.columns import DataType, Devices, Tablet, shape_of
+from iotdb_cluster.common.columns import DataType, Devices, Tablet, shape_of
+from iotdb_cluster.common.errors import CallerError, CorruptData, Status
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, SNAPSHOT_PIECE_BYTES
+from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.data import DataGroup, PinnedContent, digests_of, merged_digests
-from iotdb_cluster.errors import CallerError, CorruptData, Status
-from iotdb_cluster.limits import INT64_MAX, INT64_MIN, SNAPSHOT_PIECE_BYTES
 from iotdb_cluster.meta import MetaState
-from iotdb_cluster.precision import PER_SECOND
+from iotdb_cluster.runtime.tasks import cancelled
+from iotdb_cluster.runtime.world import FileSystem, Pool, World
 from iotdb_cluster.schema import PathPattern, SchemaTree, SeriesSpec
 from iotdb_cluster.storage import UnitId, UnitReader, scan_devices
-from iotdb_cluster.tasks import cancelled
-from iotdb_cluster.world import FileSystem, Pool, World
 
 STEP_MS = 60_000  # timeout of one command or insert
 SERIES_PER_STEP = 500  # keeps the event loop busy for some milliseconds

@@ -8,10 +8,10 @@ from typing import Any
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.limits import KIB
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import KIB
+from iotdb_cluster.common.packing import pack
 from iotdb_cluster.meta import MetaState, commands, portable
-from iotdb_cluster.packing import pack
 
 RESTORE_LEVEL = 4  # the cluster level that has the restore commands
 BATCH_BYTES = 256 * KIB  # a log entry is closed once its items reach this size

@@ -20,11 +20,11 @@ from iotdb_cluster.cluster.replicas import (
     replica_here,
 )
 from iotdb_cluster.cluster.transport import Deadline, messages
-from iotdb_cluster.errors import CallerError, CorruptData, OutcomeUnknown, Status
+from iotdb_cluster.common.errors import CallerError, CorruptData, OutcomeUnknown, Status
+from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.meta import Group as GroupRecord
 from iotdb_cluster.meta import NodeState
 from iotdb_cluster.partition import partition_bounds
-from iotdb_cluster.precision import from_ms
 
 PROBE_MS = 1_000  # a node that does not answer within this time is shown as off
 DIGEST_MS = 600_000  # a digest reads all data of a group

@@ -9,10 +9,10 @@ from collections.abc import Callable, Sequence
 from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.cluster.multiraft import Group
 from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.data import INSERTS, decode_header, has_points
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.limits import KIB, MIB
-from iotdb_cluster.world import World
+from iotdb_cluster.runtime.world import World
 
 RETRY_MS = 50  # between two attempts of a write that waits for admission
 WAIT_MS_MAX = 10_000  # after which it is refused (max_waiting_time_when_insert_blocked)

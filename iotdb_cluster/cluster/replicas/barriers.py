@@ -7,9 +7,9 @@ from typing import TypeVar
 
 from iotdb_cluster.cluster.multiraft import Driver, Group
 from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.data import Pinned
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.world import Pool, Workers
+from iotdb_cluster.runtime.world import Pool, Workers
 
 T = TypeVar("T")
 BARRIER_MS_MAX = 5_000  # then another member may lead, and is to be asked

@@ -24,11 +24,11 @@ from iotdb_cluster.cluster.transport import (
     RequestIds,
     Waits,
 )
-from iotdb_cluster.limits import INT64_MIN
-from iotdb_cluster.precision import from_ms
+from iotdb_cluster.common.limits import INT64_MIN
+from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.query.budget import NodeBudget
-from iotdb_cluster.tasks import Tasks
-from iotdb_cluster.world import World
+from iotdb_cluster.runtime.tasks import Tasks
+from iotdb_cluster.runtime.world import World
 
 
 class HasTtl(Protocol):

@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Callable
 
 from iotdb_cluster.cluster.multiraft import Outcome
+from iotdb_cluster.common.errors import CallerError, Status, check
 from iotdb_cluster.data import DataGroup
-from iotdb_cluster.errors import CallerError, Status, check
 from iotdb_cluster.raft import ConfState, Entries, EntryKind, Snapshot, SnapshotNotReady
 
 

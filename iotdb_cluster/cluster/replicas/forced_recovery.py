@@ -23,8 +23,8 @@ from iotdb_cluster.cluster.replicas.context import NodeContext
 from iotdb_cluster.cluster.replicas.data_replica import DataMachine
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import LOG_END, LogEnd, OfReplica
-from iotdb_cluster.errors import CallerError, Status, check
-from iotdb_cluster.limits import APPLY_BYTES_MAX, APPLY_ENTRIES_MAX
+from iotdb_cluster.common.errors import CallerError, Status, check
+from iotdb_cluster.common.limits import APPLY_BYTES_MAX, APPLY_ENTRIES_MAX
 from iotdb_cluster.meta import Group as GroupRecord
 from iotdb_cluster.raft import ConfState, HardState
 

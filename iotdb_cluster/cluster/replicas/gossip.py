@@ -16,9 +16,9 @@ from iotdb_cluster.cluster.replicas.context import NodeContext
 from iotdb_cluster.cluster.replicas.links import Links
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import GOSSIP, GossipUpdate
-from iotdb_cluster.errors import CallerError
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.meta import META_GROUP
-from iotdb_cluster.tasks import Tasks
+from iotdb_cluster.runtime.tasks import Tasks
 
 logger = logging.getLogger(__name__)
 

@@ -21,7 +21,7 @@ from dataclasses import dataclass
 
 from iotdb_cluster.cluster.multiraft import Driver, Group
 from iotdb_cluster.raft import ProgressState
-from iotdb_cluster.world import World
+from iotdb_cluster.runtime.world import World
 
 logger = logging.getLogger(__name__)
 

@@ -35,9 +35,8 @@ from iotdb_cluster.cluster.replicas.forced_recovery import ForcedRecovery
 from iotdb_cluster.cluster.replicas.meta_replica import MetaMachine
 from iotdb_cluster.cluster.replicas.snapshots import SnapshotReceiver, SnapshotSender
 from iotdb_cluster.cluster.replicas.staging import live_directory
-from iotdb_cluster.data import DataGroup
-from iotdb_cluster.errors import CallerError, CorruptData, Status
-from iotdb_cluster.limits import (
+from iotdb_cluster.common.errors import CallerError, CorruptData, Status
+from iotdb_cluster.common.limits import (
     APPEND_BYTES_MAX,
     APPLY_BYTES_MAX,
     APPLY_ENTRIES_MAX,
@@ -46,11 +45,12 @@ from iotdb_cluster.limits import (
     SLOTS,
     UNCOMMITTED_BYTES_MAX,
 )
+from iotdb_cluster.data import DataGroup
 from iotdb_cluster.meta import FLEET_LEVEL, META_GROUP, MetaState
 from iotdb_cluster.meta import Group as GroupRecord
 from iotdb_cluster.raft import Config, ConfState, HardState, Message, RawNode, Snapshot
 from iotdb_cluster.rpc.peer_messages import PeerIdentity
-from iotdb_cluster.world import World, disk_is_full
+from iotdb_cluster.runtime.world import World, disk_is_full
 
 logger = logging.getLogger(__name__)
 

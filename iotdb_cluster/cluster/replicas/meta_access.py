@@ -10,9 +10,9 @@ from typing import Any
 from iotdb_cluster.cluster.multiraft import Driver, Group
 from iotdb_cluster.cluster.replicas.meta_replica import MetaMachine
 from iotdb_cluster.cluster.transport import GROUP, Calls, Deadline, Leaders, RequestIds, messages
-from iotdb_cluster.errors import CallerError, OutcomeUnknown, Status
+from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
+from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.meta import META_GROUP, MetaState
-from iotdb_cluster.requests import RequestId
 
 logger = logging.getLogger(__name__)
 

@@ -11,11 +11,11 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from iotdb_cluster.cluster.multiraft import Outcome
-from iotdb_cluster.errors import CorruptData, check
+from iotdb_cluster.common.errors import CorruptData, check
+from iotdb_cluster.common.packing import Envelope, pack, unpack
 from iotdb_cluster.meta import MetaState
-from iotdb_cluster.packing import Envelope, pack, unpack
 from iotdb_cluster.raft import ConfState, Entries, EntryKind, LogView, Snapshot, SnapshotNotReady
-from iotdb_cluster.world import FileSystem, make_durable_directories, read_file, replace_file
+from iotdb_cluster.runtime.world import FileSystem, make_durable_directories, read_file, replace_file
 
 CHECKPOINT_ENTRIES = 1_000  # entries between two checkpoints; so many are replayed at a start at most
 KEPT_ENTRIES = 1_000  # entries before a checkpoint that stay in the log, for members that lag a little

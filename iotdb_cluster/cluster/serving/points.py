@@ -17,10 +17,10 @@ from typing import Any, TypeVar
 from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader
 from iotdb_cluster.cluster.transport import Deadline, messages
 from iotdb_cluster.cluster.transport.messages import ReadPoints
-from iotdb_cluster.columns import RowBatch
+from iotdb_cluster.common.columns import RowBatch
+from iotdb_cluster.common.errors import CallerError, CorruptData, Status
+from iotdb_cluster.common.limits import CURSOR_IDLE_MS_MAX, CURSORS_MAX
 from iotdb_cluster.data import NotReady
-from iotdb_cluster.errors import CallerError, CorruptData, Status
-from iotdb_cluster.limits import CURSOR_IDLE_MS_MAX, CURSORS_MAX
 from iotdb_cluster.query import codec
 from iotdb_cluster.query.budget import Account
 from iotdb_cluster.query.fragments import Unit, last, nearest, scan
@@ -35,7 +35,7 @@ from iotdb_cluster.query.requests import (
     Request,
     ScanDevices,
 )
-from iotdb_cluster.world import Pool
+from iotdb_cluster.runtime.world import Pool
 
 logger = logging.getLogger(__name__)
 

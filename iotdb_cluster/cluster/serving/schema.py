@@ -14,12 +14,12 @@ from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader
 from iotdb_cluster.cluster.transport import Deadline, packed
 from iotdb_cluster.cluster.transport.messages import SCHEMA, SchemaAnswer, SchemaQuestion
 from iotdb_cluster.common.cache import Cache
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.packing import Buffer
 from iotdb_cluster.data import DataGroup
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.packing import Buffer
 from iotdb_cluster.query.device_sets import pattern_groups, select_sets
+from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.schema import Facts, Glob, Memo, PathPattern, SchemaTree, SchemaView, Selection, covering_patterns
-from iotdb_cluster.world import Pool
 
 NODES_INLINE_MAX = 500  # visited on the loop, which takes about 3 ms; longer walks go to a worker
 PATTERNS_INLINE_MAX = 100

@@ -25,7 +25,10 @@ from iotdb_cluster.cluster.transport import (
     messages,
 )
 from iotdb_cluster.cluster.transport.messages import Failure
-from iotdb_cluster.columns import DataType
+from iotdb_cluster.common.columns import DataType
+from iotdb_cluster.common.errors import CallerError, NotLeader, OutcomeUnknown, Status
+from iotdb_cluster.common.packing import unpack
+from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.data import (
     INSERTS,
     DataGroup,
@@ -37,9 +40,6 @@ from iotdb_cluster.data import (
     encode,
     units_of,
 )
-from iotdb_cluster.errors import CallerError, NotLeader, OutcomeUnknown, Status
-from iotdb_cluster.packing import unpack
-from iotdb_cluster.requests import RequestId
 from iotdb_cluster.schema import HIDDEN_ALIGNED, Series, SeriesSpec, check_measurement, check_series_path
 
 T = TypeVar("T")

@@ -13,10 +13,10 @@ from typing import Protocol, TypeAlias
 from iotdb_cluster.cluster.multiraft import Channel
 from iotdb_cluster.cluster.transport.methods import Answer, Method, Question, packed
 from iotdb_cluster.cluster.transport.wait_report import SLOW_MS, Waits
-from iotdb_cluster.errors import CallerError, CorruptData, Status
+from iotdb_cluster.common.errors import CallerError, CorruptData, Status
+from iotdb_cluster.common.packing import Buffer
 from iotdb_cluster.meta import LEVEL
-from iotdb_cluster.packing import Buffer
-from iotdb_cluster.world import Pool, Workers, World
+from iotdb_cluster.runtime.world import Pool, Workers, World
 
 logger = logging.getLogger(__name__)
 

@@ -9,9 +9,9 @@ import msgspec
 
 from iotdb_cluster.cluster.transport.messages import Failure
 from iotdb_cluster.cluster.transport.methods import packed
+from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, NotLeader, OutcomeUnknown, StaleSchema, Status
+from iotdb_cluster.common.packing import Buffer, split
 from iotdb_cluster.data import NotReady, Retiring, StaleRequest
-from iotdb_cluster.errors import CallerError, CorruptData, Moved, NotLeader, OutcomeUnknown, StaleSchema, Status
-from iotdb_cluster.packing import Buffer, split
 
 _MESSAGE_ONLY: dict[str, type[Moved | StaleSchema | OutcomeUnknown | StaleRequest]] = {
     "moved": Moved,

@@ -9,10 +9,10 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import TypeAlias, TypeVar
 
 from iotdb_cluster.cluster.transport.calls import Deadline
+from iotdb_cluster.common.errors import CallerError, NotLeader, OutcomeUnknown, Status
+from iotdb_cluster.common.limits import FORWARD_HOPS_MAX
 from iotdb_cluster.data import NotReady
-from iotdb_cluster.errors import CallerError, NotLeader, OutcomeUnknown, Status
-from iotdb_cluster.limits import FORWARD_HOPS_MAX
-from iotdb_cluster.world import World
+from iotdb_cluster.runtime.world import World
 
 T = TypeVar("T")
 Alive: TypeAlias = Callable[[int, float], Awaitable[object]]

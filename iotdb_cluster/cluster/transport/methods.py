@@ -10,8 +10,8 @@ from typing import Any, ClassVar, Generic, TypeVar
 
 import msgspec
 
-from iotdb_cluster.errors import CorruptData
-from iotdb_cluster.packing import Buffer, join, split
+from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.packing import Buffer, join, split
 
 Question = TypeVar("Question")
 Answer = TypeVar("Answer")

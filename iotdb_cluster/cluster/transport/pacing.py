@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from iotdb_cluster.world import Clock
+from iotdb_cluster.runtime.world import Clock
 
 
 class Pacer:

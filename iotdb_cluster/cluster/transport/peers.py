@@ -13,13 +13,13 @@ from iotdb_cluster.cluster.transport.calls import Calls, Deadline
 from iotdb_cluster.cluster.transport.failures import read_answer, refusal, success
 from iotdb_cluster.cluster.transport.messages import FOR_STRANGERS
 from iotdb_cluster.cluster.transport.methods import Answer, Method, Question, packed
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.packing import Buffer
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.packing import Buffer
 from iotdb_cluster.rpc.peer_client import PeerClient, PeerPool, PeerTraffic
 from iotdb_cluster.rpc.peer_messages import PeerIdentity
 from iotdb_cluster.rpc.peer_server import PeerAnswer, PeerHandler, PeerServer
 from iotdb_cluster.rpc.secret import OPEN, PeerSecurity
-from iotdb_cluster.world import World
+from iotdb_cluster.runtime.world import World
 
 logger = logging.getLogger(__name__)
 SWEEP_MS = 60_000  # between two searches for connections to addresses that are no longer members

@@ -15,11 +15,11 @@ from iotdb_cluster.cluster.transport.leaders import Leaders
 from iotdb_cluster.cluster.transport.messages import PROPOSE, PROPOSE_TOGETHER
 from iotdb_cluster.cluster.transport.methods import Method
 from iotdb_cluster.cluster.transport.request_ids import RequestIds
-from iotdb_cluster.columns import Block
+from iotdb_cluster.common.columns import Block
+from iotdb_cluster.common.errors import CallerError, Moved, NotLeader, OutcomeUnknown, StaleSchema, Status
+from iotdb_cluster.common.packing import pack
+from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.data import NotReady, Retiring
-from iotdb_cluster.errors import CallerError, Moved, NotLeader, OutcomeUnknown, StaleSchema, Status
-from iotdb_cluster.packing import pack
-from iotdb_cluster.requests import RequestId
 
 Outcomes: TypeAlias = list[tuple[Any, CallerError | None]]  # of each entry its value, or its refusal
 BlocksByUnit: TypeAlias = Sequence[Sequence[Block]]

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.limits import REQUESTS_AHEAD_MAX
-from iotdb_cluster.requests import RequestId
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import REQUESTS_AHEAD_MAX
+from iotdb_cluster.common.request_ids import RequestId
 
 
 class RequestIds:

@@ -11,7 +11,7 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.columns import BoolArray, Column, DataType, TextColumn, concat_values
+from iotdb_cluster.common.columns import BoolArray, Column, DataType, TextColumn, concat_values
 from iotdb_cluster.query.expressions.values import both, doubles, texts
 from iotdb_cluster.query.patterns import TextPattern, search_texts
 

@@ -8,9 +8,9 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.columns import Column, DataType, TextColumn, bytes_of_text, text_of_bytes
-from iotdb_cluster.errors import CallerError
-from iotdb_cluster.precision import PER_MS
+from iotdb_cluster.common.columns import Column, DataType, TextColumn, bytes_of_text, text_of_bytes
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.expressions.values import (
     BLOB,

@@ -10,9 +10,8 @@ from typing import Any, TypeAlias
 
 import numpy as np
 
-from iotdb_cluster.columns import BoolArray, Column, DataType
-from iotdb_cluster.errors import CallerError
-from iotdb_cluster.interruption import interruptible, interruption_point
+from iotdb_cluster.common.columns import BoolArray, Column, DataType
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.query.budget import Reservation, column_bytes
 from iotdb_cluster.query.expressions import arithmetic
 from iotdb_cluster.query.expressions.casts import cast, cast_truncating, cast_with_overflow
@@ -53,6 +52,7 @@ from iotdb_cluster.query.functions.registry import FUNCTIONS, UNSUPPORTED, aggre
 from iotdb_cluster.query.functions.series import SeriesCall
 from iotdb_cluster.query.patterns import compile_regex, like_pattern
 from iotdb_cluster.query.requests import SeriesInfo
+from iotdb_cluster.runtime.cancellation import interruptible, interruption_point
 from iotdb_cluster.sql.ast.expressions import (
     Between,
     Binary,

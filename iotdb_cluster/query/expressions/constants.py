@@ -6,8 +6,8 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.errors import CallerError
-from iotdb_cluster.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.query.expressions.values import (
     BLOB,
     BOOLEAN,

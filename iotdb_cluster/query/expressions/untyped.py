@@ -14,13 +14,13 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.columns import BoolArray, Column, DataType, TextColumn
-from iotdb_cluster.interruption import interruptible
+from iotdb_cluster.common.columns import BoolArray, Column, DataType, TextColumn
 from iotdb_cluster.query.errors import refuse_statement
 from iotdb_cluster.query.expressions import arithmetic
 from iotdb_cluster.query.expressions.compiler import Compiler
 from iotdb_cluster.query.expressions.values import BOOLEAN, Frame, Value, refuse
 from iotdb_cluster.query.requests import SeriesInfo
+from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.sql.ast.expressions import Binary, Constant, ConstantKind, Expression, Match, Member, Path
 from iotdb_cluster.sql.times import integer_of
 

@@ -8,11 +8,11 @@ from typing import Any, NamedTuple, TypeAlias
 
 import numpy as np
 
-from iotdb_cluster.columns import BoolArray, ClientType, Column, DataType, Int64Array, TextColumn
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.interruption import interruption_point
+from iotdb_cluster.common.columns import BoolArray, ClientType, Column, DataType, Int64Array, TextColumn
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.query.budget import Reservation, column_bytes
 from iotdb_cluster.query.requests import SeriesInfo
+from iotdb_cluster.runtime.cancellation import interruption_point
 
 SEMANTIC_ERROR, EXECUTE_ERROR = 701, 301  # of clients of 1.0 and later
 TEXT_OBJECT_BYTES = 160  # a string as a Python object in a list and a dict, without its characters

@@ -7,7 +7,7 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.columns import Column, Int64Array
+from iotdb_cluster.common.columns import Column, Int64Array
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.functions.aggregates import AggregateCall
 

@@ -9,8 +9,8 @@ from operator import attrgetter
 
 import numpy as np
 
-from iotdb_cluster.columns import Array, Column, DataType, Int64Array, Values
-from iotdb_cluster.errors import check
+from iotdb_cluster.common.columns import Array, Column, DataType, Int64Array, Values
+from iotdb_cluster.common.errors import check
 from iotdb_cluster.query import partials
 from iotdb_cluster.query.expressions.values import DOUBLE, INT64, NUMBERS, Kind, Leaf, Value
 from iotdb_cluster.query.functions.definitions import ANY, SAME, AggregateFunction, Fold, Input, Options

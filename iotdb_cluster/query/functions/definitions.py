@@ -7,9 +7,9 @@ from dataclasses import KW_ONLY, dataclass
 from types import EllipsisType
 from typing import Any, NamedTuple, Protocol, TypeAlias
 
-from iotdb_cluster.columns import Column, Int64Array, RowBatch
-from iotdb_cluster.errors import InvariantViolation
-from iotdb_cluster.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
+from iotdb_cluster.common.errors import InvariantViolation
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.query.expressions.values import NUMBERS, SEMANTIC_ERROR, Kind, Value, refuse
 from iotdb_cluster.query.partials import Partials
 from iotdb_cluster.query.requests import Needs

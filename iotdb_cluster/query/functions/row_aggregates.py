@@ -12,7 +12,7 @@ from functools import partial
 
 import numpy as np
 
-from iotdb_cluster.columns import (
+from iotdb_cluster.common.columns import (
     Array,
     BoolArray,
     Column,
@@ -23,7 +23,7 @@ from iotdb_cluster.columns import (
     offsets_of,
     spread,
 )
-from iotdb_cluster.limits import INT64_MAX
+from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.query.budget import Reservation, column_bytes, repeated
 from iotdb_cluster.query.expressions.arithmetic import RELATIONS, compare
 from iotdb_cluster.query.expressions.values import DOUBLE, EXECUTE_ERROR, INT64, NUMBERS, doubles, text_ranks

@@ -7,8 +7,8 @@ from typing import Any, TypeAlias
 
 import numpy as np
 
-from iotdb_cluster.columns import Column, Int64Array, RowBatch
-from iotdb_cluster.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.query.expressions.values import DOUBLE, Kind, doubles, refuse
 from iotdb_cluster.query.functions.definitions import (
     NUMBER,

@@ -9,8 +9,8 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.columns import Column, DataType
-from iotdb_cluster.errors import CallerError
+from iotdb_cluster.common.columns import Column, DataType
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.query.expressions.values import BLOB, BOOLEAN, DATE, DOUBLE, KINDS, Kind, doubles, full, refuse
 from iotdb_cluster.query.functions.definitions import (
     ANY,

@@ -10,8 +10,8 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.columns import Array, Column, DataType, Int64Array, RowBatch, TextColumn
-from iotdb_cluster.limits import INT64_MAX
+from iotdb_cluster.common.columns import Array, Column, DataType, Int64Array, RowBatch, TextColumn
+from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.query.budget import Reservation, batch_bytes
 from iotdb_cluster.query.expressions.values import DOUBLE, INT64, NUMBERS, Kind, Leaf, Value, refuse
 from iotdb_cluster.query.functions.definitions import (

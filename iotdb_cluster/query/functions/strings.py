@@ -8,12 +8,12 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.columns import Column, DataType, TextColumn
-from iotdb_cluster.interruption import interruptible
+from iotdb_cluster.common.columns import Column, DataType, TextColumn
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.expressions.values import BOOLEAN, INT32, TEXT, Kind, both, refuse, texts
 from iotdb_cluster.query.functions.definitions import STRING, Function, Option, ScalarFunction, flag, integer, literal
 from iotdb_cluster.query.patterns import compile_regex
+from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.sql.ast.expressions import Call, Expression
 
 

@@ -10,8 +10,8 @@ from collections.abc import Callable, Sequence
 
 import numpy as np
 
-from iotdb_cluster.columns import Column, DataType, RowBatch
-from iotdb_cluster.limits import SCAN_BATCH_ROWS
+from iotdb_cluster.common.columns import Column, DataType, RowBatch
+from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
 from iotdb_cluster.query.operators.joining import Source, drop_empty_rows, next_rows
 from iotdb_cluster.query.requests import CloseScan, OpenScan, Pull, SeriesInfo, Steps

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from iotdb_cluster.columns import (
+from iotdb_cluster.common.columns import (
     BoolArray,
     Column,
     DataType,
@@ -18,7 +18,7 @@ from iotdb_cluster.columns import (
     concat_columns,
     concat_values,
 )
-from iotdb_cluster.errors import InvariantViolation
+from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.query.budget import scaled
 
 JOINED_CELLS_MAX = 1_000_000  # of one joined batch; if the sources share no times, most of them are null

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from iotdb_cluster.columns import BoolArray, RowBatch
+from iotdb_cluster.common.columns import BoolArray, RowBatch
 from iotdb_cluster.query.expressions.values import Leaf, Value, compute_all
 from iotdb_cluster.query.functions.series import SeriesCall
 from iotdb_cluster.query.operators.basic import Operator, SlicedStage, rows_for_width

@@ -9,8 +9,7 @@ from typing import Any, Protocol, TypeAlias
 import numpy as np
 import numpy.typing as npt
 
-from iotdb_cluster.columns import Column, DataType, Int64Array, RowBatch, TextColumn
-from iotdb_cluster.interruption import interruption_point
+from iotdb_cluster.common.columns import Column, DataType, Int64Array, RowBatch, TextColumn
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.expressions.arithmetic import compare
 from iotdb_cluster.query.expressions.values import Value, compute_all, doubles
@@ -20,6 +19,7 @@ from iotdb_cluster.query.operators.basic import Operator
 from iotdb_cluster.query.operators.sorting import gathered
 from iotdb_cluster.query.operators.sources import Condition, frame_of, leaf_rows
 from iotdb_cluster.query.requests import Steps
+from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.sql.ast.queries import ByCondition, ByCount, BySession, ByVariation
 
 Array: TypeAlias = npt.NDArray[Any]

@@ -7,14 +7,14 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from iotdb_cluster.columns import Array, Column, DataType, Int64Array, RowBatch, TextColumn
-from iotdb_cluster.interruption import interruptible
-from iotdb_cluster.limits import INT64_MAX
+from iotdb_cluster.common.columns import Array, Column, DataType, Int64Array, RowBatch, TextColumn
+from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.query.budget import Reservation, batch_bytes
 from iotdb_cluster.query.expressions.values import text_ranks
 from iotdb_cluster.query.operators.basic import Operator, Stage, rows_for_width
 from iotdb_cluster.query.operators.joining import concat_rows
 from iotdb_cluster.query.requests import Steps
+from iotdb_cluster.runtime.cancellation import interruptible
 
 CANDIDATES_FACTOR = 4  # with so many times more rows than wanted, the best are selected before they are sorted
 ROW_BYTES, KEY_BYTES = 24, 10  # working memory to sort one row, and more for each key

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from iotdb_cluster.columns import BoolArray, RowBatch
-from iotdb_cluster.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.columns import BoolArray, RowBatch
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.query.expressions.values import Frame, Leaf, Value
 from iotdb_cluster.query.functions.series import SeriesCall
 from iotdb_cluster.query.intervals import EVER, Intervals, complement, intersect, times_within, unite

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 
 import numpy as np
 
-from iotdb_cluster.columns import Int64Array
+from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.query import partials
 from iotdb_cluster.query.budget import Reservation, scaled
 from iotdb_cluster.query.intervals import Intervals, cut_windows

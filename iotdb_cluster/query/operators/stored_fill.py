@@ -7,8 +7,8 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.columns import Column, DataType, RowBatch
-from iotdb_cluster.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.columns import Column, DataType, RowBatch
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.query.expressions.untyped import parse_literal
 from iotdb_cluster.query.operators.basic import Operator
 from iotdb_cluster.query.operators.fill import FillPrevious

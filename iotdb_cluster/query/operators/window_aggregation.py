@@ -6,8 +6,8 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from iotdb_cluster.columns import Column, Int64Array, RowBatch, concat_columns
-from iotdb_cluster.limits import KIB
+from iotdb_cluster.common.columns import Column, Int64Array, RowBatch, concat_columns
+from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.query import partials
 from iotdb_cluster.query.budget import Reservation, column_bytes
 from iotdb_cluster.query.expressions.values import Frame, Leaf, compute_all

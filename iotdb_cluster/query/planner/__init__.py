@@ -8,8 +8,8 @@ from dataclasses import replace
 
 from msgspec import structs
 
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.dialects.queries import QueryOptions
-from iotdb_cluster.errors import CallerError
 from iotdb_cluster.query.expressions.values import SEMANTIC_ERROR, refuse
 from iotdb_cluster.query.plan import Header, Plan, QueryContext
 from iotdb_cluster.query.planner.by_time import prepare_by_time

@@ -7,7 +7,7 @@ from typing import Any, get_args
 
 from msgspec import structs
 
-from iotdb_cluster.columns import Column
+from iotdb_cluster.common.columns import Column
 from iotdb_cluster.query.expressions import arithmetic
 from iotdb_cluster.query.expressions.absent import settled
 from iotdb_cluster.query.expressions.compiler import Compiler, Find

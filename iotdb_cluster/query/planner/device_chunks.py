@@ -11,10 +11,9 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.columns import Column, DataType, Int64Array, RowBatch
-from iotdb_cluster.errors import InvariantViolation
-from iotdb_cluster.interruption import interruptible
-from iotdb_cluster.limits import INT64_MAX, KIB, SCAN_BATCH_BYTES
+from iotdb_cluster.common.columns import Column, DataType, Int64Array, RowBatch
+from iotdb_cluster.common.errors import InvariantViolation
+from iotdb_cluster.common.limits import INT64_MAX, KIB, SCAN_BATCH_BYTES
 from iotdb_cluster.query import partials
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
 from iotdb_cluster.query.device_pages import Page, batch_of, first_devices
@@ -34,6 +33,7 @@ from iotdb_cluster.query.planner.parts import Chained, Layout, rows_of_part
 from iotdb_cluster.query.planner.plain import is_aggregation
 from iotdb_cluster.query.requests import Aggregate, CloseScan, OpenScan, Pull, Request, ScanDevices, Steps, Stream
 from iotdb_cluster.query.windows import Bounds, WholeWindow, Windows, windows_of
+from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.statements import GroupByTime
 from iotdb_cluster.sql.names import shown_path

@@ -4,10 +4,17 @@ from __future__ import annotations
 
 import numpy as np
 
-from iotdb_cluster.columns import Column, DataType, Int64Array, RowBatch, TextColumn, bytes_of_text, concat_values
+from iotdb_cluster.common.columns import (
+    Column,
+    DataType,
+    Int64Array,
+    RowBatch,
+    TextColumn,
+    bytes_of_text,
+    concat_values,
+)
+from iotdb_cluster.common.limits import INT64_MAX, SCAN_BATCH_ROWS
 from iotdb_cluster.dialects import Dialect
-from iotdb_cluster.interruption import interruptible
-from iotdb_cluster.limits import INT64_MAX, SCAN_BATCH_ROWS
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
 from iotdb_cluster.query.device_sets import MeasurementSet
 from iotdb_cluster.query.device_states import StatesByKind, run_starts
@@ -17,6 +24,7 @@ from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX, Matched, sho
 from iotdb_cluster.query.planner.merged_states import states_of_windows
 from iotdb_cluster.query.planner.series import by_alias
 from iotdb_cluster.query.requests import AggregateDevices, DevicePart, Needs, Output, Steps
+from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.schema.java_columns import java_column
 from iotdb_cluster.sql.names import shown_node
 

@@ -10,8 +10,7 @@ from typing import Any
 import numpy as np
 from msgspec import structs
 
-from iotdb_cluster.columns import Array, Column, DataType, Int64Array, RowBatch
-from iotdb_cluster.interruption import interruptible
+from iotdb_cluster.common.columns import Array, Column, DataType, Int64Array, RowBatch
 from iotdb_cluster.query import partials
 from iotdb_cluster.query.device_pages import batch_of, device_of_rows
 from iotdb_cluster.query.device_sets import MeasurementSet
@@ -38,6 +37,7 @@ from iotdb_cluster.query.planner.select_list import compiler_for
 from iotdb_cluster.query.planner.series import END, columns_of, expressions_of, having_of, key_value
 from iotdb_cluster.query.requests import DevicePart, Needs, Output, SeriesInfo
 from iotdb_cluster.query.windows import Bounds
+from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.sql.ast.expressions import Expression, Path, TimeOperand, paths_of
 from iotdb_cluster.sql.ast.queries import OrderKey, Query
 from iotdb_cluster.sql.ast.statements import GroupByTime

@@ -10,9 +10,8 @@ from typing import TypeAlias
 import numpy as np
 from msgspec import structs
 
-from iotdb_cluster.columns import DataType
+from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.dialects.queries import QueryOptions
-from iotdb_cluster.interruption import interruptible
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.expressions.compiler import SUBSTITUTES_MAX, Find, Named, too_many_substitutes
 from iotdb_cluster.query.expressions.values import TEXT, Kind, refuse
@@ -37,6 +36,7 @@ from iotdb_cluster.query.planner.series import (
     written_paths,
 )
 from iotdb_cluster.query.requests import MatchDevices, MatchSeries, SeriesInfo, Steps
+from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.schema import Glob, split_path
 from iotdb_cluster.sql.ast.expressions import (
     Call,

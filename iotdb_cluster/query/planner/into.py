@@ -9,11 +9,11 @@ from dataclasses import dataclass, replace
 import numpy as np
 from msgspec import structs
 
-from iotdb_cluster.columns import ClientType, Column, DataType, RowBatch, Tablet, as_type, client_shape
+from iotdb_cluster.common.columns import ClientType, Column, DataType, RowBatch, Tablet, as_type, client_shape
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
+from iotdb_cluster.common.outcomes import Outcome, outcome_of
 from iotdb_cluster.dialects import CURRENT_DIALECT
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.limits import SCAN_BATCH_ROWS
-from iotdb_cluster.outcomes import Outcome, outcome_of
 from iotdb_cluster.query.expressions.compiler import SUBSTITUTES_MAX
 from iotdb_cluster.query.expressions.values import refuse, texts
 from iotdb_cluster.query.plan import Header, Plan, QueryContext, header_of, in_memory

@@ -11,9 +11,8 @@ from operator import add, lt
 import numpy as np
 from msgspec import structs
 
-from iotdb_cluster.columns import Column, DataType, RowBatch, TextColumn, bytes_of_text
-from iotdb_cluster.interruption import interruptible
-from iotdb_cluster.limits import INT64_MAX
+from iotdb_cluster.common.columns import Column, DataType, RowBatch, TextColumn, bytes_of_text
+from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.query.expressions.values import refuse
 from iotdb_cluster.query.intervals import EVER, Intervals
 from iotdb_cluster.query.operators.basic import Operator
@@ -27,6 +26,7 @@ from iotdb_cluster.query.planner.parts import Chained
 from iotdb_cluster.query.planner.select_list import listed_series, sliced
 from iotdb_cluster.query.planner.series import finder, match_all, paged, rows_wanted
 from iotdb_cluster.query.requests import Aggregate, Last, Needs, Point, SeriesInfo, Steps
+from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.schema import java_text, split_path
 from iotdb_cluster.sql.ast.expressions import Path, TimeOperand
 from iotdb_cluster.sql.ast.queries import OrderKey, Query

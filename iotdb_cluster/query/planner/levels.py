@@ -13,8 +13,7 @@ from dataclasses import replace
 import numpy as np
 from msgspec import structs
 
-from iotdb_cluster.columns import DataType, Int64Array, RowBatch
-from iotdb_cluster.interruption import interruptible
+from iotdb_cluster.common.columns import DataType, Int64Array, RowBatch
 from iotdb_cluster.query import partials
 from iotdb_cluster.query.device_sets import Fleet
 from iotdb_cluster.query.device_states import dense, state_kind
@@ -31,6 +30,7 @@ from iotdb_cluster.query.planner.plain import END_TIME
 from iotdb_cluster.query.planner.select_list import counts_all
 from iotdb_cluster.query.planner.series import expressions_of, patterns_of, plan_series
 from iotdb_cluster.query.requests import Aggregate, Needs, SeriesInfo, Steps
+from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.schema import split_path
 from iotdb_cluster.sql.ast.expressions import Call, Expression, Path, children_of, paths_of
 from iotdb_cluster.sql.ast.queries import Query

@@ -10,14 +10,14 @@ from operator import itemgetter
 import numpy as np
 from msgspec import structs
 
-from iotdb_cluster.columns import TextColumn
-from iotdb_cluster.interruption import interruptible
+from iotdb_cluster.common.columns import TextColumn
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.device_sets import DEVICE_BYTES, Fleet, MeasurementSet, fleet_of_series
 from iotdb_cluster.query.plan import QueryContext
 from iotdb_cluster.query.planner.plain import plain_of
 from iotdb_cluster.query.planner.series import patterns_of, written_paths
 from iotdb_cluster.query.requests import MatchSeries, MatchSets, Steps
+from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.schema import split_path
 from iotdb_cluster.schema.java_columns import split_terminated
 from iotdb_cluster.sql.ast.queries import Query

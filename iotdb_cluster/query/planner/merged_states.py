@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from iotdb_cluster.columns import Int64Array
+from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.query.budget import Reservation, scaled
 from iotdb_cluster.query.device_sets import Fleet
 from iotdb_cluster.query.device_states import Collector, States, StatesByKind, reduced, states_bytes

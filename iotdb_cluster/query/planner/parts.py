@@ -9,8 +9,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from iotdb_cluster.columns import Column, DataType, RowBatch, TextColumn
-from iotdb_cluster.errors import CallerError
+from iotdb_cluster.common.columns import Column, DataType, RowBatch, TextColumn
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
 from iotdb_cluster.query.expressions.compiler import Compiler, Find
 from iotdb_cluster.query.expressions.values import TEXT, Kind, Value, refuse

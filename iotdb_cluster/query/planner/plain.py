@@ -8,7 +8,7 @@ from operator import is_
 from typing import Any
 
 from iotdb_cluster.common.cache import Cache
-from iotdb_cluster.limits import MATCHED_REMEMBERED_MAX, SELECT_LISTS_CACHED_MAX
+from iotdb_cluster.common.limits import MATCHED_REMEMBERED_MAX, SELECT_LISTS_CACHED_MAX
 from iotdb_cluster.query.expressions.compiler import aggregates_in
 from iotdb_cluster.query.functions.registry import aggregate_of
 from iotdb_cluster.query.requests import SeriesInfo

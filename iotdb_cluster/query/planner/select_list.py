@@ -6,13 +6,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TypeVar
 
-from iotdb_cluster.errors import CallerError
-from iotdb_cluster.interruption import interruptible
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.expressions.compiler import Compiler, Find, Merge, Named
 from iotdb_cluster.query.expressions.values import Value, refuse
 from iotdb_cluster.query.functions.registry import FUNCTIONS, LEGACY_FUNCTIONS, WITH_LEGACY_VARIANTS, aggregate_of
 from iotdb_cluster.query.plan import QueryContext
+from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.schema import join_path, split_path
 from iotdb_cluster.sql.ast.expressions import Call, Constant, Expression, Path
 from iotdb_cluster.sql.ast.queries import Item, Query

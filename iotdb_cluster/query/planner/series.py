@@ -8,10 +8,9 @@ from typing import TypeAlias
 
 from msgspec import structs
 
-from iotdb_cluster.columns import Column, DataType, RowBatch
-from iotdb_cluster.errors import CallerError
-from iotdb_cluster.interruption import interruptible
-from iotdb_cluster.limits import INT64_MAX, INT64_MIN, MATCHED_REMEMBERED_MAX
+from iotdb_cluster.common.columns import Column, DataType, RowBatch
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MATCHED_REMEMBERED_MAX
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.expressions.compiler import (
     LONG_NAME_CHARS,
@@ -57,6 +56,7 @@ from iotdb_cluster.query.planner.select_list import (
 )
 from iotdb_cluster.query.requests import MatchSeries, SeriesInfo, Steps
 from iotdb_cluster.query.windows import WholeWindow, windows_of
+from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.schema import join_path, split_path
 from iotdb_cluster.sql.ast.expressions import (
     Call,

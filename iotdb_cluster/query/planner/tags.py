@@ -7,7 +7,6 @@ from typing import TypeAlias
 import numpy as np
 from msgspec import structs
 
-from iotdb_cluster.interruption import interruptible
 from iotdb_cluster.query.device_sets import fleet_of_series
 from iotdb_cluster.query.expressions.compiler import Compiler, Find
 from iotdb_cluster.query.expressions.values import TEXT, refuse
@@ -28,6 +27,7 @@ from iotdb_cluster.query.planner.series import (
     written_paths,
 )
 from iotdb_cluster.query.requests import SeriesInfo, Steps
+from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.schema import split_path
 from iotdb_cluster.sql.ast.expressions import Call
 from iotdb_cluster.sql.ast.queries import Item, Query

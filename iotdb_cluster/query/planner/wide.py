@@ -7,8 +7,7 @@ from itertools import pairwise
 
 import numpy as np
 
-from iotdb_cluster.columns import Column, DataType, Int64Array, RowBatch
-from iotdb_cluster.interruption import interruptible
+from iotdb_cluster.common.columns import Column, DataType, Int64Array, RowBatch
 from iotdb_cluster.query import partials
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.device_sets import Fleet
@@ -31,6 +30,7 @@ from iotdb_cluster.query.planner.select_list import compiler_for
 from iotdb_cluster.query.planner.series import by_alias, check_columns, descending_by_time, header_of_kinds, rows_wanted
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.query.windows import WholeWindow, WindowRuns, Windows, windows_of
+from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.sql.ast.expressions import TimeOperand, paths_of
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.statements import GroupByTime

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from iotdb_cluster.limits import EXPRESSION_DEPTH_MAX, STATEMENT_TOKENS_MAX
+from iotdb_cluster.common.limits import EXPRESSION_DEPTH_MAX, STATEMENT_TOKENS_MAX
 from iotdb_cluster.sql.ast.expressions import Binary, Expression, children_of
 from iotdb_cluster.sql.times import semantic_error, too_deep
 

@@ -7,8 +7,8 @@ from typing import Any
 
 from lark.lexer import Token
 
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.schema import Cell
 from iotdb_cluster.sql.ast.expressions import Binary, Constant, ConstantKind, Expression, Path, TimeOperand, Unary
 from iotdb_cluster.sql.ast.nesting import check_nesting

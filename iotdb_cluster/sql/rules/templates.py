@@ -6,7 +6,7 @@ from typing import Any
 
 from lark.lexer import Token
 
-from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.sql.ast import statements as st
 from iotdb_cluster.sql.names import first_duplicate, unquoted
 from iotdb_cluster.sql.rules.schema import plain

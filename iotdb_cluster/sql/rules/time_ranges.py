@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import TypeAlias
 
-from iotdb_cluster.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.sql.ast.expressions import (
     Between,
     Binary,

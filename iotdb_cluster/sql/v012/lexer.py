@@ -13,8 +13,8 @@ from importlib.resources import files
 from lark.common import LexerConf
 from lark.lexer import Lexer, Token
 
-from iotdb_cluster.errors import CallerError
-from iotdb_cluster.limits import STATEMENT_DEPTH_MAX, STATEMENT_TOKENS_MAX
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import STATEMENT_DEPTH_MAX, STATEMENT_TOKENS_MAX
 from iotdb_cluster.sql.source import Source, shown, syntax_error
 
 # Read at import: the first statement may be parsed on an event loop, which must not open files.

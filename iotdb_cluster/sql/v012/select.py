@@ -7,7 +7,7 @@ from typing import Any
 from lark.lexer import Token
 from msgspec import structs
 
-from iotdb_cluster.errors import Status
+from iotdb_cluster.common.errors import Status
 from iotdb_cluster.sql.ast.expressions import (
     Call,
     Constant,

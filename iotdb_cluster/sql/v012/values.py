@@ -7,7 +7,7 @@ from functools import partial, reduce
 import msgspec
 from lark.lexer import Token
 
-from iotdb_cluster.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.sql.ast.expressions import (
     Binary,
     Constant,

@@ -1,1 +1,1 @@
-"""Parts of a chunk file: its index, its pages, and table groups, which hold the rows of many devices."""
+"""The chunk file format: its layout, index, pages, reader and writer."""

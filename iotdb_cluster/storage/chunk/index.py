@@ -14,19 +14,19 @@ import msgspec
 import numpy as np
 from crc32c import crc32c
 
-from iotdb_cluster.columns import Array, DataType, Int64Array, offsets_of
-from iotdb_cluster.errors import CorruptData
-from iotdb_cluster.interruption import Abandoned, is_brief
-from iotdb_cluster.storage import chunk_layout as layout
-from iotdb_cluster.storage.byte_codecs import THOROUGH_LEVEL, decode_bytes, encode_bytes
+from iotdb_cluster.common.columns import Array, DataType, Int64Array, offsets_of
+from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.runtime.cancellation import Abandoned, is_brief
+from iotdb_cluster.runtime.world import FileSystem
 from iotdb_cluster.storage.caches import Cache
+from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.chunk.pages import Fields, PageReader
-from iotdb_cluster.storage.codec_ids import pack_nested
-from iotdb_cluster.storage.codecs import encode_values
+from iotdb_cluster.storage.codecs.compression import THOROUGH_LEVEL, decode_bytes, encode_bytes
+from iotdb_cluster.storage.codecs.ids import pack_nested
+from iotdb_cluster.storage.codecs.pages import encode_values
 from iotdb_cluster.storage.device_names import NAMES_PER_STEP, DeviceNames
 from iotdb_cluster.storage.durable import open_file
 from iotdb_cluster.storage.types import FileInfo
-from iotdb_cluster.world import FileSystem
 
 BRIEF_DEVICES_MAX = 20_000  # a larger directory is not loaded on the event loop
 LOOKED_UP_DEVICES_MAX = 64  # the table groups of more devices are found by the range of their names

@@ -9,14 +9,14 @@ import lz4.block
 import numpy as np
 from crc32c import crc32c
 
-from iotdb_cluster.columns import Array, BoolArray, Column, DataType, Int64Array, TextColumn, spread
-from iotdb_cluster.errors import CorruptData
+from iotdb_cluster.common.columns import Array, BoolArray, Column, DataType, Int64Array, TextColumn, spread
+from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.runtime.world import File, FileSystem
 from iotdb_cluster.storage.caches import Cache
-from iotdb_cluster.storage.codec_ids import Codec, take_nested
-from iotdb_cluster.storage.codecs import decode_bits, decode_values
+from iotdb_cluster.storage.codecs.ids import Codec, take_nested
+from iotdb_cluster.storage.codecs.numbers import Parts, decode_some
+from iotdb_cluster.storage.codecs.pages import decode_bits, decode_values
 from iotdb_cluster.storage.durable import disk_faults
-from iotdb_cluster.storage.number_codecs import Parts, decode_some
-from iotdb_cluster.world import File, FileSystem
 
 LZ4_FACTOR_MAX = 260  # LZ4 never shrinks data by more, which bounds what a corrupt length can allocate
 CHEAP_FACTOR = 64  # a line or runs that shrink this much, such as regular times, are decoded faster than cached

@@ -6,10 +6,10 @@ from collections.abc import Callable, Iterator, Sequence
 
 import numpy as np
 
-from iotdb_cluster.columns import BoolArray, Int64Array
-from iotdb_cluster.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.storage.chunk_writer import ChunkWriter
-from iotdb_cluster.storage.grouping import SeriesKey
+from iotdb_cluster.common.columns import BoolArray, Int64Array
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.storage.chunk.grouping import SeriesKey
+from iotdb_cluster.storage.chunk.writer import ChunkWriter
 from iotdb_cluster.storage.inventory import DeviceGroup, Inventory
 from iotdb_cluster.storage.snapshot import SnapshotReader
 from iotdb_cluster.storage.table_sources import reporting

@@ -8,14 +8,14 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from iotdb_cluster.columns import Array, BoolArray, Column, DataType, Int64Array, offsets_of
-from iotdb_cluster.errors import CorruptData
-from iotdb_cluster.interruption import interruption_point
-from iotdb_cluster.storage import chunk_layout as layout
+from iotdb_cluster.common.columns import Array, BoolArray, Column, DataType, Int64Array, offsets_of
+from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.runtime.cancellation import interruption_point
+from iotdb_cluster.storage.chunk import layout
+from iotdb_cluster.storage.chunk.grouping import SeriesKey
 from iotdb_cluster.storage.chunk.index import Directory
 from iotdb_cluster.storage.chunk.pages import Fields, PageReader
 from iotdb_cluster.storage.device_table import RowIndex
-from iotdb_cluster.storage.grouping import SeriesKey
 from iotdb_cluster.storage.tables import Table, concat_optional
 from iotdb_cluster.storage.tombstones import Ranges
 

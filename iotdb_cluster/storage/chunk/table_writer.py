@@ -8,14 +8,14 @@ import lz4.block
 import numpy as np
 from crc32c import crc32c
 
-from iotdb_cluster.columns import Column, DataType, Int64Array, TextColumn, native
-from iotdb_cluster.storage import chunk_layout as layout
+from iotdb_cluster.common.columns import Column, DataType, Int64Array, TextColumn, native
+from iotdb_cluster.storage.chunk import layout
+from iotdb_cluster.storage.chunk.grouping import SeriesKey
 from iotdb_cluster.storage.chunk.pages import PageRecord
-from iotdb_cluster.storage.codec_ids import CODEC_VERSION, Codec
-from iotdb_cluster.storage.codecs import PageEncoder, encode_bits
-from iotdb_cluster.storage.grouping import SeriesKey
+from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, Codec
+from iotdb_cluster.storage.codecs.numbers import Hints
+from iotdb_cluster.storage.codecs.pages import PageEncoder, encode_bits
 from iotdb_cluster.storage.merge import together
-from iotdb_cluster.storage.number_codecs import Hints
 from iotdb_cluster.storage.tables import Table
 
 PAGE_BYTES_MAX = 4 << 20  # a page of all columns ends early at this size in memory

@@ -1,1 +1,1 @@
-"""Steps of an insert at the coordinator that work on whole blocks: names, cached schema, routing and TTLs."""
+"""Runs inserts: resolves the series, splits the rows by slot and proposes log entries."""

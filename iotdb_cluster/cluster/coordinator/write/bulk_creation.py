@@ -13,11 +13,11 @@ from typing import NamedTuple
 
 import numpy as np
 
-from iotdb_cluster.cluster.coordinator.catalog import Catalog
-from iotdb_cluster.cluster.coordinator.known import Resolved, StorageGroupRef
-from iotdb_cluster.cluster.coordinator.set_requests import SET_SERIES_PER_ENTRY, Creation, entries_of
+from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog
+from iotdb_cluster.cluster.coordinator.schema.set_requests import SET_SERIES_PER_ENTRY, Creation, entries_of
+from iotdb_cluster.cluster.coordinator.write.resolved_series import Resolved, StorageGroupRef
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.columns import Array, ClientType, Int64Array, Shape
+from iotdb_cluster.common.columns import Array, ClientType, Int64Array, Shape
 from iotdb_cluster.data import SetSchema
 from iotdb_cluster.meta.templates import Template
 from iotdb_cluster.schema import Facts, Memo, is_plain_measurement, template_facts

@@ -7,12 +7,12 @@ from dataclasses import replace
 
 import numpy as np
 
-from iotdb_cluster.cluster.coordinator.parts import Batch
+from iotdb_cluster.cluster.coordinator.write.parts import Batch
 from iotdb_cluster.cluster.coordinator.write.routing import named_columns
-from iotdb_cluster.columns import Block, Devices, Shape, device_numbers
+from iotdb_cluster.common.columns import Block, Devices, Shape, device_numbers
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.data.cutting import RowsOf, take_columns, take_rows
-from iotdb_cluster.errors import CallerError
-from iotdb_cluster.limits import MIB
 from iotdb_cluster.rpc.caches import ComputedCache
 from iotdb_cluster.rpc.row_order import group_rows
 from iotdb_cluster.sql.request_names import Quoting, guess_quoting, parse_path, parse_shape

@@ -9,13 +9,13 @@ from typing import TypeAlias
 
 import numpy as np
 
-from iotdb_cluster.cluster.coordinator.auto_creation import AutoCreation
-from iotdb_cluster.cluster.coordinator.catalog import Catalog
-from iotdb_cluster.cluster.coordinator.known import Resolved, WriteOptions
+from iotdb_cluster.cluster.coordinator.schema.auto_creation import AutoCreation
+from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog
 from iotdb_cluster.cluster.coordinator.write.bulk_creation import column_masks
+from iotdb_cluster.cluster.coordinator.write.resolved_series import Resolved, WriteOptions
 from iotdb_cluster.cluster.coordinator.write.series_cache import Fit, Profile, SeriesCache
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.columns import (
+from iotdb_cluster.common.columns import (
     Block,
     Int64Array,
     Shape,
@@ -25,9 +25,9 @@ from iotdb_cluster.columns import (
     factorize,
     pick,
 )
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.data import times_of
 from iotdb_cluster.data.cutting import RowsOf, shape_with, take_columns, take_rows
-from iotdb_cluster.errors import CallerError
 from iotdb_cluster.rpc.row_order import group_rows
 
 # Rows of a block that go to one database, with columns as the schema has them; which rows they are; their resolution.

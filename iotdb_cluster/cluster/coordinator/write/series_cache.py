@@ -13,11 +13,11 @@ from itertools import compress, islice
 from typing import NamedTuple, TypeAlias
 from weakref import WeakValueDictionary
 
-from iotdb_cluster.cluster.coordinator.known import Resolved, StorageGroupRef
-from iotdb_cluster.columns import ClientType, Shape
+from iotdb_cluster.cluster.coordinator.write.resolved_series import Resolved, StorageGroupRef
 from iotdb_cluster.common.cache import register
-from iotdb_cluster.errors import CallerError
-from iotdb_cluster.limits import SERIES_CACHE_MAX
+from iotdb_cluster.common.columns import ClientType, Shape
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import SERIES_CACHE_MAX
 
 DEVICES_MAX = 1_000_000  # the oldest are evicted
 _DEVICE_BYTES = 130

@@ -7,12 +7,12 @@ from operator import itemgetter
 
 import numpy as np
 
-from iotdb_cluster.cluster.coordinator.known import StorageGroupRef
+from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.columns import Block, Devices, Int64Array, device_numbers, factorize
+from iotdb_cluster.common.columns import Block, Devices, Int64Array, device_numbers, factorize
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.data import times_of
-from iotdb_cluster.errors import CallerError, Status
-from iotdb_cluster.limits import INT64_MIN
 from iotdb_cluster.rpc.row_order import group_rows
 
 

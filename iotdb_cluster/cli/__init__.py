@@ -1,0 +1,1 @@
+"""The `iotdb` command and its subcommands, which the scripts in `sbin/` also run."""

@@ -1,0 +1,78 @@
+"""Asking a node over its nodetool port: one line of JSON there, one back."""
+
+from __future__ import annotations
+
+import json
+import socket
+import ssl
+import sys
+from dataclasses import dataclass
+from typing import Any
+
+import click
+
+from iotdb_cluster.cli.client.port_hints import with_port_hint
+from iotdb_cluster.common.addresses import place_text, plain_host
+from iotdb_cluster.common.errors import Status
+from iotdb_cluster.runtime.tls import secured
+from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, REFUSED, UNREACHABLE
+
+ANSWER_BYTES_MAX = 64 * 1024 * 1024
+
+
+class AdminUnreachable(Exception):
+    """Nobody answers on that port; the message says why."""
+
+
+def ask(
+    host: str, port: int, request: dict[str, Any], timeout_s: float = 10, tls: ssl.SSLContext | None = None
+) -> dict[str, Any]:
+    """The node's answer. Raises AdminUnreachable."""
+    try:
+        plain = socket.create_connection((plain_host(host), port), timeout_s)
+        with secured(plain, tls, plain_host(host)) as connection:
+            connection.sendall(json.dumps(request).encode() + b"\n")
+            received = bytearray()
+            while not received.endswith(b"\n") and len(received) < ANSWER_BYTES_MAX:
+                piece = connection.recv(1 << 16)
+                if not piece:
+                    break
+                received += piece
+        answer = json.loads(received)
+    except (OSError, ValueError) as error:
+        raise AdminUnreachable(f"{place_text(plain_host(host), port)}: {with_port_hint(error, host, port)}") from None
+    return dict(answer)
+
+
+@dataclass(frozen=True, slots=True)
+class Asker:
+    """What the commands of `nodetool` ask and answer with; ends the program where there is nothing to show."""
+
+    host: str
+    port: int
+    as_json: bool
+    tls: ssl.SSLContext | None = None
+
+    def __call__(self, command: str, *, timeout_s: float = 10, **arguments: Any) -> dict[str, Any]:
+        try:
+            answer = ask(self.host, self.port, {"command": command, **arguments}, timeout_s, self.tls)
+        except AdminUnreachable as error:
+            click.echo(f"nodetool: Failed to connect to '{self.host}:{self.port}' - {error}.", err=True)
+            sys.exit(BAD_ARGUMENTS)
+        if answer.get("code") == Status.START_UP_ERROR:
+            click.echo(f"refused: {str(answer['error']).removeprefix('504: ')}", err=True)
+            sys.exit(REFUSED)
+        if "error" in answer:
+            click.echo(f"error: {answer['error']}", err=True)
+            sys.exit(UNREACHABLE)
+        return answer
+
+    def show(self, answer: dict[str, Any], lines: list[str]) -> None:
+        if self.as_json:
+            lines = [json.dumps(answer, sort_keys=True)]
+        elif answer.get("forming"):
+            lines = ["The cluster is being created."]
+            if answer.get("waits_for"):
+                lines.append(f"This node waits for {answer['waits_for']}.")
+        for line in lines:
+            click.echo(line)

@@ -1,0 +1,408 @@
+"""The client protocol from the other side: one connection, one session, calls by name.
+
+Blocking, since its users wait for one answer at a time. A running query is cancelled from the same connection: the
+server looks at what comes in behind the call that it answers.
+"""
+
+from __future__ import annotations
+
+import signal
+import socket
+import ssl
+import struct
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+import numpy as np
+from thriftpy2.thrift import TApplicationException
+
+from iotdb_cluster.cli.client.port_hints import with_port_hint
+from iotdb_cluster.cli.client.result_blocks import decode_data_set, decode_ts_block, decode_values
+from iotdb_cluster.common.addresses import plain_host
+from iotdb_cluster.common.columns import ClientType, Column, DataType, Int64Array
+from iotdb_cluster.common.limits import FRAME_BYTES_MAX
+from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
+from iotdb_cluster.rpc.checker import decode, encode
+from iotdb_cluster.rpc.idl import client
+from iotdb_cluster.rpc.wire import BINARY, COMPACT, Malformed, MessageKind, guarded
+from iotdb_cluster.runtime.tls import secured
+
+CONNECT_TIMEOUT_S = 10.0  # also of the first answer
+LOGIN_TIMEOUT_S = 60.0  # the server makes logins wait where many have failed
+PROTOCOL_V3 = 2
+RUNNING = 0  # instead of a query's number: whichever this connection waits for
+
+
+class Disconnected(Exception):
+    """The server is not there, or went away; the message says what happened."""
+
+
+class Refused(Exception):
+    """The server answered with a status that is no success."""
+
+    def __init__(self, code: int, message: str) -> None:
+        super().__init__(f"{code}: {message}")
+        self.code = code
+        self.message = message
+
+
+def first_bad(status: Any, dialect: Dialect = DEFAULT_DIALECT) -> Any:
+    """Return the first failing status of a response to a session of that dialect, or None if the call succeeded."""
+    success = (200, dialect.status.redirect)
+    if status.code in success:
+        return None
+    return next((part for part in status.subStatus or () if part.code not in success), status)
+
+
+@dataclass(frozen=True, slots=True)
+class PageColumn:
+    """A result column. `is_time` marks the Time column: INT64 timestamps in the server's precision."""
+
+    name: str
+    cells: Column
+    is_time: bool = False
+    declared: ClientType | None = None
+
+    @property
+    def client_type(self) -> ClientType:
+        """The type that the server reported. `cells` has the storage type: a DATE is the INT32 yyyymmdd, and so on."""
+        return ClientType(self.cells.type) if self.declared is None else self.declared
+
+    def with_cells(self, cells: Column) -> PageColumn:
+        return replace(self, cells=cells)
+
+
+@dataclass(frozen=True, slots=True)
+class ResultPage:
+    """Some rows: the Time column first, where the result has one."""
+
+    columns: list[PageColumn]
+    rows: int
+
+
+@dataclass(frozen=True, slots=True)
+class Login:
+    """Everything that is needed to open a session, except its dialect."""
+
+    host: str
+    port: int
+    user: str
+    password: str = field(repr=False)
+    zone: str
+    compact: bool = False
+    tls: ssl.SSLContext | None = None
+
+    def connect(self, dialect: Dialect) -> Connection:
+        """Open a connection and log in. Raises Disconnected or Refused."""
+        connection = Connection(self.host, self.port, compact=self.compact, tls=self.tls)
+        try:
+            connection.open(self.user, self.password, self.zone, dialect)
+        except BaseException:
+            connection.abandon()
+            raise
+        return connection
+
+
+class Connection:
+    """Raises Disconnected and Refused; KeyboardInterrupt only between two calls, or out of `call`."""
+
+    def __init__(self, host: str, port: int, *, compact: bool = False, tls: ssl.SSLContext | None = None) -> None:
+        self.host = host
+        self.port = port
+        self._wire = COMPACT if compact else BINARY
+        self._tls = tls
+        self._login = ("", "", "")  # user, password, zone
+        self._seqid = 0
+        self.dialect = DEFAULT_DIALECT
+        self.session = 0
+        self.statement = 0
+        self.fetch_rows = 1_000
+        self.timeout_ms = 0
+        self.properties: Any = None  # of the server, once the session is open
+        try:
+            plain = socket.create_connection((plain_host(host), port), CONNECT_TIMEOUT_S)
+            self.socket = secured(plain, tls, plain_host(host))
+        except OSError as error:
+            raise Disconnected(with_port_hint(error, host, port)) from None
+        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+
+    # --- calls --------------------------------------------------------------------------------------------------------
+
+    def call(self, method: str, *arguments: Any) -> Any:
+        """What the method returns; TApplicationException where the server has no such method or broke on it."""
+        try:
+            self.send(method, *arguments)
+            return self.receive(method)
+        except KeyboardInterrupt:  # the answer may still come: it must not be taken for that of another call
+            self.abandon()
+            raise
+
+    def send(self, method: str, *arguments: Any) -> None:
+        """A call whose answer is to be fetched by `receive`, in order."""
+        self._seqid += 1
+        body = encode(self._wire, getattr(client().TSIService, f"{method}_args")(*arguments))
+        frame = self._wire.head(MessageKind.CALL, method, self._seqid) + body
+        try:
+            self.socket.sendall(struct.pack(">i", len(frame)) + frame)
+        except OSError as error:
+            raise Disconnected(str(error)) from None
+
+    def receive(self, method: str) -> Any:
+        frame = self._frame()
+        try:
+            message = guarded(lambda: self._wire.message(frame, 0))
+            if message.kind == MessageKind.EXCEPTION:
+                raise decode(self._wire, TApplicationException, frame, message.body)
+            declared: type[Any] = getattr(client().TSIService, f"{method}_result")
+            return decode(self._wire, declared, frame, message.body).success
+        except Malformed as error:
+            raise Disconnected(f"the answer is not of the client protocol: {error}") from None
+
+    def _frame(self) -> bytes:
+        (length,) = struct.unpack(">i", self._exactly(4))
+        if not 0 <= length <= FRAME_BYTES_MAX:
+            raise Disconnected(f"a frame of {length} bytes is announced: this is no server of the client protocol")
+        return self._exactly(length)
+
+    def _exactly(self, count: int) -> bytes:
+        parts = []
+        while count:
+            try:
+                part = self.socket.recv(min(count, 1 << 20))
+            except TimeoutError:
+                raise Disconnected(
+                    f"no answer within {self.socket.gettimeout():.0f} s: is this a port for clients?"
+                ) from None
+            except OSError as error:
+                raise Disconnected(str(error)) from None
+            if not part:
+                raise Disconnected("the server has closed the connection")
+            parts.append(part)
+            count -= len(part)
+        return b"".join(parts)
+
+    # --- the session --------------------------------------------------------------------------------------------------
+
+    def open(self, user: str, password: str, zone: str, dialect: Dialect = DEFAULT_DIALECT) -> None:
+        """Log in. `dialect` selects the SQL dialect, the path rules, the data types and the status codes."""
+        self.properties = self.call("getProperties")  # a port of another kind is known by its silence
+        self.socket.settimeout(LOGIN_TIMEOUT_S)
+        request = client().TSOpenSessionReq(PROTOCOL_V3, zone, user, password, {"version": dialect.login_name})
+        answer = self.call("openSession", request)
+        self.socket.settimeout(None)
+        self.dialect, self._login = dialect, (user, password, zone)
+        self.require(answer.status)
+        self.session = answer.sessionId
+        self.statement = self.call("requestStatementId", self.session)
+
+    def open_another(self, dialect: Dialect) -> Connection:
+        """Open a second connection to the same server, logged in as the same user."""
+        return Login(self.host, self.port, *self._login, self._wire is COMPACT, self._tls).connect(dialect)
+
+    def require(self, status: Any) -> None:
+        """Raise Refused unless the status is a success for this session's dialect."""
+        bad = first_bad(status, self.dialect)
+        if bad is not None:
+            raise Refused(bad.code, bad.message or "")
+
+    def close(self) -> None:
+        """Log out, if the server still listens; never raises."""
+        try:
+            if self.session:
+                self.call("closeSession", client().TSCloseSessionReq(self.session))
+        except Disconnected:
+            self.session = 0
+        finally:
+            self.socket.close()
+
+    def abandon(self) -> None:
+        """Close without a word: the other side is not there, or out of step."""
+        self.socket.close()
+
+    def set_zone(self, zone: str) -> None:
+        self.require(self.call("setTimeZone", client().TSSetTimeZoneReq(self.session, zone)))
+
+    def zone(self) -> str:
+        return str(self.call("getTimeZone", self.session).timeZone)
+
+    # --- statements ---------------------------------------------------------------------------------------------------
+
+    @property
+    def uses_ts_blocks(self) -> bool:
+        """Whether results come from the V2 calls, which can tell two columns of the same name apart."""
+        return self.dialect.ts_blocks
+
+    def execute(self, text: str) -> Results | str:
+        """The results of a query; the message of another statement. Ctrl-C cancels it, a second one gives it up."""
+        request = client().TSExecuteStatementReq(
+            self.session, text, self.statement, self.fetch_rows, self.timeout_ms or None
+        )
+        answer = self._cancellable("executeStatementV2" if self.uses_ts_blocks else "executeStatement", request)
+        self.require(answer.status)
+        if answer.columns is None:
+            return answer.status.message or ""
+        return Results(self, text, answer)
+
+    def _cancellable(self, method: str, request: Any, query_id: int = RUNNING) -> Any:
+        """The answer of a call that Ctrl-C cancels: the server then ends it with an error, which is the answer.
+
+        A second Ctrl-C gives the connection up (Disconnected): the answers that are on their way belong to nobody.
+        """
+        cancel = client().TSCancelOperationReq(self.session, query_id)
+        interrupts = _Interrupts(lambda: self.send("cancelOperation", cancel))
+        try:
+            with interrupts.caught():
+                self.send(method, request)
+                interrupts.call_is_sent()
+                answer = self.receive(method)
+            if interrupts.told:
+                self.receive("cancelOperation")
+        except KeyboardInterrupt:
+            if not interrupts.count:  # it came before the call, or behind its answer
+                raise
+            self.abandon()
+            raise Disconnected("interrupted") from None
+        return answer
+
+    def fetch(self, text: str, query_id: int, aligned: bool) -> Any:
+        request = client().TSFetchResultsReq(
+            self.session, text, self.fetch_rows, query_id, aligned, self.timeout_ms or None
+        )
+        answer = self._cancellable("fetchResultsV2" if self.uses_ts_blocks else "fetchResults", request, query_id)
+        self.require(answer.status)
+        return answer
+
+    def close_query(self, query_id: int) -> None:
+        self.require(self.call("closeOperation", client().TSCloseOperationReq(self.session, query_id, self.statement)))
+
+
+class _Interrupts:
+    """Ctrl-C while a call is under way. It must not tear a frame, nor part a call from its answer: so the first calls
+    `cancel` once the call is sent, and only the second raises KeyboardInterrupt."""
+
+    def __init__(self, cancel: Callable[[], None]) -> None:
+        self._cancel = cancel
+        self._sent = False
+        self.count = 0
+        self.told = False
+
+    @contextmanager
+    def caught(self) -> Iterator[None]:
+        if threading.current_thread() is not threading.main_thread():
+            yield
+            return
+        before = signal.signal(signal.SIGINT, lambda *_: self._came())
+        try:
+            yield
+        finally:
+            signal.signal(signal.SIGINT, before)
+
+    def call_is_sent(self) -> None:
+        self._sent = True
+        if self.count and not self.told:
+            self._tell()
+
+    def _came(self) -> None:
+        self.count += 1
+        if self.count > 1:
+            raise KeyboardInterrupt
+        if self._sent:
+            self._tell()
+
+    def _tell(self) -> None:
+        self.told = True
+        self._cancel()
+
+
+class Results:
+    """An open result set whose pages are fetched on demand.
+
+    `client_types` are the types that the server reported (all ten in a 1.0 session); `types` are their storage types.
+    """
+
+    def __init__(self, connection: Connection, text: str, answer: Any) -> None:
+        self._connection = connection
+        self._text = text
+        self._answer = answer
+        self.dialect = connection.dialect
+        self.query_id: int | None = answer.queryId
+        self.names: list[str] = list(answer.columns)
+        self.client_types = [ClientType[name] for name in answer.dataTypeList]
+        self.types = [kind.kept for kind in self.client_types]
+        self.aligned = answer.nonAlignQueryDataSet is None
+        self.has_time = not answer.ignoreTimeStamp
+        by_name = answer.columnNameIndexMap or {name: index for index, name in enumerate(dict.fromkeys(self.names))}
+        self._indexes: list[int] = answer.columnIndex2TsBlockColumnIndexList or [by_name[name] for name in self.names]
+
+    def pages(self) -> Iterator[ResultPage]:
+        """Yield the non-empty blocks in order, and close the result set at the end."""
+        try:
+            yield from self._ts_block_pages() if self._connection.uses_ts_blocks else self._data_set_pages()
+        finally:
+            self.close()
+
+    def _ts_block_pages(self) -> Iterator[ResultPage]:
+        response = self._answer
+        while True:
+            for block in response.queryResult or ():
+                yield self._aligned(*decode_ts_block(block))
+            if not response.moreData or self.query_id is None:
+                return
+            response = self._connection.fetch(self._text, self.query_id, True)
+
+    def _data_set_pages(self) -> Iterator[ResultPage]:
+        response = self._answer
+        block_types = [kind for _, kind in sorted(dict(zip(self._indexes, self.types, strict=True)).items())]
+        while (block := response.queryDataSet if self.aligned else response.nonAlignQueryDataSet) is not None:
+            if self.aligned and not block.time:
+                return
+            page = self._aligned(*decode_data_set(block, block_types)) if self.aligned else self._not_aligned(block)
+            if not page.rows:
+                return
+            yield page
+            if self.query_id is None:
+                return
+            response = self._connection.fetch(self._text, self.query_id, self.aligned)
+            if not response.hasResultSet:
+                return
+
+    def close(self) -> None:
+        query_id, self.query_id = self.query_id, None
+        if query_id is not None:
+            self._connection.close_query(query_id)
+
+    def empty(self) -> ResultPage:
+        """Return a page with the columns of the result and no rows."""
+        columns = [
+            PageColumn(name, Column.nulls(kind.kept, 0), declared=kind)
+            for name, kind in zip(self.names, self.client_types, strict=True)
+        ]
+        time = PageColumn("Time", Column.nulls(DataType.INT64, 0), True)
+        if not self.aligned:
+            columns = [each for column in columns for each in (time, column)]
+        elif self.has_time:
+            columns.insert(0, time)
+        return ResultPage(columns, 0)
+
+    def _aligned(self, times: Int64Array, cells: list[Column]) -> ResultPage:
+        columns = [
+            PageColumn(name, cells[index], declared=kind)
+            for name, index, kind in zip(self.names, self._indexes, self.client_types, strict=True)
+        ]
+        if self.has_time:
+            columns.insert(0, PageColumn("Time", Column(DataType.INT64, times), True))
+        return ResultPage(columns, len(times))
+
+    def _not_aligned(self, block: Any) -> ResultPage:
+        """Give each column its own Time column; shorter columns are padded with nulls."""
+        counts = [len(times) // 8 for times in block.timeList]
+        rows = max(counts, default=0)
+        columns = []
+        for name, index, kind in zip(self.names, self._indexes, self.types, strict=True):
+            valid = np.arange(rows) < counts[index]
+            columns.append(PageColumn("Time", decode_values(DataType.INT64, block.timeList[index], valid)[0], True))
+            columns.append(PageColumn(name, decode_values(kind, block.valueList[index], valid)[0]))
+        return ResultPage(columns, rows)

@@ -1,0 +1,59 @@
+"""`iotdb doctor`: what is wrong with a cluster and its machines, and what to do about it."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import asdict
+
+import click
+
+from iotdb_cluster.cli.client.admin_client import AdminUnreachable, ask
+from iotdb_cluster.cli.client.tls_options import tls_options, wanted_tls
+from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE, UNREACHABLE, CommandFailed
+from iotdb_cluster.server.findings import findings
+from iotdb_cluster.server.ports import connection_on, port_taken
+
+WAIT_S = 30.0
+USUAL_PORTS = (9003, 9004, 40010, 40011, 55560, 31999, 18080)
+
+
+def _nobody_answers(reason: str) -> CommandFailed:
+    """Also says which of the usual ports another program has: then a node cannot start."""
+    taken = [f"{port} ({connection_on(port) or 'a program listens'})" for port in USUAL_PORTS if port_taken(port)]
+    ports = f"; in use on this machine: ports {', '.join(taken)}" if taken else ""
+    text = f"no node answers: {reason}. Start one, or name the nodetool port of one that runs (-p){ports}"
+    return CommandFailed(text, BAD_ARGUMENTS)
+
+
+@click.command(context_settings={"help_option_names": ["--help"]})
+@click.option("-h", "--host", default="127.0.0.1", show_default=True)
+@click.option("-p", "--port", type=int, default=31999, show_default=True, help="The nodetool port of any node.")
+@click.option("--json", "as_json", is_flag=True, help="Print a line of JSON.")
+@tls_options
+def doctor(host: str, port: int, as_json: bool) -> int:
+    """Look for what is wrong with a cluster and its machines, and say what to do.
+
+    Each node writes for a second beside its log to measure the disk. Exit code 0: nothing is wrong, there may be
+    advice; 2: something is; 1: nobody answers.
+    """
+    tls = wanted_tls()
+    try:
+        answers = [ask(host, port, {"command": command}, WAIT_S, tls) for command in ("checkup", "groups")]
+    except AdminUnreachable as error:
+        raise _nobody_answers(str(error)) from None
+    for answer in answers:
+        if "error" in answer:
+            raise CommandFailed(f"the node answers with an error: {answer['error']}", UNREACHABLE)
+        if answer.get("forming"):
+            raise CommandFailed(f"the cluster is being created; the node waits for {answer['waits_for']}", UNREACHABLE)
+    found = findings(*answers)
+    wrong = any(one.wrong for one in found)
+    if as_json:
+        click.echo(json.dumps({"ok": not wrong, "findings": [asdict(one) for one in found]}))
+    else:
+        for one in found:
+            click.echo(f"{'WRONG ' if one.wrong else 'advice'}  {one.node + ' ' if one.node else ''}{one.what}")
+            click.echo(f"        -> {one.do}")
+        nodes = len(answers[0]["nodes"])
+        click.echo(f"{nodes} nodes looked at: {'see above' if wrong else 'nothing is wrong'}")
+    return UNREACHABLE if wrong else DONE

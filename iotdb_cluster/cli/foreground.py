@@ -1,0 +1,63 @@
+"""`iotdb node`, `iotdb add`: prepares the process for a node, before any library has started a thread."""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import gc
+import os
+from collections.abc import Sequence
+
+from iotdb_cluster.server import stop_signals
+from iotdb_cluster.server.command_names import name_of, own_name, wants_help
+from iotdb_cluster.server.exit_codes import DONE
+
+M_ARENA_MAX = -8  # a parameter of glibc's mallopt
+ADD_USAGE = """usage: {add} [--data DIR]
+       {add} -c CONF_DIR | -seed_nodes LIST [OPTIONS OF {node}]
+
+The first form adds one more node to the cluster that `{start}` runs on this machine (in DIR), and returns when the node
+has its data. The second runs a node that joins a cluster of several machines, in the foreground."""
+
+
+def usage() -> str:
+    """The help text of a node."""
+    from iotdb_cluster.server.arguments import usage as whole
+
+    return whole()
+
+
+def node(words: Sequence[str]) -> int:
+    """The exit code of a node."""
+    if "-r" in words:  # the same as `iotdb remove`
+        from iotdb_cluster.cli.nodetool.remove import main as remove_node
+
+        arguments = list(words)
+        arguments.remove("-r")
+        return remove_node(arguments)
+    if wants_help(words):
+        print(usage())
+        return DONE
+    stop_signals.block()
+    if "MALLOC_ARENA_MAX" not in os.environ:
+        with contextlib.suppress(AttributeError):  # another library than glibc
+            ctypes.CDLL(None).mallopt(M_ARENA_MAX, 2)  # threads use what others have freed
+    gc.disable()  # imports create little garbage, and each collection would scan all earlier modules
+    from iotdb_cluster.server.node import main
+
+    gc.freeze()
+    gc.enable()
+    return main(words)
+
+
+def add(words: Sequence[str]) -> int:
+    """The exit code of a node that joins, or of adding one to the cluster on this machine."""
+    if wants_help(words):
+        print(ADD_USAGE.format(add=own_name("add"), node=name_of("node"), start=name_of("start")))
+        return 0
+    if words and words[0] != "--data":
+        return node(["-a", *words])
+    from iotdb_cluster.cli.local_cluster.commands import start
+
+    code: int = start.main(["--add", *words], own_name("add"), standalone_mode=False)
+    return code

@@ -1,0 +1,1 @@
+"""`iotdb import` and `iotdb export`. The file formats are in `files`."""

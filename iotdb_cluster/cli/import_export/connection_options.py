@@ -1,0 +1,46 @@
+"""The connection options of import and export, which are those of `iotdb cli` and of `iotdb sql`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, TypeVar
+
+import click
+
+from iotdb_cluster.cli.client.connection import Connection, Login
+from iotdb_cluster.cli.client.tls_options import tls_options, wanted_tls
+from iotdb_cluster.dialects import Dialect
+
+_Command = TypeVar("_Command", bound=Callable[..., Any])
+_ASK = "\0"
+
+
+def connection_options(command: _Command) -> _Command:
+    """-h, -p, -u, -pw and -c; the command gets them as `host`, `port`, `user`, `password`, `compact`. --tls, --ca."""
+    for add in (
+        click.option("-c", "compact", is_flag=True, help="Compact Thrift protocol instead of binary."),
+        click.option(
+            "-pw",
+            "--password",
+            "password",
+            is_flag=False,
+            flag_value=_ASK,
+            default="root",
+            help="Prompts if it has no value.",
+        ),
+        click.option("-u", "--user", "user", default="root", show_default=True),
+        click.option("-p", "--port", "port", type=click.IntRange(1, 65_535), default=55_560, show_default=True),
+        click.option("-h", "--host", "host", default="127.0.0.1", show_default=True),
+    ):
+        command = add(command)
+    return tls_options(command)
+
+
+def connector(
+    host: str, port: int, user: str, password: str, compact: bool, zone: str, dialect: Dialect
+) -> Callable[[], Connection]:
+    """Prompt for the password if necessary, and return a function that opens a session."""
+    if password == _ASK:
+        password = click.prompt("please input your password:", hide_input=True, prompt_suffix="")
+    return partial(Login(host, port, user, password, zone, compact, wanted_tls()).connect, dialect)

@@ -1,0 +1,138 @@
+"""`iotdb export QUERY`: the rows of any query as a file that import takes back."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Generator
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import click
+from thriftpy2.thrift import TApplicationException
+
+from iotdb_cluster.cli.client.connection import Connection, Disconnected, Refused, ResultPage, Results
+from iotdb_cluster.cli.client.dialect_fallback import DialectFallback
+from iotdb_cluster.cli.import_export.connection_options import connection_options, connector
+from iotdb_cluster.common.errors import Status
+from iotdb_cluster.dialects import CURRENT_DIALECT, DIALECTS_BY_NAME
+from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, UNREACHABLE
+from iotdb_cluster.server.local_zone import machine_zone, zone_of
+
+FETCH_ROWS = 50_000
+TIMEOUT_MS = 24 * 3_600_000  # an export may take its time
+
+
+def _warn(text: str) -> None:
+    click.echo(text, err=True)
+
+
+def _execute(
+    connection: Connection, sessions: ExitStack, query: str
+) -> tuple[str, Results | str | Generator[ResultPage, None, None]]:
+    """Return the statement that a query stands for, and its result. A path means all series below it."""
+    from iotdb_cluster.cli.import_export.export_paths import (  # slow to load
+        execute_by_device,
+        is_too_wide,
+        statement_by_device,
+    )
+
+    fallback = sessions.enter_context(closing(DialectFallback()))
+    if not query.lower().startswith("root"):
+        return query, fallback.execute(connection, query)
+    try:
+        return _execute_wide(connection, fallback, query)
+    except Refused as error:
+        if not is_too_wide(error) or (statement := statement_by_device(connection, query)) is None:
+            raise
+    current = sessions.enter_context(closing(connection.open_another(CURRENT_DIALECT)))
+    current.fetch_rows, current.timeout_ms = connection.fetch_rows, connection.timeout_ms
+    return str(statement), execute_by_device(current, statement, _warn)
+
+
+def _execute_wide(connection: Connection, fallback: DialectFallback, query: str) -> tuple[str, Results | str]:
+    """Select the series below a path, with one column for each."""
+    statement = f"SELECT * FROM {query}"
+    # In the current dialect, * is one level only.
+    current = statement if query.split()[0].endswith("**") else f"SELECT ** FROM {query}"
+    if not connection.dialect.exact_patterns:
+        try:
+            return statement, connection.execute(statement)
+        except Refused as error:
+            if error.code != Status.SQL_PARSE_ERROR:
+                raise
+    return current, fallback.execute(connection, current)
+
+
+@click.command("export", context_settings={"help_option_names": ["--help", "-help"], "max_content_width": 120})
+@click.argument("query")
+@click.option("-o", "--output", type=click.Path(path_type=Path, dir_okay=False), help="Default: standard output.")
+@click.option(
+    "--format",
+    "form",
+    type=click.Choice(["csv", "jsonl", "parquet"]),
+    help="Output format (default: from the file extension, otherwise CSV).",
+)
+@click.option("--types", is_flag=True, help="Add the type to each column name in CSV and JSON lines.")
+@click.option("--zone", help="Zone for times, such as UTC (default: this machine's).")
+@click.option("--numbers", is_flag=True, help="Write times as integers in the server's precision.")
+@click.option("--formula-escape/--no-formula-escape", default=True, help="Write =1+1 in CSV as '=1+1 (default: yes).")
+@click.option(
+    "--dialect",
+    type=click.Choice(list(DIALECTS_BY_NAME)),
+    default="0.12",
+    help="SQL dialect (default: 0.12, and the current one for statements that 0.12 cannot parse).",
+)
+@connection_options
+def export_command(
+    query: str,
+    output: Path | None,
+    form: str | None,
+    types: bool,
+    zone: str | None,
+    numbers: bool,
+    formula_escape: bool,
+    dialect: str,
+    host: str,
+    port: int,
+    user: str,
+    password: str,
+    compact: bool,
+) -> None:
+    """Write the result of QUERY as CSV, JSON lines or Parquet. A path such as root.plant means all series below it."""
+    from iotdb_cluster.cli.import_export.export_types import current_pages
+    from iotdb_cluster.cli.import_export.exporter import form_of, write_pages
+    from iotdb_cluster.cli.import_export.files import Style, Unclear  # its libraries take a while to load
+
+    try:
+        zone_name = zone or machine_zone()
+        shown_in = zone_of(zone_name)
+    except ValueError as error:
+        raise click.BadParameter(str(error), param_hint="--zone") from None
+    connect = connector(host, port, user, password, compact, zone_name, DIALECTS_BY_NAME[dialect])
+    try:
+        with closing(connect()) as connection, ExitStack() as sessions:
+            connection.fetch_rows, connection.timeout_ms = FETCH_ROWS, TIMEOUT_MS
+            statement, results = _execute(connection, sessions, query)
+            if isinstance(results, str):
+                raise click.UsageError(f"{query} gives no rows")
+            style = Style(connection.properties.timestampPrecision, shown_in, numbers, types, formula_escape)
+            pages = current_pages(connection, statement, results, _warn) if isinstance(results, Results) else results
+            with closing(pages):
+                rows, escaped = write_pages(pages, output, form_of(form, output), style)
+    except (Refused, Unclear, OSError) as error:
+        click.echo(str(error), err=True)
+        sys.exit(BAD_ARGUMENTS)
+    except (Disconnected, TApplicationException) as error:
+        click.echo(f"{host}:{port}: {error}", err=True)
+        sys.exit(UNREACHABLE)
+    if escaped:
+        _warn(
+            f"Note: {escaped:,} strings that a spreadsheet would run as formulas were escaped with a leading "
+            "apostrophe. iotdb import removes it; --no-formula-escape turns this off."
+        )
+    if output is not None:
+        click.echo(f"{output}: {rows:,} rows")
+
+
+if __name__ == "__main__":
+    export_command()

@@ -1,0 +1,51 @@
+"""Writes the pages of a result to a file, which gets its final name only when it is complete."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, nullcontext
+from pathlib import Path
+from typing import IO
+
+from iotdb_cluster.cli.client.connection import ResultPage
+from iotdb_cluster.cli.import_export.files import Field, Style, packed, writer_of
+
+_ENDINGS = {".csv": "csv", ".jsonl": "jsonl", ".ndjson": "jsonl", ".json": "jsonl", ".parquet": "parquet"}
+
+
+def form_of(wanted: str | None, output: Path | None) -> str:
+    """As said, as the name ends, else CSV."""
+    endings = [ending.lower() for ending in output.suffixes] if output is not None else []
+    return wanted or next((_ENDINGS[ending] for ending in endings if ending in _ENDINGS), "csv")
+
+
+@contextmanager
+def _opened(output: Path | None) -> Iterator[IO[bytes]]:
+    """A file gets its name when it is complete."""
+    if output is None:
+        yield sys.stdout.buffer
+        sys.stdout.buffer.flush()
+        return
+    beside = output.with_name(output.name + ".part")
+    try:
+        with beside.open("wb") as file:
+            yield file
+        os.replace(beside, output)
+    finally:
+        beside.unlink(missing_ok=True)
+
+
+def write_pages(pages: Iterator[ResultPage], output: Path | None, form: str, style: Style) -> tuple[int, int]:
+    """Write pages, of which the first gives only the header. Return the numbers of rows and of escaped formulas."""
+    rows = 0
+    fields = [Field(column.name, column.client_type, column.is_time) for column in next(pages).columns]
+    with _opened(output) as file:
+        target = packed(file, output.name if output is not None else "")
+        compressor = nullcontext() if target is file else closing(target)
+        with compressor, closing(writer_of(form, target, fields, style)) as writer:
+            for page in pages:
+                writer.write([column.cells for column in page.columns])
+                rows += page.rows
+    return rows, writer.escaped

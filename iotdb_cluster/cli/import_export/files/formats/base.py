@@ -1,0 +1,55 @@
+"""What a format module implements, and the file that it is given."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import closing
+from dataclasses import dataclass
+from enum import IntEnum, auto
+from functools import cached_property
+
+from iotdb_cluster.cli.import_export.files.options import Options
+from iotdb_cluster.cli.import_export.files.sources import SAMPLE_BYTES, Coding, Source, TextReader, coding_of
+from iotdb_cluster.cli.import_export.files.tables import Table
+
+
+@dataclass(frozen=True)
+class InputFile:
+    """A file to open. `coding` and `sample` are for text formats only: they raise Unclear for binary data."""
+
+    source: Source
+    options: Options
+    backslashes: bool = False  # a first pass found quotes that are escaped with a backslash
+
+    def starts_with(self, signature: bytes) -> bool:
+        with self.source.path.open("rb") as file:
+            return file.read(len(signature)) == signature
+
+    @cached_property
+    def coding(self) -> Coding:
+        return coding_of(self.source.path, self.options)
+
+    @cached_property
+    def sample(self) -> str:
+        """The start of the decompressed text."""
+        with closing(TextReader(self.source.path, Coding(self.coding.encoding))) as reader:
+            return reader.read(SAMPLE_BYTES).decode("utf-8", "ignore")
+
+
+class Stage(IntEnum):
+    """The order in which formats are tried."""
+
+    BINARY = auto()  # recognized by a signature, before any attempt to decode text
+    TEXT = auto()
+    CSV_VARIANT = auto()
+    FALLBACK = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class Format:
+    """An import format. Files are recognized by content; `suffixes` only select the files of a folder."""
+
+    stage: Stage
+    suffixes: tuple[str, ...]
+    detect: Callable[[InputFile], bool]
+    open: Callable[[InputFile], Table]  # raises Unclear if the file contains no table

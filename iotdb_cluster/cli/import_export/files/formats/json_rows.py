@@ -1,0 +1,140 @@
+"""Splits JSON text into records, and flattens a nested record into rows."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterable, Iterator
+from itertools import chain
+from typing import Any, TypeAlias
+
+from iotdb_cluster.cli.import_export.files.names import is_device, time_rank
+from iotdb_cluster.cli.import_export.files.options import Unclear
+from iotdb_cluster.cli.import_export.files.records import RECORD_BYTES_MAX
+from iotdb_cluster.cli.import_export.files.tags import is_tag_name
+
+LIST_COLUMNS_MAX = 32  # a longer list is stored as one JSON string instead of one series per item
+DOUBLE_DIGITS = 17  # the most that are needed to write a double
+Row: TypeAlias = dict[str, Any]
+_BETWEEN_RECORDS = re.compile(r"[\s,\[\]]*")
+
+
+def _add(row: Row, name: str, value: Any) -> None:
+    """Add a field. A name that is already taken gets a number, so that no value is lost."""
+    unique, count = name, 1
+    while unique in row:
+        count += 1
+        unique = f"{name}_{count}"
+    row[unique] = value
+
+
+def _object(pairs: list[tuple[str, Any]]) -> Row:
+    fields = dict(pairs)
+    if len(fields) < len(pairs):
+        fields = {}
+        for name, value in pairs:
+            _add(fields, name, value)
+    return fields
+
+
+class LongDecimal(float):
+    """A number with more digits than a double has. It may be an identifier, so its text is kept."""
+
+    text: str
+
+
+def _decimal(text: str) -> float:
+    if len(text) <= DOUBLE_DIGITS + 1 or len(text.replace(".", "").lstrip("-0")) <= DOUBLE_DIGITS:
+        return float(text)
+    number = LongDecimal(text)
+    number.text = text
+    return number
+
+
+_DECODER = json.JSONDecoder(object_pairs_hook=_object, parse_float=_decimal)
+
+
+def parse_line(line: bytes) -> list[Row]:
+    """Return the rows of one line of a JSON lines file. Raise ValueError if it is not a JSON object."""
+    record = _DECODER.decode(line.decode())
+    if not isinstance(record, dict):
+        raise ValueError("the value is not an object")
+    if b"\\ud" in line.lower():
+        json.dumps(record, ensure_ascii=False).encode()  # raises for half a surrogate pair
+    return rows_of(record)
+
+
+def document_records(chunks: Iterable[str]) -> Iterator[tuple[int, Row]]:
+    """Yield (line, object) for the objects of a document that are not inside another object."""
+    text, line, depth = "", 1, 0
+    error: json.JSONDecodeError | None = None
+    retry_at = 0
+    for chunk in chain(chunks, [None]):
+        text += chunk or ""
+        if chunk is not None and len(text) < retry_at:
+            continue
+        position, error = 0, None
+        while error is None:
+            between = _BETWEEN_RECORDS.match(text, position)
+            skipped = between[0] if between else ""
+            line, depth = line + skipped.count("\n"), depth + skipped.count("[") - skipped.count("]")
+            position += len(skipped)
+            if position == len(text):
+                break
+            if text[position] != "{":
+                raise Unclear(f"line {line}: expected a JSON object, found {text[position : position + 20]!r}")
+            try:
+                record, end = _DECODER.raw_decode(text, position)
+            except json.JSONDecodeError as incomplete:
+                error = incomplete
+            else:
+                yield line, record
+                line, position = line + text.count("\n", position, end), end
+        if error is not None and (chunk is None or len(text) - position > RECORD_BYTES_MAX):
+            at_line = line + text.count("\n", position, error.pos)
+            raise Unclear(f"line {at_line}: invalid JSON, or an object above {RECORD_BYTES_MAX >> 20} MiB: {error.msg}")
+        text = text[position:]
+        retry_at = 2 * len(text)  # doubling keeps the cost of a very large object linear
+    if depth:
+        raise Unclear(f"line {line}: the JSON array is not closed; the file may be truncated")
+
+
+def rows_of(record: Row) -> list[Row]:
+    """Flatten a record. Nested fields are named `parent.child`, and list items `parent.0`.
+
+    A list of objects that have their own times becomes one row per item. These rows inherit the other fields of the
+    record, or only its tags if the record has a time too and is therefore a row itself.
+    """
+    fields: Row = {}
+    series: list[Row] = []
+    _flatten(record, "", fields, series)
+    if not series:
+        return [fields]
+    rows = []
+    if _has_time(fields):
+        rows.append(fields)
+        fields = {name: value for name, value in fields.items() if is_device(name) or is_tag_name(name)}
+    for item in series:
+        for row in rows_of(item):
+            merged = dict(fields)
+            for name, value in row.items():
+                _add(merged, name, value)
+            rows.append(merged)
+    return rows
+
+
+def _has_time(item: Any) -> bool:
+    return isinstance(item, dict) and any(time_rank(name) is not None for name in item)
+
+
+def _flatten(value: Row | list[Any], prefix: str, fields: Row, series: list[Row]) -> None:
+    for key, child in value.items() if isinstance(value, dict) else enumerate(value):
+        name = f"{prefix}{key}"
+        if not isinstance(child, dict | list):
+            _add(fields, name, child)
+        elif isinstance(child, list) and child and all(map(_has_time, child)):
+            series += child
+        elif isinstance(child, list) and len(child) > LIST_COLUMNS_MAX:
+            _add(fields, name, json.dumps(child, ensure_ascii=False))
+        else:
+            _flatten(child, f"{name}.", fields, series)

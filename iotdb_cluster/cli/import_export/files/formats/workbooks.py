@@ -1,0 +1,144 @@
+"""Reads .xlsx workbooks. A sheet is streamed once into a CSV file, which is much faster to read again."""
+
+from __future__ import annotations
+
+import csv
+import re
+import tempfile
+import warnings
+import zipfile
+import zlib
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
+from dataclasses import replace
+from datetime import date, datetime, time, timedelta
+from itertools import repeat
+from pathlib import Path
+from typing import IO, Any
+
+from iotdb_cluster.cli.import_export.files.formats.base import Format, InputFile, Stage
+from iotdb_cluster.cli.import_export.files.formats.delimited import converted_table
+from iotdb_cluster.cli.import_export.files.options import NoRecords, Unclear
+from iotdb_cluster.cli.import_export.files.sources import TemporaryCopy
+from iotdb_cluster.cli.import_export.files.tables import Table
+
+_CHUNK_BYTES = 1 << 20
+_FORMULA_ELEMENT = re.compile(rb"<(?:\w+:)?f[ >/]")
+# openpyxl has no exception class for a corrupt file. XML parse errors are SyntaxErrors.
+_CORRUPT = (zipfile.BadZipFile, zlib.error, EOFError, KeyError, IndexError, SyntaxError, TypeError, ValueError)
+
+
+def is_workbook(path: Path) -> bool:
+    """Return whether the file is an .xlsx workbook, whatever its name."""
+    with path.open("rb") as file:
+        if file.read(4) != b"PK\x03\x04" or not zipfile.is_zipfile(file):
+            return False
+        with zipfile.ZipFile(file) as archive:
+            return "xl/workbook.xml" in archive.namelist()
+
+
+@contextmanager
+def _opened(path: Path, *, formulas: bool = False) -> Iterator[Any]:
+    import openpyxl  # slow to load, and most imports do not need it
+
+    with path.open("rb") as file, warnings.catch_warnings():
+        warnings.filterwarnings("ignore", module="openpyxl")  # about styles and extensions, which hold no values
+        try:
+            with closing(openpyxl.load_workbook(file, read_only=True, data_only=not formulas)) as workbook:
+                for sheet in workbook.worksheets:
+                    sheet.reset_dimensions()  # some programs declare a range that is too small
+                yield workbook
+        except _CORRUPT as error:
+            raise Unclear(f"{path.name} is not a valid .xlsx workbook: {error}") from None
+
+
+def sheet_names(path: Path) -> list[str]:
+    """Return the names of the sheets that are not empty."""
+    with _opened(path, formulas=True) as workbook:
+        return [
+            sheet.title
+            for sheet in workbook.worksheets
+            if any(cell is not None for row in sheet.iter_rows(values_only=True) for cell in row)
+        ]
+
+
+def _write_sheet(path: Path, sheet: str, decimal: str, output: IO[str]) -> bool:
+    """Write a sheet as CSV with one record per row, all of the same width. Return whether it has decimal numbers."""
+    has_decimals = False
+    with tempfile.TemporaryFile("w+", encoding="utf-8", newline="") as ragged:
+        width, writer = 0, csv.writer(ragged)
+        for row in _rows(path, sheet):
+            fields = [_field(cell, decimal) for cell in row]
+            has_decimals = has_decimals or any(isinstance(cell.value, float) for cell in row)
+            while fields and not fields[-1]:
+                fields.pop()
+            width = max(width, len(fields))
+            writer.writerow(fields)
+        if width < 2:
+            raise NoRecords("the sheet has only one column")
+        ragged.seek(0)
+        csv.writer(output).writerows(row + [""] * (width - len(row)) if row else row for row in csv.reader(ragged))
+    return has_decimals
+
+
+def _rows(path: Path, sheet: str) -> Iterator[tuple[Any, ...]]:
+    """Yield the cells of each row. A formula without a saved result would look empty, so it is an error."""
+    with ExitStack() as stack:
+        values = stack.enter_context(_opened(path))[sheet].iter_rows()
+        sources: Iterator[Any] = repeat(())
+        if _has_formulas(path):
+            sources = stack.enter_context(_opened(path, formulas=True))[sheet].iter_rows()
+        for row, source_row in zip(values, sources, strict=False):
+            for cell, source in zip(row, source_row, strict=False):
+                if source.data_type == "f" and cell.value is None and cell.data_type == "n":
+                    raise Unclear(
+                        f"the formula in cell {source.coordinate} has no saved result: "
+                        "open the workbook in a spreadsheet program and save it"
+                    )
+            yield row
+
+
+def _has_formulas(path: Path) -> bool:
+    with zipfile.ZipFile(path) as archive:
+        for name in archive.namelist():
+            if name.startswith("xl/worksheets/"):
+                with archive.open(name) as xml:
+                    tail = b""
+                    while chunk := xml.read(_CHUNK_BYTES):
+                        if _FORMULA_ELEMENT.search(tail + chunk):
+                            return True
+                        tail = chunk[-16:]
+    return False
+
+
+def _field(cell: Any, decimal: str) -> str:
+    value = cell.value
+    match value:
+        case None:
+            return ""
+        case bool():
+            return str(value).lower()
+        case float():
+            return repr(value).replace(".", decimal)
+        case datetime() if value.time() == time() and "h" not in cell.number_format.lower():
+            return value.date().isoformat()
+        case date() | time():
+            return value.isoformat()
+        case timedelta() if value >= timedelta():
+            minutes, rest = divmod(value, timedelta(minutes=1))
+            return f"{minutes // 60:02}:{minutes % 60:02}:{(datetime.min + rest).time().isoformat()[6:]}"
+    return str(value)
+
+
+def _open(file: InputFile) -> Table:
+    sheet = file.source.sheet or next(iter(sheet_names(file.source.path)), None)
+    if sheet is None:
+        raise NoRecords("Empty file!")
+    copy, decimal = TemporaryCopy(), file.options.decimal or "."
+    with copy.path.open("w", encoding="utf-8", newline="") as output:
+        has_decimals = _write_sheet(file.source.path, sheet, decimal, output)
+    table = converted_table(copy, file.options)
+    return replace(table, how=("workbook",), is_standard=False, is_csv=False, decimal=decimal if has_decimals else None)
+
+
+FORMAT = Format(Stage.BINARY, (".xlsx",), lambda file: is_workbook(file.source.path), _open)

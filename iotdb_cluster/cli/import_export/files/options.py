@@ -1,0 +1,48 @@
+"""The options of an import, and the error for a file that needs one."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from datetime import UTC, tzinfo
+
+from iotdb_cluster.common.columns import ClientType
+
+
+class Unclear(Exception):
+    """The file is ambiguous or unreadable. The message names the cause and the option that resolves it."""
+
+
+class NoRecords(Unclear):
+    """The file or sheet has no rows to import. Among several files, it is skipped."""
+
+
+@dataclass(frozen=True, slots=True)
+class Options:
+    """None and empty values mean: detect it from the file. Columns are given by name or by number, from 1."""
+
+    device: str | None = None  # of columns without a path; with device columns, the prefix of their values
+    device_columns: tuple[str, ...] = ()  # one path level each
+    measurement_column: str | None = None
+    wide: bool = False  # do not look for tag columns
+    time: tuple[str, ...] = ()  # the columns that make up the time, in this order
+    time_format: str | None = None  # one of TIME_FORMATS, or a strptime pattern
+    zone: tzinfo = UTC  # of times without an offset
+    zone_name: str = "UTC"
+    zone_given: bool = False
+    separator: str | None = None
+    decimal: str | None = None
+    encoding: str | None = None
+    quoting: str | None = None  # "standard" or "iotdb"
+    formula_escape: bool = True  # reverse the escape of `formulas`
+    sheet: str | None = None
+    skip_rows: int | None = None  # lines above the header
+    names: tuple[str, ...] = ()  # of the columns, if the file has no header
+    nulls: tuple[str, ...] = ()  # additional words for an empty value
+    types: Mapping[str, ClientType] = field(default_factory=dict)  # by column, `*` for all others
+    rename: Mapping[str, str] = field(default_factory=dict)  # column -> measurement or path; "" excludes it
+    last_wins: bool = False  # of several values for one series and time
+    precision: str = "ms"  # of the server
+
+
+TIME_FORMATS = ("s", "ms", "us", "ns", "excel", "day-first", "month-first")

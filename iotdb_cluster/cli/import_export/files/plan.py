@@ -1,0 +1,174 @@
+"""The plan of an import: how a file is read, and which series each of its cells goes to."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import NamedTuple, TypeAlias
+
+from iotdb_cluster.cli.import_export.files.clock import Clock
+from iotdb_cluster.cli.import_export.files.layout import Layout
+from iotdb_cluster.cli.import_export.files.options import Unclear
+from iotdb_cluster.cli.import_export.files.paths import exact_node, is_series_path, path_of, tag_nodes
+from iotdb_cluster.cli.import_export.files.repeated_hour import Positions
+from iotdb_cluster.cli.import_export.files.sources import Source
+from iotdb_cluster.cli.import_export.files.tables import Part, Progress, Table
+from iotdb_cluster.cli.import_export.files.tags import Key, TagColumns
+from iotdb_cluster.cli.import_export.files.values import Reading
+from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.schema import common_type, join_path, split_device
+from iotdb_cluster.sql.names import shown_path
+
+# What the server knows about a device: measurement or alias -> (measurement, type).
+Known: TypeAlias = Callable[[str], Mapping[str, tuple[str, ClientType]]]
+FLOATING_TYPES = (ClientType.FLOAT, ClientType.DOUBLE)
+_NO_TAG = "_"  # the node for an empty tag between two others
+
+
+def nothing_known(_: str) -> Mapping[str, tuple[str, ClientType]]:
+    return {}
+
+
+@dataclass(frozen=True, slots=True)
+class Target:
+    """A value column. `device` is "" if the tags of each row decide it; `kind` is None if the column is empty."""
+
+    place: int
+    header: str
+    device: str
+    measurement: str
+    exact: str  # the unsimplified name, which is used if such a series exists
+    kind: ClientType | None
+    reading: Reading
+
+
+class Destination(NamedTuple):
+    """The series that gets the cells of `plan.targets[target]` in the rows of one key."""
+
+    target: int
+    device: str
+    measurement: str
+    kind: ClientType
+
+
+class KeyFacts(NamedTuple):
+    """The range of times of one key, and its type for each target if that differs between keys."""
+
+    low: int
+    high: int
+    kinds: tuple[ClientType | None, ...] | None
+    rounded: Mapping[int, str]  # by target: a cell that a double would change, unless the user chose such a type
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """Everything that was decided about a file before its first row is written."""
+
+    source: Source
+    table: Table
+    clock: Clock
+    positions: Mapping[int, Positions]  # by the first line of a part; see `repeated_hour`
+    zone_name: str  # "" if every time has its own offset
+    tags: TagColumns
+    keys: Mapping[Key, KeyFacts]
+    prefix: str  # of tags that are not paths
+    targets: tuple[Target, ...]
+    excluded: tuple[int, ...]  # columns, by an option
+    redundant: Mapping[int, str]  # columns, with the reason
+    rows: int
+    has_unique_times: bool  # proven for every key
+    is_plain: bool  # nothing had to be guessed
+    formulas: bool
+    nodes: Mapping[str, str] = field(default_factory=dict)  # of each tag
+    agreed_kinds: Mapping[tuple[str, str], ClientType] = field(default_factory=dict)  # by device and measurement
+
+    @property
+    def layout(self) -> Layout:
+        return self.table.layout
+
+    def parts(self, progress: Progress = lambda _: None) -> Iterator[Part]:
+        return self.table.parts(progress)
+
+    def destinations(self, key: Key, known: Known) -> list[Destination] | None:
+        """Return the series of a key, with the names and types that exist on the server. None: a tag is missing."""
+        route = self._route(self.tags.names_in(key), known)
+        if route is None:
+            return None
+        device, quantity = route
+        kinds = self.keys[key].kinds
+        destinations = []
+        for index, target in enumerate(self.targets):
+            parent, exact, simple = target.device or device, target.exact, target.measurement
+            if quantity is not None and len(self.targets) == 1:
+                exact, simple = quantity
+            elif quantity is not None:
+                parent = f"{device}.{quantity[1]}"  # several value columns make the quantity a level of the device
+            series = known(parent)
+            kind = self.agreed_kinds.get((parent, simple), target.kind if kinds is None else kinds[index])
+            measurement, kind = series.get(exact) or series.get(simple) or (simple, kind)
+            if kind is not None:
+                destinations.append(Destination(index, parent, measurement, kind))
+        return destinations
+
+    def _route(self, tags: Key, known: Known) -> tuple[str, tuple[str, str] | None] | None:
+        """Return the device of these tags, and the exact and the simple node of their quantity."""
+        devices, quantity = list(tags[: len(self.tags.devices)]), tags[len(self.tags.devices) :]
+        if quantity and is_series_path(quantity[0]) and not devices:
+            device, measurement = split_device(path_of(quantity[0]) or "")
+            return device, (measurement, measurement)
+        while len(devices) > 1 and not devices[-1]:
+            devices.pop()
+        if devices == [""] or quantity == ("",):
+            return None
+        prefix: str | None = self.prefix
+        if devices and devices[0].startswith("root."):
+            prefix = path_of(devices.pop(0))
+        if prefix is None:
+            return None
+        device = join_path([prefix, *(self.nodes[tag] if tag else _NO_TAG for tag in devices)])
+        exact = join_path([prefix, *(exact_node(tag or _NO_TAG) for tag in devices)])
+        names = (exact_node(quantity[0]), self.nodes[quantity[0]]) if quantity else None
+        return exact if exact != device and known(exact) else device, names
+
+
+def keys_by_device(plans: Sequence[Plan], known: Known) -> dict[str, list[tuple[int, Key]]]:
+    """Return the (plan number, key) pairs that write to each device."""
+    writers: dict[str, list[tuple[int, Key]]] = {}
+    for number, plan in enumerate(plans):
+        for key in plan.keys:
+            for device in {destination.device for destination in plan.destinations(key, known) or ()}:
+                writers.setdefault(device, []).append((number, key))
+    return writers
+
+
+def check_rounding(plans: Sequence[Plan], known: Known) -> None:
+    """Raise Unclear if a number would lose digits in the series that it goes to."""
+    affected = [(plan, key, facts) for plan in plans for key, facts in plan.keys.items() if facts.rounded]
+    for plan, key, facts in affected:
+        for index, device, measurement, kind in plan.destinations(key, known) or ():
+            if index in facts.rounded and kind in FLOATING_TYPES:
+                target, path = plan.targets[index], shown_path(f"{device}.{measurement}")
+                column = target.header or target.place + 1
+                elsewhere = " in a new series (--device or --rename)" if measurement in known(device) else ""
+                raise Unclear(
+                    f"{plan.source.title}, column {column}: {facts.rounded[index]} would be rounded in the {kind.name} "
+                    f"series {path}: say --type '{column}=TEXT' to keep all digits{elsewhere}, "
+                    f"or --type '{column}={kind.name}' to round it"
+                )
+
+
+def agreed(plans: Sequence[Plan]) -> list[Plan]:
+    """Return the plans with the same node for a tag, and the same type for a series, in all files."""
+    nodes = tag_nodes({tag for plan in plans for key in plan.keys for tag in plan.tags.names_in(key) if tag})
+    plans = [replace(plan, nodes=nodes) for plan in plans]
+    if len(plans) == 1 and plans[0].tags.type is None:
+        return plans
+    common: dict[tuple[str, str], ClientType] = {}
+    for device, writers in keys_by_device(plans, nothing_known).items():
+        kinds: dict[str, set[ClientType]] = {}
+        for number, key in writers if len(writers) > 1 else ():
+            for destination in plans[number].destinations(key, nothing_known) or ():
+                if destination.device == device:
+                    kinds.setdefault(destination.measurement, set()).add(destination.kind)
+        common |= {(device, name): common_type(types) for name, types in kinds.items() if len(types) > 1}
+    return [replace(plan, agreed_kinds=common) for plan in plans]

@@ -1,0 +1,232 @@
+"""Text cut into blocks of whole records, and a block into columns of texts.
+
+A field that stood in quotes gets a mark in front, so that what follows can tell `""`, an empty text, from no value, and
+`"NA"` from NA.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+from functools import cached_property, lru_cache
+from typing import Any, NamedTuple
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.csv
+
+from iotdb_cluster.cli.import_export.files.options import Unclear
+from iotdb_cluster.cli.import_export.files.sources import TextReader
+
+BLOCK_BYTES = 4 << 20
+RECORD_BYTES_MAX = 256 << 20  # a quote that nobody closed would take in the rest of the file
+MARK = "\x01"
+_NEEDS_QUOTES = re.compile(r'[,"\r\n]')
+_QUOTED = rb'"[^"]*+(?:""[^"]*+)*+"'
+
+
+@dataclass(frozen=True, slots=True)
+class Dialect:
+    """How fields are told apart; `separator` is " " where any number of blanks separates."""
+
+    separator: str
+
+
+class _Patterns(NamedTuple):
+    records: re.Pattern[bytes]  # as many whole ones as there are
+    record: re.Pattern[bytes]
+    quoted: re.Pattern[bytes]
+    padding: re.Pattern[bytes]
+
+
+@lru_cache(maxsize=64)
+def _patterns(separator: str) -> _Patterns:
+    sep = re.escape(separator.encode())
+    field = rb"(?:[ ]*+" + _QUOTED + rb"[^" + sep + rb"\r\n]*+|(?![ ]*+\")[^" + sep + rb"\r\n]*+)"
+    record = rb"(?:" + field + sep + rb")*+" + field + rb"(?:\r\n|\r(?!\Z)|\n)"
+    return _Patterns(
+        re.compile(rb"(?:" + record + rb")*+"),
+        re.compile(record + rb"|[^\r\n]+\r?\Z"),
+        re.compile(
+            rb"(?:(?<=[" + sep + rb"\r\n])|\A)[ ]*+\"([^\"]*+(?:\"\"[^\"]*+)*+)\"[ ]*+(?=[" + sep + rb"\r\n]|\Z)"
+        ),
+        re.compile(rb"(?<=[^ \r\n]) +(?=[^ \r\n])"),
+    )
+
+
+@dataclass(frozen=True)
+class Block:
+    """Complete records; `line` is the number of the first line."""
+
+    data: bytes
+    line: int
+    dialect: Dialect
+
+    @cached_property
+    def line_end(self) -> bytes:
+        return b"\n" if b"\n" in self.data else b"\r"
+
+    def cells(self, width: int) -> Cells:
+        """Null where a field is empty and not in quotes."""
+        return _cells(self, width)
+
+    def head(self, size: int = 1 << 16) -> Block:
+        """The first of its records."""
+        end = _end_of_records(self.data[:size], self.dialect.separator) if len(self.data) > size else 0
+        return Block(self.data[:end], self.line, self.dialect) if end else self
+
+    @cached_property
+    def spans(self) -> list[tuple[int, int]]:
+        """Where the records lie that are not empty."""
+        found = _patterns(self.dialect.separator).record.finditer(self.data)
+        return [one.span() for one in found if one[0].strip(b"\r\n")]
+
+    @cached_property
+    def _lines(self) -> list[int]:
+        line_ends = np.flatnonzero(np.frombuffer(self.data, np.uint8) == self.line_end[0])
+        lines: list[int] = (self.line + np.searchsorted(line_ends, [low for low, _ in self.spans])).tolist()
+        return lines
+
+    def record(self, row: int) -> tuple[int, str]:
+        """Return the line on which a record starts, and its text."""
+        low, high = self.spans[row]
+        return self._lines[row], self.data[low:high].decode("utf-8", "replace").rstrip("\r\n")
+
+
+def blocks(reader: TextReader, dialect: Dialect, offset: int, line: int) -> Iterator[Block]:
+    """Yield the records from byte `offset` of the text, which is on `line`. Every run cuts at the same places."""
+    rest = b""
+    while True:
+        piece = reader.read(BLOCK_BYTES)
+        data = rest + piece[offset:]
+        offset = max(0, offset - len(piece))
+        end = len(data) if reader.at_end else _end_of_records(data, dialect.separator)
+        if end:
+            block = Block(data[:end], line, dialect)
+            yield block
+            line += block.data.count(block.line_end)
+        rest = data[end:]
+        if reader.at_end:
+            return
+        if len(rest) > RECORD_BYTES_MAX:
+            raise Unclear(f"line {line}: a quote opens here and is not closed; correct it, or leave the line out")
+
+
+def _end_of_records(data: bytes, separator: str) -> int:
+    if b'"' not in data:
+        end = data.rfind(b"\n") + 1
+        return end or data.rfind(b"\r", 0, -1) + 1  # behind the last byte may come the rest of a line end
+    found = _patterns(separator).records.match(data)
+    return found.end() if found else 0
+
+
+def _marked(data: bytes, separator: str) -> bytes:
+    """The same records with the mark at the beginning of each field in quotes."""
+    text = np.frombuffer(data, np.uint8)
+    quotes = np.flatnonzero(text == ord('"'))
+    opening = quotes[::2]
+    opening = opening[np.concatenate(([True], opening[1:] != quotes[1:-1:2] + 1))]  # not the second half of a `""`
+    before = text[opening[opening > 0] - 1]
+    if len(quotes) % 2 or not np.isin(before, np.frombuffer(separator.encode() + b"\r\n", np.uint8)).all():
+        # a quote within a text that is not in quotes, or blanks before one: field by field
+        return _patterns(separator).quoted.sub(b'"' + MARK.encode() + rb'\1"', data)
+    found = np.full(len(text) + len(opening), ord(MARK), np.uint8)
+    kept = np.ones(len(found), np.bool_)
+    kept[opening + 1 + np.arange(len(opening))] = False
+    found[kept] = text
+    return found.tobytes()
+
+
+class Broken(NamedTuple):
+    """A record that cannot be split into the columns; `row` counts the non-empty records of its block."""
+
+    row: int
+    fields: int
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
+class Cells:
+    """The columns of a block as texts; `rows[i]` is the record of row i where some records are left out."""
+
+    columns: list[Any]
+    broken: list[Broken]
+    rows: list[int] | None
+
+    def record_of(self, row: int) -> int:
+        return row if self.rows is None else self.rows[row]
+
+
+def _cells(block: Block, width: int) -> Cells:
+    data, separator = block.data, block.dialect.separator
+    if b'"' in data:
+        data = _marked(data, separator)
+    if separator == " ":
+        data = _patterns(separator).padding.sub(b" ", re.sub(rb"(?m)^ +| +$", b"", data))
+    names = [str(at) for at in range(width)]
+    broken: list[Broken] = []
+    blank: list[int] = []
+
+    def note(row: Any) -> str:
+        if row.text is not None and not row.text.replace(separator, "").strip():
+            blank.append(row.number - 1)
+        else:
+            fields = row.actual_columns
+            broken.append(Broken(row.number - 1, fields, f"{fields} fields where the header has {width}"))
+        return "skip"
+
+    try:
+        table = pyarrow.csv.read_csv(
+            pa.BufferReader(data),
+            read_options=pyarrow.csv.ReadOptions(use_threads=False, block_size=len(data) + 1, column_names=names),
+            parse_options=pyarrow.csv.ParseOptions(
+                delimiter=separator, newlines_in_values=True, invalid_row_handler=note
+            ),
+            convert_options=pyarrow.csv.ConvertOptions(
+                column_types=dict.fromkeys(names, pa.string()),
+                null_values=[""],
+                strings_can_be_null=True,
+                quoted_strings_can_be_null=False,
+            ),
+        )
+    except pa.ArrowInvalid as error:
+        if "Empty CSV" in str(error):
+            return Cells([pa.array([], pa.string())] * width, broken, None)
+        raise Unclear(f"from line {block.line} on the text cannot be cut into fields: {error}") from None
+    left_out = {*blank, *(one.row for one in broken)}
+    rows = [row for row in range(table.num_rows + len(left_out)) if row not in left_out] if left_out else None
+    return Cells([contiguous(column) for column in table.columns], broken, rows)
+
+
+def contiguous(column: Any) -> Any:
+    """Return a chunked column as one array."""
+    if not isinstance(column, pa.ChunkedArray):
+        return column
+    if column.num_chunks == 1:
+        return column.chunk(0)
+    return pa.concat_arrays(column.chunks) if column.num_chunks else pa.array([], column.type)
+
+
+def quoted(column: Any) -> Any:
+    """Which cells stood in quotes; None where none did."""
+    marked = pc.fill_null(pc.starts_with(column, MARK), False)
+    return marked if pc.any(marked).as_py() else None
+
+
+def unmarked(column: Any) -> Any:
+    """Return the cells as plain strings. Bytes that are not UTF-8 are written in hexadecimal."""
+    if pa.types.is_string(column.type):
+        return column if quoted(column) is None else pc.replace_substring_regex(column, "^" + MARK, "")
+    try:
+        return pc.cast(column, pa.string())
+    except pa.ArrowInvalid:
+        if not pa.types.is_binary(column.type):
+            raise
+        return pa.array([None if cell is None else f"0x{cell.hex()}" for cell in column.to_pylist()], pa.string())
+
+
+def csv_field(text: str, *, quote: bool = False) -> str:
+    """Return the text as a field of standard CSV."""
+    return '"' + text.replace('"', '""') + '"' if quote or _NEEDS_QUOTES.search(text) else text

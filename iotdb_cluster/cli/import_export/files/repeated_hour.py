@@ -1,0 +1,82 @@
+"""Resolves local times in the hour that occurs twice when daylight saving time ends, by the order of the rows."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from datetime import tzinfo
+from itertools import pairwise
+from typing import NamedTuple, TypeAlias
+
+import numpy as np
+
+from iotdb_cluster.cli.import_export.files.tags import Groups, Key
+from iotdb_cluster.cli.import_export.files.times import offsets_at
+from iotdb_cluster.common.columns import BoolArray, Int64Array
+
+_DAY = 86_400
+
+
+class Position(NamedTuple):
+    """Where the rows of one key stood at the end of a part, if that was inside a repeated hour."""
+
+    time: int  # of the last row, read as the first occurrence
+    has_turned: bool  # the rows have already jumped to the other occurrence
+    is_descending: bool
+
+
+Positions: TypeAlias = Mapping[Key, Position]
+
+
+def _shifts(seconds: Int64Array, zone: tzinfo) -> Int64Array:
+    """Return the seconds until the clocks show the same time again, or 0 if they do not."""
+    days, of_row = np.unique(seconds // _DAY, return_inverse=True)
+    shifts: Int64Array = np.maximum(offsets_at(days * _DAY, zone) - offsets_at((days + 2) * _DAY, zone), 0)[of_row]
+    near = np.flatnonzero(shifts)
+    drop = offsets_at(seconds[near], zone) - offsets_at(seconds[near] + shifts[near], zone)
+    shifts[near[drop != shifts[near]]] = 0
+    return shifts
+
+
+def resolve(
+    times: Int64Array, rows: BoolArray, groups: Groups, zone: tzinfo, per_second: int, before: Positions
+) -> dict[Key, Position]:
+    """Move the times that belong to the second occurrence, in place. Return the positions for the next part.
+
+    `times` were read as the first occurrence. Only `rows` are looked at, separately for each key.
+    """
+    indexes = np.flatnonzero(rows)
+    shifts = _shifts(times[indexes] // per_second, zone) * per_second
+    present = {groups.keys[code] for code in np.unique(groups.codes[indexes]).tolist()} if before else set()
+    after = {key: position for key, position in before.items() if key not in present}
+    if not shifts.any():
+        return after
+    order = np.argsort(groups.codes[indexes], kind="stable")
+    indexes, shifts = indexes[order], shifts[order]
+    codes, read = groups.codes[indexes], times[indexes]
+    is_new = (np.diff(codes) != 0) | (np.diff(shifts) != 0) | ((np.abs(np.diff(read)) > shifts[1:]) & (shifts[1:] > 0))
+    for start, stop in pairwise([0, *(np.flatnonzero(is_new) + 1).tolist(), len(codes)]):
+        if not shifts[start]:
+            continue
+        key, run = groups.keys[codes[start]], read[start:stop]
+        is_first, is_last = (
+            start == 0 or codes[start - 1] != codes[start],
+            stop == len(codes) or codes[stop] != codes[start],
+        )
+        position = before.get(key) if is_first else None
+        if position is not None and abs(position.time - int(run[0])) > shifts[start]:
+            position = None
+        steps = np.diff(run, prepend=run[0] if position is None else position.time)
+        if position is not None:
+            is_descending = position.is_descending
+        elif not is_first or not is_last:
+            is_descending = bool(read[stop] < run[-1] if is_first else read[start - 1] > run[0])
+        else:
+            is_descending = bool(np.count_nonzero(steps < 0) > np.count_nonzero(steps > 0) > 0)
+        turns = steps > 0 if is_descending else steps < 0
+        if len(run) + (position is not None) == 2 and steps[-1] == 0:  # hourly data has the same time twice
+            turns[-1] = True
+        has_turned = np.logical_or.accumulate(turns) | (position is not None and position.has_turned)
+        times[indexes[start:stop]] += shifts[start] * (has_turned != is_descending)
+        if is_last:
+            after[key] = Position(int(run[-1]), bool(has_turned[-1]), is_descending)
+    return after

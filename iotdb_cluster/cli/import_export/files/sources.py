@@ -1,0 +1,241 @@
+"""Reads the text of an input file: decompressed, decoded to UTF-8 and translated to standard CSV quoting."""
+
+from __future__ import annotations
+
+import bz2
+import codecs
+import gzip
+import io
+import lzma
+import os
+import re
+import tempfile
+import weakref
+import zlib
+from collections.abc import Iterator
+from contextlib import closing
+from dataclasses import dataclass
+from enum import Enum, auto
+from pathlib import Path
+from typing import IO, Any, cast
+
+import zstandard
+
+from iotdb_cluster.cli.import_export.files.iotdb_csv import has_iotdb_escapes, is_iotdb_csv, to_standard_csv
+from iotdb_cluster.cli.import_export.files.options import Options, Unclear
+
+SAMPLE_BYTES = 1 << 20
+# What the decompressors raise for a corrupt or truncated file.
+READ_ERRORS = (OSError, EOFError, zlib.error, lzma.LZMAError, zstandard.ZstdError)
+_BOMS = (
+    (codecs.BOM_UTF8, "utf-8-sig"),
+    (codecs.BOM_UTF32_LE, "utf-32"),
+    (codecs.BOM_UTF32_BE, "utf-32"),
+    (codecs.BOM_UTF16_LE, "utf-16"),
+    (codecs.BOM_UTF16_BE, "utf-16"),
+)
+# Few Western words have two such letters side by side, but for these: Größe, süß, créée, määrä, insinööri.
+_HIGH_RUN = re.compile(
+    rb"(?!(?:[\xe4\xf6\xfc]\xdf|\xe9\xe9|\xe4\xe4|\xf6\xf6)(?![\x80-\xff]))(?<![\x80-\xff])[\x80-\xff]{2,}"
+)
+_BACKSLASHED = re.compile(rb'\\(["\\])')
+_BACKSLASH_STYLE = re.compile(rb'[^"\\,;\t|\r\n]\\"[^",;\t|\r\n]')
+_SIGN_IN_WORD = re.compile(r"[^\W\d_][¡-¿×÷‚„…†‡‰‹›•][^\W\d_]")  # no Western word has these inside
+
+
+class TemporaryCopy:
+    """A temporary file that is removed when this object is no longer referenced, or at exit."""
+
+    def __init__(self) -> None:
+        descriptor, name = tempfile.mkstemp(prefix="iotdb-import-")
+        os.close(descriptor)
+        self.path = Path(name)
+        weakref.finalize(self, self.path.unlink, missing_ok=True)
+
+
+@dataclass(frozen=True, slots=True)
+class Source:
+    """One table to read: a file, or one sheet of a workbook. `name` is what the user called the file."""
+
+    path: Path
+    name: str
+    sheet: str = ""  # only set if the workbook has several
+    stdin: TemporaryCopy | None = None  # a file is read more than once, so piped input is copied
+
+    @property
+    def title(self) -> str:
+        return f"{self.name} [{self.sheet}]" if self.sheet else self.name
+
+    @property
+    def file_name(self) -> str:
+        """The base of the names of the files that an import writes next to its input."""
+        name = "stdin" if self.stdin else self.path.name
+        return f"{name}.{self.sheet.replace(os.sep, '_')}" if self.sheet else name
+
+    @property
+    def size(self) -> int:
+        return self.path.stat().st_size
+
+
+def unpacked(path: Path) -> tuple[IO[bytes], IO[bytes]]:
+    """(the file's bytes without their packing, the file itself: its place tells how far one is)"""
+    raw = path.open("rb")
+    head = raw.read(6)
+    raw.seek(0)
+    if head.startswith(b"\x1f\x8b"):
+        return cast(IO[bytes], gzip.GzipFile(fileobj=raw)), raw
+    if head.startswith(b"\x28\xb5\x2f\xfd"):
+        reader = zstandard.ZstdDecompressor().stream_reader(raw, read_across_frames=True)
+        return io.BufferedReader(cast(Any, reader), 1 << 20), raw
+    if head.startswith(b"BZh"):
+        return cast(IO[bytes], bz2.BZ2File(raw)), raw
+    if head.startswith(b"\xfd7zXZ"):
+        return cast(IO[bytes], lzma.LZMAFile(raw)), raw
+    if head.startswith((b"PK\x03\x04", b"\xd0\xcf\x11\xe0")):
+        raw.close()
+        raise Unclear("this is a zip archive or a workbook in another format: unpack it, or save it as .xlsx or CSV")
+    return raw, raw
+
+
+class Quoting(Enum):
+    """How special characters inside a field are written."""
+
+    STANDARD = auto()  # RFC 4180
+    BACKSLASH = auto()  # the same, but a quote is \"
+    IOTDB = auto()  # see `iotdb_csv`
+
+
+@dataclass(frozen=True, slots=True)
+class Coding:
+    """How the bytes of a file become standard CSV text."""
+
+    encoding: str
+    quoting: Quoting = Quoting.STANDARD
+
+
+class TextReader:
+    """Reads the text of a file as UTF-8 with standard quoting."""
+
+    def __init__(self, path: Path, coding: Coding) -> None:
+        encoding = coding.encoding
+        self._quoting = coding.quoting
+        self._pending = b""
+        self.at_end = False
+        self._stream, self._raw = unpacked(path)
+        self.encoding = encoding
+        if encoding == "utf-8-sig":
+            self._stream.read(3)
+        is_utf8 = encoding in ("utf-8", "utf-8-sig")
+        self._text = None if is_utf8 else io.TextIOWrapper(self._stream, encoding, newline="")
+
+    def read(self, count: int) -> bytes:
+        """Return about `count` bytes; `at_end` tells whether they are the last."""
+        if self._quoting is Quoting.STANDARD:
+            return self._read(count)
+        lines = self.read_lines(count)
+        if self._quoting is Quoting.IOTDB:
+            return to_standard_csv(lines)
+        return _BACKSLASHED.sub(lambda escape: b'""' if escape[1] == b'"' else b"\\", lines)
+
+    def read_lines(self, count: int) -> bytes:
+        """Like `read`, but return complete lines only (possibly none), and do not translate the quoting."""
+        data = self._pending + self._read(count)
+        end = len(data) if self.at_end else data.rfind(b"\n") + 1 or data.rfind(b"\r") + 1
+        self._pending = data[end:]
+        return data[:end]
+
+    def _read(self, count: int) -> bytes:
+        if self._text is None:
+            data = self._stream.read(count)
+            self.at_end = len(data) < count
+            return data
+        try:
+            text = self._text.read(count)
+            self.at_end = len(text) < count
+            return text.encode()
+        except UnicodeError as error:
+            raise Unclear(f"the text is not {self.encoding}: {error}; say --encoding") from None
+
+    @property
+    def raw_bytes(self) -> int:
+        """How much of the file has been read."""
+        return self._raw.tell()
+
+    def close(self) -> None:
+        self._stream.close()
+        self._raw.close()
+
+
+def coding_of(path: Path, options: Options) -> Coding:
+    """Detect the encoding and the quoting, unless the options give them."""
+    encoding = _encoding(path, options.encoding)
+    if options.quoting is not None:
+        return Coding(encoding, Quoting[options.quoting.upper()])
+    with closing(TextReader(path, Coding(encoding))) as reader:
+        sample = reader.read(SAMPLE_BYTES)
+    if (
+        sample.startswith(b"Time,")
+        and any(map(has_iotdb_escapes, line_chunks(path, encoding)))
+        and is_iotdb_csv(line_chunks(path, encoding))
+    ):
+        return Coding(encoding, Quoting.IOTDB)
+    return Coding(encoding, Quoting.BACKSLASH if has_backslash_style(sample) else Quoting.STANDARD)
+
+
+def line_chunks(path: Path, encoding: str) -> Iterator[bytes]:
+    """Yield the text of a file as UTF-8, in chunks of complete lines."""
+    with closing(TextReader(path, Coding(encoding))) as reader:
+        while not reader.at_end:
+            yield reader.read_lines(SAMPLE_BYTES)
+
+
+def text_of(path: Path) -> str:
+    """Return the whole text of a file without a byte order mark. Raise Unclear if its encoding is unknown."""
+    return b"".join(line_chunks(path, _encoding(path, None))).decode()
+
+
+def has_backslash_style(data: bytes) -> bool:
+    """Whether a quote within a text is written \\" here."""
+    return b'\\"' in data and _BACKSLASH_STYLE.search(data) is not None
+
+
+def _encoding(path: Path, wanted: str | None) -> str:
+    """The codec: as wanted, as the file's mark says, UTF-8, or the Western code page."""
+    stream, raw = unpacked(path)
+    with stream, raw:
+        head = stream.read(SAMPLE_BYTES)
+        if wanted is not None:
+            try:
+                name = codecs.lookup(wanted).name
+            except LookupError:
+                raise Unclear(f"--encoding {wanted}: Python knows no such encoding") from None
+            return "utf-8-sig" if name == "utf-8" and head.startswith(codecs.BOM_UTF8) else name
+        for mark, name in _BOMS:
+            if head.startswith(mark):
+                return name
+        if 0 in head[:4] and head[:200].count(0) * 3 > len(head[:200]):  # in UTF-16, every other byte of ASCII is zero
+            return "utf-16-le" if head[1:2] == b"\0" else "utf-16-be"
+        decoder = codecs.getincrementaldecoder("utf-8")()
+        line = 1
+        piece = head
+        while piece:
+            try:
+                decoder.decode(piece)
+            except UnicodeDecodeError as error:
+                return _code_page(path, piece, line + piece.count(b"\n", 0, error.start))
+            line += piece.count(b"\n")
+            piece = stream.read(SAMPLE_BYTES)
+    return "utf-8"
+
+
+def _code_page(path: Path, piece: bytes, line: int) -> str:
+    """Windows-1252 where the text makes sense in it (Latin-1 is a part of it); else it is asked for."""
+    high = len(re.findall(rb"[\x80-\xff]", piece))
+    in_runs = sum(map(len, _HIGH_RUN.findall(piece)))
+    text = piece.decode("cp1252", "replace")
+    if in_runs * 3 > high or "\ufffd" in text or _SIGN_IN_WORD.search(text):
+        raise Unclear(
+            f"{path.name}, line {line}: the text is not UTF-8, and no Western code page either; say its encoding, "
+            "such as --encoding cp1250 (Central Europe), cp1251 (Cyrillic), gb18030, shift_jis"
+        )
+    return "cp1252"

@@ -1,0 +1,73 @@
+"""Classifies the values of each tag in a narrow table, where numbers and words share a column."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from iotdb_cluster.cli.import_export.files.evidence import CODE
+from iotdb_cluster.cli.import_export.files.records import MARK
+from iotdb_cluster.cli.import_export.files.values import Reading, bare, cast, flags, plain_numbers
+from iotdb_cluster.common.columns import BoolArray, Int64Array
+from iotdb_cluster.schema import ValueClass
+
+_CELLS, _NUMBERS, _DECIMALS, _LONG, _BOOLEANS, _CODES, _QUOTED = _COUNTERS = range(7)
+_INT32_MAX = (1 << 31) - 1
+
+
+class TagTypes:
+    """Counts the kinds of cells of one text column, by key number."""
+
+    def __init__(self) -> None:
+        self._counts = np.zeros((len(_COUNTERS), 0), np.int64)
+        self._examples: dict[int, str] = {}
+
+    def look(self, column: Any, reading: Reading, keys: Int64Array, key_count: int) -> None:
+        """Add a part. `keys` has the key number of each row."""
+        if key_count > self._counts.shape[1]:
+            self._counts = np.pad(self._counts, ((0, 0), (0, key_count - self._counts.shape[1])))
+        known = texts = column
+        numbers = cast(column, pa.float64()) if reading == Reading(formulas=reading.formulas) else None
+        if numbers is None or pc.any(pc.is_nan(numbers)).as_py():
+            known = bare(column, reading)
+            texts = plain_numbers(known, reading)[0]
+            numbers = pc.cast(texts, pa.float64())
+            self._count(_QUOTED, flags(pc.starts_with(column, MARK)), keys)
+            self._count(_BOOLEANS, flags(pc.match_substring_regex(known, r"^(?i:true|false)$")), keys)
+        is_cell, is_number = flags(pc.is_valid(known)), flags(pc.is_valid(numbers))
+        is_integer = flags(pc.match_substring_regex(texts, r"^[+-]?\d+$"))
+        size = np.abs(pc.fill_null(numbers, 0).to_numpy(zero_copy_only=False))
+        is_code = flags(pc.match_substring_regex(known, CODE)) | (size > 2.0**63)
+        self._count(_CELLS, is_cell, keys)
+        self._count(_NUMBERS, is_number, keys)
+        self._count(_DECIMALS, is_number & ~is_integer, keys)
+        self._count(_LONG, size > _INT32_MAX, keys)
+        self._count(_CODES, is_integer & is_code, keys)
+        words = np.flatnonzero(is_cell & ~is_number)
+        for key, first in zip(*np.unique(keys[words], return_index=True), strict=True):
+            self._examples.setdefault(int(key), known[int(words[first])].as_py())
+
+    def _count(self, counter: int, rows: BoolArray, keys: Int64Array) -> None:
+        self._counts[counter] += np.bincount(keys[rows], minlength=self._counts.shape[1])
+
+    def classes(self, key: int, *, quotes_mean_text: bool) -> set[ValueClass]:
+        """Return the classes of this key's values; none if all its cells are empty."""
+        cells, numbers, decimals, long, booleans, codes, quoted = self._counts[:, key].tolist()
+        if quotes_mean_text and quoted >= max(cells, 1):
+            return {ValueClass.TEXT}
+        seen = {
+            ValueClass.BOOLEAN: booleans,
+            ValueClass.LONG if long else ValueClass.INTEGER: numbers > decimals,
+            ValueClass.FLOATING: decimals,
+            ValueClass.TEXT: cells > numbers + booleans or (codes and not decimals),
+        }
+        return {value_class for value_class, is_seen in seen.items() if is_seen}
+
+    def stray_words(self, key: int) -> tuple[int, int, str] | None:
+        """Return (words, cells, an example) if the key has numbers except for a few words."""
+        cells, numbers = self._counts[[_CELLS, _NUMBERS], key].tolist()
+        is_mostly_numbers = cells >= 5 and 0 < (cells - numbers) * 5 <= cells
+        return (cells - numbers, cells, self._examples[key]) if is_mostly_numbers else None

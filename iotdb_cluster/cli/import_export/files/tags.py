@@ -1,0 +1,174 @@
+"""Tag columns: the columns of a narrow table that say which device and which quantity a row is about."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, NamedTuple, TypeAlias
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from iotdb_cluster.cli.import_export.files.formulas import unescape_formulas
+from iotdb_cluster.cli.import_export.files.names import is_device, named, word_of
+from iotdb_cluster.cli.import_export.files.options import Options, Unclear
+from iotdb_cluster.cli.import_export.files.records import Cells, quoted, unmarked
+from iotdb_cluster.cli.import_export.files.roles import is_as_exported, place_of
+from iotdb_cluster.cli.import_export.files.tables import Table
+from iotdb_cluster.cli.import_export.files.values import trimmed
+from iotdb_cluster.common.columns import ClientType, Int64Array
+
+Key: TypeAlias = tuple[str, ...]  # the cells of `TagColumns.places` in one row
+
+_DEVICE = re.compile(r"(?:entity|sensor|device|meter|machine|asset)_?(?:id|name)|entity|sensor")
+_QUANTITY = re.compile(
+    r"(?:tag|metric|measurement|measure|quantity|variable|parameter|signal|channel|point|series|timeseries|field|item"
+    r"|register|topic|datapoint|statistic|messgröße)_?(?:id|name|path)?|_field|name|key"
+)
+_NUMBERED = re.compile(r"(?:.*_|tag|sensor|device|point|meter)?id|tag|channel|register")  # tags that may be integers
+_VALUE = re.compile(r"_?value|val|reading|wert|messwert|valeur|valor|valore|(?:tag|sensor|measure|numeric)_?value")
+_STATE = "state"  # the value column of Home Assistant, and an ordinary name elsewhere
+_TYPE = re.compile(r"_?type|data_?type|value_?type")
+# These describe a value; they do not identify its series.
+_ATTRIBUTE = re.compile(
+    r".*(?:unit|uom|einheit|status|state|quality|flag|comment|note|remark|description|message|alarm|error|code)s?"
+    r"|(?:.*_)?mode|severity|q[cf]?|attributes\..*|last_(?:changed|updated|reported)"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class TagColumns:
+    """Each device column is one level of the path. `type` declares the type of the value in the same row."""
+
+    devices: tuple[int, ...] = ()
+    quantity: int | None = None
+    type: int | None = None
+
+    @property
+    def places(self) -> tuple[int, ...]:
+        return tuple(place for place in (*self.devices, self.quantity, self.type) if place is not None)
+
+    def names_in(self, key: Key) -> Key:
+        """Return the cells of a key that become path nodes."""
+        return key if self.type is None else key[:-1]
+
+
+class Groups(NamedTuple):
+    """Row i has the key `keys[codes[i]]`. A table without tag columns has the one key ()."""
+
+    keys: list[Key]
+    codes: Int64Array
+
+
+def _word(header: str) -> str:
+    return word_of(named(header).text)
+
+
+def is_tag_name(header: str) -> bool:
+    word = _word(header).rpartition(".")[2]
+    return bool(_DEVICE.fullmatch(word) or _QUANTITY.fullmatch(word)) or word == "id"
+
+
+def is_value_name(header: str, *, state: bool = False) -> bool:
+    """Return whether the header says nothing about what is measured. `state` also accepts that word."""
+    return _VALUE.fullmatch(_word(header)) is not None or (state and _word(header) == _STATE)
+
+
+def tag_columns(table: Table, free: Sequence[int], options: Options) -> TagColumns:
+    """Choose the tag columns among the `free` ones: by the options, by the format, or by the headers."""
+    names = table.layout.names
+    devices = [place_of(text, names, "--device-column") for text in options.device_columns]
+    quantity = None
+    if options.measurement_column is not None:
+        quantity = place_of(options.measurement_column, names, "--measurement-column")
+    given = [*devices, *([] if quantity is None else [quantity])]
+    if len(set(given)) < len(given) or not set(given) <= set(free):
+        raise Unclear("a column can have only one role: check --time, --device-column, --measurement-column, --rename")
+    overridden = [place_of(text, names, "--type") for text in options.types if text != "*"]
+    overridden += [place_of(text, names, "--rename") for text in options.rename]
+    words = {place: _word(names[place]) for place in free if place not in given and place not in overridden}
+    if options.wide:
+        return TagColumns(tuple(devices), quantity)
+    if table.tags:
+        devices += [place for name in table.tags if (place := names.index(name)) in words]
+    elif not devices:
+        devices = [place for place in words if is_device(names[place])][:1]
+    values = [place for place in free if is_value_name(names[place], state=True)]
+    if not values or is_as_exported(names):
+        return TagColumns(tuple(devices), quantity)
+    if not devices:
+        devices = [place for place, word in words.items() if _DEVICE.fullmatch(word) and _holds_tags(table, place)][:1]
+        if devices and not any(is_value_name(names[place]) for place in values) and words[devices[0]] != "entity_id":
+            devices = []
+    if quantity is None and any(is_value_name(names[place]) for place in values):
+        candidates = [place for place, word in words.items() if _QUANTITY.fullmatch(word) and place not in devices]
+        candidates = [place for place in candidates if _holds_tags(table, place, numbers=False)]
+        quantity = min(candidates, key=lambda place: words[place] in ("name", "key"), default=None)
+    kind = next((place for place, word in words.items() if _TYPE.fullmatch(word) and _holds_types(table, place)), None)
+    return TagColumns(tuple(devices), quantity, kind if devices or quantity is not None else None)
+
+
+def _sample(table: Table, place: int) -> set[str]:
+    return {row[place].strip() for row in table.layout.sample if place < len(row)} - {""}
+
+
+def _holds_tags(table: Table, place: int, *, numbers: bool = True) -> bool:
+    """Tell tags from readings: a column `quantity` can hold either."""
+    is_id = _NUMBERED.fullmatch(_word(table.layout.names[place])) is not None
+    number = r"[+-]?\d*[.,]\d+" if is_id or numbers else r"[+-]?[\d.,]+"
+    cells = _sample(table, place)
+    return 2 * sum(re.fullmatch(number, cell) is None for cell in cells) > len(cells)
+
+
+def _holds_types(table: Table, place: int) -> bool:
+    rows = table.layout.sample
+    return 2 * sum(place < len(row) and row[place].strip() in ClientType.__members__ for row in rows) > len(rows)
+
+
+def suspected_tags(table: Table, values: Sequence[int], tags: TagColumns, options: Options) -> dict[int, str]:
+    """Return the value columns that may be tags, each with the option that would make it one.
+
+    If such a column varies within a series, importing it as a value would probably mix different series.
+    """
+    names = table.layout.names
+    if options.wide or is_as_exported(names) or table.tags:
+        return {}
+    has_generic_value = any(is_value_name(names[place]) for place in values)
+    suspects = {}
+    for place in values if len(values) > 1 else ():
+        word = _word(names[place])
+        if named(names[place]).declared is not None or is_value_name(word) or _ATTRIBUTE.fullmatch(word):
+            continue
+        cells = [row[place].strip() for row in table.layout.sample if place < len(row)]
+        is_words = not any(re.fullmatch(r"[+\-−]?[\d.,:TZ +/-]+|(?i:true|false)", cell) for cell in set(cells))
+        is_identifier = bool(_DEVICE.fullmatch(word) or re.fullmatch(r"tag_?(?:name|id)?|metric", word))
+        # Weaker names count in a table with one other column, unless they only number the rows.
+        is_identifier = is_identifier or (len(values) == 2 and is_tag_name(word) and len(set(cells)) < len(cells))
+        if (is_identifier and _holds_tags(table, place, numbers=False)) or (has_generic_value and is_words):
+            names_quantity = has_generic_value and tags.quantity is None and not _DEVICE.fullmatch(word)
+            suspects[place] = "--measurement-column" if names_quantity else "--device-column"
+    return suspects
+
+
+def tag_texts(column: Any, *, formulas: bool = False) -> Any:
+    """Return the cells of a tag column, "" for none. Words such as NA are tags like any other."""
+    in_quotes = quoted(column) if pa.types.is_string(column.type) else None
+    texts = trimmed(column) if in_quotes is None else pc.if_else(in_quotes, unmarked(column), trimmed(column))
+    return pc.fill_null(unescape_formulas(texts) if formulas else texts, "")
+
+
+def group_rows(cells: Cells, places: Sequence[int], *, formulas: bool = False) -> Groups:
+    """Group the rows by their cells in these columns."""
+    keys: list[Key] = [()]
+    codes = np.zeros(len(cells.columns[0]), np.int64)
+    for place in places:
+        raw = pc.dictionary_encode(cells.columns[place], null_encoding="encode")
+        cleaned = pc.dictionary_encode(tag_texts(raw.dictionary, formulas=formulas))
+        tags = cleaned.dictionary.to_pylist()
+        codes = codes * len(tags) + np.asarray(cleaned.indices, np.int64)[np.asarray(raw.indices)]
+        pairs = pc.dictionary_encode(pa.array(codes))
+        keys = [(*keys[pair // len(tags)], tags[pair % len(tags)]) for pair in pairs.dictionary.to_pylist()]
+        codes = np.asarray(pairs.indices, np.int64)
+    return Groups(keys, codes)

@@ -1,0 +1,443 @@
+"""Times as people, spreadsheets and programs write them, whole columns at once, in the server's precision."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime, timedelta, tzinfo
+from functools import lru_cache
+from typing import Any, TypeAlias
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from iotdb_cluster.cli.import_export.files.records import unmarked
+from iotdb_cluster.cli.import_export.files.values import Reading, bare, cast, trimmed
+from iotdb_cluster.common.columns import BoolArray, Int64Array
+from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.common.precision import PER_SECOND
+
+Fields: TypeAlias = dict[str, Any]
+_DAY = 86_400
+_CLOCK = (
+    r"(?:(?:[T ,_]+|\b)(?P<H>\d{1,2})(?:(?:[:.h]|\s?Uhr\s?)(?P<M>\d{2})?"
+    r"(?:[:.m'](?P<S>\d{2})(?:[.,:](?P<f>\d{1,9})\d*)?s?)?)?"
+    r"(?:\s*(?P<p>[AaPp])\.?\s?[Mm]\.?)?)?(?:\s*(?P<z>[Zz]|UTC|GMT|[+-]\d{2}:?(?:\d{2})?))?(?:\[.*\])?$"
+)
+_MONTH = r"(?P<n>\p{L}{3,12})\.?"
+_WEEKDAY = r"^(?:\p{L}{2,12}\.?,? )?"
+_FORMS = (
+    r"^(?P<y>\d{4})(?:[-/. 年](?P<m>\d{1,2})(?:[-/. 月](?P<d>\d{1,2})日?)?月?)?" + _CLOCK,
+    r"^(?P<a>\d{1,2})[-/. ](?P<b>\d{1,2})[-/. ](?P<y>\d{4}|\d{2})" + _CLOCK,
+    _WEEKDAY + r"(?P<d>\d{1,2})\.?[-/ ]?" + _MONTH + r"[-/, ]+(?P<y>\d{4}|\d{2})" + _CLOCK,
+    _WEEKDAY + _MONTH + r"[- ](?P<d>\d{1,2})(?:, ?| |-)(?P<y>\d{4})" + _CLOCK,
+    r"^(?P<y>\d{4})[- ]?Q(?P<q>[1-4])(?P<z>)$",
+    r"^(?P<y>\d{4})-?W(?P<w>\d{2})(?:-?(?P<u>[1-7]))?(?P<z>)$",
+    r"^(?P<y>\d{4})-(?P<j>\d{3})" + _CLOCK,
+    r"^(?P<y>\d{4})[- ]" + _MONTH + r"(?:[- ](?P<d>\d{1,2}))?" + _CLOCK,
+)
+_COMPACT = (
+    r"^(?P<y>(?:19|20)\d{2})(?P<m>0[1-9]|1[0-2])(?P<d>0[1-9]|[12]\d|3[01])"
+    r"(?:[T _-]?(?P<H>[01]\d|2[0-3])(?:(?P<M>[0-5]\d)(?P<S>[0-5]\d)?)?)?(?P<z>Z)?$"
+)
+_NUMBER = r"^-?\d+(?:\.\d*)?(?:[eE][+-]?\d{1,3})?$"
+_NUMBER_PARTS = r"^(?P<sign>-?)(?P<w>\d+)(?:\.(?P<f>\d*))?(?:[eE]\+?(?P<e>-?\d+))?$"
+_WHOLE_DIGITS_MAX = 19
+_HAS_OFFSET = r"(?:\d\s*(?:[Zz]|UTC|GMT)|(?::\d\d(?:[.,]\d+)?|[AaPp][Mm])\s*[+-]\d\d:?\d{0,2})(?:\[.*\])?$"
+_ISO = r"^\d{4}-\d\d-\d\d(?:[T ]\d\d:\d\d(?::\d\d(?:\.\d+)?)?)?"
+_MONTH_NAMES = """
+jan ene gen sty | feb fév fev lut | mar mär mrz mrt | apr avr abr kwi | may mai mag mei maj | jun giu cze juin |
+jul lug lip juil | aug aoû aou ago sie | sep set wrz | oct okt out ott paź | nov lis | dec dez déc dic gru
+"""
+_MONTHS = {name: number + 1 for number, names in enumerate(_MONTH_NAMES.split("|")) for name in names.split()}
+_TO_UNIX_DAYS = 25_569  # of the day that spreadsheets call 0
+
+
+@dataclass(frozen=True, slots=True)
+class TimeRule:
+    """How the cells of the time are read: all that the file and the user have settled."""
+
+    zone: tzinfo
+    precision: str = "ms"
+    number: str = ""  # s, ms, us, ns, excel, year: what a plain number is; "": of the server's precision
+    compact: bool = False  # 20210304 is a date
+    day_first: bool = True  # of 3/4/2021
+    pattern: str = ""  # as strptime has it
+
+
+@dataclass(slots=True)
+class TimeEvidence:
+    """What the whole column says about its own writing."""
+
+    cells: int = 0
+    numbers: int = 0
+    fractions: int = 0
+    largest: float = 0.0
+    smallest: float = float("inf")
+    compact: int = 0
+    first_max: int = 0  # of 3/4/2021: the largest first and second part
+    second_max: int = 0
+    by_dots: bool = False
+    without_zone: int = 0
+    example: str = ""  # of a date that can be read in two ways
+    even_if: set[bool] | None = None  # day first: whether the steps stay even then
+
+    @property
+    def two_ways(self) -> bool:
+        return bool(self.second_max) and not self.by_dots and max(self.first_max, self.second_max) <= 12
+
+
+def _plain_times(column: Any) -> tuple[Int64Array, bool] | None:
+    """(numbers that grow with the times, whether the cells lack an offset), where every cell is plain to read."""
+    if column.null_count or not len(column):
+        return None
+    if pa.types.is_timestamp(column.type):
+        return np.array(pc.cast(column, pa.int64())), column.type.tz is None
+    numbers = cast(column, pa.int64())
+    if numbers is not None:
+        return np.array(numbers), False
+    for kind in (pa.timestamp("ns"), pa.timestamp("us"), pa.timestamp("ns", "UTC"), pa.timestamp("us", "UTC")):
+        found = cast(column, kind)
+        if found is not None:
+            return np.array(pc.cast(found, pa.int64())), kind.tz is None
+    return None
+
+
+def look(column: Any, seen: TimeEvidence) -> None:
+    """Add what these cells say."""
+    if pa.types.is_timestamp(column.type):
+        seen.cells += len(column) - column.null_count
+        seen.without_zone += len(column) if column.type.tz is None else 0
+        return
+    column = unmarked(column)
+    quick = _plain_times(column) if _is_iso(column[:1]) else None
+    if quick is not None:
+        seen.cells += len(column)
+        seen.without_zone += len(column) if quick[1] else 0
+        return
+    cells = pc.drop_null(bare(column, Reading()))
+    seen.cells += len(cells)
+    if not len(cells):
+        return
+    numbers = cast(cells, pa.int64())
+    if numbers is None:
+        is_number = pc.match_substring_regex(cells, _NUMBER)
+        texts, rest = pc.filter(cells, is_number), pc.filter(cells, pc.invert(is_number))
+        numbers = pc.cast(texts, pa.float64())
+        seen.fractions += int(pc.sum(pc.match_substring(texts, ".")).as_py() or 0)
+    else:
+        texts, rest = cells, cells[:0]
+    if len(numbers):
+        found = np.abs(numbers.to_numpy(zero_copy_only=False).astype(np.float64))
+        seen.numbers += len(numbers)
+        seen.largest, seen.smallest = max(seen.largest, float(found.max())), min(seen.smallest, float(found.min()))
+        seen.compact += int(pc.sum(pc.match_substring_regex(texts, _COMPACT)).as_py() or 0)
+    if len(rest):
+        _look_at_dates(rest, seen)
+
+
+def _is_iso(cells: Any) -> bool:
+    return bool(pc.all(pc.match_substring_regex(cells, _ISO)).as_py()) and len(cells) > 0
+
+
+def _look_at_dates(cells: Any, seen: TimeEvidence) -> None:
+    seen.without_zone += len(cells) - int(pc.sum(pc.match_substring_regex(cells, _HAS_OFFSET)).as_py())
+    if _is_iso(cells[:1000]):
+        return
+    found = _extracted(cells, _FORMS[1])
+    fits = pc.is_valid(found["y"])
+    if pc.any(fits).as_py():
+        first, second = _int(found["a"]), _int(found["b"])
+        seen.first_max, seen.second_max = max(seen.first_max, int(first.max())), max(seen.second_max, int(second.max()))
+        where = pc.filter(cells, fits)
+        seen.example = seen.example or where[0].as_py()
+        seen.by_dots = seen.by_dots or bool(pc.all(pc.match_substring_regex(where, r"^\d+\.\d+\.")).as_py())
+        if seen.two_ways:
+            _compare_steps(where, seen)
+
+
+def _compare_steps(cells: Any, seen: TimeEvidence) -> None:
+    """A series of even steps within days goes on over midnight in one reading, and leaps by a month in the other."""
+    even = set()
+    for day_first in (True, False):
+        moments, right = _dates(cells, TimeRule(zone=UTC, precision="ms", day_first=day_first))
+        steps = np.diff(moments[right])
+        if (
+            len(steps) > 3
+            and (steps == steps[0]).all()
+            and 0 < steps[0] < _DAY * 1000
+            and moments[-1] - moments[0] > _DAY * 1000
+        ):
+            even.add(day_first)
+    seen.even_if = even if seen.even_if is None else seen.even_if & even
+
+
+def moments_of(column: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray]:
+    """(times, which cells hold one); the others hold anything."""
+    if pa.types.is_timestamp(column.type):
+        values, right = _scaled(
+            np.array(pc.cast(pc.fill_null(column, 0), pa.int64())), column.type.unit, rule.precision
+        )
+        return (_to_utc(values, rule) if column.type.tz is None else values), right & _bools(pc.is_valid(column))
+    column = unmarked(column)
+    if rule.pattern:
+        found = pc.strptime(trimmed(column), rule.pattern, "us", error_is_null=True)
+        return moments_of(found, replace(rule, pattern=""))
+    quick = _quick(column, rule)
+    if quick is not None:
+        return quick
+    cells = trimmed(column)
+    times = np.zeros(len(cells), np.int64)
+    right = np.zeros(len(cells), np.bool_)
+    is_number = _bools(pc.match_substring_regex(cells, _NUMBER))
+    if rule.compact:
+        is_compact = _bools(pc.match_substring_regex(cells, _COMPACT))
+        is_number &= ~is_compact
+        _put(times, right, is_compact, _civil(_extracted(_where(cells, is_compact), _COMPACT), rule))
+    _put(times, right, is_number, _numbers(_where(cells, is_number), rule))
+    rest = ~is_number & ~right & _bools(pc.is_valid(cells))
+    _put(times, right, rest, _dates(_where(cells, rest), rule))
+    return times, right
+
+
+def _where(cells: Any, chosen: BoolArray) -> Any:
+    return pc.filter(cells, pa.array(chosen))
+
+
+def _put(times: Int64Array, right: BoolArray, where: BoolArray, found: tuple[Int64Array, BoolArray]) -> None:
+    times[where], right[where] = found
+
+
+def _bools(column: Any) -> BoolArray:
+    return np.asarray(pc.fill_null(column, False).to_numpy(zero_copy_only=False), np.bool_).copy()
+
+
+def _quick(column: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray] | None:
+    """Where every cell is a whole number, or every one an ISO date with a zone or every one without."""
+    if column.null_count or not len(column) or rule.compact:
+        return None
+    if rule.number in ("", "s", "ms", "us", "ns"):
+        numbers = cast(column, pa.int64())
+        if numbers is not None:
+            return _scaled(np.array(numbers), rule.number or rule.precision, rule.precision)
+    if not _is_iso(column[:1]):
+        return None
+    for unit in dict.fromkeys((rule.precision, "us", "ns")):  # more digits than the unit has are refused
+        for zone in (None, "UTC"):
+            found = cast(column, pa.timestamp(unit, zone))
+            if found is not None:
+                values, right = _scaled(np.array(pc.cast(found, pa.int64())), unit, rule.precision)
+                return (values if zone else _to_utc(values, rule)), right
+    return None
+
+
+def _scaled(values: Int64Array, unit: str, precision: str) -> tuple[Int64Array, BoolArray]:
+    """Whole numbers of one unit in another."""
+    ours, theirs = PER_SECOND[precision], {"s": 1, **PER_SECOND}[unit]
+    if ours >= theirs:
+        factor = ours // theirs
+        return values * factor, np.abs(values) <= (1 << 63) // factor - 1 if factor > 1 else np.ones(
+            len(values), np.bool_
+        )
+    return values // (theirs // ours), np.ones(len(values), np.bool_)
+
+
+def _numbers(cells: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray]:
+    """Plain numbers, decimals taken exactly."""
+    if not len(cells):
+        return np.zeros(0, np.int64), np.zeros(0, np.bool_)
+    unit, ours = rule.number or rule.precision, PER_SECOND[rule.precision]
+    if unit == "year":
+        return _civil(_extracted(cells, r"^(?P<y>\d{4})(?:\.0*)?(?P<z>)$"), rule)
+    whole = cast(cells, pa.int64())
+    if whole is not None and unit != "excel":
+        return _scaled(np.array(whole), unit, rule.precision)
+    if unit == "excel":
+        exact = pc.cast(cells, pa.float64()).to_numpy(zero_copy_only=False)
+        local = np.round((exact - _TO_UNIX_DAYS) * _DAY * 1000).astype(np.int64)  # they hold no more than milliseconds
+        return _to_utc(_scaled(local, "ms", rule.precision)[0], rule), (exact > -700_000) & (exact < 3_000_000)
+    parts = _extracted(cells, _NUMBER_PARTS)
+    per = {"s": 1, **PER_SECOND}[unit]
+    # Shift the decimal point within the digits. Going through a double would lose microseconds.
+    points = _int(pc.utf8_length(parts["w"]).cast(pa.string())) + _int(parts["e"]) + len(str(ours)) - len(str(per))
+    digits = pc.binary_join_element_wise(parts["w"], parts["f"], "")
+    values, right = np.zeros(len(cells), np.int64), points <= _WHOLE_DIGITS_MAX
+    for point in np.unique(points[right & (points > 0)]).tolist():
+        rows = points == point
+        whole = pc.utf8_slice_codeunits(pc.utf8_rpad(_where(digits, rows), point, "0"), 0, point)
+        unsigned = np.array(pc.cast(whole, pa.uint64()))
+        values[rows], right[rows] = unsigned.astype(np.int64), unsigned <= INT64_MAX
+    return np.where(_bools(pc.equal(parts["sign"], "-")), -values, values), right
+
+
+def _extracted(cells: Any, form: str) -> Fields:
+    """The named parts of the cells that have this form, null in the others."""
+    found = pc.extract_regex(cells, form)
+    return {found.type.field(at).name: pc.struct_field(found, [at]) for at in range(found.type.num_fields)}
+
+
+def _int(part: Any, default: int = 0) -> Int64Array:
+    filled = pc.fill_null(part, "")
+    texts = pc.if_else(pc.equal(filled, ""), str(default), filled)
+    return np.array(pc.cast(texts, pa.int64()), np.int64)
+
+
+def _dates(cells: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray]:
+    """Each cell by the first form that fits it."""
+    times, right = np.zeros(len(cells), np.int64), np.zeros(len(cells), np.bool_)
+    left = np.ones(len(cells), np.bool_)
+    for form in _FORMS:
+        if not left.any():
+            break
+        found = _extracted(_where(cells, left), form)
+        fits = _bools(pc.is_valid(found["y"]))
+        if not fits.any():
+            continue
+        if "a" in found:
+            day, month = ("a", "b") if rule.day_first else ("b", "a")
+            found |= {"d": found[day], "m": found[month]}
+        made, sound = _civil(found, rule)
+        places = np.flatnonzero(left)[fits]
+        times[places], right[places] = made[fits], sound[fits]
+        left[places] = False
+    return times, right
+
+
+def _civil(parts: Fields, rule: TimeRule) -> tuple[Int64Array, BoolArray]:
+    """(times, which dates there are) from year, month, day and so on."""
+    year = _int(parts["y"])
+    two = _bools(pc.equal(pc.utf8_length(parts["y"]), 2))
+    year = np.where(two, np.where(year < 69, year + 2000, year + 1900), year)
+    if "q" in parts:
+        parts = parts | {"m": pc.cast(pa.array(3 * _int(parts["q"], 1) - 2), pa.string())}
+    month = (
+        _months(parts["n"]) if "n" in parts else _int(parts["m"], 1) if "m" in parts else np.ones(len(year), np.int64)
+    )
+    day = _int(parts["d"], 1) if "d" in parts else np.ones(len(year), np.int64)
+    zero = np.zeros(len(year), np.int64)
+    hour, minute, second = (_int(parts[name]) if name in parts else zero for name in "HMS")
+    right = (month >= 1) & (month <= 12) & (day >= 1) & (day <= _days_in(year, month)) & (year > 0)
+    days = _days(year, month, day)
+    if "w" in parts:
+        days = _monday(year) + 7 * _int(parts["w"]) + _int(parts["u"], 1) - 8
+        right &= (days >= _monday(year)) & (days < _monday(year + 1))
+    elif "j" in parts:
+        days += _int(parts["j"]) - 1
+        right &= (days >= _days(year, month, day)) & (days < _days(year + 1, month, day))
+    if "p" in parts:
+        half = pc.utf8_lower(pc.fill_null(parts["p"], ""))
+        is_half = _bools(pc.not_equal(half, ""))
+        right &= ~is_half | ((hour >= 1) & (hour <= 12))
+        hour = np.where(is_half, hour % 12 + 12 * _bools(pc.equal(half, "p")), hour)
+    right &= ((hour < 24) | ((hour == 24) & (minute == 0) & (second == 0))) & (minute < 60) & (second <= 60)
+    seconds = days * _DAY + hour * 3600 + minute * 60 + second
+    per = PER_SECOND[rule.precision]
+    right &= np.abs(seconds) < INT64_MAX // per - _DAY  # zones shift it by less than a day
+    fraction = _int(pc.utf8_rpad(parts["f"], 9, "0")) * per // 1_000_000_000 if "f" in parts else zero
+    values = np.where(right, seconds, 0) * per + fraction
+    offset, known = _offsets(parts["z"])
+    return np.where(known, values - offset * per, _to_utc(values, rule)), right
+
+
+def _months(names: Any) -> Int64Array:
+    """Numbers of months by name, 0 for none."""
+    short = pc.utf8_lower(pc.fill_null(names, ""))
+    table = pc.dictionary_encode(short)
+    numbers = [_MONTHS.get(name[:4], _MONTHS.get(name[:3], 0)) for name in table.dictionary.to_pylist()]
+    found: Int64Array = np.array(numbers, np.int64)[np.asarray(table.indices)]
+    return found
+
+
+def _offsets(zones: Any) -> tuple[Int64Array, BoolArray]:
+    """(seconds east of UTC, whether the cell says any)"""
+    table = pc.dictionary_encode(pc.fill_null(zones, ""))
+    seconds, known = [], []
+    for text in table.dictionary.to_pylist():
+        known.append(text != "")
+        digits = text[1:].replace(":", "").ljust(4, "0")
+        sign = {"+": 1, "-": -1}.get(text[:1], 0)
+        seconds.append(sign * (int(digits[:2]) * 3600 + int(digits[2:4]) * 60) if sign else 0)
+    places = np.asarray(table.indices)
+    return np.array(seconds, np.int64)[places], np.array(known, np.bool_)[places]
+
+
+def _days(year: Int64Array, month: Int64Array, day: Int64Array) -> Int64Array:
+    """Days since 1970, by eras of 400 years that begin in March."""
+    year = year - (month <= 2)
+    era = year // 400
+    of_era = year - era * 400
+    of_year = (153 * (month + np.where(month > 2, -3, 9)) + 2) // 5 + day - 1
+    return np.asarray(era * 146_097 + of_era * 365 + of_era // 4 - of_era // 100 + of_year - 719_468, np.int64)
+
+
+def _monday(year: Int64Array) -> Int64Array:
+    """The first day of the year's first week, that of 4 January, in days since 1970."""
+    fourth = _days(year, np.ones_like(year), np.full_like(year, 4))
+    return fourth - (fourth + 3) % 7
+
+
+def _days_in(year: Int64Array, month: Int64Array) -> Int64Array:
+    lengths = np.array([0, 31, 28, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31])
+    is_leap = (year % 4 == 0) & ((year % 100 != 0) | (year % 400 == 0))
+    return np.asarray(lengths[np.clip(month, 0, 12)] + ((month == 2) & is_leap), np.int64)
+
+
+# --- zones ------------------------------------------------------------------------------------------------------------
+
+
+def _to_utc(local: Int64Array, rule: TimeRule) -> Int64Array:
+    """Convert local times. In an hour that occurs twice this gives the first; see `repeated_hour`."""
+    per = PER_SECOND[rule.precision]
+    seconds = local // per
+    fixed = rule.zone.utcoffset(None)
+    if fixed is not None:
+        return local - int(fixed.total_seconds()) * per
+    if not len(local):
+        return local
+    days, places = np.unique(seconds // _DAY, return_inverse=True)
+    offsets = np.array([_offset_of_day(rule.zone, day) for day in days.tolist()], np.int64)[places]
+    changing = offsets == _CHANGES
+    if changing.any():
+        offsets[changing] = _near_change(seconds[changing], rule.zone)
+    return local - offsets * per
+
+
+_CHANGES = 1 << 40
+_FIRST_SECOND, _LAST_SECOND = -62_135_500_000, 253_402_200_000  # datetime's range, less a day at each end
+_EPOCH = datetime(1970, 1, 1)
+
+
+def _offset_at(zone: tzinfo, second: int) -> int:
+    """Seconds east of UTC when the clocks there show this time."""
+    shown = _EPOCH + timedelta(seconds=min(max(second, _FIRST_SECOND), _LAST_SECOND))
+    offset = shown.replace(tzinfo=zone).utcoffset()
+    return 0 if offset is None else int(offset.total_seconds())
+
+
+@lru_cache(maxsize=100_000)
+def _offset_of_day(zone: tzinfo, day: int) -> int:
+    """The offset of the whole day, or that it changes."""
+    begin, end = _offset_at(zone, day * _DAY), _offset_at(zone, (day + 1) * _DAY)
+    return begin if begin == end else _CHANGES
+
+
+def _near_change(seconds: Int64Array, zone: tzinfo) -> Int64Array:
+    """Return the offsets of local times on days when the clocks change."""
+    quarters, places = np.unique(seconds // 900, return_inverse=True)
+    return np.array([_offset_at(zone, quarter * 900) for quarter in quarters.tolist()], np.int64)[places]
+
+
+def offsets_at(seconds: Int64Array, zone: tzinfo) -> Int64Array:
+    """Seconds east of UTC at these Unix times."""
+    fixed = zone.utcoffset(None)
+    if fixed is not None:
+        return np.full(len(seconds), int(fixed.total_seconds()), np.int64)
+    quarters, places = np.unique(seconds // 900, return_inverse=True)
+    return np.array([_offset_then(zone, quarter) for quarter in quarters.tolist()], np.int64)[places]
+
+
+@lru_cache(maxsize=100_000)
+def _offset_then(zone: tzinfo, quarter: int) -> int:
+    moment = datetime.fromtimestamp(0, UTC) + timedelta(seconds=min(max(quarter * 900, _FIRST_SECOND), _LAST_SECOND))
+    offset = moment.astimezone(zone).utcoffset()
+    return 0 if offset is None else int(offset.total_seconds())

@@ -1,0 +1,287 @@
+"""Writes columns as CSV, JSON lines or Parquet, in forms that import reads back as the same values."""
+
+from __future__ import annotations
+
+import gzip
+import json
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import UTC, tzinfo
+from typing import IO, Any, Protocol, cast
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.parquet
+import zstandard
+
+from iotdb_cluster.cli.import_export.files.formats.parquet import TYPE_KEY
+from iotdb_cluster.cli.import_export.files.formulas import escape_formulas
+from iotdb_cluster.cli.import_export.files.options import Unclear
+from iotdb_cluster.cli.import_export.files.records import csv_field
+from iotdb_cluster.cli.import_export.files.times import offsets_at
+from iotdb_cluster.common.columns import ClientType, Column, DataType, Int64Array, TextColumn
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.precision import PER_SECOND
+
+FORMATS = ("csv", "jsonl", "parquet")
+_ESCAPES = (("\\", "\\\\"), ('"', '\\"'), ("\n", "\\n"), ("\r", "\\r"), ("\t", "\\t"))
+_YEARS = (-62_135_596_800, 253_402_300_800)  # Unix seconds of the years 1 to 9999: others have no usual spelling
+
+
+@dataclass(frozen=True, slots=True)
+class Field:
+    """A column to be written; `is_time`: the Time column. A BLOB holds raw bytes."""
+
+    name: str
+    type: ClientType
+    is_time: bool = False
+
+    @property
+    def holds_times(self) -> bool:
+        return self.is_time or self.type is ClientType.TIMESTAMP
+
+    @property
+    def holds_strings(self) -> bool:
+        return self.type in (ClientType.TEXT, ClientType.STRING)
+
+    def header(self, style: Style) -> str:
+        suffix = f"({self.type.name})"
+        return self.name.removesuffix(suffix) + suffix if style.types and not self.is_time else self.name
+
+
+@dataclass(frozen=True, slots=True)
+class Style:
+    """How times and the line of the names are written."""
+
+    precision: str = "ms"
+    zone: tzinfo = UTC
+    numbers: bool = False  # times as numbers
+    types: bool = False  # behind the names: `speed(DOUBLE)`
+    formula_escape: bool = True  # in CSV
+
+
+class Writer(Protocol):
+    """Takes pages of columns, one for each field."""
+
+    escaped: int  # strings that were escaped because a spreadsheet would run them
+
+    def write(self, columns: Sequence[Column]) -> None: ...
+
+    def close(self) -> None: ...
+
+
+def writer_of(form: str, file: IO[bytes], fields: Sequence[Field], style: Style) -> Writer:
+    kinds: dict[str, type[_Csv | _JsonLines | _Parquet]] = {"csv": _Csv, "jsonl": _JsonLines, "parquet": _Parquet}
+    return kinds[form](file, fields, style)
+
+
+def packed(file: IO[bytes], name: str) -> IO[bytes]:
+    """Packs what is written as the ending of the name says; closing it leaves the file open."""
+    if name.endswith(".gz"):
+        return cast(IO[bytes], gzip.GzipFile(fileobj=file, mode="wb", compresslevel=6, mtime=0))
+    if name.endswith(".zst"):
+        return cast(IO[bytes], zstandard.ZstdCompressor().stream_writer(file, closefd=False))
+    return file
+
+
+def _text(text: str) -> Any:
+    """A part to be joined: all must be of one type."""
+    return pa.scalar(text, pa.large_string())
+
+
+def _arrow(column: Column, *, binary: bool = False) -> Any:
+    """The cells as an Arrow array."""
+    values = column.values
+    if not isinstance(values, TextColumn):
+        return pa.array(np.ascontiguousarray(values), mask=None if column.valid is None else ~column.valid)
+    bits = None if column.valid is None else pa.py_buffer(np.packbits(column.valid, bitorder="little").tobytes())
+    offsets = pa.py_buffer((values.offsets - values.offsets[0]).astype(np.int64).tobytes())
+    kind = pa.large_binary() if binary else pa.large_string()
+    return pa.Array.from_buffers(kind, len(values), [bits, offsets, pa.py_buffer(values.packed())])
+
+
+def _times(column: Column, style: Style) -> Any:
+    """ISO 8601 with the offset of that day."""
+    numbers = _arrow(column)
+    if style.numbers:
+        return pc.cast(numbers, pa.large_string())
+    times: Int64Array = np.asarray(column.values, np.int64)
+    per = PER_SECOND[style.precision]
+    seconds = times // per
+    low, high = max(_YEARS[0], INT64_MIN // per), min(_YEARS[1], INT64_MAX // per)
+    usual = (seconds >= low + 86_400) & (seconds < high - 86_400) & column.mask()
+    offsets = offsets_at(np.where(usual, seconds, 0), style.zone) // 60 * 60  # ISO 8601 offsets have no seconds
+    local = np.where(usual, times + offsets * per, 0)
+    texts = pc.cast(pc.cast(pa.array(local), pa.timestamp(style.precision)), pa.large_string())
+    known, places = np.unique(offsets, return_inverse=True)
+    zones = pa.array([_offset_text(offset) for offset in known.tolist()], pa.large_string()).take(pa.array(places))
+    texts = pc.binary_join_element_wise(pc.replace_substring(texts, " ", "T"), zones, _text(""))
+    return pc.if_else(pa.array(usual), texts, pc.cast(numbers, pa.large_string()))
+
+
+def _offset_text(seconds: int) -> str:
+    if not seconds:
+        return "Z"
+    minutes = abs(seconds) // 60
+    return f"{'-' if seconds < 0 else '+'}{minutes // 60:02}:{minutes % 60:02}"
+
+
+def _numbers(column: Column) -> Any:
+    """The shortest digits that read back as the value, with a decimal where the type has some."""
+    texts = pc.cast(_arrow(column), pa.large_string())
+    if column.type not in (DataType.FLOAT, DataType.DOUBLE):
+        return texts
+    texts = pc.replace_substring_regex(texts, r"^(-?\d+)$", r"\1.0")
+    for ours, theirs in (("nan", "NaN"), ("inf", "Infinity")):
+        texts = pc.replace_substring(texts, ours, theirs)
+    return texts
+
+
+def _dates(column: Column) -> Any:
+    """Write the number yyyymmdd as yyyy-mm-dd."""
+    return pc.replace_substring_regex(_numbers(column), r"^(\d{4})(\d\d)(\d\d)$", r"\1-\2-\3")
+
+
+def _hexadecimal(column: Column) -> Any:
+    values = column.values
+    if isinstance(values, TextColumn):
+        values = TextColumn((values.offsets - values.offsets[0]) * 2, values.packed().hex().encode())
+    return pc.binary_join_element_wise(_text("0x"), _arrow(Column(column.type, values, column.valid)), _text(""))
+
+
+def _unquoted(field: Field, column: Column, style: Style) -> Any:
+    """Return the cells of any field as text."""
+    if field.holds_times:
+        return _times(column, style)
+    if field.type is ClientType.BLOB:
+        return _hexadecimal(column)
+    if field.type is ClientType.DATE:
+        return _dates(column)
+    return _arrow(column) if field.holds_strings else _numbers(column)
+
+
+def _quoted(texts: Any) -> Any:
+    return pc.binary_join_element_wise(_text('"'), texts, _text('"'), _text(""))
+
+
+def _lines(columns: Sequence[Any], separator: str) -> bytes:
+    """The cells of each row, joined, each row with its line end."""
+    ends = _text("\n")
+    rows = pc.binary_join_element_wise(*columns, _text(separator))
+    data = pc.binary_join_element_wise(rows, ends, _text("")).buffers()[2]
+    return b"" if data is None else bytes(data)
+
+
+class _Csv:
+    """Strings are always quoted and null is an empty field, so an empty string and null stay different."""
+
+    def __init__(self, file: IO[bytes], fields: Sequence[Field], style: Style) -> None:
+        self._file, self._fields, self._style = file, fields, style
+        self.escaped = 0
+        names = self._escape(pa.array([field.header(style) for field in fields], pa.string())).to_pylist()
+        file.write((",".join(csv_field(name, quote="\\" in name) for name in names) + "\n").encode())
+        self._marks_rows = bool(fields) and fields[0].is_time
+        self._has_odd_header = any("\\" in name for name in names)
+
+    def _escape(self, strings: Any) -> Any:
+        if not self._style.formula_escape:
+            return strings
+        strings, count = escape_formulas(strings)
+        self.escaped += count
+        return strings
+
+    def write(self, columns: Sequence[Column]) -> None:
+        cells = []
+        has_backslash = pa.repeat(self._has_odd_header, len(columns[0]))
+        for field, column in zip(self._fields, columns, strict=True):
+            texts = _unquoted(field, column, self._style)
+            if field.holds_strings:
+                has_backslash = pc.or_(has_backslash, pc.fill_null(pc.match_substring(texts, "\\"), False))
+                texts = _quoted(pc.replace_substring(self._escape(texts), '"', '""'))
+            cells.append(pc.fill_null(texts, _text("")))
+        if self._marks_rows and pc.any(has_backslash).as_py():  # tells import that these are not IoTDB's escapes
+            cells[0] = pc.if_else(has_backslash, _quoted(cells[0]), cells[0])
+        self._file.write(_lines(cells, ","))
+
+    def close(self) -> None:
+        self._file.flush()
+
+
+class _JsonLines:
+    """An object a row, every field in each."""
+
+    def __init__(self, file: IO[bytes], fields: Sequence[Field], style: Style) -> None:
+        self._file, self._fields, self._style = file, fields, style
+        self.escaped = 0
+        self._names = [json.dumps(field.header(style), ensure_ascii=False) + ":" for field in fields]
+
+    def write(self, columns: Sequence[Column]) -> None:
+        nothing = _text("")
+        cells = []
+        for at, (field, column) in enumerate(zip(self._fields, columns, strict=True)):
+            begin = ("{" if at == 0 else "") + self._names[at]
+            end = _text("}" if at == len(columns) - 1 else "")
+            value = pc.fill_null(self._value(field, column), _text("null"))
+            cells.append(pc.binary_join_element_wise(_text(begin), value, end, nothing))
+        self._file.write(_lines(cells, ","))
+
+    def _value(self, field: Field, column: Column) -> Any:
+        text = _unquoted(field, column, self._style)
+        if field.holds_times and self._style.numbers:
+            return text
+        if not field.holds_times and field.type < ClientType.TEXT:
+            return pc.replace_substring_regex(text, r"^(NaN|-?Infinity)$", r'"\1"')
+        for sign, escape in _ESCAPES:
+            text = pc.replace_substring(text, sign, escape)
+        if pc.any(pc.match_substring_regex(text, r"[\x00-\x1f]")).as_py():
+            for code in range(0x20):
+                text = pc.replace_substring(text, chr(code), f"\\u{code:04x}")
+        return _quoted(text)
+
+    def close(self) -> None:
+        self._file.flush()
+
+
+_PARQUET_TYPES = {
+    ClientType.BOOLEAN: pa.bool_(),
+    ClientType.INT32: pa.int32(),
+    ClientType.INT64: pa.int64(),
+    ClientType.FLOAT: pa.float32(),
+    ClientType.DOUBLE: pa.float64(),
+    ClientType.TEXT: pa.string(),
+    ClientType.STRING: pa.string(),
+    ClientType.BLOB: pa.binary(),
+    ClientType.DATE: pa.date32(),
+}
+
+
+class _Parquet:
+    """Uses Parquet's own types. The newer series types are also named in the metadata of their field."""
+
+    def __init__(self, file: IO[bytes], fields: Sequence[Field], style: Style) -> None:
+        self._fields = fields
+        self.escaped = 0
+        time = pa.int64() if style.numbers else pa.timestamp(style.precision, "UTC")
+        self._schema = pa.schema(
+            pa.field(
+                field.name,
+                time if field.holds_times else _PARQUET_TYPES[field.type],
+                metadata={TYPE_KEY: field.type.name} if field.type > ClientType.TEXT else None,
+            )
+            for field in fields
+        )
+        self._writer = pyarrow.parquet.ParquetWriter(file, self._schema, compression="zstd")
+
+    def write(self, columns: Sequence[Column]) -> None:
+        arrays = []
+        for field, column, kind in zip(self._fields, columns, self._schema.types, strict=True):
+            is_date, is_blob = field.type is ClientType.DATE, field.type is ClientType.BLOB
+            try:
+                arrays.append(pc.cast(_dates(column) if is_date else _arrow(column, binary=is_blob), kind))
+            except pa.ArrowInvalid as error:  # typed clients can store a DATE that is not in the calendar
+                raise Unclear(f"{field.name} cannot be written as Parquet; use CSV: {error}") from None
+        self._writer.write_table(pa.Table.from_arrays(arrays, schema=self._schema))
+
+    def close(self) -> None:
+        self._writer.close()

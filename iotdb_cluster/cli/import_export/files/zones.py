@@ -1,0 +1,125 @@
+"""Time zones as files give them: in a header, above the table, or in a column of their own."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from datetime import UTC, datetime, timedelta, timezone, tzinfo
+from functools import lru_cache
+from zoneinfo import ZoneInfo
+
+from iotdb_cluster.cli.import_export.files.layout import Layout
+from iotdb_cluster.cli.import_export.files.names import named, word_of
+from iotdb_cluster.cli.import_export.files.options import Options, Unclear
+
+# Hours east of UTC.
+_ABBREVIATIONS = {
+    "UTC": 0,
+    "GMT": 0,
+    "WET": 0,
+    "WEST": 1,
+    "CET": 1,
+    "MEZ": 1,
+    "CEST": 2,
+    "MESZ": 2,
+    "EET": 2,
+    "EEST": 3,
+    "EST": -5,
+    "EDT": -4,
+    "CDT": -5,
+    "MST": -7,
+    "MDT": -6,
+    "PST": -8,
+    "PDT": -7,
+    "AKST": -9,
+    "AKDT": -8,
+    "HST": -10,
+    "ADT": -3,
+    "NST": -3.5,
+    "NDT": -2.5,
+    "MSK": 3,
+    "SAST": 2,
+    "SGT": 8,
+    "HKT": 8,
+    "JST": 9,
+    "KST": 9,
+    "AWST": 8,
+    "ACST": 9.5,
+    "ACDT": 10.5,
+    "AEST": 10,
+    "AEDT": 11,
+    "NZST": 12,
+    "NZDT": 13,
+}
+_AMBIGUOUS = frozenset({"CST", "IST", "BST", "AST"})  # each is used for several zones
+_USGS_COLUMN, _USGS_ZONES = "tz_cd", {"CST": -6, "AST": -4}
+_ZONE_NAMES = frozenset({"tz", _USGS_COLUMN, "timezone", "time_zone", "utc_offset", "tz_offset", "zeitzone", "tzid"})
+_OFFSET = re.compile(r"(?:UTC|GMT)?\s?([+-])(\d{1,2})(?::?([0-5]\d))?")
+_HOURS = re.compile(r"[+-]?\d{1,2}(?:\.(?:0+|50?|[27]5))?")
+_REGION = re.compile(r"[A-Z][A-Za-z]+/[A-Z][A-Za-z_/+\d-]+")
+_IN_HEADER = re.compile(
+    rf"(?<![A-Za-z])(?:(?i:UTC|GMT)(?:\s?[+-]\d{{1,2}}(?::?\d\d)?)?|{_REGION.pattern}|[A-Z]{{3,4}})(?![A-Za-z])"
+)
+_HOURS_MAX = 14
+
+
+@lru_cache(maxsize=4_096)
+def _zone(text: str) -> tzinfo | None:
+    """Parse an offset, an unambiguous abbreviation or a region."""
+    hours = 0 if text == "Z" else _ABBREVIATIONS.get(text.upper() if text.upper() in ("UTC", "GMT") else text)
+    if offset := _OFFSET.fullmatch(text.upper()):
+        hours = (int(offset[2]) + int(offset[3] or 0) / 60) * (-1 if offset[1] == "-" else 1)
+    if hours is not None:
+        return timezone(timedelta(hours=hours)) if abs(hours) <= _HOURS_MAX else None
+    try:
+        return ZoneInfo(text) if _REGION.fullmatch(text) else None
+    except (KeyError, OSError, ValueError):
+        return None
+
+
+def zone_of_cell(text: str, header: str, options: Options) -> tzinfo:
+    """Return the zone that a cell of the zone column names. `--zone` decides what the cell does not."""
+    zone = _zone(text)
+    if zone is None and _HOURS.fullmatch(text) and abs(float(text)) <= _HOURS_MAX:
+        zone = timezone(timedelta(hours=float(text)))
+    if zone is not None:
+        return zone
+    if options.zone_given:
+        seasons = (datetime(2025, month, 15, tzinfo=options.zone) for month in (1, 7))
+        return next((timezone(day.utcoffset() or timedelta()) for day in seasons if day.tzname() == text), options.zone)
+    if word_of(header) == _USGS_COLUMN and text in _USGS_ZONES:
+        return timezone(timedelta(hours=_USGS_ZONES[text]))
+    problem = "can mean several zones" if text in _AMBIGUOUS else "is not a known zone"
+    raise Unclear(f"column {header}: '{text}' {problem}: say --zone, such as --zone America/Chicago")
+
+
+def zone_place(layout: Layout, others: Sequence[int]) -> int | None:
+    """Return the column, among `others`, that gives the zone of each row."""
+    for place in others:
+        cells = {row[place].strip() for row in layout.sample if place < len(row)} - {""}
+        name = word_of(named(layout.names[place]).text)
+        are_zones = all(cell in _AMBIGUOUS or _zone(cell) for cell in cells)
+        # EST or +1 alone could be any kind of value, so the name has to agree.
+        is_evident = name in ("zone", "") or all("/" in cell or ":" in cell for cell in cells)
+        are_numbers = all(_HOURS.fullmatch(cell) for cell in cells)
+        is_likely = are_zones and not are_numbers and (is_evident or "tz" in name or "zone" in name)
+        if cells and (name in _ZONE_NAMES or is_likely):
+            return place
+    return None
+
+
+def default_zone(layout: Layout, time: Sequence[int], options: Options) -> tuple[tzinfo, str]:
+    """Return the zone of times without an offset, and a description of where it comes from."""
+    if options.zone_given:
+        return options.zone, options.zone_name
+    headers = [row[place] for row in (layout.names, *layout.units) for place in time if place < len(row)]
+    for header in headers:
+        for text in _IN_HEADER.findall(header):
+            if text in _AMBIGUOUS:
+                raise Unclear(f"column {header}: {text} can mean several zones: say --zone")
+            if (zone := _zone(text)) is not None:
+                return UTC if zone == UTC else zone, f"{text}, as the column says"
+    for text in layout.above:
+        if "/" in text and (zone := _zone(text)) is not None:
+            return zone, f"{text}, as the file says"
+    return options.zone, options.zone_name

@@ -1,0 +1,62 @@
+"""The names and types that the series of a device have on the server, or will get from a template."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Mapping
+from functools import cached_property
+
+from iotdb_cluster.cli.import_export.import_session import ImportSession
+from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.schema import split_device
+from iotdb_cluster.sql.names import shown_path
+from iotdb_cluster.sql.request_names import parse_path
+
+Series = Mapping[str, tuple[str, ClientType]]  # measurement or alias -> (measurement, type)
+
+
+class Catalog:
+    """Queries each device once. A user who may not read the schema sees nothing; see `learn`."""
+
+    def __init__(self, session: ImportSession) -> None:
+        self._session = session
+        self._lock = threading.Lock()
+        self._devices: dict[str, Series] = {}
+
+    def __call__(self, device: str) -> Series:
+        with self._lock:
+            if device not in self._devices:
+                self._devices[device] = {**self._template_series(device), **self._existing_series(device)}
+            return self._devices[device]
+
+    def learn(self, device: str, measurement: str, kind: ClientType) -> None:
+        """Record a type that the server named when it rejected a value."""
+        series = self(device)
+        with self._lock:
+            self._devices[device] = {**series, measurement: (measurement, kind)}
+
+    def _existing_series(self, device: str) -> Series:
+        series = {}
+        for path, alias, _, kind, *_ in self._session.query(f"SHOW TIMESERIES {shown_path(device)}.*"):
+            name = split_device(parse_path(path.decode()))[1]
+            series[name] = name, ClientType[kind.decode()]
+            if alias:
+                series.setdefault(parse_path(alias.decode()), series[name])
+        return series
+
+    def _template_series(self, device: str) -> Series:
+        return next((series for path, series in self._templates.items() if f"{device}.".startswith(f"{path}.")), {})
+
+    @cached_property
+    def _templates(self) -> dict[str, Series]:
+        """The series of each template, by the paths that it is set on."""
+        templates: dict[str, Series] = {}
+        for (name,) in self._session.query("SHOW DEVICE TEMPLATES"):
+            quoted = "`" + name.decode().replace("`", "``") + "`"
+            series = {}
+            for node, kind, *_ in self._session.query(f"SHOW NODES IN DEVICE TEMPLATE {quoted}"):
+                measurement = parse_path(node.decode())
+                series[measurement] = measurement, ClientType[kind.decode()]
+            for (path,) in self._session.query(f"SHOW PATHS SET DEVICE TEMPLATE {quoted}"):
+                templates[parse_path(path.decode())] = series
+        return templates

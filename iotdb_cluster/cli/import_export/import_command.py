@@ -1,0 +1,180 @@
+"""`iotdb import FILE...`: rows of files into series."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import click
+from thriftpy2.thrift import TApplicationException
+
+from iotdb_cluster.cli.client.connection import Connection, Disconnected, Refused
+from iotdb_cluster.cli.import_export.connection_options import connection_options, connector
+from iotdb_cluster.cli.import_export.import_session import RETRY_S_DEFAULT, Unconfirmed
+from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.dialects import CURRENT_DIALECT
+from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE, INTERRUPTED, UNREACHABLE
+from iotdb_cluster.server.local_zone import machine_zone, zone_of
+
+RESUME = "run the same command again to resume"
+
+
+def _pairs(given: tuple[str, ...], option: str) -> dict[str, str]:
+    found = {}
+    for text in given:
+        name, equals, value = text.rpartition("=")
+        if not equals:
+            raise click.BadParameter(f"{text}: expected COLUMN=...", param_hint=option)
+        found[name] = value
+    return found
+
+
+def _types(given: tuple[str, ...]) -> dict[str, ClientType]:
+    try:
+        return {name: ClientType[kind.upper()] for name, kind in _pairs(given, "--type").items()}
+    except KeyError as error:
+        wanted = ", ".join(kind.name for kind in ClientType)
+        raise click.BadParameter(f"{error.args[0]} is not a type; use one of {wanted}", param_hint="--type") from None
+
+
+def _say(*lines: str) -> None:
+    for line in lines:
+        click.echo(line)
+
+
+@contextmanager
+def progress_bar(title: str, size: int) -> Iterator[Callable[[int], None]]:
+    """On standard error; gives what is told how many bytes have been read."""
+    from rich.console import Console
+    from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TimeRemainingColumn
+
+    columns = TextColumn("{task.description}"), BarColumn(), DownloadColumn(), TimeRemainingColumn()
+    with Progress(*columns, console=Console(stderr=True), transient=True) as progress:
+        task = progress.add_task(title, total=size)
+        yield lambda done: progress.update(task, completed=done)
+
+
+@click.command("import", context_settings={"help_option_names": ["--help", "-help"], "max_content_width": 120})
+@click.argument("files", nargs=-1, required=True, metavar="FILE...")
+@click.option("--dry-run", is_flag=True, help="Check the files and show the plan, but write nothing.")
+@click.option("--device", help="Device for columns without a path, such as root.plant.boiler (default: the file name).")
+@click.option(
+    "--device-column", "device_columns", multiple=True, help="Column with each row's device; can be repeated."
+)
+@click.option("--measurement-column", help="Column with the quantity that each row measures.")
+@click.option("--wide", is_flag=True, help="Do not detect tag columns: store every column as a series.")
+@click.option("--time", help="Time column, or several separated by commas, such as date,clock.")
+@click.option("--time-format", help="s, ms, us, ns, excel, day-first, month-first, or a pattern such as %d-%b-%Y.")
+@click.option("--zone", help="Zone of times without an offset, such as Europe/Berlin (default: this machine's).")
+@click.option("--separator", help="Field separator: one character, tab or space.")
+@click.option("--decimal", type=click.Choice([".", ","]), help="Decimal sign.")
+@click.option("--encoding", help="Text encoding, such as cp1250 or shift_jis.")
+@click.option("--quoting", type=click.Choice(["standard", "iotdb"]), help="RFC 4180, or IoTDB's backslash escapes.")
+@click.option("--formula-escape/--no-formula-escape", default=True, help="Read '=1+1 in CSV as =1+1 (default: yes).")
+@click.option("--sheet", help="Sheet of a workbook (default: all).")
+@click.option("--skip-rows", type=click.IntRange(0), help="Number of lines above the header.")
+@click.option("--names", help="Column names, separated by commas, for a file without a header.")
+@click.option("--null", "nulls", multiple=True, help="Another word for an empty value.")
+@click.option("--type", "types", multiple=True, metavar="COLUMN=TYPE", help="`*=DOUBLE` applies to all other columns.")
+@click.option("--rename", multiple=True, metavar="COLUMN=NAME", help="Measurement or path; `COLUMN=` excludes it.")
+@click.option("--last-wins", is_flag=True, help="Keep only the last of several values for one series and time.")
+@click.option("--state", type=click.Path(path_type=Path, file_okay=False), help="Folder for the resume position.")
+@click.option(
+    "--retry-seconds",
+    type=click.FloatRange(0),
+    default=RETRY_S_DEFAULT,
+    help="How long to retry a write that the server does not confirm (default: 60).",
+)
+@connection_options
+def import_command(
+    files: tuple[str, ...],
+    dry_run: bool,
+    time: str | None,
+    time_format: str | None,
+    zone: str | None,
+    names: str | None,
+    nulls: tuple[str, ...],
+    types: tuple[str, ...],
+    rename: tuple[str, ...],
+    state: Path | None,
+    retry_seconds: float,
+    host: str,
+    port: int,
+    user: str,
+    password: str,
+    compact: bool,
+    **as_given: object,
+) -> None:
+    """Import CSV, JSON, Parquet or .xlsx files, compressed or not. FILE can be a folder, or - for standard input."""
+    from iotdb_cluster.cli.import_export.files import (  # its libraries take a while to load
+        TIME_FORMATS,
+        Options,
+        Unclear,
+    )
+    from iotdb_cluster.cli.import_export.importer import Screen, import_files
+
+    if time_format not in (None, *TIME_FORMATS) and "%" not in str(time_format):
+        raise click.BadParameter(
+            f"{time_format}: one of {', '.join(TIME_FORMATS)} is wanted", param_hint="--time-format"
+        )
+    zone_name = zone or machine_zone()
+    try:
+        given_zone = zone_of(zone_name)
+    except ValueError as error:
+        raise click.BadParameter(str(error), param_hint="--zone") from None
+    connect = connector(host, port, user, password, compact, zone_name, CURRENT_DIALECT)
+    screen = Screen(_say, progress_bar if sys.stderr.isatty() else None)
+    try:
+        first = connect()
+        precision = first.properties.timestampPrecision
+        first.close()
+        options = Options(
+            time=tuple(time.split(",")) if time else (),
+            time_format=time_format,
+            zone=given_zone,
+            zone_name=zone_name if zone else f"{zone_name}, this machine's zone",
+            zone_given=zone is not None,
+            names=tuple(names.split(",")) if names else (),
+            nulls=nulls,
+            types=_types(types),
+            rename=_pairs(rename, "--rename"),
+            precision=precision,
+            **as_given,  # type: ignore[arg-type]
+        )
+        good = import_files(
+            connect, files, options, screen, dry_run=dry_run, state_directory=state, retry_s=retry_seconds
+        )
+    except (Unclear, Refused, OSError) as error:
+        click.echo(str(error), err=True)
+        sys.exit(BAD_ARGUMENTS)
+    except (Unconfirmed, Disconnected, TApplicationException) as error:
+        click.echo(f"{host}:{port}: {error}; {RESUME}", err=True)
+        sys.exit(UNREACHABLE)
+    except KeyboardInterrupt:
+        click.echo(f"interrupted; {RESUME}", err=True)
+        sys.exit(INTERRUPTED)
+    sys.exit(DONE if good else BAD_ARGUMENTS)
+
+
+def import_path(
+    connect: Callable[[], Connection], path: str, precision: str, zone: str, say: Callable[..., None]
+) -> bool:
+    """Run the shell's `import`, and return whether every value was stored."""
+    from iotdb_cluster.cli.import_export.files import Options, Unclear
+    from iotdb_cluster.cli.import_export.importer import Screen, import_files
+
+    try:
+        return import_files(
+            connect, [path], Options(zone=zone_of(zone), zone_name=zone, precision=precision), Screen(say), quiet=True
+        )
+    except (Unclear, OSError) as error:
+        say(str(error))
+    except Unconfirmed as error:
+        say(f"{error}; {RESUME}")
+    return False
+
+
+if __name__ == "__main__":
+    import_command()

@@ -1,0 +1,47 @@
+"""Writes the rejected rows of an import to `FILE.failed`, and their reasons to `FILE.failed.reasons`."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from pathlib import Path
+from typing import IO
+
+from iotdb_cluster.cli.import_export.files import Plan, Refusal
+
+REASONS_SHOWN_MAX = 20
+
+
+class RejectedRows:
+    """The file of rows can be corrected and imported. `first` has the first reasons of this run."""
+
+    def __init__(self, plan: Plan, *, append: bool) -> None:
+        beside = () if plan.source.stdin else (plan.source.path.parent,)
+        folders = (*beside, Path(), Path(tempfile.gettempdir()))
+        folder = next((folder for folder in folders if os.access(folder, os.W_OK)), folders[-1])
+        self.path = folder / f"{plan.source.file_name}.failed"
+        self.reasons_path = folder / f"{plan.source.file_name}.failed.reasons"
+        self.first: list[str] = []
+        self._header = plan.layout.head
+        self._mode = "a" if append else "w"
+        self._files: tuple[IO[str], IO[str]] | None = None
+
+    def add(self, refused: list[Refusal]) -> None:
+        if not refused:
+            return
+        if self._files is None:
+            self._files = (
+                self.path.open(self._mode, newline="", encoding="utf-8"),
+                self.reasons_path.open(self._mode, encoding="utf-8"),
+            )
+            if self._header and not self._files[0].tell():
+                self._files[0].write(self._header + "\n")
+        self._files[0].writelines(refusal.record + "\n" for refusal in refused)
+        self._files[1].writelines(refusal.reason + "\n" for refusal in refused)
+        for file in self._files:
+            file.flush()  # before the saved position moves past these rows
+        self.first += [refusal.reason for refusal in refused[: REASONS_SHOWN_MAX - len(self.first)]]
+
+    def close(self) -> None:
+        for file in self._files or ():
+            file.close()

@@ -1,0 +1,97 @@
+"""A session in the current dialect that reconnects, and retries until the server gives a final response."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from contextlib import closing
+from typing import Any, TypeVar
+
+from thriftpy2.thrift import TApplicationException
+
+from iotdb_cluster.cli.client.connection import Connection, Disconnected, Refused, Results, first_bad
+from iotdb_cluster.common.outcomes import outcome_of_code
+from iotdb_cluster.dialects import CURRENT_DIALECT
+
+RETRY_S_DEFAULT = 60.0
+RESPONSE_S_MAX = 120.0  # the server answers within its own timeouts, so a longer silence means that it hangs
+_FIRST_PAUSE_S, _PAUSE_S_MAX = 0.1, 5.0
+CONNECTION_ERRORS = (Disconnected, TApplicationException)
+_Result = TypeVar("_Result")
+
+
+class Unconfirmed(Exception):
+    """The server neither accepted nor permanently rejected a request within the retry time."""
+
+
+class _Transient(Exception):
+    """A response that is not final."""
+
+
+class ImportSession:
+    """Every request must be safe to repeat. `retry_s` applies to each request separately."""
+
+    def __init__(self, connect: Callable[[], Connection], retry_s: float) -> None:
+        self._connect = connect
+        self._retry_s = retry_s
+        self._connection: Connection | None = None
+
+    @property
+    def connection(self) -> Connection:
+        """The current connection, which is opened on demand."""
+        if self._connection is None:
+            connection = self._connect()
+            if not connection.dialect.extended_types:
+                with closing(connection) as older:
+                    connection = older.open_another(CURRENT_DIALECT)
+            connection.socket.settimeout(RESPONSE_S_MAX)
+            self._connection = connection
+        return self._connection
+
+    def disconnect(self) -> None:
+        """Drop the connection, which ends its session. Responses may still be outstanding."""
+        if self._connection is not None:
+            self._connection.abandon()
+            self._connection = None
+
+    def write(self, method: str, request_for: Callable[[int], Any]) -> Any:
+        """Send a write, built for a session id. Return None if it is stored, or the status that rejects it."""
+
+        def attempt(connection: Connection) -> Any:
+            status = first_bad(connection.call(method, request_for(connection.session)), CURRENT_DIALECT)
+            if (
+                status is None
+                or outcome_of_code(status.code, CURRENT_DIALECT, status.message, status.needRetry).is_final
+            ):
+                return status
+            raise _Transient(f"{status.code}: {status.message}")
+
+        return self._persist(attempt)
+
+    def query(self, statement: str) -> list[tuple[Any, ...]]:
+        """Return the rows of a SHOW statement; none if it is permanently refused, as for a missing privilege."""
+
+        def attempt(connection: Connection) -> list[tuple[Any, ...]]:
+            try:
+                result = connection.execute(statement)
+                pages = list(result.pages()) if isinstance(result, Results) else []
+            except Refused as error:
+                if not outcome_of_code(error.code, CURRENT_DIALECT, error.message).is_final:
+                    raise
+                return []
+            return [row for page in pages for row in zip(*(each.cells.tolist() for each in page.columns), strict=True)]
+
+        return self._persist(attempt)
+
+    def _persist(self, attempt: Callable[[Connection], _Result]) -> _Result:
+        deadline, pause = time.monotonic() + self._retry_s, _FIRST_PAUSE_S
+        while True:
+            try:
+                return attempt(self.connection)
+            except (*CONNECTION_ERRORS, Refused, _Transient) as error:
+                self.disconnect()  # the session may have expired, and a new one always works
+                left = deadline - time.monotonic()
+                if left <= 0:
+                    raise Unconfirmed(f"{error} (retried for {self._retry_s:g} s)") from error
+            time.sleep(min(pause, left))
+            pause = min(2 * pause, _PAUSE_S_MAX)

@@ -1,0 +1,64 @@
+"""Saves the position of an import next to its input, so that the same command can resume it."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
+
+from iotdb_cluster.cli.import_export.files import Counts
+
+
+@dataclass(slots=True)
+class Progress:
+    """The first `parts` parts of a file are stored or rejected."""
+
+    parts: int = 0
+    rows: int = 0  # that are stored completely
+    refused: int = 0  # rows with a rejected value
+    counts: Counts = field(default_factory=Counts)
+    done: bool = False
+
+    def add(self, rows: int, refused: int, counts: Counts) -> None:
+        """Count the next part."""
+        self.parts, self.counts = self.parts + 1, self.counts + counts
+        self.rows, self.refused = self.rows + rows, self.refused + refused
+
+
+class ImportState:
+    """`key` says what was asked for: another command, or a changed file, begins at the beginning."""
+
+    def __init__(self, path: Path, source: Path, key: str) -> None:
+        found = source.stat()
+        self._path = path
+        self._key = hashlib.sha256(f"{found.st_size} {found.st_mtime_ns} {key}".encode()).hexdigest()
+        self.progress = self._read()
+
+    def _read(self) -> Progress:
+        if not self._path.exists():
+            return Progress()
+        try:
+            stored = json.loads(self._path.read_text())
+            if stored["key"] != self._key:
+                return Progress()
+            return Progress(**stored["progress"] | {"counts": Counts(**stored["progress"]["counts"])})
+        except (ValueError, KeyError, TypeError):  # not ours, or cut short by a power cut
+            return Progress()
+
+    def save(self) -> None:
+        beside = self._path.with_name(self._path.name + ".new")
+        beside.write_text(json.dumps({"key": self._key, "progress": asdict(self.progress)}))
+        os.replace(beside, self._path)
+
+    def remove(self) -> None:
+        self._path.unlink(missing_ok=True)
+
+
+def state_path(source: Path, directory: Path | None) -> Path:
+    """Beside the source, or in the directory that was named."""
+    if directory is None:
+        return source.with_name(f".{source.name}.import-state")
+    directory.mkdir(parents=True, exist_ok=True)
+    return directory / f"{hashlib.sha256(str(source.resolve()).encode()).hexdigest()[:8]}-{source.name}.import-state"

@@ -1,0 +1,1 @@
+"""Starts and stops nodes on this machine: `iotdb start`, `iotdb stop` and `iotdb demo`."""

@@ -1,0 +1,164 @@
+"""`iotdb start`, `iotdb stop`, and the scripts start-cluster.sh and stop-cluster.sh: a cluster on this machine."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+import time
+from pathlib import Path
+from shlex import quote
+
+import click
+from click.core import ParameterSource
+
+from iotdb_cluster.cli.local_cluster.loopback import CannotStart, Loopback
+from iotdb_cluster.cli.local_cluster.stop import end_node, node_on_port
+from iotdb_cluster.common.precision import PER_SECOND
+from iotdb_cluster.server.command_names import name_of
+from iotdb_cluster.server.exit_codes import DONE, TERMINATED, CommandFailed
+from iotdb_cluster.server.homes import CHECKOUT, DATA, DEMO_DATA, running_homes, running_node
+
+HELP = {"help_option_names": ["-h", "--help"]}
+Given = tuple[int | None, int | None, int | None, str | None]  # nodes, replication, port offset, precision
+
+
+def _start_command(usual: int, directory: str) -> click.Command:
+    """`usual`: how many nodes a new cluster has where nobody says it."""
+
+    @click.command("start", context_settings=HELP)
+    @click.argument("nodes", type=int, required=False)
+    @click.option("--nodes", "named", type=int, metavar="NODES", help="The same as the argument.")
+    @click.option("--replication", type=int, help="Replicas of every slot (default: 3, or the number of nodes).")
+    @click.option(
+        "--data", type=click.Path(path_type=Path), default=directory, show_default=True, help="Its directory."
+    )
+    @click.option("--port-offset", type=int, help="Added to every default port (default: 0).")
+    @click.option(
+        "--precision", type=click.Choice(list(PER_SECOND)), help="Unit of a new cluster's timestamps (default: ms)."
+    )
+    @click.option("--add", is_flag=True, help="One more node; return when it has joined and its data has arrived.")
+    def start(
+        nodes: int | None,
+        named: int | None,
+        replication: int | None,
+        data: Path,
+        port_offset: int | None,
+        precision: str | None,
+        add: bool,
+    ) -> None:
+        if nodes is not None and named is not None:
+            raise click.UsageError("the number of nodes is given twice")
+        given = nodes if named is None else named, replication, port_offset, precision
+        signal.signal(signal.SIGTERM, lambda *_: sys.exit(TERMINATED))  # so that what was started is ended first
+        try:
+            if add:
+                _add(Loopback(data), given)
+            else:
+                _start(Loopback(data), usual, given, "" if str(data) == directory else f" --data {quote(str(data))}")
+        except KeyboardInterrupt:
+            click.echo("interrupted: what was started is ended", err=True)
+            raise
+
+    many = f"{usual} nodes" if usual > 1 else "one node"
+    start.help = f"""Start a cluster on this machine, on loopback; return when all its nodes serve.
+
+    A new cluster has NODES nodes, {many} unless you say it. One that was started before is remembered in its directory:
+    those of its nodes are started that do not run.
+    """
+    return start
+
+
+start = _start_command(1, DATA)
+start_cluster = _start_command(3, "data")
+
+
+def _add(cluster: Loopback, given: Given) -> None:
+    if any(one is not None for one in given):
+        raise click.UsageError("--add takes no numbers and no precision: the node joins the cluster as it is")
+    if not cluster.nodes:
+        raise CannotStart(f"{cluster.directory} holds no cluster: start one first")
+    began = time.monotonic()
+    member = cluster.add()
+    click.echo(f"node {member.number} has joined and has its data, after {time.monotonic() - began:.1f} s")
+    click.echo(f"clients connect to 127.0.0.1, port {member.client_port} too; nodetool port {member.nodetool_port}")
+
+
+def _start(cluster: Loopback, usual: int, given: Given, suffix: str) -> None:
+    """`suffix`: what commands need to find the cluster's directory."""
+    nodes, replication, offset, precision = given
+    began = time.monotonic()
+    cluster.settle(usual if nodes is None and not cluster.nodes else nodes, replication, offset, precision)
+    started = cluster.start()
+    present, first = cluster.present, cluster.present[0]
+    ports = ", ".join(str(member.client_port) for member in present) + (" (any of them)" if len(present) > 1 else "")
+    if started:
+        click.echo(f"{len(started)} of {len(present)} nodes started in {time.monotonic() - began:.1f} s")
+    else:
+        click.echo(f"all {len(present)} nodes are running")
+    click.echo(f"clients connect to 127.0.0.1, port {ports}, user root, password root")
+    click.echo(f"console: http://127.0.0.1:{first.web_port}")
+    last = f" .. node{cluster.nodes}" if cluster.nodes > 1 else ""
+    click.echo(f"replication {cluster.replication}; data and logs in {cluster.directory}/node1{last}")
+    steps = [
+        name_of("sql") + (f" --port {first.client_port}" if cluster.offset else ""),
+        f"{name_of('nodetool')} -p {first.nodetool_port} status",
+        name_of("stop") + suffix,
+    ]
+    if CHECKOUT is not None:
+        example = f"{_shown(sys.executable)} {_shown(CHECKOUT / 'examples' / 'quickstart.py')}"
+        steps.insert(0, example + (f" --port {first.client_port}" if cluster.offset else ""))
+    click.echo("next:  " + "\n       ".join(steps))
+
+
+def _shown(path: str | Path) -> str:
+    """Relative where it lies below the current directory."""
+    relative = os.path.relpath(path)
+    return str(path) if relative.startswith("..") else relative
+
+
+def _existing(data: Path) -> Loopback:
+    """The cluster in this directory. Raises CommandFailed, which names those that run in others."""
+    cluster = Loopback(data)
+    if not cluster.nodes:
+        others = sorted({str(home.parent) for home in running_homes() if home.name.startswith("node")})
+        hint = f"; nodes run in {', '.join(others)} (--data)" if others else ""
+        raise CommandFailed(f"no cluster was ever started in {cluster.directory}{hint}")
+    return cluster
+
+
+def _runs(data: Path) -> bool:
+    return running_node(data) is not None or any(member.pid is not None for member in Loopback(data).members)
+
+
+def _stop_cluster(cluster: Loopback) -> None:
+    count = cluster.stop(cluster.members)
+    click.echo(f"{count} node{'s' * (count > 1)} stopped" if count else "nothing runs there")
+
+
+@click.command("stop-cluster", context_settings=HELP)
+@click.option("--data", type=click.Path(path_type=Path), default="data", show_default=True, help="Its directory.")
+def stop_cluster(data: Path) -> None:
+    """Stop the cluster of start-cluster.sh. The data stay."""
+    _stop_cluster(_existing(data))
+
+
+@click.command(context_settings=HELP)
+@click.option("--data", type=click.Path(path_type=Path), default=DATA, show_default=True, help="Where it was started.")
+@click.option("-p", "--port", type=int, help="In place of --data: the nodetool port of one node.")
+@click.option("-t", "--seconds", type=float, default=30.0, show_default=True, help="Wait for one node at most so long.")
+def stop(data: Path, port: int | None, seconds: float) -> int:
+    """Stop a cluster of `iotdb start`, the node of `iotdb demo`, or one node of `iotdb node`. The data is kept.
+
+    Without --data or --port, the demo node is stopped if nothing runs in the default directory.
+    """
+    given = click.get_current_context().get_parameter_source("data") is not ParameterSource.DEFAULT
+    if not given and port is None and not _runs(data) and _runs(Path(DEMO_DATA)):
+        data = Path(DEMO_DATA)
+    pid = running_node(data) if port is None else node_on_port(port)
+    if pid is not None:
+        return end_node(pid, seconds)
+    if port is not None:
+        raise CommandFailed(f"no node answers on port {port} of 127.0.0.1")
+    _stop_cluster(_existing(data))
+    return DONE

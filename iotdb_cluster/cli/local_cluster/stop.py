@@ -1,0 +1,59 @@
+"""`stop-node.sh [CONF_DIR] [-p PORT] [-t SECONDS]`: ends a node by its pid file and waits until it is gone."""
+
+from __future__ import annotations
+
+import os
+import signal
+import time
+from pathlib import Path
+
+import click
+
+from iotdb_cluster.cli.client.admin_client import AdminUnreachable, ask
+from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE, UNREACHABLE, CommandFailed
+from iotdb_cluster.server.homes import home_of, is_alive, owner, running_node
+
+
+@click.command("stop-node", context_settings={"help_option_names": ["-h", "--help"]})
+@click.argument("conf", type=click.Path(path_type=Path), required=False)
+@click.option("-p", "--port", type=int, help="The node's nodetool port, where it has no pid file at hand.")
+@click.option("-t", "--seconds", type=float, default=30.0, show_default=True, help="Wait at most so long.")
+def stop(conf: Path | None, port: int | None, seconds: float) -> int:
+    """End the node whose conf directory is CONF (default: the installation's own)."""
+    pid = running_node(home_of(conf)) if port is None else node_on_port(port)
+    if pid is None:
+        click.echo("No IoTDB server to stop")
+        return BAD_ARGUMENTS
+    return end_node(pid, seconds)
+
+
+def node_on_port(port: int) -> int | None:
+    """The process of the node that has this nodetool port."""
+    try:
+        return int(ask("127.0.0.1", port, {"command": "health"})["pid"])
+    except (AdminUnreachable, KeyError):
+        return None
+
+
+def end_node(pid: int, seconds: float) -> int:
+    """The exit code: whether it was gone in time."""
+    ask_to_end(pid)
+    deadline = time.monotonic() + seconds
+    while is_alive(pid):
+        if time.monotonic() > deadline:
+            click.echo(f"the node (pid {pid}) still runs after {seconds:.0f} s: look at its log", err=True)
+            return UNREACHABLE
+        time.sleep(0.05)
+    click.echo(f"the node (pid {pid}) has ended")
+    return DONE
+
+
+def ask_to_end(pid: int, what: signal.Signals = signal.SIGTERM) -> None:
+    """Nothing where it has ended already. Raises CommandFailed for a node of another user."""
+    try:
+        os.kill(pid, what)
+    except ProcessLookupError:
+        return
+    except PermissionError:
+        whose = owner(Path(f"/proc/{pid}"))
+        raise CommandFailed(f"the node (pid {pid}) runs as user {whose}: only {whose} and root can stop it") from None

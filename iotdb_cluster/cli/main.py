@@ -1,0 +1,147 @@
+"""The command `iotdb`, and what the scripts of `sbin/` run. The module of a command is imported when it is called."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Callable, Sequence
+from importlib import import_module
+from importlib.util import find_spec
+from typing import Any
+
+import click
+from click.shell_completion import CompletionItem, get_completion_class
+
+import iotdb_cluster
+from iotdb_cluster.server.command_names import COMMAND, called_as
+from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE, INTERRUPTED, CommandFailed
+
+TOOLS = "iotdb_cluster.cli"
+# Each with its module, and there a click command, or a function of the words behind the name that gives the exit code.
+COMMANDS = {
+    "demo": ("local_cluster.demo:demo", "Start a node with sample data and run a first query"),
+    "start": ("local_cluster.commands:start", "Start a cluster on this machine: one node, or --nodes 3"),
+    "stop": ("local_cluster.commands:stop", "Stop the nodes of a directory; the data is kept"),
+    "sql": ("shell.sql_command:sql", "Open the SQL shell, or run statements and exit"),
+    "cli": ("shell.cli_command:main", "The same shell with the dialect and options of IoTDB 0.12"),
+    "import": ("import_export.import_command:import_command", "Import files into time series"),
+    "export": ("import_export.export_command:export_command", "Write the result of a query to a file"),
+    "nodetool": ("nodetool.commands:run", "Inspect, back up, restore or rebalance a running cluster"),
+    "node": ("foreground:node", "Run one node in the foreground, for clusters of several machines"),
+    "add": ("foreground:add", "Add a node to a running cluster"),
+    "remove": ("nodetool.remove:main", "Remove a node from a running cluster"),
+    "top": ("top:top", "Watch a running cluster: rates, latencies, the busiest devices"),
+    "doctor": ("doctor:doctor", "Check a cluster and its machines for problems and suggest fixes"),
+    "raft-log": ("raft_log:main", "Print the records of a write-ahead log"),
+    "chunk-file": ("chunk_file:main", "Print or verify the content of a chunk file"),
+    "completion": ("main:completion", "Print a shell completion script"),
+}
+SCRIPTS = {  # run by scripts alone: they have other defaults than the commands
+    "start-cluster": "local_cluster.commands:start_cluster",
+    "stop-cluster": "local_cluster.commands:stop_cluster",
+    "stop-node": "local_cluster.stop:stop",
+}
+COMPLETION = "_IOTDB_COMPLETE"  # the variable by which a shell asks for completions
+
+
+class _Forward(click.Command):
+    """A command that reads its words itself. `usage`: its help text, of which completion takes the options."""
+
+    def __init__(self, name: str, run: Callable[[Sequence[str]], int], usage: Callable[[], str]) -> None:
+        super().__init__(name, add_help_option=False)
+        self._run = run
+        self._usage = usage
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        ctx.args = list(args)
+        return []
+
+    def invoke(self, ctx: click.Context) -> int:
+        return self._run(ctx.args)
+
+    def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
+        del ctx
+        if not incomplete.startswith("-"):
+            return [CompletionItem(incomplete, type="file")]
+        words = {word.strip("[],") for word in self._usage().split()}
+        return [CompletionItem(word) for word in sorted(words) if word.startswith(incomplete) and word.strip("-")]
+
+
+class _Commands(click.Group):
+    """Knows the commands without importing them."""
+
+    def list_commands(self, ctx: click.Context) -> list[str]:
+        del ctx
+        return [name for name, (place, _) in COMMANDS.items() if find_spec(f"{TOOLS}.{place.partition(':')[0]}")]
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        return _command(cmd_name, ctx.resilient_parsing) if cmd_name in self.list_commands(ctx) else None
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        with formatter.section("Commands"):
+            formatter.write_dl([(name, COMMANDS[name][1]) for name in self.list_commands(ctx)])
+
+    def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
+        names = [name for name in self.list_commands(ctx) if name.startswith(incomplete)]
+        return [CompletionItem(name, help=COMMANDS[name][1]) for name in names]
+
+
+def _command(name: str, completes: bool = False) -> click.Command:
+    """`completes`: it is not to be run."""
+    module, _, attribute = (SCRIPTS.get(name) or COMMANDS[name][0]).partition(":")
+    imported = import_module(f"{TOOLS}.{module}")
+    found: Any = getattr(imported, attribute)
+    if completes and name == "nodetool":  # the click command that `run` wraps
+        found = imported.main
+    if isinstance(found, click.Command):
+        return found
+    return _Forward(name, found, getattr(imported, "usage", str))
+
+
+@click.group(COMMAND, cls=_Commands, context_settings={"help_option_names": ["-h", "--help"]})
+@click.version_option(iotdb_cluster.__version__, message="iotdb-cluster %(version)s")
+def commands() -> None:
+    """A distributed time-series database.
+
+    Try `iotdb demo` first. `iotdb start` starts an empty node, `iotdb sql` queries it and `iotdb stop` stops it.
+    Every command has --help.
+    """
+
+
+@click.command()
+@click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))
+def completion(shell: str) -> None:
+    """Print the script by which SHELL completes these commands.
+
+    For bash: iotdb completion bash > ~/.local/share/bash-completion/completions/iotdb
+    """
+    made = get_completion_class(shell)
+    if made is not None:
+        click.echo(made(commands, {}, COMMAND, COMPLETION).source())
+
+
+def main(words: Sequence[str] | None = None) -> int:
+    """The exit code. `words`: the name of a command and its arguments."""
+    os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # nothing uses the thread per core that numpy would start
+    given = list(sys.argv[1:] if words is None else words)
+    called = called_as()
+    script = called.rpartition("/")[2] != COMMAND
+    if given[1:] == ["--version"] or (script and given[-1] == "--version"):
+        del given[:-1]
+    elif len(given) > 1 and given[-1] == "-h":  # for some commands that is the host: then an address follows
+        given[-1] = "--help"
+    try:
+        if script and given != ["--version"]:
+            code = _command(given[0]).main(given[1:], called, standalone_mode=False)
+        else:
+            code = commands.main(given, called, COMPLETION, standalone_mode=False)
+    except CommandFailed as error:
+        name = called.rpartition("/")[2].removesuffix(".sh") if script else f"{COMMAND} {given[0]}"
+        click.echo(f"{name}: {error}", err=True)
+        return error.code
+    except click.ClickException as error:
+        error.show()
+        return BAD_ARGUMENTS
+    except (click.Abort, KeyboardInterrupt):
+        return INTERRUPTED
+    return code if isinstance(code, int) else DONE

@@ -1,0 +1,1 @@
+"""Cluster administration commands: `iotdb nodetool` and `iotdb remove`."""

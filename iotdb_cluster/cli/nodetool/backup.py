@@ -1,0 +1,85 @@
+"""`nodetool.sh backup`, `restore` and `content`: long work on the node that is asked, shown while it goes on."""
+
+from __future__ import annotations
+
+import sys
+import time
+from typing import Any
+
+import click
+
+from iotdb_cluster.cli.client.admin_client import Asker
+from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.server.exit_codes import REFUSED
+
+POLL_S = 0.2
+CONTENT_S = 3_600.0  # all data are read
+_RESTORED = {
+    "users": "users",
+    "roles": "roles",
+    "templates": "templates",
+    "ttl_rules": "TTL rules",
+    "continuous_queries": "continuous queries",
+}
+
+
+@click.command()
+@click.argument("directory")
+@click.pass_obj
+def backup(asker: Asker, directory: str) -> None:
+    """Copy the cluster into a new directory of the asked node"""
+    result = _carried_out(asker, "backup", directory)
+    text = f"backup of {result.get('groups')} groups, {result.get('bytes', 0) / MIB:.1f} MiB, in {directory}"
+    asker.show(result, [text])
+
+
+@click.command()
+@click.argument("directory")
+@click.pass_obj
+def restore(asker: Asker, directory: str) -> None:
+    """Write a backup, a directory of the asked node, into this new cluster"""
+    result = _carried_out(asker, "restore", directory)
+    lines = [
+        f"restored {result.get('storage_groups')} storage groups, {result.get('series')} series, "
+        f"{result.get('points')} points; content equal to the backup's: {'yes' if result.get('equal') else 'NO'}"
+    ]
+    if "users" in result:  # older nodes do not report these
+        counts = (f"{result[key]} {name}" for key, name in _RESTORED.items())
+        lines.insert(0, f"restored {', '.join(counts)}")
+    if result.get("left_out"):
+        lines.append(f"created or deleted while the backup was taken, and left out: {', '.join(result['left_out'])}")
+    asker.show(result, lines)
+
+
+@click.command()
+@click.pass_obj
+def content(asker: Asker) -> None:
+    """Print a digest of each storage group's content, comparable between clusters"""
+    answer = asker("content", timeout_s=CONTENT_S)
+    asker.show(answer, [f"{digest}  {path}" for path, digest in sorted(answer.get("storage_groups", {}).items())])
+
+
+COMMANDS = (backup, restore, content)
+
+
+def _carried_out(asker: Asker, command: str, directory: str) -> dict[str, Any]:
+    """Start it and show how it goes on; its result. Ends the program with exit code 3 where it failed."""
+    from iotdb_cluster.cli.nodetool.job_progress import progress  # its libraries take a while to load
+
+    state = asker(command, directory=directory)
+    if state.get("forming"):
+        asker.show(state, [])
+        sys.exit(REFUSED)
+    number = state["job"]
+    with progress(quiet=asker.as_json) as shown:
+        while not state["ended"]:
+            shown.show(state)
+            time.sleep(POLL_S)
+            state = asker("job")
+            if state["job"] != number:
+                click.echo(f"error: another {state['name']} has begun since: this one's end is not known", err=True)
+                sys.exit(REFUSED)
+    if state["failure"]:
+        click.echo(f"error: {state['failure']}", err=True)
+        sys.exit(REFUSED)
+    return dict(state["result"])

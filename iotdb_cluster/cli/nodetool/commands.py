@@ -1,0 +1,198 @@
+"""`nodetool.sh`: looks at a running cluster through the nodetool port of any member."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Sequence
+from typing import Any
+
+import click
+
+from iotdb_cluster.cli.client.admin_client import Asker
+from iotdb_cluster.cli.client.tls_options import tls_options, wanted_tls
+from iotdb_cluster.cli.nodetool import backup
+from iotdb_cluster.cli.nodetool import members as nodetool_members
+from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.server.command_names import own_name
+from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, UNREACHABLE
+
+DIGEST_S = 3_600.0  # all data are read
+
+
+@click.group(
+    invoke_without_command=True,
+    add_help_option=False,
+    context_settings={"help_option_names": ["-h", "--help"]},  # of its commands
+)
+@click.option("-h", "--host", default="127.0.0.1")
+@click.option("-p", "--port", type=int, default=31999)
+@click.option("-u", "--user", default="root", hidden=True)
+@click.option("-pw", "--password", default="root", hidden=True)
+@click.option("--json", "as_json", is_flag=True)
+@tls_options
+@click.pass_context
+def main(context: click.Context, host: str, port: int, user: str, password: str, as_json: bool) -> None:
+    """Looks at a cluster."""
+    del user, password  # reading is open on loopback
+    context.obj = Asker(host, port, as_json, wanted_tls())
+    if context.invoked_subcommand is None:
+        context.invoke(help_)
+
+
+@main.command("help")
+@click.argument("command", required=False)
+def help_(command: str | None = None) -> None:
+    """Display help information"""
+    if command and command in main.commands:
+        click.echo(f"nodetool {command}: {main.commands[command].help}")
+        return
+    click.echo(f"usage: {own_name('nodetool')} [(-h <host> | --host <host>)] [(-p <port> | --port <port>)] [--json]")
+    click.echo("        [--tls] [--ca <file>] <command> [<args>]\n")
+    click.echo("The most commonly used nodetool commands are:")
+    for name, one in sorted(main.commands.items()):
+        click.echo(f"    {name:<16}{one.help}")
+    click.echo("\nSee 'nodetool help <command>' for more information on a specific command.")
+
+
+@main.command()
+@click.pass_obj
+def ring(asker: Asker) -> None:
+    """Print information about the hash ring of nodes"""
+    answer = asker("ring")
+    lines = [f"{'Node Identifier':<20}  {'Node':>30}"]
+    lines += [
+        f"{identifier:<20d}->{text:>30}{'' if state == 'normal' else f' ({state})'}"
+        for identifier, text, state in answer.get("nodes", [])
+    ]
+    asker.show(answer, lines)
+
+
+@main.command()
+@click.pass_obj
+def status(asker: Asker) -> None:
+    """Print status of all nodes"""
+    answer = asker("status")
+    lines = [f"{'Node':<30}  {'Status':>10}"]
+    lines += [f"{text:<30}->{state:>10}" for text, state in answer.get("nodes", [])]
+    lines += [f"warning: {text}" for text in answer.get("warnings", [])]
+    asker.show(answer, lines)
+
+
+@main.command()
+@click.option("-a", "--all", "cluster_wide", is_flag=True)
+@click.pass_obj
+def host(asker: Asker, cluster_wide: bool) -> None:
+    """Print partitions information which a specific host belongs to"""
+    answer = asker("host", all=cluster_wide)
+    lines = [f"{'Raft group':<50}  {'Slot Number':>20}"]
+    for members, slots in answer.get("groups", []):
+        text = f"({', '.join(members)})"
+        lines.append(f"{text:<50}->{slots:>20}")
+    asker.show(answer, lines)
+
+
+@main.command()
+@click.option("-path", "--path", required=True)
+@click.option("-st", "--starttime", type=int)
+@click.option("-et", "--endtime", type=int)
+@click.option("-m", "--metadata", is_flag=True)
+@click.pass_obj
+def partition(asker: Asker, path: str, starttime: int | None, endtime: int | None, metadata: bool) -> None:
+    """Print the hosts information of specific storage group and time range"""
+    now = time.time_ns() // 1_000_000  # nodes of release 0.1 need it, others know the unit of their timestamps
+    start = now if starttime is None else starttime
+    end = max(start, now if endtime is None else endtime)
+    until_now = {"from_now": starttime is None, "to_now": endtime is None}
+    answer = asker("partition", path=path, start=start, end=end, metadata=metadata, **until_now)
+    if not answer.get("forming") and not answer.get("known"):
+        asker.show(answer, [f"The storage group of path <{path}> doesn't exist."])
+        return
+    lines = []
+    for low, high, members in answer.get("partitions", []):
+        what = f"META<{path}>" if metadata else f"DATA<{path}, {low}, {high}>"
+        lines.append(f"{what}\t->\t[{', '.join(members)}]")
+    asker.show(answer, lines)
+
+
+@main.command()
+@click.pass_obj
+def groups(asker: Asker) -> None:
+    """Print leader, term, commit, applied index and lag of each member of each Raft group"""
+    answer = asker("groups")
+    lines = [f"{'Group':<8}{'Node':<32}{'Role':<12}{'Term':>8}{'Commit':>12}{'Applied':>12}{'Lag':>10}"]
+    lines += [
+        f"{row['group']:<8}{row['node']:<32}{row['role']:<12}{row['term']:>8}{row['commit']:>12}{row['applied']:>12}"
+        f"{row['lag']:>10}"
+        for row in answer.get("groups", [])
+    ]
+    for row in answer.get("groups", []):
+        lines += [f"damaged on {row['node']}, group {row['group']}: {text}" for text in row.get("damaged", ())]
+        if row.get("waits"):
+            lines.append(f"the change of members of group {row['group']} waits: {row['waits']}")
+    asker.show(answer, lines)
+
+
+@main.command()
+@click.pass_obj
+def snapshots(asker: Asker) -> None:
+    """Print the snapshots that members are being sent"""
+    answer = asker("snapshots")
+    lines = [f"{'Group':<8}{'From':<32}{'To':<32}{'MiB':>10}{'of':>10}{'MiB/s':>8}"]
+    lines += [
+        f"{row['group']:<8}{row['from']:<32}{row['to']:<32}"
+        f"{row['done'] / MIB:>10.1f}{row['total'] / MIB:>10.1f}{row['bytes_per_s'] / MIB:>8.1f}"
+        for row in answer.get("snapshots", [])
+    ]
+    asker.show(answer, lines)
+
+
+@main.command()
+@click.pass_obj
+def digest(asker: Asker) -> None:
+    """Compare the replicas' digests of each group's content"""
+    answer = asker("digest", timeout_s=DIGEST_S)
+    lines = [f"{'Group':<8}{'Applied':>12}  {'Replicas':>8}  {'Equal':>6}  Digest"]
+    lines += [_digest_line(row) for row in answer.get("groups", [])]
+    asker.show(answer, lines)
+    if not answer.get("forming") and not all(row["equal"] for row in answer["groups"]):
+        sys.exit(UNREACHABLE)
+
+
+def _digest_line(row: dict[str, Any]) -> str:
+    values = " ".join(sorted(set(row["digests"].values())))
+    equal = "yes" if row["equal"] else "NO"
+    return f"{row['group']:<8}{row['applied']:>12}  {len(row['digests']):>8}  {equal:>6}  {values}"
+
+
+@main.command()
+@click.option("-path", "--path", required=True)
+@click.option("-d", "--detail", is_flag=True)
+@click.pass_obj
+def log(asker: Asker, path: str, detail: bool) -> None:
+    """Print raft logs from a log directory or a segment file"""
+    from iotdb_cluster.cli.raft_log import show_log  # brings the whole server with it
+
+    sys.exit(show_log(path, detail, asker.as_json))
+
+
+for _command in (*backup.COMMANDS, *nodetool_members.COMMANDS):
+    main.add_command(_command)
+
+
+def run(words: Sequence[str] | None = None) -> int:
+    """Usage errors in the words that scripts around the original know; exit 1."""
+    given = list(sys.argv[1:] if words is None else words)
+    try:
+        main.main(["help"] if given == ["--help"] else given, "nodetool", standalone_mode=False)
+    except click.ClickException as error:
+        click.echo(f"nodetool: {error.format_message()}")
+        click.echo("See 'nodetool help' or 'nodetool help <command>'.")
+        return BAD_ARGUMENTS
+    except click.exceptions.Exit as error:
+        return error.exit_code
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(run())

@@ -1,0 +1,49 @@
+"""`iotdb raft-log FILE`, `nodetool.sh log -path FILE`: the records of a log directory or of one segment file.
+
+It only reads. Exit code 4 where something is damaged, 1 where nothing is there.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Callable
+
+import click
+
+from iotdb_cluster.runtime.world import RealFileSystem
+from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DATA_UNUSABLE, DONE
+
+
+def show_log(path: str, detail: bool, as_json: bool) -> int:
+    """Print it; the exit code."""
+    from iotdb_cluster.cluster.log import fact_line, log_facts  # its libraries take a while to load
+
+    code = DONE
+    text_of: Callable[[bytes], str] | None = None
+    if detail:
+        from iotdb_cluster.cluster.operations import entry_text  # this brings the whole server with it
+
+        text_of = entry_text
+    try:
+        for fact in log_facts(RealFileSystem(), path, text_of):
+            click.echo(json.dumps(fact, sort_keys=True) if as_json else fact_line(fact))
+            if fact["what"] in ("corrupt", "damaged"):
+                code = DATA_UNUSABLE
+    except OSError as error:
+        click.echo(f"error: {error}", err=True)
+        return BAD_ARGUMENTS
+    return code
+
+
+@click.command()
+@click.argument("path", metavar="FILE")
+@click.option("-d", "--detail", is_flag=True, help="also each entry")
+@click.option("--json", "as_json", is_flag=True, help="a JSON object a line")
+def main(path: str, detail: bool, as_json: bool) -> None:
+    """Print the records of a durable log: FILE is a segment file or a log directory."""
+    sys.exit(show_log(path, detail, as_json))
+
+
+if __name__ == "__main__":
+    main()

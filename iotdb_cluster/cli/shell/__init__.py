@@ -1,0 +1,1 @@
+"""The SQL shell: `iotdb sql` and `iotdb cli`."""

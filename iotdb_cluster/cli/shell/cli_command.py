@@ -1,0 +1,193 @@
+"""`iotdb cli` and `start-cli.sh`: the shell with the dialect, options and messages of IoTDB 0.12."""
+
+from __future__ import annotations
+
+import ssl
+import sys
+from collections.abc import Sequence
+from dataclasses import dataclass
+from getpass import getpass
+from pathlib import Path
+
+from thriftpy2.thrift import TApplicationException
+
+from iotdb_cluster.cli.client.connection import Disconnected, Login, Refused
+from iotdb_cluster.cli.shell.runner import FAILED, exit_code_of, read_lines, run_shell
+from iotdb_cluster.cli.shell.shell import NOT_THERE, PROMPT, Shell
+from iotdb_cluster.cli.shell.splitter import split_lines
+from iotdb_cluster.cli.shell.tables import FORMATS, PROGRAM_FORMATS
+from iotdb_cluster.dialects import DEFAULT_DIALECT
+from iotdb_cluster.runtime.tls import trusting
+from iotdb_cluster.server.command_names import own_name
+from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE
+from iotdb_cluster.server.local_zone import machine_zone
+
+USAGE = """usage: {name} [-c] [-ca <file>] [-disableISO8601] [-e <execute>] [-f <file>]
+       [-format <format>] [-h <host>] [-help] [-maxPRC <maxPrintRowCount>] [-p <port>] [-pw <password>]
+       [-tls] [-u <username>]
+ -c                           Compact Thrift protocol instead of binary
+ -ca <file>                   Use TLS and trust this certificate authority (PEM)
+ -disableISO8601              Display timestamp in number(optional)
+ -e <execute>                 Execute statements and exit; must be the last option
+ -f <file>                    Execute the statements of a file and exit
+ -format <format>             table (default), csv, json or vertical
+ -h <host>                    Host Name (optional, default 127.0.0.1)
+ -help                        Display help information(optional)
+ -maxPRC <maxPrintRowCount>   Rows per page (optional, default 1000; 0: all)
+ -p <port>                    Port (optional, default 55560)
+ -pw <password>               Password (optional, default root; prompts if no value follows)
+ -tls                         Use TLS and trust the system's certificate authorities
+ -u <username>                User name (optional, default root)"""
+HINT = "For more information, please check the following hint."
+TITLE = ("---------------------", "Starting IoTDB Cli", "---------------------")
+
+
+class BadUsage(Exception):
+    """The command line is wrong; the message says how."""
+
+
+@dataclass(slots=True)
+class Arguments:
+    """The command line. `password` is None where it is to be asked for, `statements` where there are none."""
+
+    host: str = "127.0.0.1"
+    port: int = 55_560
+    user: str = "root"
+    password: str | None = "root"
+    text: str | None = None
+    file: Path | None = None
+    page_rows: int = 1_000
+    numbers: bool = False
+    compact: bool = False
+    tls: ssl.SSLContext | None = None
+    style: str = "table"
+    help: bool = False
+
+
+def usage() -> str:
+    """The help text."""
+    return USAGE.format(name=own_name("cli"))
+
+
+def parse_arguments(words: Sequence[str]) -> Arguments:
+    """Raises BadUsage."""
+    found = Arguments()
+    rest = list(words)
+    while rest:
+        word = rest.pop(0)
+        option = word.removeprefix("-") if word.startswith("--") else word
+        if option == "-e":
+            found.text = _unquoted(" ".join(rest)) or None
+            break
+        if option in ("-help", "-disableISO8601", "-c", "-tls"):
+            found.help |= option == "-help"
+            found.numbers |= option == "-disableISO8601"
+            found.compact |= option == "-c"
+            if option == "-tls" and found.tls is None:
+                found.tls = trusting(ssl.Purpose.SERVER_AUTH, "")
+        elif option == "-pw":
+            given = bool(rest) and (not rest[0].startswith("-") or len(rest[0]) == 1)
+            found.password = rest.pop(0) if given else None
+        elif option in ("-h", "-p", "-u", "-maxPRC", "-f", "-format", "-ca"):
+            if not rest:
+                raise BadUsage(f"{word} needs a value")
+            _take(found, option, rest.pop(0))
+        else:
+            raise BadUsage(f"{word} is not an option of this command")
+    return found
+
+
+def _take(found: Arguments, option: str, value: str) -> None:
+    if option == "-h":
+        found.host = value
+    elif option == "-u":
+        found.user = value
+    elif option == "-ca":
+        try:
+            found.tls = trusting(ssl.Purpose.SERVER_AUTH, value)
+        except ValueError as error:
+            raise BadUsage(f"-ca {error}") from None
+    elif option == "-f":
+        found.file = Path(value)
+    elif option == "-format":
+        if value not in FORMATS:
+            raise BadUsage(f"-format {value}: one of {', '.join(FORMATS)} is wanted")
+        found.style = value
+    elif option == "-p":
+        if not value.isdigit() or not 0 < int(value) < 65_536:
+            raise BadUsage(f"-p {value}: a port from 1 to 65535 is wanted")
+        found.port = int(value)
+    else:
+        try:
+            found.page_rows = max(0, int(value))
+        except ValueError:
+            raise BadUsage(f"{PROMPT}error format of max print row count, it should be an integer number") from None
+
+
+def _unquoted(text: str) -> str:
+    quoted = len(text) > 1 and text[0] == text[-1] and text[0] in "'\""
+    return text[1:-1] if quoted else text
+
+
+def main(words: Sequence[str] | None = None) -> int:
+    """The exit code: 0, or 1 where the command line is wrong, nobody could log in, or a statement failed."""
+    return exit_code_of(lambda: _main(sys.argv[1:] if words is None else words))
+
+
+def _main(words: Sequence[str]) -> int:
+    try:
+        arguments = parse_arguments(words)
+        lines = None if arguments.file is None else read_lines(arguments.file)
+    except BadUsage as error:
+        print(error, HINT, usage(), sep="\n")
+        return BAD_ARGUMENTS
+    except OSError as error:
+        print(f"{PROMPT}{error}")
+        return BAD_ARGUMENTS
+    if arguments.help:
+        print(usage())
+        return DONE
+    if arguments.text is not None:
+        lines = [*(lines or ()), *split_lines(arguments.text)]
+    return _run(arguments, lines)
+
+
+def _run(arguments: Arguments, lines: Sequence[str] | None) -> int:
+    interactive = lines is None and sys.stdin.isatty()
+    password = arguments.password
+    if password is None:
+        password = getpass("please input your password:")
+    login = Login(
+        arguments.host, arguments.port, arguments.user, password, machine_zone(), arguments.compact, arguments.tls
+    )
+    errors = sys.stderr if arguments.style in PROGRAM_FORMATS else sys.stdout
+    shell = Shell(
+        login.connect,
+        sys.stdout,
+        errors,
+        dialect=DEFAULT_DIALECT,
+        fallback=True,
+        page_rows=arguments.page_rows,
+        time_kind="long" if arguments.numbers else "default",
+        style=arguments.style,
+        ask=input if interactive else None,
+    )
+    try:
+        try:
+            _ = shell.connection
+        except (Refused, Disconnected, TApplicationException) as error:
+            refused = isinstance(error, Refused)
+            reason, cause = (str(error), "") if refused else (NOT_THERE, f" ({error})")
+            if arguments.text is not None:
+                print(f"{PROMPT}can't execute sql because{reason}", file=errors)
+            print(f"{PROMPT}{reason} Host is {arguments.host}, port is {arguments.port}.{cause}", file=errors)
+            return FAILED
+        if interactive:
+            shell.say(*TITLE, f"IoTDB cluster shell, version {shell.version}", "", f"{PROMPT}login successfully")
+        return run_shell(shell) if lines is None else run_shell(shell, lines)
+    finally:
+        shell.close()
+
+
+if __name__ == "__main__":
+    sys.exit(main())

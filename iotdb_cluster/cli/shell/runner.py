@@ -1,0 +1,57 @@
+"""What `iotdb sql` and `iotdb cli` share: reading a script, and running the shell to its end."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Callable, Iterable
+from pathlib import Path
+
+from iotdb_cluster.cli.shell.shell import Quit, Shell
+from iotdb_cluster.cli.shell.splitter import statements
+from iotdb_cluster.server.exit_codes import DONE, INTERRUPTED
+
+FAILED = 1  # a statement or the login failed
+
+
+def read_lines(path: Path) -> list[str]:
+    """Read a script in any common encoding. Raises OSError, also if the encoding cannot be detected."""
+    from iotdb_cluster.cli.import_export.files import Unclear, text_of  # its libraries take a while to load
+
+    try:
+        return text_of(path).split("\n")
+    except Unclear as error:
+        raise OSError(f"{path}: {error.args[0].partition('; ')[0]}; save it as UTF-8") from None
+
+
+def run_shell(shell: Shell, *scripts: Iterable[str]) -> int:
+    """Run the scripts, each given as its lines, or else standard input, and return the exit code.
+
+    A failed statement does not stop a script.
+    """
+    if not scripts and sys.stdin.isatty():
+        from iotdb_cluster.cli.shell.prompt import converse  # its libraries take a while to load
+
+        converse(shell)
+        return DONE
+    failed = False
+    try:
+        for lines in scripts or [sys.stdin]:
+            for statement in statements(lines, shell.dialect):
+                failed |= not shell.run(statement)
+    except Quit:
+        return FAILED if failed else DONE
+    return FAILED if failed else DONE
+
+
+def exit_code_of(run: Callable[[], int]) -> int:
+    """Call `run` and map Ctrl-C and a closed output pipe (as with `| head`) to exit codes."""
+    try:
+        code = run()
+        sys.stdout.flush()
+    except BrokenPipeError:
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # or the flush at exit fails too
+        return DONE
+    except KeyboardInterrupt:
+        return INTERRUPTED
+    return code

@@ -1,0 +1,126 @@
+"""`iotdb sql`: the shell with the current dialect and conventional options."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from contextlib import closing
+from pathlib import Path
+
+import click
+from thriftpy2.thrift import TApplicationException
+
+from iotdb_cluster.cli.client.connection import Disconnected, Login, Refused
+from iotdb_cluster.cli.client.port_hints import DEFAULT_PORTS
+from iotdb_cluster.cli.client.tls_options import tls_options, wanted_tls
+from iotdb_cluster.cli.shell.runner import exit_code_of, read_lines, run_shell
+from iotdb_cluster.cli.shell.shell import Shell
+from iotdb_cluster.cli.shell.splitter import split_lines
+from iotdb_cluster.cli.shell.tables import FORMATS
+from iotdb_cluster.common.addresses import place_text, plain_host
+from iotdb_cluster.dialects import DIALECTS_BY_NAME
+from iotdb_cluster.server.exit_codes import CommandFailed
+from iotdb_cluster.server.local_zone import machine_zone
+
+_PROMPT_FOR_PASSWORD = "\0"  # cannot be part of a command line
+
+
+@click.command("sql", context_settings={"help_option_names": ["--help"], "max_content_width": 120})
+@click.option("-h", "--host", default="127.0.0.1", show_default=True, help="Address of any node.")
+@click.option(
+    "-p",
+    "--port",
+    type=click.IntRange(1, 65_535),
+    default=DEFAULT_PORTS["cluster_rpc_port"],
+    show_default=True,
+    help="Its client port.",
+)
+@click.option("-u", "--user", default="root", show_default=True, help="User name.")
+@click.option(
+    "-pw",
+    "--password",
+    is_flag=False,
+    flag_value=_PROMPT_FOR_PASSWORD,
+    default="root",
+    envvar="IOTDB_PASSWORD",
+    help="Prompts if no value follows.  [default: $IOTDB_PASSWORD, otherwise root]",
+)
+@click.option(
+    "--dialect",
+    type=click.Choice(list(DIALECTS_BY_NAME)),
+    default="current",
+    show_default=True,
+    help="SQL dialect; 1.0 and 2.0 are the current one.",
+)
+@click.option("-e", "--execute", "texts", multiple=True, metavar="SQL", help="Run statements and exit. Repeatable.")
+@click.option(
+    "-f",
+    "--file",
+    type=click.Path(path_type=Path, dir_okay=False, allow_dash=True),
+    help="Run the statements of a file (- for standard input), then those of -e, and exit.",
+)
+@click.option(
+    "--format", "style", type=click.Choice(FORMATS), default="table", show_default=True, help="Output format."
+)
+@click.option("--zone", help="Time zone of the session, such as UTC or +08:00.  [default: this machine's]")
+@click.option("--numbers", is_flag=True, help="Print timestamps as integers.")
+@click.option(
+    "--page-rows", type=click.IntRange(0), default=1_000, show_default=True, help="Rows per page; 0 turns paging off."
+)
+@click.option("--compact", is_flag=True, help="Use the compact Thrift protocol.")
+@tls_options
+def sql(
+    host: str,
+    port: int,
+    user: str,
+    password: str,
+    dialect: str,
+    texts: tuple[str, ...],
+    file: Path | None,
+    style: str,
+    zone: str | None,
+    numbers: bool,
+    page_rows: int,
+    compact: bool,
+) -> int:
+    """Open the SQL shell, or run statements from -e, -f or a pipe.
+
+    Results go to standard output and errors to standard error. The exit code is 1 if the login or any statement failed.
+    """
+    scripts = _scripts(file, texts)
+    if password == _PROMPT_FOR_PASSWORD:
+        password = click.prompt("Password", hide_input=True, err=True)
+    interactive = not scripts and sys.stdin.isatty()
+    shell = Shell(
+        Login(host, port, user, password, zone or machine_zone(), compact, wanted_tls()).connect,
+        sys.stdout,
+        sys.stderr,
+        dialect=DIALECTS_BY_NAME[dialect],
+        fallback=False,
+        page_rows=page_rows,
+        time_kind="long" if numbers else "default",
+        style=style,
+        ask=input if interactive else None,
+    )
+    address = place_text(plain_host(host), port)
+    with closing(shell):
+        try:
+            _ = shell.connection
+        except Refused as error:
+            raise CommandFailed(f"cannot log in to {address} as {user}: {error}") from None
+        except (Disconnected, TApplicationException) as error:
+            raise CommandFailed(f"cannot connect to {address}: {error}") from None
+        if interactive:
+            shell.say(f"Connected to {address} as {user}, SQL dialect: {dialect}. Type help for help, quit to leave.")
+        return exit_code_of(lambda: run_shell(shell, *scripts))
+
+
+def _scripts(file: Path | None, texts: Sequence[str]) -> list[list[str]]:
+    """Return the lines of the file and of each -e."""
+    scripts = [split_lines(text) for text in texts]
+    if file is None:
+        return scripts
+    try:
+        return [split_lines(sys.stdin.read()) if str(file) == "-" else read_lines(file), *scripts]
+    except (OSError, UnicodeDecodeError) as error:
+        raise CommandFailed(f"cannot read the statements: {error}") from None

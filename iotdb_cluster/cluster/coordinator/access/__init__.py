@@ -1,0 +1,1 @@
+"""Access control: logins, users, roles, privileges and the audit log."""

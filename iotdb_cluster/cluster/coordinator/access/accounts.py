@@ -1,0 +1,123 @@
+"""Statements that change users, roles and privileges, as commands of the meta group.
+
+A change is acknowledged once all reachable nodes have applied it, so that none of them checks the former privileges.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from iotdb_cluster.auth import SALT_BYTES, check_password, detailed_code, hash_password, named_privileges, privilege_of
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.request_ids import RequestId
+from iotdb_cluster.meta import commands
+from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.sql.ast.statements import (
+    AlterUser,
+    ChangePrivileges,
+    CreateRole,
+    CreateUser,
+    DropRole,
+    DropUser,
+    GrantRoleToUser,
+    GrantWatermark,
+    PrivilegeChange,
+    RevokeRoleFromUser,
+    RevokeWatermark,
+    Statement,
+)
+
+
+class Accounts:
+    """Executes these statements; their privileges have been checked before."""
+
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
+        self.handlers: dict[type[Statement], Callable[[Any, Deadline], Awaitable[None]]] = {
+            CreateUser: self._create_user,
+            DropUser: self._drop_user,
+            AlterUser: self._alter_user,
+            CreateRole: self._create_role,
+            DropRole: self._drop_role,
+            PrivilegeChange: self._change_privileges,
+            ChangePrivileges: self._change_grouped_privileges,
+            GrantRoleToUser: self._grant_role,
+            RevokeRoleFromUser: self._revoke_role,
+            GrantWatermark: self._watermark,
+            RevokeWatermark: self._watermark,
+        }
+
+    async def _decide(self, command: Callable[[RequestId], bytes], deadline: Deadline, level: int = 1) -> None:
+        try:
+            await self._node.meta.propose_at(level, command, deadline)
+        except CallerError as error:
+            if type(error) is CallerError and error.code == Status.QUERY_PROCESS_ERROR:
+                raise CallerError(error.code, error.message, later=detailed_code(error.message)) from None
+            raise
+        await self._node.meta.settle(deadline)
+
+    async def _hashed(self, password: str) -> str:
+        check_password(password)
+        salt = self._node.world.random.randbytes(SALT_BYTES)
+        return await self._node.world.workers.run(hash_password, password, salt, pool=Pool.PASSWORD)
+
+    async def _create_user(self, statement: CreateUser, deadline: Deadline) -> None:
+        hashed = await self._hashed(statement.password)
+        await self._decide(lambda request: commands.create_user(request, statement.user, hashed), deadline)
+
+    async def _drop_user(self, statement: DropUser, deadline: Deadline) -> None:
+        await self._decide(lambda request: commands.drop_user(request, statement.user), deadline)
+
+    async def _alter_user(self, statement: AlterUser, deadline: Deadline) -> None:
+        hashed = await self._hashed(statement.password)
+        await self._decide(lambda request: commands.alter_password(request, statement.user, hashed), deadline)
+
+    async def _create_role(self, statement: CreateRole, deadline: Deadline) -> None:
+        await self._decide(lambda request: commands.create_role(request, statement.role), deadline)
+
+    async def _drop_role(self, statement: DropRole, deadline: Deadline) -> None:
+        await self._decide(lambda request: commands.drop_role(request, statement.role), deadline)
+
+    async def _change_privileges(self, statement: PrivilegeChange, deadline: Deadline) -> None:
+        try:
+            privileges = [privilege_of(name) for name in statement.privileges]
+        except CallerError as error:  # the message of IoTDB 0.12, which fails while planning
+            raise CallerError(error.code, f"Error occurred in query process: {error.message}") from None
+        command = {
+            (True, False): commands.grant_user_privileges,
+            (False, False): commands.revoke_user_privileges,
+            (True, True): commands.grant_role_privileges,
+            (False, True): commands.revoke_role_privileges,
+        }[statement.grant, statement.is_role]
+        await self._decide(lambda request: command(request, statement.name, privileges, statement.path), deadline)
+
+    async def _change_grouped_privileges(self, change: ChangePrivileges, deadline: Deadline) -> None:
+        privileges = named_privileges(change.privileges, change.paths, change.grant)
+
+        def command(request: RequestId) -> bytes:
+            holder = (change.name, change.is_role, privileges, change.paths)
+            if change.grant:
+                return commands.grant_grouped(request, *holder, change.option)
+            return commands.revoke_grouped(request, *holder)
+
+        await self._decide(command, deadline, level=2)
+
+    async def _grant_role(self, statement: GrantRoleToUser, deadline: Deadline) -> None:
+        await self._decide(
+            lambda request: commands.grant_role_to_user(request, statement.role, statement.user), deadline
+        )
+
+    async def _revoke_role(self, statement: RevokeRoleFromUser, deadline: Deadline) -> None:
+        await self._decide(
+            lambda request: commands.revoke_role_from_user(request, statement.role, statement.user), deadline
+        )
+
+    async def _watermark(self, statement: GrantWatermark | RevokeWatermark, deadline: Deadline) -> None:
+        """Succeeds for existing users without any effect: results never carry a watermark."""
+        await self._node.meta.barrier(deadline)
+        for user in statement.users:
+            if self._node.meta.state.auth.password_of(user) is None:
+                raise CallerError(Status.QUERY_PROCESS_ERROR, f"No such user {user}")

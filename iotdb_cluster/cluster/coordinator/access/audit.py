@@ -1,0 +1,71 @@
+"""The audit log: who logged in, who was denied what, and who changed users, databases or the cluster."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Mapping
+from typing import Any, TypeVar
+
+from msgspec import structs
+
+from iotdb_cluster.cluster.config import Settings
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import LOGGED_STATEMENT_CHARS_MAX
+from iotdb_cluster.rpc.handler import Session
+from iotdb_cluster.sql.ast.statements import AlterTimeseries, CreateSeries, CreateTimeseries, Insert, Statement
+
+logger = logging.getLogger("iotdb_cluster.audit")
+T = TypeVar("T")
+_DAILY_WORK = (Insert, CreateTimeseries, CreateSeries, AlterTimeseries)
+
+
+class Audit:
+    """Of what clients ask this node; nothing is said while `enable_audit_log` is false."""
+
+    def __init__(self, settings: Settings) -> None:
+        self._settings = settings
+
+    def login(self, user: str, client: str, error: CallerError | None) -> None:
+        self._say("login", user, client, outcome="accepted" if error is None else "refused")
+
+    def denied(self, session: Session, method: str, error: CallerError) -> None:
+        """A call failed: note it if the user lacked a privilege."""
+        failures = [one for one in (error, *error.parts) if one is not None and one.code is Status.NO_PERMISSION]
+        if failures:
+            self._say("denied", session.user, session.client, call=method, reason=failures[0].message)
+
+    async def of_statement(self, session: Session, statement: Statement, work: Awaitable[T]) -> T:
+        """The result of what a statement asks for. Inserts, and series as clients create them, are not noted."""
+        if isinstance(statement, _DAILY_WORK):
+            return await work
+        fields = {name: value for name, value in structs.asdict(statement).items() if name != "password"}
+        return await self.of_change(session.user, session.client, statement.operation, fields, work)
+
+    async def of_change(
+        self, user: str, client: str, operation: str, details: Mapping[str, Any], work: Awaitable[T]
+    ) -> T:
+        """The result of the work, which is noted with its outcome."""
+        outcome = "ended"
+        try:
+            found = await work
+            outcome = "done"
+            return found
+        except CallerError as error:
+            outcome = f"failed: {error.message}"
+            raise
+        finally:
+            told = " ".join(f"{name}={value}" for name, value in details.items())
+            self._say("administration", user, client, operation=operation, details=told, outcome=outcome)
+
+    def _say(self, event: str, user: str, client: str, **facts: str) -> None:
+        if not self._settings.audit_log:
+            return
+        fields = {"event": event, "user": user, "client": client, **facts}
+        known = {name: value[:LOGGED_STATEMENT_CHARS_MAX] for name, value in fields.items()}
+        text = " ".join(f"{name}={_quoted(value)}" for name, value in known.items())
+        logger.info("%s", text, extra={"facts": known})
+
+
+def _quoted(text: str) -> str:
+    """What clients have made up stays on its line, and in its place."""
+    return text if text.isascii() and text.isprintable() and not set(text) & set(" \"'=") and text else repr(text)

@@ -1,0 +1,101 @@
+"""LIST statements for users, roles and privileges: small tables from meta's state."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import numpy as np
+
+from iotdb_cluster.auth import AuthState, detailed_code, no_grouped_permission
+from iotdb_cluster.cluster.coordinator.read.buffered_result import ReadyResult
+from iotdb_cluster.common.columns import Column, DataType, RowBatch
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.dialects import Dialect
+from iotdb_cluster.rpc.handler import ResultHeader
+from iotdb_cluster.sql.ast.statements import (
+    ListRolePrivileges,
+    ListRoles,
+    ListRolesOfUser,
+    ListUserPrivileges,
+    ListUsers,
+    ListUsersOfRole,
+    Statement,
+)
+
+
+class TableResult(ReadyResult):
+    """A result from cells."""
+
+    def __init__(
+        self, names: Sequence[str], rows: Sequence[Sequence[Any]], operation: str, types: Sequence[DataType] = ()
+    ) -> None:
+        """All columns are text unless `types` says otherwise."""
+        types = tuple(types) or (DataType.TEXT,) * len(names)
+        cells = zip(*rows, strict=True) if rows else [()] * len(names)
+        columns = [Column.of(kind, list(column)) for kind, column in zip(types, cells, strict=True)]
+        header = ResultHeader(tuple(names), types, True, operation)
+        super().__init__(header, RowBatch(np.zeros(len(rows), np.int64), columns))
+
+
+def list_result(auth: AuthState, user: str, statement: Statement, dialect: Dialect) -> TableResult:
+    """Return the result of a LIST statement. Raises CallerError for a user or role that does not exist.
+
+    A user without the privilege gets an error in dialects with grouped privileges, and otherwise no rows.
+    """
+    if dialect.grouped_privileges:
+        return _grouped_result(auth, user, statement)
+    operation = statement.operation
+    users = auth.permits(user, "LIST_USER")
+    roles = auth.permits(user, "LIST_ROLE")
+    if isinstance(statement, ListUsers):
+        return TableResult(["user"], [[name] for name in auth.users()] if users else [], operation)
+    if isinstance(statement, ListRoles):
+        return TableResult(["role"], [[name] for name in auth.roles()] if roles else [], operation)
+    if isinstance(statement, ListRolesOfUser):
+        allowed = users or statement.user == user
+        return TableResult(["role"], [[name] for name in auth.roles_of(statement.user)] if allowed else [], operation)
+    if isinstance(statement, ListUsersOfRole):
+        return TableResult(["user"], [[name] for name in auth.users_of(statement.role)] if roles else [], operation)
+    if isinstance(statement, ListUserPrivileges):
+        allowed = users or statement.user == user
+        rows = auth.user_privileges(statement.user, statement.path) if allowed else []
+        return TableResult(["role", "privilege"], [[role, _shown(text, dialect)] for role, text in rows], operation)
+    if isinstance(statement, ListRolePrivileges):
+        rows_of_role = auth.role_privileges(statement.role, statement.path) if roles else []
+        return TableResult(["privilege"], [[_shown(text, dialect)] for text in rows_of_role], operation)
+    raise CallerError(Status.UNSUPPORTED_OPERATION, f"{operation} is not supported by this server")
+
+
+def _shown(text: str, dialect: Dialect) -> str:
+    """A line of privileges: from 0.13 on its path is a pattern."""
+    path, _, names = text.partition(" : ")
+    return text if not dialect.exact_patterns or path.endswith(".**") else f"{path}.** : {names}"
+
+
+_PRIVILEGES = ("Role", "Path", "Privileges", "GrantOption")
+
+
+def _grouped_result(auth: AuthState, user: str, statement: Statement) -> TableResult:
+    operation = statement.operation
+    own = isinstance(statement, ListUserPrivileges | ListRolesOfUser) and statement.user == user
+    own |= isinstance(statement, ListRolePrivileges) and statement.role in auth.roles_of(user)
+    if not own and not auth.permits(user, operation):
+        raise no_grouped_permission(operation, "")
+    try:
+        if isinstance(statement, ListUserPrivileges | ListRolePrivileges):
+            is_role = isinstance(statement, ListRolePrivileges)
+            rows = auth.grouped_rows(
+                statement.role if isinstance(statement, ListRolePrivileges) else statement.user, is_role
+            )
+            types = (DataType.TEXT, DataType.TEXT, DataType.TEXT, DataType.BOOLEAN)
+            return TableResult(_PRIVILEGES, rows, operation, types)
+        if isinstance(statement, ListUsers | ListUsersOfRole):
+            names = auth.users() if isinstance(statement, ListUsers) else auth.users_of(statement.role)
+            return TableResult(["User"], [[name] for name in names], operation)
+        if isinstance(statement, ListRoles | ListRolesOfUser):
+            names = auth.roles() if isinstance(statement, ListRoles) else auth.roles_of(statement.user)
+            return TableResult(["Role"], [[name] for name in names], operation)
+    except CallerError as error:
+        raise CallerError(error.code, error.message, later=detailed_code(error.message)) from None
+    raise CallerError(Status.UNSUPPORTED_OPERATION, f"{operation} is not supported by this server")

@@ -1,0 +1,149 @@
+"""Checks passwords, and slows down whoever guesses them.
+
+Attempts are counted for each user and address: what happens at one address costs nothing at another. Some attempts of
+such a pair are checked at a time. One that fails keeps its place, and waits for its answer, the longer the more have
+failed; further ones wait for a place, also with the right password, since an answer at once would be one to a guess.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ipaddress
+import logging
+from typing import TypeAlias
+
+from iotdb_cluster.auth import VerifiedPasswords
+from iotdb_cluster.cluster.coordinator.access.audit import Audit
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import (
+    FAILED_LOGINS_FORGOTTEN_MS,
+    FAILED_LOGINS_FREE,
+    FAILED_LOGINS_REMEMBERED_MAX,
+    LOGIN_PAUSE_MS_FIRST,
+    LOGIN_PAUSE_MS_MAX,
+    LOGIN_WAIT_MS_MAX,
+    LOGINS_CHECKED_AT_ONCE,
+)
+from iotdb_cluster.runtime.world import Pool
+
+logger = logging.getLogger(__name__)
+
+_Who: TypeAlias = tuple[str, str]  # user and address
+
+
+class _Attempts:
+    """Those of one user at one address."""
+
+    def __init__(self) -> None:
+        self.places = asyncio.Semaphore(LOGINS_CHECKED_AT_ONCE)
+        self.open = 0  # neither refused nor accepted yet
+        self.failed = 0
+        self.failed_ms = 0.0  # when the last one failed
+
+    def pause_ms(self) -> float:
+        """How long the answer to the failure that was counted last is held back."""
+        doublings = self.failed - FAILED_LOGINS_FREE - 1
+        return 0.0 if doublings < 0 else min(LOGIN_PAUSE_MS_MAX, LOGIN_PAUSE_MS_FIRST * 2.0 ** min(doublings, 32))
+
+
+class Logins:
+    """The passwords of clients of this node."""
+
+    def __init__(self, node: NodeContext, audit: Audit) -> None:
+        self._node = node
+        self._audit = audit
+        self._passwords = VerifiedPasswords(node.world.random.randbytes(32))
+        self._attempts: dict[_Who, _Attempts] = {}  # the one that failed last stands last
+        self.accepted = self.refused = 0
+
+    @property
+    def remembered(self) -> int:
+        """How many pairs of user and address take memory."""
+        return len(self._attempts)
+
+    async def check(self, user: str, password: str, address: str) -> None:
+        """Raises CallerError(WRONG_LOGIN_PASSWORD); `address`: "host:port" of the client."""
+        try:
+            await self._check(user, password, address)
+        except CallerError as error:
+            self.refused += 1
+            self._audit.login(user, address, error)
+            raise
+        self.accepted += 1
+        self._audit.login(user, address, None)
+
+    async def _check(self, user: str, password: str, address: str) -> None:
+        await self._node.meta.barrier(self._node.deadline(self._node.settings.read_timeout_ms))
+        hashed = self._node.meta.state.auth.password_of(user)
+        who = ("" if hashed is None else user, place_of(address))  # names that nobody has need no memory each
+        attempts = self._attempts.get(who)
+        if attempts is None:
+            if hashed is not None and self._passwords.knows(password, hashed):
+                return
+            attempts = self._remember(who)
+        attempts.open += 1
+        try:
+            await self._check_in_turn(attempts, hashed, password, who)
+        finally:
+            attempts.open -= 1
+            if not attempts.open and not attempts.failed and self._attempts.get(who) is attempts:
+                del self._attempts[who]
+
+    async def _check_in_turn(self, attempts: _Attempts, hashed: str | None, password: str, who: _Who) -> None:
+        try:
+            async with asyncio.timeout(LOGIN_WAIT_MS_MAX / 1000):
+                await attempts.places.acquire()
+        except TimeoutError:
+            text = f"too many failed logins of this user from {who[1]}: try again in a moment"
+            raise CallerError(Status.WRONG_LOGIN_PASSWORD, text) from None
+        pause_s = 0.0
+        try:
+            if hashed is not None and await self._is_right(password, hashed):
+                return
+            pause_s = self._failed(attempts, who) / 1000
+        finally:  # the place stays taken where the client does not wait for its answer
+            asyncio.get_running_loop().call_later(pause_s, attempts.places.release)
+        await asyncio.sleep(pause_s)
+        raise CallerError(Status.WRONG_LOGIN_PASSWORD, "Authentication failed.")
+
+    async def _is_right(self, password: str, hashed: str) -> bool:
+        if self._passwords.knows(password, hashed):
+            return True
+        return await self._node.world.workers.run(self._passwords.verify, password, hashed, pool=Pool.PASSWORD)
+
+    def _remember(self, who: _Who) -> _Attempts:
+        now_ms = self._node.world.clock.monotonic_ms()
+        while self._attempts:
+            oldest, attempts = next(iter(self._attempts.items()))
+            forgotten = not attempts.open and now_ms - attempts.failed_ms > FAILED_LOGINS_FORGOTTEN_MS
+            if not forgotten and len(self._attempts) < FAILED_LOGINS_REMEMBERED_MAX:
+                break
+            del self._attempts[oldest]
+        made = self._attempts[who] = _Attempts()
+        return made
+
+    def _failed(self, attempts: _Attempts, who: _Who) -> float:
+        """Count it; for how many ms its answer is to be held back."""
+        now_ms = self._node.world.clock.monotonic_ms()
+        if now_ms - attempts.failed_ms > FAILED_LOGINS_FORGOTTEN_MS:
+            attempts.failed = 0
+        attempts.failed += 1
+        attempts.failed_ms = now_ms
+        if self._attempts.pop(who, None) is not None:
+            self._attempts[who] = attempts
+        if attempts.failed > FAILED_LOGINS_FREE and attempts.failed.bit_count() == 1:  # ever more rarely
+            logger.warning("%d failed logins of %s from %s", attempts.failed, who[0] or "unknown users", who[1])
+        return attempts.pause_ms()
+
+
+def place_of(address: str) -> str:
+    """What counts as one place: an IPv4 address, or the network of an IPv6 address, which its owner may vary."""
+    host = address.rpartition(":")[0].strip("[]")
+    try:
+        found = ipaddress.ip_address(host.partition("%")[0])
+    except ValueError:
+        return host
+    if isinstance(found, ipaddress.IPv4Address):
+        return str(found)
+    return str(found.ipv4_mapped or ipaddress.IPv6Network((found, 64), strict=False))

@@ -1,0 +1,219 @@
+"""Access control: a user's privileges, and the read-only mode of the system."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Callable, Iterable, Sequence
+from itertools import compress, repeat
+from operator import not_
+from typing import Any
+
+from iotdb_cluster.auth import OPEN_OPERATIONS, named_privileges, no_grouped_permission, no_permission
+from iotdb_cluster.cluster.coordinator.schema.series_specs import paced
+from iotdb_cluster.cluster.replicas import MetaAccess
+from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.common.errors import READ_ONLY_MESSAGE, CallerError, CreationDenied, Status
+from iotdb_cluster.rpc.handler import Session
+from iotdb_cluster.schema import join_path, split_path
+from iotdb_cluster.sql.ast.statements import (
+    ActivateTemplate,
+    AlterDatabase,
+    AlterTimeseries,
+    AlterUser,
+    ChangePrivileges,
+    ClearCache,
+    CreateSeries,
+    CreateSnapshot,
+    CreateTimeseries,
+    DeactivateTemplate,
+    Delete,
+    DeletePartition,
+    DeleteStorageGroups,
+    DeleteTimeseries,
+    Flush,
+    Kill,
+    LoadConfiguration,
+    SetStorageGroup,
+    SetSystemMode,
+    SetTtl,
+    Statement,
+    Tracing,
+    UnsetTtl,
+)
+
+SUBTREE_MISSES_MAX = 16  # devices of a call without a granted subtree, after which all others are checked singly
+# The paths that a statement changes; other statements change none.
+_PATHS: dict[type[Statement], Callable[[Any], Sequence[str]]] = {
+    Delete: lambda statement: _deleted(statement.paths, statement.exact),
+    DeletePartition: lambda statement: (statement.path,),
+    SetStorageGroup: lambda statement: (statement.path,),
+    DeleteStorageGroups: lambda statement: statement.paths,
+    CreateTimeseries: lambda statement: (statement.path,),
+    CreateSeries: lambda statement: [series.path for series in statement.series],
+    AlterDatabase: lambda statement: (statement.path,),
+    DeleteTimeseries: lambda statement: _deleted(statement.paths, statement.exact),
+    AlterTimeseries: lambda statement: (statement.path,),
+    ActivateTemplate: lambda statement: (f"{statement.path}.*",),
+    DeactivateTemplate: lambda statement: [f"{path}.*" for path in statement.paths],
+}
+# Statements that change neither data nor schema nor users are allowed in read-only mode.
+_ALLOWED_READ_ONLY = (SetSystemMode, Kill, LoadConfiguration, Tracing, Flush, ClearCache, CreateSnapshot)
+
+
+class Privileges:
+    """Checks against meta's state on one node."""
+
+    def __init__(self, meta: MetaAccess) -> None:
+        self._meta = meta
+
+    async def require_statement(self, session: Session, statement: Statement, deadline: Deadline) -> None:
+        """Check a statement without a result set: first its privilege (602), then the read-only mode (411)."""
+        paths = _PATHS.get(type(statement), _none)(statement)
+        if isinstance(statement, ChangePrivileges):
+            await self._require_passing_on(session, statement, deadline)
+        elif isinstance(statement, SetTtl | UnsetTtl):
+            expiring = self._expiring(statement.path)
+            await self.require(session, statement.operation, statement.path, expiring, deadline=deadline)
+        elif isinstance(statement, AlterUser):
+            await self._require_password_change(session, statement, deadline)
+        else:
+            await self.require(session, statement.operation, *paths, deadline=deadline)
+        if isinstance(statement, CreateSeries | CreateTimeseries):
+            self.require_databases(session, paths)
+        if not isinstance(statement, _ALLOWED_READ_ONLY):
+            self.require_writable()
+
+    def _expiring(self, path: str) -> str:
+        """Return a pattern for the series whose points a TTL on this path removes."""
+        if path.endswith(".**"):
+            return path
+        database = self._meta.state.storage_group_of(path)
+        return f"{path}.*" if database is not None and database.path != path else f"{path}.**"
+
+    async def _require_password_change(self, session: Session, statement: AlterUser, deadline: Deadline) -> None:
+        if statement.user == session.user:
+            return
+        await self.require(session, statement.operation, deadline=deadline)
+        if not self.is_restricted(statement.user):
+            raise CallerError(Status.NO_PERMISSION, f"Only {statement.user} can change the administrator's password")
+
+    def is_restricted(self, user: str) -> bool:
+        """Whether the user's grants matter: they do for all but the administrator."""
+        return user != self._meta.state.auth.administrator
+
+    async def require(self, session: Session, operation: str, *paths: str, deadline: Deadline) -> None:
+        """Raise 602 unless the user has the privilege for the operation on each path, in meta's newest state."""
+        if session.user != self._meta.state.auth.administrator and operation not in OPEN_OPERATIONS:
+            await self._meta.barrier(deadline)
+        self.require_here(session, operation, *paths)
+
+    def require_here(self, session: Session, operation: str, *paths: str) -> None:
+        """As `require`, but by this node's replica of meta, without a barrier: for inserts.
+
+        This is safe because changes of privileges are acknowledged only after all reachable nodes have applied them.
+        """
+        auth = self._meta.state.auth
+        if session.user == auth.administrator or operation in OPEN_OPERATIONS:
+            return
+        for path in paths or ("root",):
+            if not auth.permits(session.user, operation, path):
+                grouped = session.dialect.grouped_privileges
+                raise no_grouped_permission(operation, path) if grouped else no_permission(operation)
+
+    def require_insert(self, session: Session, device: str, measurements: Iterable[str]) -> None:
+        """As `require_here`, for writing these series."""
+        if self.is_restricted(session.user) and not self._meta.state.auth.permits(
+            session.user, "INSERT", f"{device}.*"
+        ):
+            self.require_here(session, "INSERT", *(f"{device}.{name}" for name in measurements))
+
+    def outside_granted_subtrees(self, user: str, devices: Sequence[str]) -> list[str]:
+        """Return the devices that need a check of their own.
+
+        The others are in an existing database, below a path under which the user may write everything.
+        """
+        prefix = self._granted_prefix(user, devices[0]) if devices else None
+        if prefix is not None:  # one grant usually covers the whole call
+            devices = list(compress(devices, map(not_, map(str.startswith, devices, repeat(prefix)))))
+        ordered, index = sorted(devices), 0
+        unchecked: list[str] = []
+        while index < len(ordered) and len(unchecked) < SUBTREE_MISSES_MAX:
+            prefix = self._granted_prefix(user, ordered[index])
+            if prefix is None:
+                unchecked.append(ordered[index])
+                index += 1
+            else:
+                index = bisect_left(ordered, prefix[:-1] + "/", index + 1)  # "/" follows the dot
+        return unchecked + ordered[index:]
+
+    def _granted_prefix(self, user: str, device: str) -> str | None:
+        state = self._meta.state
+        try:
+            nodes, database = split_path(device), state.storage_group_of(device)
+        except CallerError:
+            return None  # the invalid path fails its own rows later
+        for depth in range(len(split_path(database.path)), len(nodes)) if database is not None else ():
+            prefix = join_path(nodes[:depth]) + "."
+            if state.auth.permits(user, "INSERT", prefix + "**"):
+                return prefix
+        return None
+
+    def require_creation(self, user: str | None, operation: str, paths: Iterable[str]) -> None:
+        """Raise CreationDenied unless the user's write to these series may change the schema in that way."""
+        if user is None or not self.is_restricted(user):
+            return
+        for path in paths:
+            if not self._meta.state.auth.may_auto_create(user, operation, path):
+                raise CreationDenied(no_grouped_permission(operation, path).message)
+
+    def require_databases(self, session: Session, paths: Iterable[str]) -> None:
+        """Raise 602 if creating these series would create a database that the user may not create."""
+        if self.is_restricted(session.user):
+            without_database = [path for path in paths if self._meta.state.storage_group_of(path) is None]
+            self.require_creation(session.user, "SET_STORAGE_GROUP", without_database)
+
+    async def require_new_series(
+        self, session: Session, operation: str, paths: Sequence[str], deadline: Deadline
+    ) -> None:
+        """As `require` and then `require_databases`, for any number of series without blocking the event loop."""
+        if self.is_restricted(session.user):
+            await self.require(session, operation, *paths[:1], deadline=deadline)
+            async for path in paced(paths[1:]):
+                self.require_here(session, operation, path)
+            async for path in paced(paths):
+                self.require_databases(session, (path,))
+
+    async def _require_passing_on(self, session: Session, change: ChangePrivileges, deadline: Deadline) -> None:
+        """Raise 602 unless the user has all of it with the grant option, or may grant everything as in 0.12."""
+        privileges = named_privileges(change.privileges, change.paths, change.grant)
+        await self._meta.barrier(deadline)
+        auth = self._meta.state.auth
+        if not (
+            auth.permits(session.user, change.operation) or auth.may_pass_on(session.user, privileges, change.paths)
+        ):
+            raise CallerError(
+                Status.NO_PERMISSION,
+                f"Has no permission to execute {'GRANT' if change.grant else 'REVOKE'}, please ensure you have these "
+                "privileges and the grant option is TRUE when granted",
+                later=817,
+            )
+
+    @property
+    def read_only(self) -> bool:
+        """Whether SET SYSTEM TO READONLY is in force."""
+        return self._meta.state.read_only
+
+    def require_writable(self) -> None:
+        """Raise 411 in read-only mode."""
+        if self.read_only:
+            raise CallerError(Status.QUERY_PROCESS_ERROR, READ_ONLY_MESSAGE)
+
+
+def _deleted(paths: Sequence[str], exact: bool) -> Sequence[str]:
+    """Return patterns for what a delete removes. In the 0.12 dialect a path includes everything below it."""
+    return paths if exact else [pattern for path in paths for pattern in (path, f"{path}.**")]
+
+
+def _none(statement: Statement) -> Sequence[str]:
+    del statement
+    return ()

@@ -1,0 +1,80 @@
+"""Hides from the SHOW and COUNT statements of the 0.12 dialect the schema that the user may not read.
+
+The current dialect sends the readable patterns to the data groups (`selections`); the requests of 0.12 have no field
+for them, so their results are filtered here.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Sequence
+from typing import Any, TypeVar
+
+from iotdb_cluster.cluster.coordinator.read.reads import StatementReads
+from iotdb_cluster.query.requests import (
+    CountNodes,
+    CountSeries,
+    CountSeriesByLevel,
+    IsTag,
+    ListStorageGroups,
+    MatchChildren,
+    MatchDevices,
+    MatchSeries,
+    Request,
+    SeriesInfo,
+)
+from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.schema import ROOT, Choice, PathPattern, join_path, split_path
+
+T = TypeVar("T")
+
+
+class VisibleSchema:
+    """Runs the requests of one statement for a user who may read only the series that `readable` matches."""
+
+    def __init__(self, reads: StatementReads, readable: tuple[str, ...]) -> None:
+        self._reads = reads
+        self._choice = Choice(readable=readable)
+
+    async def answer(self, request: Request) -> Any:
+        """Return the result of the request as if the other series did not exist."""
+        match request:
+            case MatchSeries(exact=False):
+                return [(await self._series(pattern))[: request.limit] for pattern in request.patterns]
+            case MatchDevices():
+                devices = await self._reads.answer(MatchDevices(request.pattern))
+                return (await self._filtered(devices, lambda device: self._sees(device.path)))[: request.limit]
+            case MatchChildren():
+                return await self._filtered(await self._reads.answer(request), self._sees)
+            case ListStorageGroups():
+                return await self._filtered(await self._reads.answer(request), lambda group: self._sees(group.path))
+            case IsTag():
+                return any(key == request.key for series in await self._series(ROOT) for key, _ in series.tags)
+            case CountSeries() | CountSeriesByLevel() | CountNodes():
+                return await self._off_loop(_count, request, await self._series(request.pattern))
+        return await self._reads.answer(request)
+
+    async def _series(self, pattern: str) -> list[SeriesInfo]:
+        (matches,) = await self._reads.answer(MatchSeries((pattern,)))
+        return await self._filtered(matches, lambda series: self._choice.covers(split_path(series.path)))
+
+    def _sees(self, path: str) -> bool:
+        return self._choice.sees(split_path(path))
+
+    async def _filtered(self, items: Sequence[T], keep: Callable[[T], bool]) -> list[T]:
+        return await self._off_loop(lambda: list(filter(keep, items)))
+
+    async def _off_loop(self, work: Callable[..., T], *arguments: Any) -> T:
+        return await self._reads.node.world.workers.run(work, *arguments, pool=Pool.LONG)
+
+
+def _count(request: CountSeries | CountSeriesByLevel | CountNodes, visible: Sequence[SeriesInfo]) -> Any:
+    pattern = PathPattern.parse(request.pattern, prefix_stars=isinstance(request, CountNodes))
+    paths = [nodes for series in visible if pattern.matches(nodes := split_path(series.path))]
+    if isinstance(request, CountSeries):
+        return len(paths)
+    length = request.level + 1
+    counts = Counter(join_path(nodes[:length]) for nodes in paths if len(nodes) >= length)
+    if isinstance(request, CountSeriesByLevel):
+        return sorted(counts.items())
+    return len(counts) if length >= len(pattern.nodes) else 0

@@ -1,0 +1,1 @@
+"""Administrative statements, such as FLUSH, KILL QUERY and LOAD CONFIGURATION."""

@@ -1,0 +1,93 @@
+"""Running queries and flushes of all nodes: any node can list them, and kill queries.
+
+A query's id says which node runs it (`limits.QUERY_IDS_PER_NODE`). Nodes that do not answer in time are missing in the
+lists, because only they know what they are doing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import Deadline, messages
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import QUERY_IDS_PER_NODE
+from iotdb_cluster.query.requests import FlushTasksInfo, RunningQuery
+
+NO_SUCH_QUERY = 714  # for clients of 1.0 and later
+ASK_MS = 1_000  # a node that does not answer within this time is left out
+
+
+def first_query_id(node: int) -> int:
+    """The first id of a node's queries."""
+    return node * QUERY_IDS_PER_NODE
+
+
+def no_such_query(query_id: int | str) -> CallerError:
+    """411 with the message of IoTDB 0.12."""
+    return CallerError(
+        Status.QUERY_PROCESS_ERROR, f"Query Id {query_id} is not exist, please check it.", later=NO_SUCH_QUERY
+    )
+
+
+class Activity:
+    """Collects the activity of all nodes, and reports that of this node."""
+
+    def __init__(
+        self,
+        node: NodeContext,
+        running: Callable[[], list[RunningQuery]],
+        kill: Callable[[int | None], int],
+        flushing: Callable[[], FlushTasksInfo],
+    ) -> None:
+        """`kill(id or None)` kills one or all queries of this node; how many."""
+        self._node = node
+        self._running = running
+        self._kill = kill
+        self._flushing = flushing
+        node.calls.serve(messages.ACTIVITY, self._report)
+        node.calls.serve(messages.KILL_QUERY, self._kill_here)
+
+    # --- all nodes ----------------------------------------------------------------------------------------------------
+
+    async def _collect(self, deadline: Deadline) -> list[messages.Activity]:
+        node = self._node
+        answers = await node.calls.ask_each(node.registered, messages.ACTIVITY, None, deadline.within(ASK_MS))
+        return list(answers.values())
+
+    async def queries(self, deadline: Deadline) -> list[RunningQuery]:
+        """All queries with an open result set, by id."""
+        found = [RunningQuery(*query) for activity in await self._collect(deadline) for query in activity.queries]
+        return sorted(found, key=lambda query: query.id)
+
+    async def flush_tasks(self, deadline: Deadline) -> FlushTasksInfo:
+        """The totals of all nodes."""
+        counts = [activity.flush for activity in await self._collect(deadline)]
+        return FlushTasksInfo(*(sum(column) for column in zip((0, 0, 0), *counts, strict=True)))
+
+    async def kill(self, query_id: int | str | None, deadline: Deadline) -> None:
+        """Kill one query or all queries of the cluster; 411 if there is none with that id."""
+        if isinstance(query_id, str):
+            raise no_such_query(query_id)
+        nodes = self._node.registered
+        if query_id is not None:
+            nodes = [node for node in nodes if node == query_id // QUERY_IDS_PER_NODE]
+        question, ended = messages.OfQuery(query_id), 0
+        for answer in await self._node.calls.call_each(nodes, messages.KILL_QUERY, question, deadline):
+            if isinstance(answer, CallerError):
+                if query_id is None and answer.code == Status.NO_CONNECTION:
+                    continue  # the queries of a dead node are over
+                raise answer
+            ended += answer
+        if query_id is not None and not ended:
+            raise no_such_query(query_id)
+
+    # --- this node ----------------------------------------------------------------------------------------------------
+
+    async def _report(self, _: None, __: Deadline) -> messages.Activity:
+        queries = [(query.start_ms, query.id, query.statement) for query in self._running()]
+        flushing = self._flushing()
+        return messages.Activity(queries, (flushing.total, flushing.working, flushing.waiting))
+
+    async def _kill_here(self, asked: messages.OfQuery, _: Deadline) -> int:
+        return self._kill(asked.id)

@@ -1,0 +1,103 @@
+"""LOAD CONFIGURATION: reads the property files again and applies the settings that can change in a running node.
+
+With -GLOBAL the values of this node are sent to all nodes. There they last until the next reload or restart, because
+the files of other nodes are not modified.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from typing import Any
+
+from iotdb_cluster.cluster.config import (
+    RELOADED,
+    BadConfiguration,
+    Loaded,
+    Settings,
+    honoured_keys,
+    value_of,
+)
+from iotdb_cluster.cluster.coordinator.admin.cluster_wide import call_members
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import Deadline, messages
+from iotdb_cluster.common.columns import DataType
+from iotdb_cluster.common.errors import CallerError, Status
+
+logger = logging.getLogger(__name__)
+
+_KEY_NAMES = {setting: key.name for setting, key in honoured_keys().items()}
+
+
+class Reloading:
+    """Changes the settings of the running node."""
+
+    def __init__(self, node: NodeContext, read: Callable[[], Loaded], changed: Callable[[], None]) -> None:
+        """`read` reads the files and runs on a worker; `changed` is called after every change."""
+        self._node = node
+        self._read = read
+        self._changed = changed
+        node.calls.serve(messages.CONFIGURATION, self._take_from_peer)
+
+    async def load(self, cluster_wide: bool, deadline: Deadline) -> str:
+        """Reload this node's files; a message for the user. 411 if a file is invalid: then nothing changes."""
+        try:
+            loaded = await self._node.world.workers.run(self._read)
+        except (BadConfiguration, OSError) as error:
+            raise CallerError(Status.QUERY_PROCESS_ERROR, f"The configuration is not loaded: {error}") from None
+        for notice in loaded.notices:
+            logger.warning(notice)
+        new, values = loaded.settings, {setting: value_of(loaded.settings, setting) for setting in sorted(RELOADED)}
+        stays = [name for name, setting in _differing(self._node.settings, new) if setting not in RELOADED]
+        self._node.settings.credentials.renew_certificates(new.credentials)
+        parts = [f"changed: {', '.join(self._take(values)) or 'nothing'}"]
+        if stays:
+            parts.append(f"need a restart: {', '.join(stays)}")
+        if cluster_wide:
+            parts += await self._tell_others(values, deadline)
+        text = "; ".join(parts)
+        logger.info("configuration loaded; %s", text)
+        return text
+
+    def _take(self, values: Mapping[str, Any]) -> list[str]:
+        """Apply values that differ from the current ones; the names of their keys."""
+        settings, changed = self._node.settings, []
+        for setting, value in values.items():
+            if value_of(settings, setting) == value:
+                continue
+            if setting.startswith("infer_"):
+                settings.inference = replace(settings.inference, **{setting.removeprefix("infer_"): value})
+            else:
+                setattr(settings, setting, value)
+            changed.append(_KEY_NAMES[setting])
+        if changed:
+            self._changed()
+        return changed
+
+    async def _tell_others(self, values: Mapping[str, Any], deadline: Deadline) -> list[str]:
+        await self._node.meta.barrier(deadline)
+        others = [node for node in self._node.meta.state.nodes if node.id != self._node.id]
+        encoded = {name: value.name if isinstance(value, DataType) else value for name, value in values.items()}
+        await call_members(self._node, others, messages.CONFIGURATION, encoded, deadline)
+        return [f"sent to {len(others)} other nodes"]
+
+    async def _take_from_peer(self, encoded: dict[str, Any], _: Deadline) -> list[str]:
+        """Apply another node's values; settings that this node cannot reload are ignored."""
+        values = {
+            name: DataType[value] if name.startswith("infer_") else value
+            for name, value in encoded.items()
+            if name in RELOADED
+        }
+        changed = self._take(values)
+        logger.info("configuration received from another node; changed: %s", ", ".join(changed) or "nothing")
+        return changed
+
+
+def _differing(old: Settings, new: Settings) -> list[tuple[str, str]]:
+    """(key, setting) of all values that differ."""
+    return [
+        (name, setting)
+        for setting, name in sorted(_KEY_NAMES.items(), key=lambda item: item[1])
+        if value_of(old, setting) != value_of(new, setting)
+    ]

@@ -1,0 +1,56 @@
+"""Results whose rows are all in memory."""
+
+from __future__ import annotations
+
+from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
+from iotdb_cluster.query import Header
+from iotdb_cluster.rpc.handler import ResultHeader
+
+
+def result_header(head: Header) -> ResultHeader:
+    """What a plan's header says to the client service."""
+    ignore = True if head.ignore_time else None
+    return ResultHeader(
+        head.columns, head.types, ignore, head.operation, head.name_index, head.non_align, head.type_names, head.places
+    )
+
+
+def present(times: Int64Array, column: Column) -> tuple[Int64Array, Column]:
+    """The points of a column of rows: those that are not null."""
+    if column.valid is None:
+        return times, column
+    where = column.valid.nonzero()[0]
+    return times[where], Column(column.type, column.values[where])
+
+
+class ReadyResult:
+    """A result set in memory (`rpc.ResultSet`)."""
+
+    def __init__(self, header: ResultHeader, rows: RowBatch) -> None:
+        self.header = header
+        self.rows = len(rows)
+        self._rest = rows
+
+    @property
+    def done(self) -> bool:
+        return not len(self._rest)
+
+    async def fetch(self, rows: int) -> RowBatch | None:
+        """The next rows, None at the end."""
+        batch = self._rest
+        if len(batch) <= rows:
+            self._rest = batch[:0]
+        else:
+            batch, self._rest = batch[:rows], batch[rows:]
+        return batch if len(batch) else None
+
+    async def fetch_columns(self, rows: int) -> list[tuple[Int64Array, Column]] | None:
+        """The next points of each series, None at the end."""
+        batch = await self.fetch(rows)
+        return None if batch is None else [present(batch.times, column) for column in batch.columns]
+
+    def retain(self, size: int) -> None:
+        """Its rows are few, and in memory already."""
+
+    async def close(self) -> None:
+        """There is nothing to release."""

@@ -1,0 +1,254 @@
+"""Continuous queries: their statements, and their windows, which the node that leads the meta group runs.
+
+A window is a SELECT INTO: run again, it writes the same points. Which one was done last stands in meta's state before
+the next one begins, so that another leader goes on there, at most repeating one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from dataclasses import asdict
+from typing import Any
+
+from msgspec import structs
+
+from iotdb_cluster.cluster.coordinator.access.list_tables import TableResult
+from iotdb_cluster.cluster.coordinator.read.queries import Queries, StatementCall
+from iotdb_cluster.cluster.coordinator.read.scans import Interrupted
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.common.columns import DataType
+from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status
+from iotdb_cluster.common.limits import (
+    CONTINUOUS_QUERIES_MAX,
+    CONTINUOUS_RETRY_MS,
+    CONTINUOUS_RUNNING_MAX,
+    CONTINUOUS_TRIES,
+    FETCH_ROWS_DEFAULT,
+)
+from iotdb_cluster.common.outcomes import Outcome, outcome_of
+from iotdb_cluster.common.precision import PER_MS, PER_SECOND, from_ms
+from iotdb_cluster.dialects import CURRENT_DIALECT, Dialect
+from iotdb_cluster.meta import FLEET_LEVEL, ContinuousQuery, commands
+from iotdb_cluster.query.budget import is_over_budget
+from iotdb_cluster.rpc.handler import Session
+from iotdb_cluster.rpc.zones import zone_info
+from iotdb_cluster.runtime.tasks import completes
+from iotdb_cluster.sql import ParseContext, outline, parse_window
+from iotdb_cluster.sql.ast.queries import Query
+from iotdb_cluster.sql.ast.statements import CreateContinuousQuery, DropContinuousQuery
+from iotdb_cluster.sql.names import shown_path
+
+logger = logging.getLogger(__name__)
+
+LOOK_MS = 1_000  # at least so often a node looks whether it leads, and what is due
+_EXISTS, _MISSING = 1402, 1400  # of 1.0 and later
+
+
+def is_permanent(error: CallerError) -> bool:
+    """Return whether a window may be skipped after this error. After any other it is retried until it succeeds."""
+    return outcome_of(error) is Outcome.REJECTED and not isinstance(error, Interrupted) and not is_over_budget(error)
+
+
+class Continuous:
+    """Those of the cluster, on one node.
+
+    `clock_ms()` is the median of the members' clocks: one that runs ahead takes no window too early.
+    `next_query_id()` gives a window the id by which it can be killed.
+    """
+
+    def __init__(
+        self,
+        node: NodeContext,
+        queries: Queries,
+        clock_ms: Callable[[], int | None],
+        next_query_id: Callable[[], int],
+    ) -> None:
+        self._node = node
+        self._queries = queries
+        self._clock_ms = clock_ms
+        self._next_query_id = next_query_id
+        self._running: set[str] = set()
+        self._places = asyncio.Semaphore(CONTINUOUS_RUNNING_MAX)
+
+    # --- statements ---------------------------------------------------------------------------------------------------
+
+    async def create(self, session: Session, statement: CreateContinuousQuery, deadline: Deadline) -> None:
+        meta = self._node.meta
+        await meta.barrier(deadline)
+        now = self._now()
+        if now is None:
+            raise CallerError(
+                Status.CONSISTENCY_FAILURE, "the clocks of too few nodes are known: try again in a moment"
+            )
+        # The last run time that has passed; no run comes before the boundary.
+        done = max(now - (now - statement.boundary) % statement.every, statement.boundary - statement.every)
+        given = {name: getattr(statement, name) for name in statement.__struct_fields__}
+        query = ContinuousQuery(id=0, user=session.user, zone=session.zone, done=done, **given)
+        await self._check(query)
+        known = meta.state.continuous
+        if known.get(statement.name) is not None:
+            text = f"CQ {statement.name} has already been created."
+            raise CallerError(Status.CONTINUOUS_QUERY_ERROR, text, later=_EXISTS)
+        if len(known) >= CONTINUOUS_QUERIES_MAX:
+            text = f"there are {CONTINUOUS_QUERIES_MAX} continuous queries already: drop some"
+            raise CallerError(Status.CONTINUOUS_QUERY_ERROR, text)
+        fields = {**asdict(query), "skips": int(query.skips)}
+        del fields["id"]
+        level = FLEET_LEVEL if session.dialect.grammar.into_paths else 2  # older nodes cannot run that form of INTO
+        await meta.propose_at(level, lambda request: commands.create_continuous_query(request, **fields), deadline)
+
+    async def _check(self, query: ContinuousQuery) -> None:
+        """Refuse a SELECT that could never be carried out with the series that there are: ask it for no rows."""
+        select = structs.replace(self._select_of(query, query.done), limit=0, offset=0, stored=False)
+        try:
+            await self._execute(query, select)
+        except CallerError as error:
+            if not is_permanent(error) and error.code is not Status.UNSUPPORTED_OPERATION:
+                raise
+            raise CallerError(Status.CONTINUOUS_QUERY_ERROR, f"CQ: {error.message}") from None
+
+    async def drop(self, statement: DropContinuousQuery, deadline: Deadline) -> None:
+        await self._node.meta.barrier(deadline)
+        if self._node.meta.state.continuous.get(statement.name) is None:
+            text = f"CQ {statement.name} doesn't exist."
+            raise CallerError(Status.CONTINUOUS_QUERY_ERROR, text, later=_MISSING)
+        await self._node.meta.propose(lambda request: commands.drop_continuous_query(request, statement.name), deadline)
+
+    async def show(self, dialect: Dialect, deadline: Deadline) -> TableResult:
+        """Return the result of SHOW CQS."""
+        await self._node.meta.barrier(deadline)
+        queries = self._node.meta.state.continuous.all()
+        if dialect.lists_cq_intervals:
+            rows = [_legacy_row(query, self._node.settings.timestamp_precision) for query in queries]
+            return TableResult(tuple(_LEGACY_COLUMNS), rows, "SHOW", tuple(_LEGACY_COLUMNS.values()))
+        rows = [(query.name, query.statement, "ACTIVE") for query in queries]
+        return TableResult(("CQId", "Query", "State"), rows, "SHOW")
+
+    # --- windows ------------------------------------------------------------------------------------------------------
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        meta = self._node.meta
+        while True:
+            if len(meta.state.continuous):
+                await completes(meta.change(), self._begin_due())
+            else:
+                await meta.change()
+
+    def _now(self) -> int | None:
+        """In the unit of the timestamps; None where too few clocks are known, as after a start."""
+        now_ms = self._clock_ms()
+        return None if now_ms is None else from_ms(now_ms, self._node.settings.timestamp_precision)
+
+    def _begin_due(self) -> float:
+        """Begin the queries that have a window to run; in how many ms to look again."""
+        meta, wait_ms = self._node.meta, float(LOOK_MS)
+        now, per_ms = self._now(), PER_MS[self._node.settings.timestamp_precision]
+        if now is None or not meta.leads:
+            return wait_ms
+        for query in meta.state.continuous.all():
+            if query.name in self._running:
+                continue
+            if query.due(now) is None:
+                wait_ms = min(wait_ms, max((query.done + query.every - now) / per_ms, 1.0))
+                continue
+            self._running.add(query.name)
+            self._node.tasks.start(self._catch_up(query.name))
+        return wait_ms
+
+    async def _catch_up(self, name: str) -> None:
+        """Run the windows of a query that are due, one after another."""
+        meta, refused = self._node.meta, 0
+        try:
+            while meta.leads and not (meta.state.read_only or meta.state.restoring):
+                async with self._places:
+                    query, now = meta.state.continuous.get(name), self._now()
+                    due = None if query is None or now is None else query.due(now)
+                    if query is None or due is None:
+                        return
+                    error = await self._failure_of(query, due)
+                    if error is not None and is_permanent(error):
+                        refused += 1
+                    if (error is None or refused == CONTINUOUS_TRIES) and await self._recorded(query, due):
+                        refused = 0
+                        continue
+                await asyncio.sleep(CONTINUOUS_RETRY_MS / 1000)
+        finally:
+            self._running.discard(name)
+
+    async def _failure_of(self, query: ContinuousQuery, due: int) -> CallerError | None:
+        """Run a window; None if it has been written."""
+        start, end = query.window(due)
+        try:
+            await self._execute(query, self._select_of(query, due))
+        except CallerError as error:
+            rejected = is_permanent(error)
+            then = f"it is skipped after {CONTINUOUS_TRIES} attempts" if rejected else "it is retried until it succeeds"
+            logger.warning(
+                "continuous query %s from %d to %d failed: %s; %s", query.name, start, end, error.message, then
+            )
+            return error
+        except InvariantViolation:
+            raise
+        except Exception as error:
+            logger.exception("continuous query %s from %d to %d failed", query.name, start, end)
+            return CallerError(Status.INTERNAL_SERVER_ERROR, str(error))
+        return None
+
+    async def _recorded(self, query: ContinuousQuery, due: int) -> bool:
+        """Let the cluster know that this window is behind it; whether that is certain."""
+        deadline = self._node.deadline(self._node.settings.write_timeout_ms)
+        try:
+            await self._node.meta.propose(
+                lambda request: commands.end_window(request, query.name, query.id, due), deadline
+            )
+        except CallerError as error:
+            logger.warning("continuous query %s: a window is not recorded yet: %s", query.name, error.message)
+            return False
+        return True
+
+    def _select_of(self, query: ContinuousQuery, due: int) -> Query:
+        """The SELECT as it is at that moment."""
+        precision = self._node.settings.timestamp_precision
+        now_ms, beyond = divmod(due, PER_MS[precision])
+        context = ParseContext(zone_info(query.zone), now_ms, precision, beyond * 1_000_000 // PER_MS[precision])
+        return parse_window(query.select, context, query.window(due))
+
+    async def _execute(self, query: ContinuousQuery, select: Query) -> None:
+        """As the query's user, with the privileges that they have by now."""
+        session = Session(0, query.user, query.zone, f"continuous query {query.name}", CURRENT_DIALECT)
+        timeout_ms, query_id = self._node.settings.query_timeout_ms, self._next_query_id()
+        call = StatementCall(session, query.select, zone_info(query.zone), FETCH_ROWS_DEFAULT, timeout_ms, query_id)
+        result = await self._queries.execute(call, select)
+        try:
+            while await result.fetch(call.fetch_rows) is not None:
+                pass
+        finally:
+            await result.close()
+
+
+# --- SHOW CQS before 1.0 ----------------------------------------------------------------------------------------------
+
+_LEGACY_COLUMNS = {
+    "cq name": DataType.TEXT,
+    "every interval": DataType.INT64,
+    "for interval": DataType.INT64,
+    "boundary": DataType.INT64,
+    "query sql": DataType.TEXT,
+    "target path": DataType.TEXT,
+}
+
+
+def _legacy_row(query: ContinuousQuery, precision: str) -> tuple[Any, ...]:
+    """Show the SELECT with its time range and without INTO, which has a column of its own."""
+    parsed, items, interval = outline(query.select, ParseContext(precision=precision))
+    prefix, target = parsed.from_[0], parsed.into[0]
+    select = f"select {items} from {', '.join(map(shown_path, parsed.from_))}"
+    if interval:
+        select += f" group by ([now() - {query.start_offset // PER_SECOND[precision]}s, now()), {interval})"
+    levels = ".".join(f"${{{level}}}" for level in range(1, prefix.count(".") + 1))
+    path = f"{target.device.replace('::', levels)}.{', '.join(target.names)}"
+    return query.name, query.every, query.start_offset, query.boundary, select, path

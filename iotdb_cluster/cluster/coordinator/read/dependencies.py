@@ -1,0 +1,204 @@
+"""The dependencies of a cached result: the meta group, the schemas, and the versions of the units that were read."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog, Place
+from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.errors import CallerError, CorruptData
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, RECORDED_DEPENDENCIES_MAX
+from iotdb_cluster.data import NotReady, StorageGroupState
+from iotdb_cluster.query.requests import (
+    Aggregate,
+    AggregateDevices,
+    CloseScan,
+    Last,
+    MatchSeries,
+    MatchSets,
+    Nearest,
+    OpenScan,
+    Pull,
+    Request,
+    ScanDevices,
+    SeriesInfo,
+)
+from iotdb_cluster.schema import Glob, PathPattern, SchemaTree
+
+
+@dataclass(frozen=True, slots=True)
+class SchemaRead:
+    """A storage group's schema as it was read."""
+
+    group: StorageGroupRef
+    place: Place
+    state: StorageGroupState
+    tree: SchemaTree
+    version: int
+    epoch: int
+
+    @classmethod
+    def of(cls, group: StorageGroupRef, place: Place, state: StorageGroupState) -> SchemaRead:
+        return cls(group, place, state, state.tree, state.tree.version, state.epoch)
+
+    @property
+    def is_unchanged(self) -> bool:
+        state = self.state
+        return state.tree is self.tree and self.tree.version == self.version and state.epoch == self.epoch
+
+    def is_valid_at(self, node: NodeContext) -> bool:
+        """Return whether it is still the schema that the node reads there. Raises CallerError."""
+        place = self.place
+        return (
+            self.is_unchanged
+            and node.machines[place.group].data.schema(self.group.id, place.slot, place.epoch) is self.state
+        )
+
+
+class UnitRead(NamedTuple):
+    """The version of a unit's points, or None if it had none."""
+
+    schema: SchemaRead
+    partition: int
+    place: Place
+    version: tuple[int, int] | None
+
+    @classmethod
+    def of(cls, node: NodeContext, schema: SchemaRead, partition: int, place: Place) -> UnitRead:
+        """Read the current version. Raises CallerError or CorruptData."""
+        version = None
+        try:
+            data = node.machines[place.group].data
+            version = data.version(schema.group.id, partition, place.slot, place.epoch, schema.epoch)
+        except NotReady as refusal:
+            if not refusal.unit_closed:
+                raise
+        return cls(schema, partition, place, version)
+
+    def is_valid_at(self, node: NodeContext) -> bool:
+        """Raises CallerError or CorruptData."""
+        return UnitRead.of(node, self.schema, self.partition, self.place).version == self.version
+
+
+@dataclass(slots=True)
+class Dependencies:
+    """`index` is that of meta; `partitions` are all that the databases had whose points were read.
+
+    `validated_at`: the position of each replica at the last validation, which need not be repeated until one advances.
+    """
+
+    index: int
+    schemas: tuple[SchemaRead, ...]
+    partitions: tuple[tuple[SchemaRead, frozenset[int]], ...]
+    units: tuple[UnitRead, ...]
+    groups: frozenset[int] = field(init=False)  # data groups whose replicas must be up to date, besides meta
+    validated_at: list[tuple[int, int]] = field(init=False, default_factory=list)
+
+    def __post_init__(self) -> None:
+        self.groups = frozenset(one.place.group for some in (self.schemas, self.units) for one in some)
+
+    def are_valid_at(self, node: NodeContext) -> bool:
+        """Raises CallerError or CorruptData."""
+        if node.meta.index != self.index:
+            return False
+        replicas = [node.machines[group].data for group in self.groups]
+        now = [(data.life, data.applied) for data in replicas]
+        if now != self.validated_at:
+            if not self._unchanged(node):
+                return False
+            self.validated_at = now
+        return True
+
+    def _unchanged(self, node: NodeContext) -> bool:
+        return (
+            all(schema.is_valid_at(node) for schema in self.schemas)
+            and all(schema.state.directory.keys() == had for schema, had in self.partitions)
+            and all(unit.is_valid_at(node) for unit in self.units)
+        )
+
+
+class DependencyRecorder:
+    """Records the dependencies of one attempt on the distributed path, once meta is up to date.
+
+    It reads the versions of this node's replicas before each request is sent. If they lag behind the leaders, the
+    result is newer than they are; an up-to-date replica then has other versions, so the result is never reused.
+    """
+
+    def __init__(self, node: NodeContext, catalog: Catalog) -> None:
+        self._node = node
+        self._catalog = catalog
+        self._index = node.meta.index
+        self._schemas: dict[int, SchemaRead] = {}
+        self._partitions: dict[int, tuple[SchemaRead, frozenset[int]]] = {}
+        self._units: dict[tuple[int, int], UnitRead] = {}
+        self._complete = node.settings.consistency == "strong"  # otherwise leaders may lag behind this node
+
+    def record(self, request: Request) -> None:
+        """Call this before the request is sent."""
+        if self._complete:
+            try:
+                self._complete = self._record(request)
+            except (CallerError, CorruptData):  # this node has no readable replica
+                self._complete = False
+
+    def dependencies(self) -> Dependencies | None:
+        """Return None if they are unknown or too many, or if a TTL makes the result depend on the time."""
+        if not self._complete:
+            return None
+        schemas, partitions = tuple(self._schemas.values()), tuple(self._partitions.values())
+        return Dependencies(self._index, schemas, partitions, tuple(self._units.values()))
+
+    def _record(self, request: Request) -> bool:
+        """Return whether all dependencies of the response were recorded."""
+        match request:
+            case MatchSeries() | MatchSets():
+                return self._record_schemas(request)
+            case Aggregate():
+                return not len(request.starts) or self._record_points(
+                    request.series, int(request.starts[0]), int(request.ends[-1])
+                )
+            case Last():
+                return self._record_points(request.series, request.low, INT64_MAX)
+            case OpenScan() | Nearest():
+                return self._record_points(request.series, request.low, request.high)
+            case ScanDevices() | AggregateDevices():
+                lasting = all(part.visible_from == INT64_MIN for part in request.parts)
+                return lasting and self._record_units({part.database_id for part in request.parts}, *request.span)
+        return isinstance(request, Pull | CloseScan)
+
+    def _record_schemas(self, request: MatchSeries | MatchSets) -> bool:
+        if len(request.patterns) > RECORDED_DEPENDENCIES_MAX:
+            return False
+        exact = isinstance(request, MatchSets) or request.exact
+        patterns = [Glob.parse(text) if exact else PathPattern.parse(text) for text in request.patterns]
+        for group in self._catalog.touched(*patterns):
+            place = self._catalog.schema_place(group)
+            state = self._node.machines[place.group].data.schema(group.id, place.slot, place.epoch)
+            if state is None:
+                return False
+            self._schemas.setdefault(group.id, SchemaRead.of(group, place, state))
+        return len(self._schemas) <= RECORDED_DEPENDENCIES_MAX
+
+    def _record_points(self, series: Sequence[SeriesInfo], low: int, high: int) -> bool:
+        if len(series) > RECORDED_DEPENDENCIES_MAX or any(one.visible_from != INT64_MIN for one in series):
+            return False
+        return self._record_units({one.storage_group_id for one in series}, low, high)
+
+    def _record_units(self, databases: set[int], low: int, high: int) -> bool:
+        interval = self._node.partition_interval
+        for identifier in databases:
+            schema = self._schemas[identifier]
+            directory = schema.state.directory
+            self._partitions.setdefault(identifier, (schema, frozenset(directory)))
+            for partition in directory:
+                begin = partition * interval
+                if begin > high or begin + interval <= low or (identifier, partition) in self._units:
+                    continue
+                if len(self._units) >= RECORDED_DEPENDENCIES_MAX:
+                    return False
+                place = self._catalog.place(schema.group, partition)
+                self._units[identifier, partition] = UnitRead.of(self._node, schema, partition, place)
+        return True

@@ -1,0 +1,209 @@
+"""The local fast path: small queries are planned and read on the event loop, from this node's own replicas.
+
+It runs the same plans as `queries`, and gives up on anything that is not small and simple; the statement then restarts
+on the distributed path. Only the checks that replicas are up to date leave the node, all in one round.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Hashable
+
+from iotdb_cluster.cluster.coordinator.access.query_privileges import QueryPrivileges
+from iotdb_cluster.cluster.coordinator.read.buffered_result import ReadyResult, result_header
+from iotdb_cluster.cluster.coordinator.read.dependencies import Dependencies
+from iotdb_cluster.cluster.coordinator.read.local_reads import Matches, NotHere, ReadsHere, Unconfirmed
+from iotdb_cluster.cluster.coordinator.read.result_cache import CachedResult, ResultCache
+from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog
+from iotdb_cluster.cluster.replicas import NodeContext, current_here, is_current
+from iotdb_cluster.common.columns import RowBatch
+from iotdb_cluster.common.errors import CallerError, CorruptData
+from iotdb_cluster.common.limits import BRIEF_LONG_MAX, BRIEF_LONG_SKIPS_FIRST, BRIEF_LONG_SKIPS_MAX
+from iotdb_cluster.meta import META_GROUP
+from iotdb_cluster.query import Plan, QueryContext, Steps, prepare
+from iotdb_cluster.query.budget import Account
+from iotdb_cluster.query.requests import Request
+from iotdb_cluster.runtime.cancellation import Abandoned, interruption_point
+from iotdb_cluster.sql.ast.queries import Query
+from iotdb_cluster.sql.ast.statements import Statement
+
+PLANS_MAX = 3  # of one statement, while schemas change
+CONFIRM_MS_MAX = 500  # for the responses of leaders; the distributed path also tries other nodes
+_NUMBER = re.compile(r"\d+")
+
+
+class _SlowShapes:
+    """Statements that took too long recently, by their text without numbers. The oldest is evicted first.
+
+    Each skips the fast path a few times: twice as often after each further failure, half as often after a success.
+    """
+
+    def __init__(self) -> None:
+        self._skips: dict[str, tuple[int, int]] = {}  # (skips left, skips in all)
+
+    def skips(self, text: str) -> bool:
+        """Return whether the statement skips the fast path this time."""
+        if not self._skips:
+            return False
+        shape = _NUMBER.sub("#", text)
+        left, most = self._skips.get(shape, (0, 0))
+        if left:
+            self._skips[shape] = left - 1, most
+        return left > 0
+
+    def succeeded(self, text: str) -> None:
+        if not self._skips:
+            return
+        shape = _NUMBER.sub("#", text)
+        _, before = self._skips.pop(shape, (0, 0))
+        if before > BRIEF_LONG_SKIPS_FIRST:
+            self._skips[shape] = 0, before // 2
+
+    def add(self, text: str) -> None:
+        shape = _NUMBER.sub("#", text)
+        _, before = self._skips.pop(shape, (0, 0))
+        if len(self._skips) >= BRIEF_LONG_MAX:
+            self._skips.pop(next(iter(self._skips)))
+        skips = min(2 * before or BRIEF_LONG_SKIPS_FIRST, BRIEF_LONG_SKIPS_MAX)
+        self._skips[shape] = skips, skips
+
+
+def _all_rows(statement: Statement, context: QueryContext, rows: int) -> Steps[tuple[Plan, RowBatch]]:
+    plan = yield from prepare(statement, context)
+    found = yield from plan.fetch(rows)
+    yield from plan.look_ahead()
+    return plan, found
+
+
+class _Run:
+    """One attempt at a statement."""
+
+    def __init__(self, steps: Steps[tuple[Plan, RowBatch]], reads: ReadsHere, privileges: QueryPrivileges) -> None:
+        self._steps = steps
+        self._reads = reads
+        self._privileges = privileges
+        self._request: Request | None = None
+        self.result: tuple[Plan, RowBatch] | None = None
+
+    def advance(self) -> bool:
+        """Continue. Return True if the result is complete, False if some groups must be confirmed first."""
+        if self.result is None:
+            try:
+                request = self._request or next(self._steps)
+                while True:
+                    self._request = request
+                    interruption_point()
+                    request = self._steps.send(self._answer(request))
+            except Unconfirmed:
+                return False
+            except StopIteration as stop:
+                self.result = stop.value
+        return not self._reads.unconfirmed
+
+    def _answer(self, request: Request) -> object:
+        for path in self._privileges.asked(request):
+            self._privileges.require(path)
+        answer = self._reads.answer(request)
+        for path in self._privileges.answered(request, answer):
+            self._privileges.require(path)
+        return answer
+
+
+def only_reads_points(statement: Statement) -> bool:
+    """Whether it is a SELECT, and writes nothing."""
+    return isinstance(statement, Query) and not statement.into
+
+
+def _key(text: str, context: QueryContext, rows: int) -> Hashable:
+    """Return what a result depends on, besides the data and the current time."""
+    return text, rows, context.user, context.dialect, context.zone, context.series_max
+
+
+class LocalQueries:
+    """Runs the small queries of one node's clients, and owns the result cache."""
+
+    def __init__(self, node: NodeContext, catalog: Catalog) -> None:
+        self._node = node
+        self._catalog = catalog
+        self._matches = Matches()
+        self._results = ResultCache()
+        self._slow = _SlowShapes()
+
+    async def answer(self, text: str, statement: Statement, context: QueryContext, rows: int) -> ReadyResult | None:
+        """Return the whole result if it has at most `rows` rows, or None if the query needs the distributed path."""
+        if not only_reads_points(statement):
+            return None
+        key = _key(text, context, rows)
+        try:
+            cached = self._results.get(key)
+            if cached is not None and (cached.statement is statement or cached.statement == statement):
+                if await self._is_valid(cached):
+                    return ReadyResult(cached.header, cached.rows)
+                self._results.pop(key)
+            if self._slow.skips(text):
+                return None
+            for _ in range(PLANS_MAX):
+                found = await self._attempt(key, statement, context, rows)
+                if found is not None:
+                    self._slow.succeeded(text)
+                    return found
+        except Abandoned:
+            self._slow.add(text)
+        except (CallerError, CorruptData, NotHere, RecursionError):
+            pass  # the distributed path retries, or reports the error
+        return None
+
+    def cache(
+        self,
+        text: str,
+        statement: Statement,
+        context: QueryContext,
+        rows: int,
+        dependencies: Dependencies,
+        plan: Plan,
+        whole: RowBatch,
+    ) -> None:
+        """Cache a complete result of the distributed path."""
+        self._results.add(_key(text, context, rows), statement, dependencies, result_header(plan.header), whole)
+
+    async def _is_valid(self, cached: CachedResult) -> bool:
+        """Return whether the query would give this result again. Raises CallerError or CorruptData."""
+        node = self._node
+        if not cached.dependencies.are_valid_at(node):
+            return False
+        if node.settings.consistency == "weak":
+            return True
+        doubtful = {group for group in (META_GROUP, *cached.dependencies.groups) if not is_current(node.driver, group)}
+        if not doubtful:
+            return True
+        await current_here(node.driver, doubtful, node.deadline(CONFIRM_MS_MAX))
+        return cached.dependencies.are_valid_at(node)
+
+    async def _attempt(
+        self, key: Hashable, statement: Statement, context: QueryContext, rows: int
+    ) -> ReadyResult | None:
+        """Return None if a schema changed meanwhile. Raises Abandoned if it takes too long or has too many rows."""
+        node = self._node
+        reader = context.user if context.dialect.exact_patterns else ""
+        privileges = QueryPrivileges(node.meta.state.auth, context.user, context.dialect, statement)
+        reads = ReadsHere(node, self._catalog, self._matches, context.now_ms, reader)
+        steps = _all_rows(statement, context, rows)
+        run = _Run(steps, reads, privileges)
+        account = Account(node.query_budget, node.settings)
+        try:
+            while not node.world.workers.brief(lambda: account.run(run.advance)):
+                await current_here(node.driver, reads.unconfirmed, node.deadline(CONFIRM_MS_MAX))
+                reads.confirm()
+                if not reads.stands:
+                    return None
+            if run.result is None or not run.result[0].ended:
+                raise Abandoned
+            plan, first = run.result
+            header, dependencies = result_header(plan.header), reads.dependencies()
+            if dependencies is not None:
+                self._results.add(key, statement, dependencies, header, first)
+            return ReadyResult(header, first)
+        finally:
+            account.close()
+            steps.close()
+            reads.close()

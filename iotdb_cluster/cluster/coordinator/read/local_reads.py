@@ -1,0 +1,397 @@
+"""The reads of one statement that this node answers itself, on the event loop, from its own replicas.
+
+No other node is asked for data, and nothing is encoded. Whether replicas are up to date may have to be asked: their
+groups gather in `unconfirmed`, and points are not read before `confirm` was called. Schemas are read before that,
+so that all groups can be asked together; `stands` says whether they have remained as they were read.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from itertools import groupby
+from operator import itemgetter
+from typing import Any, TypeAlias
+
+from msgspec import structs
+
+from iotdb_cluster.cluster.coordinator.read.dependencies import Dependencies, SchemaRead, UnitRead
+from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog, Place, reference
+from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef, places_by_storage_group
+from iotdb_cluster.cluster.replicas import NodeContext, is_current
+from iotdb_cluster.common.cache import Cache
+from iotdb_cluster.common.columns import RowBatch
+from iotdb_cluster.common.limits import (
+    BRIEF_CELLS_MAX,
+    BRIEF_PIECES_MAX,
+    BRIEF_SERIES_MAX,
+    INT64_MAX,
+    INT64_MIN,
+    MATCHED_REMEMBERED_MAX,
+    MATCHES_REMEMBERED,
+)
+from iotdb_cluster.data import NotReady, StorageGroupState
+from iotdb_cluster.meta import META_GROUP
+from iotdb_cluster.query.device_pages import Page, merge_scans, parts_by_database
+from iotdb_cluster.query.device_sets import DatabaseSets, Fleet, are_plain_paths, fleet_of, select_sets
+from iotdb_cluster.query.device_states import StatesByKind, merge_answers
+from iotdb_cluster.query.fragments import Unit, last, nearest, scan
+from iotdb_cluster.query.partials import Partials
+from iotdb_cluster.query.pushdown import aggregate_devices, aggregate_series, scan_pages
+from iotdb_cluster.query.requests import (
+    Aggregate,
+    AggregateDevices,
+    CloseScan,
+    Last,
+    MatchSeries,
+    MatchSets,
+    Nearest,
+    OpenScan,
+    Point,
+    Pull,
+    Request,
+    ScanDevices,
+    SeriesInfo,
+    Stream,
+)
+from iotdb_cluster.schema import Choice, Glob, PathPattern, Series, split_path
+from iotdb_cluster.storage import UnitReader
+
+NODES_MAX = 500  # of a schema, looked at for one pattern
+
+_Named: TypeAlias = tuple[SchemaRead, str, str]  # a path without wildcards: its schema, device and last node
+
+
+class NotHere(Exception):
+    """This node cannot answer the request itself, or not at once."""
+
+
+class Unconfirmed(Exception):
+    """Groups have to be confirmed before points are read."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Match:
+    """The answer to a `MatchSeries`, and what it rests on; `index` is that of meta."""
+
+    index: int
+    schemas: Sequence[SchemaRead]
+    series: list[list[SeriesInfo]]
+
+
+class Matches:
+    """Answers to `MatchSeries` that are remembered while nothing they rest on changes."""
+
+    def __init__(self) -> None:
+        self._known = Cache[tuple[MatchSeries, str], _Match]("matched_series", entries_max=MATCHES_REMEMBERED)
+
+    def find(self, request: MatchSeries, reader: str, index: int) -> _Match | None:
+        found = self._known.get((request, reader))
+        return found if found is not None and found.index == index else None
+
+    def keep(self, request: MatchSeries, reader: str, found: _Match) -> None:
+        """Unless it is long, or a TTL makes it depend on the moment."""
+        series = [one for some in found.series for one in some]
+        if len(series) > MATCHED_REMEMBERED_MAX or any(one.visible_from != INT64_MIN for one in series):
+            return
+        self._known.put((request, reader), found)
+
+
+class ReadsHere:
+    """See the module. `close` must be called in any case."""
+
+    def __init__(self, node: NodeContext, catalog: Catalog, matches: Matches, now_ms: int, reader: str) -> None:
+        """`reader`: the user from whom patterns of the tree dialect hide what they may not read."""
+        self._node = node
+        self._catalog = catalog
+        self._matches = matches
+        self._now_ms = now_ms
+        self._reader = reader
+        self._weak = node.settings.consistency == "weak"
+        self._index = node.meta.index
+        self._schemas: dict[int, SchemaRead] = {}
+        self._partitions: dict[int, tuple[SchemaRead, frozenset[int]]] = {}  # by storage group, as first read
+        self._units: dict[tuple[int, int], Unit | None] = {}
+        self._units_read: list[UnitRead] = []
+        self._lasting = True  # no TTL makes the answers depend on the moment
+        self._readers: list[UnitReader] = []
+        self._streams: list[Iterator[RowBatch]] = []
+        self._confirmed: set[int] = set()
+        self.unconfirmed: set[int] = set()
+        self._need(META_GROUP)
+
+    # --- replicas -----------------------------------------------------------------------------------------------------
+
+    def _need(self, group: int) -> None:
+        """Have the group confirmed; raises CallerError where this node has no replica."""
+        if group in self._confirmed or self._weak:
+            return
+        if is_current(self._node.driver, group):
+            self._confirmed.add(group)
+        else:
+            self.unconfirmed.add(group)
+
+    def confirm(self) -> None:
+        """The unconfirmed groups are known to be up to date."""
+        self._confirmed |= self.unconfirmed
+        self.unconfirmed = set()
+
+    @property
+    def stands(self) -> bool:
+        """Whether meta and the schemas are as they were read."""
+        return self._node.meta.index == self._index and all(
+            schema.is_valid_at(self._node) for schema in self._schemas.values()
+        )
+
+    def dependencies(self) -> Dependencies | None:
+        """What all answers rest on; None where that lasts for a moment only."""
+        if not self._lasting:
+            return None
+        schemas, partitions = tuple(self._schemas.values()), tuple(self._partitions.values())
+        return Dependencies(self._index, schemas, partitions, tuple(self._units_read))
+
+    def _state(self, group: StorageGroupRef, place: Place) -> StorageGroupState | None:
+        return self._node.machines[place.group].data.schema(group.id, place.slot, place.epoch)
+
+    def close(self) -> None:
+        while self._readers:
+            self._readers.pop().close()
+
+    # --- requests -----------------------------------------------------------------------------------------------------
+
+    def answer(self, request: Request) -> Any:
+        """Raises NotHere, Unconfirmed, or as the replicas do (CallerError, CorruptData)."""
+        handler: Callable[[ReadsHere, Any], Any] | None = _HANDLERS.get(type(request))
+        if handler is None:
+            raise NotHere
+        return handler(self, request)
+
+    def _match(self, request: MatchSeries) -> list[list[SeriesInfo]]:
+        known = self._matches.find(request, self._reader, self._index)
+        if known is not None and all(schema.is_unchanged for schema in known.schemas):
+            for schema in known.schemas:
+                self._need(schema.place.group)
+                self._schemas[schema.group.id] = schema
+            return known.series
+        named = self._named(request.patterns) if request.exact else None
+        schemas, found = self._search(request) if named is None else self._look_up(named)
+        if sum(map(len, found)) > BRIEF_SERIES_MAX:
+            raise NotHere
+        found = found if request.limit is None else [some[: request.limit] for some in found]
+        self._lasting &= all(one.visible_from == INT64_MIN for some in found for one in some)
+        self._matches.keep(request, self._reader, _Match(self._index, schemas, found))
+        return found
+
+    def _search(self, request: MatchSeries) -> tuple[list[SchemaRead], list[list[SeriesInfo]]]:
+        patterns = [Glob.parse(text) if request.exact else PathPattern.parse(text) for text in request.patterns]
+        schemas = self._searchable(patterns)
+        return schemas, [
+            sorted((one for schema in schemas for one in self._found(schema, pattern, request.limit)), key=_path)
+            for pattern in patterns
+        ]
+
+    def _searchable(self, patterns: Sequence[Glob | PathPattern]) -> list[SchemaRead]:
+        """Return the schemas in which the patterns may match. Raises NotHere if a search would take long."""
+        schemas = list(map(self._schema, self._catalog.touched(*patterns)))
+        if any(not schema.tree.is_quick(pattern.reach, NODES_MAX) for schema in schemas for pattern in patterns):
+            raise NotHere
+        return schemas
+
+    def _named(self, patterns: Sequence[str]) -> list[_Named] | None:
+        """Locate paths that name one series each; None if any of them is a pattern or is outside of all databases."""
+        if len(patterns) > BRIEF_SERIES_MAX or not are_plain_paths(patterns):
+            return None
+        by_database: dict[int, SchemaRead] = {}
+        named: list[_Named] = []
+        for path in patterns:
+            device, _, name = path.rpartition(".")
+            if not named or named[-1][1] != device:
+                database = self._node.meta.state.storage_group_of(device)
+                if database is None or database.dropping:
+                    return None
+                if database.id not in by_database:
+                    by_database[database.id] = self._schema(reference(database))
+                schema = by_database[database.id]
+            named.append((schema, device, name))
+        return named
+
+    def _look_up(self, named: Sequence[_Named]) -> tuple[list[SchemaRead], list[list[SeriesInfo]]]:
+        choice, found = self._choice(), list[list[SeriesInfo]]()
+        for (schema, device), items in groupby(named, itemgetter(0, 1)):
+            oldest = self._node.oldest_of(self._now_ms, schema.group)(device)
+            for series in schema.tree.resolve(device, [name for _, _, name in items]):
+                if series is not None and (choice.readable is None or choice.covers(split_path(series.path))):
+                    found.append([self._catalog.info(schema.group, series, oldest)])
+                else:
+                    found.append([])
+        return _schemas_of(named), found
+
+    def _choice(self) -> Choice:
+        """Return the conditions that hide the series which the user may not read."""
+        return Choice(
+            readable=self._node.meta.state.auth.readable(self._reader, schema=False) if self._reader else None
+        )
+
+    def _match_sets(self, request: MatchSets) -> Fleet:
+        if len(request.patterns) > BRIEF_SERIES_MAX:
+            raise NotHere
+        named = self._named(request.patterns)
+        schemas = self._searchable(list(map(Glob.parse, request.patterns))) if named is None else _schemas_of(named)
+        state, choice, decimals = self._node.meta.state, self._choice(), self._node.settings.float_precision
+        rules = [path for path, _ in state.ttl_rules]
+        databases = [
+            DatabaseSets(
+                schema.group.path,
+                schema.group.id,
+                select_sets(schema.tree, request.groups, choice, decimals),
+                self._node.oldest_of(self._now_ms, schema.group),
+                rules,
+            )
+            for schema in schemas
+        ]
+        fleet = fleet_of(databases)
+        self._lasting &= all(members.visible_from == INT64_MIN for members in fleet.sets)
+        return fleet
+
+    def _schema(self, group: StorageGroupRef) -> SchemaRead:
+        place = self._catalog.schema_place(group)
+        self._need(place.group)
+        state = self._state(group, place)
+        if state is None:
+            raise NotHere
+        self._schemas[group.id] = found = SchemaRead.of(group, place, state)
+        return found
+
+    def _found(self, schema: SchemaRead, pattern: Glob | PathPattern, limit: int | None) -> Iterator[SeriesInfo]:
+        found: Iterator[Series] | list[Series]
+        if isinstance(pattern, Glob):
+            found = schema.tree.select(pattern, self._choice(), limit)
+        else:
+            found = schema.tree.match(pattern, limit=limit)
+        oldest = self._node.oldest_of(self._now_ms, schema.group)
+        for series in found:
+            yield self._catalog.info(schema.group, series, oldest(series.device))
+
+    # --- points -------------------------------------------------------------------------------------------------------
+
+    def _shares(self, series: Sequence[SeriesInfo], low: int, high: int) -> Iterator[tuple[list[int], list[Unit]]]:
+        return self._units_of(places_by_storage_group(series), low, high)
+
+    def _units_of(
+        self, by_database: dict[int, list[int]], low: int, high: int, weight: int = 1
+    ) -> Iterator[tuple[list[int], list[Unit]]]:
+        """For each storage group: the places of its series, and its units with times in [low, high], ascending."""
+        interval = self._node.partition_interval
+        first = INT64_MIN if low == INT64_MIN else low // interval
+        until = INT64_MAX if high == INT64_MAX else high // interval
+        wanted = []
+        pieces = 0
+        for identifier, places in by_database.items():
+            schema = self._schemas[identifier]
+            self._partitions.setdefault(identifier, (schema, frozenset(schema.state.directory)))
+            partitions = sorted(one for one in schema.state.directory if first <= one <= until)
+            pieces += len(partitions) * len(places) * weight
+            if pieces > BRIEF_PIECES_MAX:
+                raise NotHere
+            units = [(partition, self._catalog.place(schema.group, partition)) for partition in partitions]
+            for _, place in units:
+                self._need(place.group)
+            wanted.append((schema, places, units))
+        if self.unconfirmed:
+            raise Unconfirmed
+        for schema, places, units in wanted:
+            found = [self._unit(schema, partition, place) for partition, place in units]
+            yield places, [unit for unit in found if unit is not None]
+
+    def _unit(self, schema: SchemaRead, partition: int, place: Place) -> Unit | None:
+        """The unit, None where it has no points."""
+        key = schema.group.id, partition
+        if key not in self._units:
+            data, interval = self._node.machines[place.group].data, self._node.partition_interval
+            self._units[key], version = None, None
+            try:
+                reader = data.reader(schema.group.id, partition, place.slot, place.epoch, schema.epoch)
+            except NotReady as refusal:
+                if not refusal.unit_closed:
+                    raise
+            else:
+                self._readers.append(reader)
+                self._units[key] = Unit(reader, partition * interval, (partition + 1) * interval - 1)
+                version = reader.version
+            self._units_read.append(UnitRead(schema, partition, place, version))
+        return self._units[key]
+
+    def _open_scan(self, request: OpenScan) -> list[Stream]:
+        streams = []
+        for places, units in self._shares(request.series, request.low, request.high):
+            series = [request.series[at] for at in places]
+            rows = min(request.batch_rows, BRIEF_CELLS_MAX // len(series))
+            self._streams.append(scan(units, series, request.low, request.high, request.ascending, rows))
+            streams.append(Stream(len(self._streams) - 1, tuple(places)))
+        return streams
+
+    def _pull(self, request: Pull) -> list[RowBatch | None]:
+        return [next(self._streams[at], None) for at in request.streams]
+
+    def _close_scan(self, request: CloseScan) -> None:
+        """Units are given back by `close`."""
+
+    def _aggregate(self, request: Aggregate) -> list[Partials]:
+        if not len(request.starts):
+            raise NotHere
+        found: dict[int, Partials] = {}
+        for places, units in self._shares(request.series, int(request.starts[0]), int(request.ends[-1])):
+            series, needs = [request.series[at] for at in places], [request.needs[at] for at in places]
+            found |= zip(places, aggregate_series(units, series, needs, request.starts, request.ends), strict=True)
+        return [found[at] for at in range(len(request.series))]
+
+    def _last(self, request: Last) -> list[Point | None]:
+        found: dict[int, Point | None] = {}
+        for places, units in self._shares(request.series, request.low, INT64_MAX):
+            found |= zip(places, last(units, [request.series[at] for at in places], request.low), strict=True)
+        return [found[at] for at in range(len(request.series))]
+
+    def _nearest(self, request: Nearest) -> list[tuple[Point | None, Point | None]]:
+        found: dict[int, tuple[Point | None, Point | None]] = {}
+        for places, units in self._shares(request.series, request.low, request.high):
+            series = [request.series[at] for at in places]
+            found |= zip(places, nearest(units, series, request.time, request.low, request.high), strict=True)
+        return [found[at] for at in range(len(request.series))]
+
+    def _device_shares(self, request: ScanDevices | AggregateDevices) -> Iterator[tuple[list[int], Any, list[Unit]]]:
+        """Yield for each database the indexes of its parts, a request for only these, and its units."""
+        weight = max(len(part.devices) for part in request.parts)
+        for indexes, units in self._units_of(parts_by_database(request.parts), *request.span, weight):
+            yield indexes, structs.replace(request, parts=tuple(request.parts[index] for index in indexes)), units
+
+    def _scan_devices(self, request: ScanDevices) -> list[Page]:
+        request = structs.replace(request, bytes_max=min(request.bytes_max, 8 * BRIEF_CELLS_MAX))
+        shares = self._device_shares(request)
+        return merge_scans(request, [(indexes, scan_pages(units, own)) for indexes, own, units in shares])
+
+    def _aggregate_devices(self, request: AggregateDevices) -> StatesByKind:
+        return merge_answers([aggregate_devices(units, own) for _, own, units in self._device_shares(request)])
+
+
+def _schemas_of(named: Sequence[_Named]) -> list[SchemaRead]:
+    """Return the distinct schemas in the order of their databases' paths."""
+    by_path = {schema.group.path: schema for schema, _, _ in named}
+    return [by_path[path] for path in sorted(by_path)]
+
+
+def _path(series: SeriesInfo) -> str:
+    return series.path
+
+
+_HANDLERS: dict[type, Callable[[ReadsHere, Any], Any]] = {
+    MatchSeries: ReadsHere._match,
+    MatchSets: ReadsHere._match_sets,
+    ScanDevices: ReadsHere._scan_devices,
+    AggregateDevices: ReadsHere._aggregate_devices,
+    OpenScan: ReadsHere._open_scan,
+    Pull: ReadsHere._pull,
+    CloseScan: ReadsHere._close_scan,
+    Aggregate: ReadsHere._aggregate,
+    Last: ReadsHere._last,
+    Nearest: ReadsHere._nearest,
+}

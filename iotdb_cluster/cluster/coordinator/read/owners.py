@@ -1,0 +1,92 @@
+"""Reads at the data groups that own the data: found by slot, answered by their leaders."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import TypeVar
+
+from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import Answer, Deadline, Method, messages, packed
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.query import codec
+from iotdb_cluster.query.requests import Request
+from iotdb_cluster.runtime.world import Pool
+
+T = TypeVar("T")
+
+SERIES_INLINE_MAX = 500  # series that are processed on the event loop, which takes about 2 ms
+MID_TIMEOUT_MS = 1_000  # at consistency `mid`, other members are read if no leader is found within this time
+LOST_CODES = (Status.NO_CONNECTION, Status.NO_LEADER, Status.QUERY_ID_NOT_EXIST)
+
+
+@dataclass(frozen=True, slots=True)
+class Share:
+    """The units of one storage group that one data group owns, and the epoch at which their series were found."""
+
+    group: StorageGroupRef
+    schema_epoch: int
+    owner: int
+    units: tuple[tuple[int, int, int], ...]  # (partition, slot, slot epoch), ascending
+
+
+class Owners:
+    """Sends the reads of one statement to the leaders of data groups. `deadline` is that of the current fetch."""
+
+    def __init__(self, node: NodeContext, deadline: Deadline, client: str) -> None:
+        self._node = node
+        self._client = client
+        self.consistency = node.settings.consistency
+        self.deadline = deadline
+
+    async def at_leader(self, owner: int, attempt: Callable[[int, Deadline, str], Awaitable[T]]) -> T:
+        """Run a read at the leader.
+
+        At `weak` the fastest member answers with what it has applied, at `mid` only if there is no leader.
+        """
+
+        async def read(node: int, within: Deadline) -> T:
+            return await attempt(node, within, "strong" if self.consistency == "mid" else self.consistency)
+
+        if self.consistency == "weak":
+            return await self._node.leaders.nearest(owner, read, self.deadline)
+        if self.consistency == "strong":
+            return await self._node.leaders.run(owner, read, self.deadline, repeatable=True)
+        try:
+            return await self._node.leaders.run(owner, read, self.deadline, repeatable=True, search_ms=MID_TIMEOUT_MS)
+        except CallerError as error:
+            if error.code not in (*LOST_CODES, Status.CONSISTENCY_FAILURE, Status.TIME_OUT):
+                raise
+
+        async def read_any(node: int, within: Deadline) -> T:
+            return await attempt(node, within, "mid")
+
+        return await self._node.leaders.nearest(owner, read_any, self.deadline)
+
+    async def points(
+        self, share: Share, method: Method[messages.ReadPoints, Answer], series: int, part: Callable[[], Request]
+    ) -> tuple[int, Answer]:
+        """(the node that answered, its answer). `part` creates the request, which covers `series` series."""
+
+        async def attempt(node: int, within: Deadline, consistency: str) -> tuple[int, Answer]:
+            if series > SERIES_INLINE_MAX:
+                body = await self._node.world.workers.run(self._packed, share, part, consistency, pool=Pool.SHORT)
+            else:
+                body = self._packed(share, part, consistency)
+            return node, await self._node.calls.call(node, method, body, within)
+
+        return await self.at_leader(share.owner, attempt)
+
+    def _packed(self, share: Share, part: Callable[[], Request], consistency: str) -> bytes:
+        asked = messages.ReadPoints(
+            group=share.owner,
+            consistency=consistency,
+            storage_group=share.group.id,
+            schema_epoch=share.schema_epoch,
+            units=share.units,
+            interval=self._node.partition_interval,
+            client=self._client,
+            buffers=[codec.encode_request(part())],
+        )
+        return bytes(packed(asked))

@@ -1,0 +1,472 @@
+"""Queries at the coordinator: planned, run against the cluster, and advanced by the client's fetches."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import dataclass
+from datetime import tzinfo
+from typing import Any, TypeVar
+
+from iotdb_cluster.cluster.config import NodeAddress
+from iotdb_cluster.cluster.coordinator.access.query_privileges import QueryPrivileges
+from iotdb_cluster.cluster.coordinator.read.buffered_result import present, result_header
+from iotdb_cluster.cluster.coordinator.read.dependencies import DependencyRecorder
+from iotdb_cluster.cluster.coordinator.read.local_queries import LocalQueries, only_reads_points
+from iotdb_cluster.cluster.coordinator.read.reads import ReadServices, StatementReads
+from iotdb_cluster.cluster.coordinator.read.scans import Interrupted
+from iotdb_cluster.cluster.coordinator.read.series_listing import SeriesListing
+from iotdb_cluster.cluster.coordinator.read.slow_queries import SlowQueries
+from iotdb_cluster.cluster.coordinator.read.tracing import Trace
+from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
+from iotdb_cluster.common.errors import CallerError, Moved, StaleSchema, Status, check
+from iotdb_cluster.common.histogram import Durations
+from iotdb_cluster.common.limits import CURSOR_IDLE_MS_MAX, KIB, SMALL_QUERY_BYTES, STATEMENT_SHOWN_CHARS_MAX
+from iotdb_cluster.meta import FLEET_LEVEL
+from iotdb_cluster.query import Plan, QueryContext, Steps, prepare
+from iotdb_cluster.query.budget import Account
+from iotdb_cluster.query.requests import (
+    Aggregate,
+    AggregateDevices,
+    ListQueries,
+    MatchSets,
+    Pull,
+    Request,
+    RunningQuery,
+    ScanDevices,
+)
+from iotdb_cluster.rpc.handler import ResultHeader, ResultSet, Session
+from iotdb_cluster.runtime.world import Pool, World
+from iotdb_cluster.sql.ast.queries import Query
+from iotdb_cluster.sql.ast.statements import GroupByTime, Statement
+from iotdb_cluster.sql.times import too_deep
+
+T = TypeVar("T")
+
+REPLANS_MAX = 5  # attempts to plan a statement while slots are moving or series are being deleted
+# Processing the answers to these requests may take long: it runs on a worker thread, ...
+HEAVY = (Pull, Aggregate, MatchSets, ScanDevices, AggregateDevices)
+ITEMS_INLINE_MAX = 500  # ... like processing an answer with more series, devices or points than this
+CHECKED_INLINE_MAX = 500  # series whose privileges are checked before yielding to the event loop
+STATEMENT_INLINE_CHARS = 4_096  # longer statements are planned on a worker thread
+RESERVED_INLINE_BYTES = 256 * KIB  # a query that holds more runs all its steps on a worker thread
+
+
+@dataclass(frozen=True, slots=True)
+class StatementCall:
+    """A client's statement. `timeout_ms` 0 means the default; `query_id` is the id for KILL QUERY."""
+
+    session: Session
+    text: str
+    zone: tzinfo
+    fetch_rows: int
+    timeout_ms: int
+    query_id: int
+
+
+@dataclass(slots=True)
+class _Running:
+    """A query in the process list. `scope` is the timeout of its current step, `result` its open result set.
+
+    `worked_ms`: how long the cluster has worked for it, and `rows` what it gave.
+    """
+
+    info: RunningQuery
+    session: Session
+    timeout_ms: int = 0  # of each execute or fetch call
+    worked_ms: float = 0.0
+    rows: int = 0
+    killed: bool = False
+    expired: bool = False  # closed because it held memory while idle
+    scope: asyncio.Timeout | None = None
+    result: QueryResult | None = None
+    trace: Trace | None = None
+
+    def kill(self) -> None:
+        """Cancel the current step, if there is one, and make all later ones fail."""
+        self.killed = True
+        if self.scope is not None and not self.scope.expired():
+            self.scope.reschedule(asyncio.get_running_loop().time())
+
+    def check(self) -> None:
+        if self.killed:
+            raise CallerError(Status.QUERY_PROCESS_ERROR, f"query {self.info.id} was killed")
+        if self.expired:
+            raise CallerError(
+                Status.QUERY_PROCESS_ERROR,
+                f"query {self.info.id} was closed to free its memory after {CURSOR_IDLE_MS_MAX // 1000} s without a "
+                "fetch: run it again",
+            )
+
+
+class Queries:
+    """Runs statements with a result set."""
+
+    def __init__(self, world: World, services: ReadServices) -> None:
+        self._world = world
+        self._services = services
+        self._local = LocalQueries(services.node, services.catalog)
+        self._running: dict[int, _Running] = {}
+        self._ending: set[asyncio.Task[None]] = set()
+        self.tracing = False  # set by TRACING ON
+        self.took = Durations()  # each query up to its first rows
+        self.slow = SlowQueries(services.node.settings)
+
+    # --- the process list ---------------------------------------------------------------------------------------------
+
+    def running(self) -> list[RunningQuery]:
+        """This node's queries with an open result set, by id."""
+        return [entry.info for _, entry in sorted(self._running.items())]
+
+    def kill(self, query_id: int | None) -> int:
+        """Kill one or all queries of this node; how many."""
+        ended = [entry for number, entry in self._running.items() if query_id is None or number == query_id]
+        for entry in ended:
+            entry.kill()
+            if entry.result is not None and entry.scope is None:  # idle between two fetches
+                self.close_later(entry.result)
+        return len(ended)
+
+    def close_later(self, result: QueryResult) -> None:
+        task = asyncio.get_running_loop().create_task(result.close())
+        self._ending.add(task)
+        task.add_done_callback(self._ending.discard)
+
+    @property
+    def is_short_of_memory(self) -> bool:
+        node = self._services.node
+        return node.query_budget.reserved_bytes > node.settings.node_query_memory_bytes // 2
+
+    def leader_address(self, group: int) -> NodeAddress | None:
+        """The address of the leader of a data group; None if it is unknown or this node."""
+        node = self._services.node.leaders.guess(group)
+        found = self._services.node.meta.state.node(node)
+        if found is None or node == self._services.node.id:
+            return None
+        return found.address
+
+    # --- running ------------------------------------------------------------------------------------------------------
+
+    async def execute(self, call: StatementCall, statement: Statement) -> ResultSet:
+        """Plan a query and read its first rows, on the fast path if possible. Fetches read the others."""
+        clock = self._world.clock
+        began_ms = clock.monotonic_ms()
+        timeout_ms = call.timeout_ms or self._services.node.settings.query_timeout_ms
+        deadline = Deadline(self._world, timeout_ms)
+        try:
+            if not self.tracing and len(call.text) <= STATEMENT_INLINE_CHARS:
+                context = self._context(call, clock.wall_ms())
+                found = await self._local.answer(call.text, statement, context, call.fetch_rows)
+                if found is not None:
+                    self.slow.ended(call.session, call.text, clock.monotonic_ms() - began_ms, found.rows)
+                    return found
+            return await self._execute(call, statement, deadline, timeout_ms)
+        finally:
+            self.took.add(clock.monotonic_ms() - began_ms)
+
+    def _context(self, call: StatementCall, now_ms: int) -> QueryContext:
+        return QueryContext(
+            zone=call.zone,
+            precision=self._services.node.settings.timestamp_precision,
+            series_max=self._services.node.settings.query_series_max,
+            dialect=call.session.dialect,
+            now_ms=now_ms,
+            user=call.session.user,
+            device_requests=self._services.node.meta.state.level >= FLEET_LEVEL,
+        )
+
+    async def _execute(
+        self, call: StatementCall, statement: Statement, deadline: Deadline, timeout_ms: int
+    ) -> QueryResult:
+        """The distributed path: a process that can be listed and killed. Up to its first rows it can be restarted."""
+        shown = call.text[:STATEMENT_SHOWN_CHARS_MAX]
+        entry = _Running(RunningQuery(self._world.clock.wall_ms(), call.query_id, shown), call.session, timeout_ms)
+        self._running[call.query_id] = entry
+        if self.tracing:
+            entry.trace = Trace(self._world.clock, call.query_id, call.session.user, call.text, deadline.waits)
+        try:
+            result = await self._planned(call, statement, entry, deadline)
+        except BaseException as error:
+            entry.worked_ms = deadline.elapsed_ms
+            self.finished(call.query_id, f"failed ({error})")
+            raise
+        else:
+            entry.result = result
+            entry.worked_ms = deadline.elapsed_ms
+            if entry.trace is not None:
+                entry.trace.planned(len(result.header.columns))
+            return result
+        finally:
+            deadline.log_if_slow(f"query {call.query_id} up to its first rows")
+
+    async def _planned(
+        self, call: StatementCall, statement: Statement, entry: _Running, deadline: Deadline
+    ) -> QueryResult:
+        """The result of a query, which is planned again if its data are moved or deleted concurrently."""
+        session = call.session
+        context = self._context(call, entry.info.start_ms)
+        reader = session.user if session.dialect.exact_patterns else ""
+        node = self._services.node
+        for attempt in range(REPLANS_MAX):
+            reads = StatementReads(self._services, deadline, entry.info.start_ms, session.client, reader)
+            account = Account(node.query_budget, node.settings)
+            runner = _Runner(self._world, reads, entry, statement, deadline, account)
+            try:
+                await runner.bounded(reads.begin)
+                if only_reads_points(statement):
+                    runner.recorder = DependencyRecorder(self._services.node, self._services.catalog)
+                plan = await runner.run(prepare(statement, context))
+                first = await runner.run(plan.fetch(call.fetch_rows), inline=not _by_months(statement))
+                recorder, runner.recorder = runner.recorder, None
+                dependencies = recorder.dependencies() if recorder is not None and plan.ended else None
+                if dependencies is not None:
+                    self._local.cache(call.text, statement, context, call.fetch_rows, dependencies, plan, first)
+            except (Moved, StaleSchema, Interrupted) as refusal:
+                await runner.close()
+                if attempt == REPLANS_MAX - 1 or deadline.passed:
+                    if isinstance(refusal, Interrupted):
+                        raise
+                    raise Interrupted(
+                        f"data is being moved or deleted, run the query again: {refusal.message}"
+                    ) from None
+                await asyncio.sleep(0.02 * (attempt + 1))
+                continue
+            except BaseException:
+                await runner.close()
+                raise
+            return QueryResult(self, plan, runner, entry, first)
+        raise CallerError(Status.QUERY_PROCESS_ERROR, "the query could not be planned")
+
+    def finished(self, query_id: int, how: str = "closed") -> None:
+        """Remove a query from the process list."""
+        entry = self._running.pop(query_id, None)
+        if entry is None:
+            return
+        how = "killed" if entry.killed else how
+        self.slow.ended(entry.session, entry.info.statement, entry.worked_ms, entry.rows, how)
+        if entry.trace is not None:
+            entry.trace.ended(how, entry.rows)
+
+
+class _Runner:
+    """Runs a query's generators: answers their requests within the timeout, and checks the user's privileges."""
+
+    def __init__(
+        self,
+        world: World,
+        reads: StatementReads,
+        entry: _Running,
+        statement: Statement,
+        deadline: Deadline,
+        account: Account,
+    ) -> None:
+        self._world = world
+        self._reads = reads
+        self._entry = entry
+        self._deadline = deadline
+        self._account = account
+        self._privileges = QueryPrivileges(reads.auth, entry.session.user, entry.session.dialect, statement)
+        self.recorder: DependencyRecorder | None = None  # while the result may still be cached
+
+    @property
+    def reserved_bytes(self) -> int:
+        return self._account.reserved_bytes
+
+    def retain(self, size: int) -> None:
+        self._account.change(size, "the rows of its response")
+
+    async def run(self, steps: Steps[T], *, inline: bool = True) -> T:
+        """Return the generator's result; 701 at the deadline. `inline`: its first step may run on the event loop."""
+        try:
+            return await self.bounded(lambda: self._run(steps, inline))
+        finally:
+            steps.close()
+
+    async def fetch(self, steps: Steps[T], timeout_ms: float) -> T:
+        """As `run`, under a new deadline: the time between two fetches does not count."""
+        self._deadline = Deadline(self._world, timeout_ms, self._deadline.waits)
+        self._reads.extend(timeout_ms)
+        try:
+            return await self.run(steps, inline=False)
+        finally:
+            self._entry.worked_ms += self._deadline.elapsed_ms
+
+    async def close(self) -> None:
+        """Release the query's memory, and close its cursors on all nodes."""
+        self._account.close()
+        await self._reads.close()
+
+    async def bounded(self, work: Callable[[], Awaitable[T]]) -> T:
+        """The result of `work`; 701 after the timeout, 411 if the query is killed."""
+        try:
+            async with self._deadline.timeout() as self._entry.scope:
+                self._entry.check()
+                return await work()
+        except TimeoutError:
+            self._entry.check()
+            raise CallerError(
+                Status.TIME_OUT,
+                "Current query is time out, please check your statement or modify timeout parameter.",
+            ) from None
+        finally:
+            self._entry.scope = None
+
+    async def _run(self, steps: Steps[T], inline: bool) -> T:
+        long_text = len(self._entry.info.statement) > STATEMENT_INLINE_CHARS
+        ended, found = await self._advance(steps, None, long_text or not inline)
+        while not ended:
+            self._entry.check()
+            request: Request = found
+            await self._check(self._privileges.asked(request))
+            if self.recorder is not None:
+                self.recorder.record(request)
+            began_ms = self._world.clock.monotonic_ms()
+            try:
+                answer = await self._privileges.answer(self._reads, request)
+            except CallerError as error:
+                ended, found = self._account.run(_throw, steps, error)
+                continue
+            if self._entry.trace is not None:
+                self._entry.trace.asked(request, answer, self._world.clock.monotonic_ms() - began_ms)
+            await self._check(self._privileges.answered(request, answer))
+            if isinstance(request, ListQueries) and not self._reads.has_exact_patterns:  # these list themselves, too
+                answer = [query for query in answer if query.id != self._entry.info.id]
+            heavy = long_text or isinstance(request, HEAVY) or _items(answer) > ITEMS_INLINE_MAX
+            ended, found = await self._advance(steps, answer, heavy)
+        result: T = found
+        return result
+
+    async def _advance(self, steps: Steps[T], answer: Any, heavy: bool) -> tuple[bool, Any]:
+        """Run one step: on a worker if it is `heavy`, or if the query holds enough rows to make any step long."""
+        if heavy or self._account.reserved_bytes > RESERVED_INLINE_BYTES:
+            return await self._world.workers.run(self._account.run, _step, steps, answer, pool=Pool.LONG)
+        return self._account.run(_step, steps, answer)
+
+    async def _check(self, paths: Iterable[str]) -> None:
+        for at, path in enumerate(paths):
+            if at and at % CHECKED_INLINE_MAX == 0:
+                await asyncio.sleep(0)
+            self._privileges.require(path)
+
+
+def _by_months(statement: Statement) -> bool:
+    """Return whether the query has calendar windows, whose bounds are slow to compute."""
+    grouping = statement.grouping if isinstance(statement, Query) else None
+    return isinstance(grouping, GroupByTime) and bool(grouping.interval.months or grouping.step.months)
+
+
+def _step(steps: Steps[T], answer: Any) -> tuple[bool, Any]:
+    """(True, the result), or (False, the next request)."""
+    try:
+        return False, steps.send(answer)
+    except StopIteration as stop:
+        return True, stop.value
+    except RecursionError:
+        raise too_deep() from None
+
+
+def _items(answer: Any) -> int:
+    """The number of items in a collection, or in a short list of lists."""
+    if not isinstance(answer, list) or len(answer) > ITEMS_INLINE_MAX:
+        return len(answer) if isinstance(answer, list | dict | SeriesListing) else 0
+    return sum(len(one) if isinstance(one, list) else 1 for one in answer)
+
+
+def _throw(steps: Steps[T], error: BaseException) -> tuple[bool, Any]:
+    try:
+        return False, steps.throw(error)
+    except StopIteration as stop:
+        return True, stop.value
+
+
+class QueryResult:
+    """An open query (`rpc.ResultSet`)."""
+
+    def __init__(
+        self,
+        queries: Queries,
+        plan: Plan,
+        runner: _Runner,
+        entry: _Running,
+        first: RowBatch,
+    ) -> None:
+        self._queries = queries
+        self._plan: Plan | None = plan  # None once closed, so that its buffers are freed
+        self._runner = runner
+        self._entry = entry
+        self._first = first if len(first) else None
+        self._header = result_header(plan.header)
+        self._idle_timer: asyncio.TimerHandle | None = None
+        self._watch_idle()
+
+    def _watch_idle(self) -> None:
+        if self._plan is not None and self._runner.reserved_bytes:
+            self._idle_timer = asyncio.get_running_loop().call_later(CURSOR_IDLE_MS_MAX / 1000, self._on_idle)
+
+    def _stop_idle_timer(self) -> None:
+        if self._idle_timer is not None:
+            self._idle_timer.cancel()
+            self._idle_timer = None
+
+    def _on_idle(self) -> None:
+        """Close an idle result, unless it holds little memory and the node has enough."""
+        if self._runner.reserved_bytes > SMALL_QUERY_BYTES or self._queries.is_short_of_memory:
+            self._entry.expired = True
+            self._queries.close_later(self)
+        else:
+            self._watch_idle()
+
+    @property
+    def header(self) -> ResultHeader:
+        return self._header
+
+    @property
+    def done(self) -> bool:
+        return self._plan is None or (self._plan.ended and self._first is None)
+
+    async def fetch(self, rows: int) -> RowBatch | None:
+        """The next rows, beginning with those that `execute` has read; None at the end. 411 if the query was killed."""
+        self._entry.check()
+        if self._plan is None:
+            return None
+        batch, self._first = self._first, None
+        if batch is None:
+            batch = await self._next(self._plan, rows)
+        check(len(batch) <= rows, "a block of %d rows for a fetch of %d", len(batch), rows)
+        if not len(batch):
+            await self.close()
+            return None
+        self._entry.rows += len(batch)
+        return batch
+
+    async def _next(self, plan: Plan, rows: int) -> RowBatch:
+        self._stop_idle_timer()
+        try:
+            batch = await self._runner.fetch(plan.fetch(rows), self._entry.timeout_ms)
+        except (Moved, StaleSchema) as refusal:
+            await self.close()
+            raise Interrupted(f"the data was moved or deleted, run the query again ({refusal.message})") from None
+        except BaseException:
+            await self.close()
+            raise
+        self._watch_idle()
+        return batch
+
+    async def fetch_columns(self, rows: int) -> list[tuple[Int64Array, Column]] | None:
+        """The next points of each series, None at the end."""
+        batch = await self.fetch(rows)
+        if batch is None:
+            return None
+        return [present(batch.times, column) for column in batch.columns]
+
+    def retain(self, size: int) -> None:
+        self._runner.retain(size)
+
+    async def close(self) -> None:
+        if self._plan is None:
+            return
+        self._plan = self._first = None
+        self._stop_idle_timer()
+        self._queries.finished(self._entry.info.id)
+        await self._runner.close()

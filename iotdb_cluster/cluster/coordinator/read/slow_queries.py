@@ -1,0 +1,34 @@
+"""The log of slow queries: who asked what from where, how long the cluster worked for it, and how many rows it gave."""
+
+from __future__ import annotations
+
+import logging
+
+from iotdb_cluster.cluster.config import Settings
+from iotdb_cluster.common.limits import LOGGED_STATEMENT_CHARS_MAX
+from iotdb_cluster.rpc.handler import Session
+
+logger = logging.getLogger("iotdb_cluster.slow_sql")
+
+
+class SlowQueries:
+    """Those that take `slow_query_threshold` or longer, without the time that their clients took to read."""
+
+    def __init__(self, settings: Settings) -> None:
+        self._settings = settings
+        self.count = 0
+
+    def ended(self, session: Session, statement: str, worked_ms: float, rows: int, how: str = "closed") -> None:
+        """Logs a query if it was slow. Queries have no passwords; other statements never come here."""
+        if worked_ms < self._settings.slow_query_threshold_ms:
+            return
+        self.count += 1
+        text = " ".join(statement[:LOGGED_STATEMENT_CHARS_MAX].split())
+        if len(statement) > LOGGED_STATEMENT_CHARS_MAX:
+            text += " ..."
+        facts = {"ms": round(worked_ms), "rows": rows, "user": session.user, "client": session.client, "outcome": how}
+        logger.warning(
+            "%.0f ms, %d rows, %s, user %s at %s: %s",
+            *(worked_ms, rows, how, session.user, session.client, text),
+            extra={"facts": {**facts, "statement": text}},
+        )

@@ -1,0 +1,1 @@
+"""Looks up, creates, changes and deletes databases, series and templates."""

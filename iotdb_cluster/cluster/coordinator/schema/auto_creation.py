@@ -1,0 +1,510 @@
+"""Looks up the series that a write names, and creates the missing ones if the user and the configuration allow it.
+
+Devices are handled in classes: those with the same columns, the same existing series and the same template are checked
+through their first member. Only errors, whose texts name the device, are built for each device.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
+from functools import cache, partial
+from itertools import starmap
+from typing import TypeAlias
+from weakref import WeakValueDictionary
+
+from iotdb_cluster.cluster.coordinator.access.privileges import Privileges
+from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog
+from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
+from iotdb_cluster.cluster.coordinator.schema.set_requests import Creation
+from iotdb_cluster.cluster.coordinator.schema.templates import propagate_template
+from iotdb_cluster.cluster.coordinator.write.bulk_creation import BulkCreation
+from iotdb_cluster.cluster.coordinator.write.resolved_series import (
+    WRITE_FAILED,
+    Known,
+    Resolved,
+    StorageGroupRef,
+    WriteOptions,
+    misaligned,
+)
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.common.columns import ClientType, Shape
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.request_ids import RequestId
+from iotdb_cluster.dialects import Dialect
+from iotdb_cluster.meta import commands
+from iotdb_cluster.meta.templates import Template
+from iotdb_cluster.schema import (
+    Facts,
+    check_measurement,
+    check_series_path,
+    declared,
+    facts_of,
+    is_plain_device,
+    is_plain_measurement,
+    split_path,
+    storage_group_for,
+    template_facts,
+)
+
+BATCH_WEIGHT_MAX = 2_000  # devices plus columns of distinct column lists that are handled without yielding the loop
+BULK_DEVICES_MAX, BULK_CELLS_MAX = 1_000, 50_000  # of one `BulkCreation`; cells are devices times columns
+QUEUED_DEVICES_MIN = 200  # batches of one database with at least so many devices are resolved one at a time, ...
+QUEUED_MS_MAX = 1_000  # ... unless they have waited this long
+
+# By measurement, the type that a new series gets. None: the write has no value for it, so it is not created.
+Columns: TypeAlias = Mapping[str, ClientType | None]
+Refusals: TypeAlias = dict[str, CallerError]  # by device
+
+
+class AutoCreation:
+    """The only place where a write changes the schema, whichever interface and client version it comes from."""
+
+    def __init__(self, node: NodeContext, catalog: Catalog, privileges: Privileges) -> None:
+        self._node = node
+        self._catalog = catalog
+        self._privileges = privileges
+        self._queues: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()  # by database id
+
+    async def authorize_database(self, device: str, names: Iterable[str], user: str | None, deadline: Deadline) -> None:
+        """Raise CreationDenied if writing these series would create a database that the user may not create.
+
+        Raises a path error instead if no grant would help, so that the write is not kept pending forever.
+        """
+        meta, nodes = self._node.meta, split_path(device)
+        if user is None or user == meta.state.auth.administrator or meta.state.storage_group_of(device) is not None:
+            return
+        await meta.barrier(deadline)
+        if meta.state.storage_group_of(device) is None and self._node.settings.auto_create_schema:
+            storage_group_for(nodes, self._node.settings.storage_group_level)
+            names = list(names)
+            illegal = _illegal(device, names)
+            paths = [f"{device}.{name}" for name in names if name not in illegal]
+            if illegal and not paths:
+                raise next(iter(illegal.values()))
+            self._privileges.require_creation(user, "SET_STORAGE_GROUP", paths)
+            self._privileges.require_creation(user, "CREATE_TIMESERIES", paths)
+
+    async def database(
+        self, device: str, names: Iterable[str], user: str | None, deadline: Deadline
+    ) -> StorageGroupRef:
+        """Return the database of a device, creating it if necessary. Raises CallerError for a malformed path."""
+        await self.authorize_database(device, names, user, deadline)
+        return await self._catalog.storage_group(device, deadline)
+
+    # --- typed writes -------------------------------------------------------------------------------------------------
+
+    async def resolve(
+        self, requests: Sequence[tuple[Shape, Sequence[str]]], options: WriteOptions, deadline: Deadline
+    ) -> list[list[Resolved | CallerError]]:
+        """Check each (shape, distinct devices) against the schema, creating missing databases and series if allowed.
+
+        Returns one result per device. Devices of a request with the same outcome share one `Resolved`.
+        """
+        wanted, refusals = await self._by_database(requests, options, deadline)
+
+        async def look_up(group: StorageGroupRef) -> Known | CallerError:
+            try:  # the error of one database must not keep rows from the others
+                return await self.series(group, wanted[group], options, deadline)
+            except CallerError as error:
+                return error
+
+        schemas: dict[str, tuple[StorageGroupRef, Known]] = {}
+        for group, known in zip(wanted, await asyncio.gather(*map(look_up, wanted)), strict=True):
+            if isinstance(known, CallerError):
+                refusals |= dict.fromkeys(wanted[group], known)
+            else:
+                schemas |= dict.fromkeys(wanted[group], (group, known))
+        results: list[list[Resolved | CallerError]] = []
+        pace = _Pace()
+        for shape, devices in requests:
+            outcome = _Outcomes(shape, options)
+            results.append([])
+            for start in range(0, len(devices), BATCH_WEIGHT_MAX):
+                batch = devices[start : start + BATCH_WEIGHT_MAX]
+                results[-1] += [refusals.get(device) or outcome.of(device, *schemas[device]) for device in batch]
+                await pace.spend(len(batch) + len(shape))
+        return results
+
+    async def _by_database(
+        self, requests: Sequence[tuple[Shape, Sequence[str]]], options: WriteOptions, deadline: Deadline
+    ) -> tuple[dict[StorageGroupRef, dict[str, Columns]], Refusals]:
+        """Return the columns of each device over all its requests, by database, and the devices without a database."""
+        wanted: dict[StorageGroupRef, dict[str, Columns]] = {}
+        refusals: Refusals = {}
+        groups: dict[int, StorageGroupRef] = {}  # one reference per database, even if its TTL changes meanwhile
+        members: dict[str, Columns] = {}  # of the previous device's database, whose devices start with `prefix`
+        prefix: str | tuple[()] = ()
+        pace = _Pace()
+        for shape, devices in requests:
+            columns: dict[str, ClientType | None] = {}
+            for name, kind in zip(shape.measurements, shape.client_types, strict=True):
+                columns.setdefault(name, kind)
+            unions: dict[int, tuple[Columns, Columns]] = {}  # by the id of earlier columns, which it keeps alive
+            for count, device in enumerate(devices, 1):
+                if device in refusals:
+                    continue
+                if not (device.startswith(prefix) and is_plain_device(device)):
+                    try:
+                        group = await self.database(device, shape.measurements, options.user, deadline)
+                    except CallerError as error:
+                        refusals[device] = error
+                        continue
+                    members, prefix = wanted.setdefault(groups.setdefault(group.id, group), {}), f"{group.path}."
+                earlier = members.setdefault(device, columns)
+                if earlier is not columns:
+                    if id(earlier) not in unions:
+                        unions[id(earlier)] = earlier, {**earlier, **columns, **earlier}  # the first type decides
+                    members[device] = unions[id(earlier)][1]
+                if count % BATCH_WEIGHT_MAX == 0:
+                    await asyncio.sleep(0)
+            await pace.spend(len(devices) + len(shape))
+        return wanted, refusals
+
+    async def resolve_masks(
+        self, shape: Shape, masks: Mapping[str, int], options: WriteOptions, deadline: Deadline
+    ) -> dict[str, Resolved]:
+        """Resolve devices that each name some columns of a shape, given as a bit mask; see `bulk_creation`.
+
+        Devices that are missing from the result, whatever the reason, must go through `resolve`.
+        """
+        names = shape.measurements
+        plain = len(set(names)) == len(names) and all(map(is_plain_measurement, names))
+        if not (plain and self._catalog.has_sets and self._node.settings.auto_create_schema):
+            return {}
+        aligned = options.aligned and not options.is_lenient
+        defaults = partial(_default_facts, dialect=options.dialect, aligned=aligned)
+        accepted: dict[str, Resolved] = {}
+
+        async def create(group: StorageGroupRef, members: list[str]) -> None:
+            if self._may_change_all(options.user, "CREATE_TIMESERIES", group):
+                bulk = BulkCreation(shape, self._templates(members), aligned, defaults)
+                with suppress(CallerError):  # `resolve` tries again and reports the error for these rows only
+                    own = {device: masks[device] for device in members}
+                    async with self._queued(group, len(members)):
+                        accepted.update(await bulk.run(self._catalog, group, own, deadline))
+
+        devices, step = list(masks), max(1, min(BULK_DEVICES_MAX, BULK_CELLS_MAX // len(names)))
+        for start in range(0, len(devices), step):
+            if start:
+                await asyncio.sleep(0)
+            by_database: dict[StorageGroupRef, list[str]] = {}
+            prefix: str | tuple[()] = ()
+            for device in filter(is_plain_device, devices[start : start + step]):
+                if not device.startswith(prefix):
+                    try:
+                        group = await self.database(device, names, options.user, deadline)
+                    except CallerError:
+                        continue  # reported by `resolve`
+                    members, prefix = by_database.setdefault(group, []), f"{group.path}."
+                members.append(device)
+            await asyncio.gather(*starmap(create, by_database.items()))
+        return accepted
+
+    # --- series -------------------------------------------------------------------------------------------------------
+
+    async def series(
+        self, group: StorageGroupRef, devices: Mapping[str, Columns], options: WriteOptions, deadline: Deadline
+    ) -> Known:
+        """Return the types of these series of one database, and why some devices or series cannot be written."""
+        parts: list[Known] = []
+        for batch in _batches(devices):
+            if parts:
+                await asyncio.sleep(0)
+            async with self._queued(group, len(batch)):
+                parts.append(await self._series(group, batch, options, deadline))
+        return Known.combined(parts)
+
+    @asynccontextmanager
+    async def _queued(self, group: StorageGroupRef, devices: int) -> AsyncIterator[None]:
+        """Run large batches one at a time.
+
+        Each step of a batch takes milliseconds. If those of all clients shared every turn of the event loop, a query
+        that needs ten turns would wait for ten steps of each client.
+        """
+        lock, acquired = self._queues.setdefault(group.id, asyncio.Lock()), False
+        try:
+            if devices >= QUEUED_DEVICES_MIN:
+                with suppress(TimeoutError):  # the batch ahead may be waiting for a delete
+                    async with asyncio.timeout(QUEUED_MS_MAX / 1000):
+                        acquired = await lock.acquire()
+            yield
+        finally:
+            if acquired:
+                lock.release()
+
+    async def _series(
+        self, group: StorageGroupRef, devices: Mapping[str, Columns], options: WriteOptions, deadline: Deadline
+    ) -> Known:
+        known = await self._catalog.look_up(group, self._with_template_names(devices), deadline)
+        refused: Refusals = {}
+        if self._node.meta.state.templates.paths:
+            known, refused = await self._apply_templates(group, devices, known, options, deadline)
+        errors: dict[str, Mapping[str, CallerError]] = {}
+        creations: list[Creation] = []
+        for members in _classes(devices, known, {}, refused):
+            first = members[0]
+            columns = devices[first]
+            missing = _missing(first, columns, known)
+            legal = is_plain_device(first) and all(map(is_plain_measurement, missing))
+            for alike in [members] if legal else [[device] for device in members]:
+                illegal = {} if legal else _illegal(alike[0], missing)
+                new = {name: kind for name, kind in missing.items() if name not in illegal}
+                denied = self._refusals(group, alike, columns, new, known, options)
+                refused |= denied
+                if illegal and not denied:
+                    errors[alike[0]] = illegal
+                aligned = known.aligned.get(first, False) if options.is_lenient else options.aligned
+                facts = {name: _default_facts(kind, options.dialect, aligned) for name, kind in new.items()}
+                if facts and len(denied) < len(alike):
+                    creations.append((facts, [device for device in alike if device not in denied]))
+        known = replace(known, errors=errors, refused=refused)
+        if not creations or not self._node.settings.auto_create_schema:
+            return known
+        return known.joined(await self._catalog.ensure(group, creations, deadline))
+
+    def _refusals(
+        self,
+        group: StorageGroupRef,
+        members: Sequence[str],
+        columns: Columns,
+        new: Columns,
+        known: Known,
+        options: WriteOptions,
+    ) -> Refusals:
+        """Return the errors that prevent the whole write to devices of one class."""
+        existing, aligned = known.types.get(members[0], {}), known.aligned.get(members[0])
+        complete = all(name in existing for name in columns)
+        if misaligned(members[0], aligned, options, complete) is not None:
+            return {device: error for device in members if (error := misaligned(device, aligned, options, complete))}
+        refusals: Refusals = {}
+        if self._node.settings.auto_create_schema:
+            refusals = self._denied(options.user, "CREATE_TIMESERIES", group, members, list(new))
+        if new and options.dialect.strict_writes and not options.is_lenient:
+            for device in filter(known.series_paths.__contains__, members):
+                text = f"Path [{device}] already exist"
+                refusals[device] = CallerError(Status.PATH_ALREADY_EXIST, text, later=WRITE_FAILED)
+        return refusals
+
+    def _may_change_all(self, user: str | None, operation: str, group: StorageGroupRef) -> bool:
+        if user is None or not self._privileges.is_restricted(user):
+            return True
+        return self._node.meta.state.auth.may_auto_create(user, operation, f"{group.path}.**")
+
+    def _denied(
+        self, user: str | None, operation: str, group: StorageGroupRef, devices: Sequence[str], names: Sequence[str]
+    ) -> Refusals:
+        """Return an error for each device on whose series `names` the user's write may not perform the operation."""
+        if not names or user is None or self._may_change_all(user, operation, group):
+            return {}
+        allowed = partial(self._node.meta.state.auth.may_auto_create, user, operation)
+
+        def require(device: str) -> None:
+            if not allowed(f"{device}.*"):
+                self._privileges.require_creation(user, operation, (f"{device}.{name}" for name in names))
+
+        return _errors(require, devices)
+
+    # --- device templates ---------------------------------------------------------------------------------------------
+
+    def _templates(self, devices: Iterable[str]) -> dict[str, Template]:
+        """Return the template of each device that has one."""
+        templates = self._node.meta.state.templates
+        paths = templates.paths
+        by_device: dict[str, Template] = {}
+        for device in devices if paths else ():
+            path = device
+            while path and path not in paths:  # a cut within quotes is not a path, so it matches nothing
+                path = path.rpartition(".")[0]
+            if path:
+                by_device[device] = templates.get(paths[path])
+        return by_device
+
+    def _with_template_names(self, devices: Mapping[str, Columns]) -> Mapping[str, Iterable[str]]:
+        names: dict[str, Iterable[str]] = dict(devices)
+        shared: dict[tuple[int, str], Iterable[str]] = {}
+        for device, template in self._templates(devices).items():
+            key = id(devices[device]), template.name
+            if key not in shared:
+                shared[key] = dict.fromkeys([*devices[device], *(column.name for column in template.columns)])
+            names[device] = shared[key]
+        return names
+
+    async def _apply_templates(
+        self,
+        group: StorageGroupRef,
+        devices: Mapping[str, Columns],
+        known: Known,
+        options: WriteOptions,
+        deadline: Deadline,
+    ) -> tuple[Known, Refusals]:
+        """Extend templates and create the template series that the devices lack, where the user may."""
+        templates = self._templates(devices)
+        refused: Refusals = {}
+        added: dict[str, dict[str, ClientType]] = {}
+        for members in _classes({device: devices[device] for device in templates}, known, templates, {}):
+            first, template = members[0], templates[members[0]]
+            names = [column.name for column in template.columns]
+            new = self._new_template_columns(first, devices[first], names, known, options)
+            denied = self._denied(options.user, "EXTEND_TEMPLATE", group, members, list(new))
+            if names and known.types.get(first, {}).keys().isdisjoint(names):
+                denied |= self._denied(options.user, "CREATE_TIMESERIES", group, members, names)
+                if not (is_plain_device(first) and is_plain_measurement(names[0])):
+                    denied |= _errors(partial(_check_series, name=names[0]), members)
+            refused |= denied
+            if new and len(denied) < len(members):
+                earlier = added.get(template.name, {})
+                added[template.name] = {**earlier, **new, **earlier}  # the first value decides
+        for name, columns in added.items():
+            await self._extend_template(name, columns, options.dialect, deadline)
+        if added:
+            templates = self._templates(devices)
+        creations: list[Creation] = []
+        for members in _classes(dict.fromkeys(templates, _NO_COLUMNS), known, templates, refused):
+            template, existing = templates[members[0]], known.types.get(members[0], {})
+            lacking = [column for column in template.columns if column.name not in existing]
+            illegal = _illegal(members[0], [column.name for column in lacking])
+            lacking = [column for column in lacking if column.name not in illegal]
+            if lacking:
+                creations.append((template_facts(template.name, template.aligned, lacking), members))
+        if not creations:
+            return known, refused
+        # Look up again, because the write may depend on more than was created, such as the devices' alignment.
+        await self._catalog.ensure(group, creations, deadline)
+        return await self._catalog.look_up(group, self._with_template_names(devices), deadline), refused
+
+    def _new_template_columns(
+        self, device: str, columns: Columns, names: Iterable[str], known: Known, options: WriteOptions
+    ) -> dict[str, ClientType]:
+        """Return the measurements that the write adds to the device's template. Clients before 1.0 add none."""
+        if not options.dialect.extends_templates or not self._node.settings.auto_create_schema:
+            return {}
+        existing = set(names)
+        missing = {name: kind for name, kind in _missing(device, columns, known).items() if name not in existing}
+        illegal = _illegal(device, missing)
+        return {name: kind for name, kind in missing.items() if name not in illegal}
+
+    async def _extend_template(
+        self, template: str, added: Mapping[str, ClientType], dialect: Dialect, deadline: Deadline
+    ) -> None:
+        meta, compressor = self._node.meta, dialect.default_compressor.name
+        for name, kind in added.items():
+            column = name, kind.name, dialect.default_encoding(kind).name, compressor
+            try:
+                await meta.propose_at(2, partial(_extension, template, column), deadline)
+            except CallerError:
+                await meta.barrier(deadline)
+                if all(existing.name != name for existing in meta.state.templates.get(template).columns):
+                    raise  # unless another client has added the same column
+        await meta.settle(deadline)
+        await propagate_template(self._node, SchemaChanges(self._node, self._catalog), template, deadline)
+
+
+_NO_COLUMNS: Columns = {}
+
+
+class _Pace:
+    """Yields the event loop after every `BATCH_WEIGHT_MAX` units of work."""
+
+    def __init__(self) -> None:
+        self._spent = 0
+
+    async def spend(self, weight: int) -> None:
+        self._spent += weight
+        if self._spent >= BATCH_WEIGHT_MAX:
+            self._spent = 0
+            await asyncio.sleep(0)
+
+
+class _Outcomes:
+    """Checks one shape against the schemas of devices, once per distinct schema unless the check fails."""
+
+    def __init__(self, shape: Shape, options: WriteOptions) -> None:
+        self._shape = shape
+        self._options = options
+        self._by_schema: dict[tuple[int, int], Resolved] = {}
+        self._distinct: dict[object, Resolved] = {}
+
+    def of(self, device: str, group: StorageGroupRef, known: Known) -> Resolved:
+        key = group.id, id(known.types.get(device))
+        resolved = self._by_schema.get(key)
+        if resolved is not None and device not in known.refused:
+            return resolved
+        resolved = known.resolve(group, device, self._shape, self._options)
+        error = resolved.error
+        if error is not None:
+            same = replace(resolved, error=None), type(error), error.code, error.message, error.later
+            return self._distinct.setdefault(same, resolved)
+        resolved = self._by_schema[key] = self._distinct.setdefault(resolved, resolved)
+        return resolved
+
+
+def _batches(devices: Mapping[str, Columns]) -> Iterator[dict[str, Columns]]:
+    """Split the devices into batches of bounded work, in which equal columns are one object."""
+    batch: dict[str, Columns] = {}
+    by_id: dict[int, Columns] = {}
+    by_content: dict[tuple[tuple[str, ClientType | None], ...], Columns] = {}
+    weight = 0
+    for device, columns in devices.items():
+        if weight >= BATCH_WEIGHT_MAX:
+            yield batch
+            batch, by_id, by_content, weight = {}, {}, {}, 0
+        shared = by_id.get(id(columns))
+        if shared is None:
+            shared = by_id[id(columns)] = by_content.setdefault(tuple(columns.items()), columns)
+            weight += len(columns) if shared is columns else 0
+        batch[device] = shared
+        weight += 1
+    yield batch
+
+
+def _classes(
+    devices: Mapping[str, Columns], known: Known, templates: Mapping[str, Template], without: Refusals
+) -> Iterable[list[str]]:
+    """Group the devices that every check treats alike. A device with an unusual path is a class of its own."""
+    classes: dict[object, list[str]] = {}
+    for device, columns in devices.items():
+        if device not in without:
+            key = id(columns), id(known.types.get(device)), id(templates.get(device))
+            classes.setdefault(key if is_plain_device(device) else device, []).append(device)
+    return classes.values()
+
+
+def _errors(check: Callable[[str], None], keys: Iterable[str]) -> dict[str, CallerError]:
+    errors = {}
+    for key in keys:
+        try:
+            check(key)
+        except CallerError as error:
+            errors[key] = error
+    return errors
+
+
+def _missing(device: str, columns: Columns, known: Known) -> dict[str, ClientType]:
+    existing = known.types.get(device, {})
+    return {name: kind for name, kind in columns.items() if kind is not None and name not in existing}
+
+
+def _check_series(device: str, name: str) -> None:
+    check_measurement(name)
+    check_series_path(f"{device}.{name}")
+
+
+def _illegal(device: str, names: Iterable[str]) -> dict[str, CallerError]:
+    """Return an error for each of these measurements that the device cannot have."""
+    if is_plain_device(device):
+        names = [name for name in names if not is_plain_measurement(name)]
+    errors = _errors(partial(_check_series, device), names)
+    return {name: CallerError(error.code, error.message, later=WRITE_FAILED) for name, error in errors.items()}
+
+
+@cache
+def _default_facts(kind: ClientType, dialect: Dialect, aligned: bool) -> Facts:
+    return facts_of(declared("", kind, dialect.default_encoding(kind), dialect.default_compressor, aligned=aligned))
+
+
+def _extension(template: str, column: tuple[str, str, str, str], request: RequestId) -> bytes:
+    return commands.extend_template(request, template, [column])

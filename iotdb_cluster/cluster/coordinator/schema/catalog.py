@@ -1,0 +1,216 @@
+"""Looks up storage groups and the owners of slots in this node's replica of meta, and series at their schema slots."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from typing import Any, NamedTuple, TypeVar
+
+from iotdb_cluster.cluster.coordinator.schema.set_requests import (
+    SERIES_PER_ENTRY,
+    SET_SERIES_PER_ENTRY,
+    Creation,
+    entries_of,
+    known_after,
+    known_of,
+    legacy_entry,
+    legacy_lookup,
+    legacy_outcome,
+    legacy_request,
+)
+from iotdb_cluster.cluster.coordinator.write.resolved_series import Known, StorageGroupRef
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import Deadline, ProposedEntry, messages
+from iotdb_cluster.common.errors import CallerError, Moved, Status
+from iotdb_cluster.common.packing import typed
+from iotdb_cluster.data import Body, EnsureSets, Header, SetLookup, encode
+from iotdb_cluster.meta import FLEET_LEVEL, StorageGroup, commands
+from iotdb_cluster.query.requests import SeriesInfo
+from iotdb_cluster.schema import (
+    Glob,
+    PathPattern,
+    Series,
+    split_path,
+    storage_group_for,
+)
+
+T = TypeVar("T")
+
+
+class Place(NamedTuple):
+    """The slot of a unit or a schema, its epoch, and the owning group according to this node's replica of meta."""
+
+    slot: int
+    epoch: int
+    group: int
+
+
+class Catalog:
+    """Storage groups and slot owners from meta, series from their schema slots."""
+
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
+
+    # --- places -------------------------------------------------------------------------------------------------------
+
+    def place(self, group: StorageGroupRef, partition: int) -> Place:
+        return self._place(self._node.meta.state.slot_map.slot_of(group.path, partition))
+
+    def schema_place(self, group: StorageGroupRef) -> Place:
+        return self._place(self._node.meta.state.slot_map.schema_slot_of(group.path))
+
+    def _place(self, slot: int) -> Place:
+        owner, epoch = self._node.meta.state.owner_of_slot(slot)
+        return Place(slot, epoch, owner.id)
+
+    # --- storage groups -----------------------------------------------------------------------------------------------
+
+    def current(self, group: StorageGroupRef) -> StorageGroupRef | None:
+        """The storage group with its current TTL; None if it has been or is being dropped."""
+        found = self._node.meta.state.storage_group(group.id)
+        if found is None or found.dropping:
+            return None
+        return group if found.ttl_ms == group.ttl_ms else reference(found)
+
+    def touched(self, *patterns: PathPattern | Glob) -> list[StorageGroupRef]:
+        """The storage groups in which some pattern can match, by path."""
+        found: dict[int, StorageGroup] = {}
+        for pattern in patterns:
+            for touched in self._node.meta.state.storage_groups_touched(pattern):
+                found.setdefault(touched.id, touched)
+        return [reference(one) for one in sorted(found.values(), key=lambda one: one.path)]
+
+    def info(self, group: StorageGroupRef, series: Series, visible_from: int) -> SeriesInfo:
+        """A series as queries know it; `visible_from`: the oldest time that its TTL leaves."""
+        return SeriesInfo(
+            series.path,
+            series.measurement,
+            series.type,
+            group.path,
+            group.id,
+            series.encoding,
+            series.compressor,
+            series.alias,
+            series.decimals(self._node.settings.float_precision),
+            visible_from,
+            tuple(series.tags.items()),
+            tuple(series.attributes.items()),
+            series.hidden,
+        )
+
+    @property
+    def version(self) -> int:
+        """The version of the slot table; see `moved`."""
+        return self._node.meta.state.members_changed
+
+    async def moved(self, seen: int, deadline: Deadline) -> None:
+        """A place from version `seen` was outdated: wait a limited time until this node knows a newer version."""
+        await self._node.meta.moved(seen, deadline)
+
+    async def following(self, attempt: Callable[[], Awaitable[T]], deadline: Deadline) -> T:
+        """The result of `attempt`, which looks up places itself: it is retried after slots have moved."""
+        while True:
+            seen = self.version
+            try:
+                return await attempt()
+            except Moved:
+                if deadline.passed:
+                    raise
+            await self.moved(seen, deadline)
+
+    async def refresh(self, deadline: Deadline) -> None:
+        """Bring this node's replica of meta up to date."""
+        await self._node.meta.barrier(deadline)
+
+    async def storage_group(self, device: str, deadline: Deadline) -> StorageGroupRef:
+        """The storage group of a device; created if it is missing and that is allowed."""
+        found = self._node.meta.state.storage_group_of(device)
+        if found is None:
+            await self._node.meta.barrier(deadline)
+            found = self._node.meta.state.storage_group_of(device)
+        if found is None:
+            if not self._node.settings.auto_create_schema:
+                raise CallerError(Status.METADATA_ERROR, f"Storage group is not set for current seriesPath: [{device}]")
+            path = storage_group_for(split_path(device), self._node.settings.storage_group_level)
+            try:
+                await self._node.meta.propose(lambda request: commands.create_storage_group(request, path), deadline)
+            except CallerError as error:
+                if error.code != Status.PATH_ALREADY_EXIST:
+                    raise
+                await self._node.meta.barrier(deadline)
+            found = self._node.meta.state.storage_group_of(device)
+            if found is None:
+                raise CallerError(
+                    Status.STORAGE_GROUP_NOT_READY, f"the storage group of {device} was deleted concurrently, try again"
+                )
+        return reference(found)
+
+    # --- series -------------------------------------------------------------------------------------------------------
+
+    @property
+    def has_sets(self) -> bool:
+        """Whether all nodes understand requests by measurement set."""
+        return self._node.meta.state.level >= FLEET_LEVEL
+
+    async def look_up(self, group: StorageGroupRef, devices: Mapping[str, Iterable[str]], deadline: Deadline) -> Known:
+        """Return the types of those of these measurements that exist, and the alignment of the devices.
+
+        Devices with the same measurements should share one object for them.
+        """
+        by_names: dict[int, tuple[list[str], list[str]]] = {}
+        for device, names in devices.items():
+            if id(names) not in by_names:
+                by_names[id(names)] = list(names), []
+            by_names[id(names)][1].append(device)
+        requests = list(by_names.values())
+        return known_of(await self.look_up_sets(group, requests, deadline), requests)
+
+    async def look_up_sets(
+        self, group: StorageGroupRef, requests: list[tuple[list[str], list[str]]], deadline: Deadline
+    ) -> SetLookup:
+        """Return what exists for each (measurements, devices). A device must occur only once."""
+
+        async def look_up() -> SetLookup:
+            place = self.schema_place(group)
+            if self.has_sets:
+                request = messages.LookUpSets(place.group, group.id, place.slot, place.epoch, requests)
+                return await self._node.ask_leader(place.group, messages.LOOK_UP_SETS, request, deadline)
+            wanted = legacy_request(group.path, requests)
+            legacy = messages.Resolve(place.group, group.id, group.path, place.slot, place.epoch, False, wanted)
+            return legacy_lookup(await self._node.ask_leader(place.group, messages.RESOLVE, legacy, deadline), requests)
+
+        return await self.following(look_up, deadline)
+
+    async def ensure(self, group: StorageGroupRef, creations: Iterable[Creation], deadline: Deadline) -> Known:
+        """Create those series that do not exist; return what exists then.
+
+        All paths must be legal, and a device must occur only once.
+        """
+        known = Known(0, {}, {})
+        for entry in entries_of(creations, SET_SERIES_PER_ENTRY if self.has_sets else SERIES_PER_ENTRY):
+            known = known.joined(known_after(await self.ensure_entry(group, entry, deadline), entry))
+        return known
+
+    async def ensure_entry(self, group: StorageGroupRef, entry: Sequence[Creation], deadline: Deadline) -> SetLookup:
+        """Propose one of `entries_of`."""
+        if self.has_sets:
+            return typed(await self.at_schema_slot(group, EnsureSets.of(group.path, entry), deadline), SetLookup)
+        return legacy_outcome(await self.at_schema_slot(group, legacy_entry(group.path, entry), deadline), entry)
+
+    async def at_schema_slot(self, group: StorageGroupRef, body: Body, deadline: Deadline) -> Any:
+        """The answer to an entry that goes to the owner of the storage group's schema."""
+
+        async def propose() -> Any:
+            place = self.schema_place(group)
+            wanted = ProposedEntry(lambda request: encode(Header(request, group.id, place.slot, place.epoch), body))
+            return await self._node.proposals.propose_once(lambda: place.group, wanted, deadline)
+
+        return await self.following(propose, deadline)  # `Moved` is final for a request id
+
+
+def reference(group: StorageGroup) -> StorageGroupRef:
+    """The reference to a storage group; 317 if it is being dropped."""
+    if group.dropping:
+        raise CallerError(
+            Status.STORAGE_GROUP_NOT_READY, f"storage group {group.path} is being deleted, try again when it is gone"
+        )
+    return StorageGroupRef(group.id, group.path, group.ttl_ms)

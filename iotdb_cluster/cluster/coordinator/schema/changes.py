@@ -1,0 +1,481 @@
+"""Schema changes and deletes at the coordinator: storage groups, series, TTLs, points."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import compress, count, islice
+from typing import Any, TypeVar
+
+from msgspec import structs
+
+from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog, reference
+from iotdb_cluster.cluster.coordinator.schema.series_creation import create_declared
+from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.cluster.transport.messages import RETIRED, SCHEMA, Retired, SchemaQuestion
+from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.data import AlterSeries, DeleteIntent, IntentKind
+from iotdb_cluster.meta import commands, marked
+from iotdb_cluster.schema import (
+    EVERYTHING,
+    Aliases,
+    Alter,
+    Choice,
+    Facts,
+    Glob,
+    PathPattern,
+    SeriesSpec,
+    check_series_path,
+    join_path,
+    parent_path,
+    path_does_not_exist,
+    split_device,
+    split_path,
+)
+from iotdb_cluster.schema.globs import ANY, ANY_DEPTH, is_glob_node
+
+T = TypeVar("T")
+ITEMS_PER_STEP = 1_000  # series or devices that are handled without yielding the event loop
+ERRORS_SHOWN_MAX = 20  # of a delete in many storage groups
+PATTERNS_PER_DELETE = 100  # of one intent: each takes about 0.1 ms to apply
+DELETE_ATTEMPTS_MAX = 5  # if series that a delete must spare keep appearing among its patterns
+# How clients of 1.0 and later know PATH_ALREADY_EXIST, where it is not a series of that path.
+DATABASE_EXISTS, SERIES_IN_THE_WAY, DATABASE_BELOW = 501, 506, 529
+TEMPLATE_SET = 516
+
+
+@dataclass(slots=True)
+class _Batch:
+    """Series to create in one storage group, with their places in the call."""
+
+    group: StorageGroupRef
+    places: list[int]
+    specs: list[SeriesSpec]
+
+
+class SchemaChanges:
+    """Executes schema changes and deletes."""
+
+    def __init__(self, node: NodeContext, catalog: Catalog) -> None:
+        self._node = node
+        self._catalog = catalog
+
+    # --- storage groups -----------------------------------------------------------------------------------------------
+
+    async def set_storage_group(self, path: str, deadline: Deadline) -> None:
+        try:
+            await self._node.meta.propose(lambda request: commands.create_storage_group(request, path), deadline)
+        except CallerError as error:
+            if error.code not in (Status.PATH_ALREADY_EXIST, Status.PATH_ILLEGAL):
+                raise
+            await self._node.meta.barrier(deadline)
+            above = self._node.meta.state.storage_group_of(path)
+            missing = DATABASE_BELOW if error.code == Status.PATH_ALREADY_EXIST else 0
+            later = missing if above is None else DATABASE_EXISTS
+            raise CallerError(error.code, error.message, later=later) from None
+
+    async def delete_storage_groups(self, paths: Sequence[str], exact: bool, deadline: Deadline) -> None:
+        """Start dropping storage groups and wait for the end; after the deadline the drops continue."""
+        if exact:
+            await self._node.meta.barrier(deadline)
+            paths = self._storage_groups(paths)
+        value = await self._node.meta.propose(lambda request: commands.drop_storage_groups(request, paths), deadline)
+        pause_ms = 2.0
+        while any(self._node.meta.state.storage_group(number) is not None for number in value["ids"]):
+            if deadline.left_ms <= pause_ms:
+                raise CallerError(
+                    Status.TIME_OUT, f"the deletion of {', '.join(value['paths'])} has begun and is being carried out"
+                )
+            await asyncio.sleep(pause_ms / 1000)
+            pause_ms = min(pause_ms * 1.5, 50.0)
+
+    def _storage_groups(self, patterns: Sequence[str]) -> list[str]:
+        globs = [Glob.parse(text) for text in patterns]
+        groups = self._node.meta.state.storage_groups(dropping=True)
+        found = [group.path for group in groups if any(glob.matches(split_path(group.path)) for glob in globs)]
+        if not found:
+            raise path_does_not_exist(", ".join(patterns))
+        return found
+
+    async def alter_database(self, path: str, options: Sequence[str], deadline: Deadline) -> None:
+        """ALTER DATABASE: numbers of regions have no effect, because groups of nodes hold parts of all databases."""
+        await self._node.meta.barrier(deadline)
+        if path not in {group.path for group in self._node.meta.state.storage_groups()}:
+            raise path_does_not_exist(path)
+        for option in options:
+            if not option.endswith("region_group_num"):
+                raise CallerError(
+                    Status.METADATA_ERROR, f"ALTER DATABASE cannot change {option.upper()}: use SET TTL", later=525
+                )
+
+    async def set_ttl(self, path: str, ttl_ms: int | None, deadline: Deadline) -> None:
+        if ttl_ms is None:
+            await self._node.meta.propose(lambda request: commands.unset_ttl(request, path), deadline)
+        else:
+            stored = marked(ttl_ms) if self._node.meta.state.counts_ms else ttl_ms
+            await self._node.meta.propose(lambda request: commands.set_ttl(request, path, stored), deadline)
+        await self._node.meta.settle(deadline)  # from now on no node proposes expiries based on the former TTL
+
+    async def set_path_ttl(self, path: str, ttl_ms: int | None, deadline: Deadline) -> None:
+        """Of a storage group, a device, or all below a path; None: points never expire."""
+        if path == "root":  # no device is called so, and this is no storage group
+            return
+        await self._node.meta.propose_at(2, lambda request: commands.set_path_ttl(request, path, ttl_ms), deadline)
+        await self._node.meta.settle(deadline)
+
+    async def unset_path_ttl(self, path: str, deadline: Deadline) -> None:
+        if path == "root":
+            raise CallerError(Status.PATH_ILLEGAL, "root is no device: the TTL of everything is that of root.**")
+        try:
+            await self._node.meta.propose_at(2, lambda request: commands.unset_path_ttl(request, path), deadline)
+        except CallerError as error:
+            if path != "root.**" or error.code != Status.TIMESERIES_NOT_EXIST:  # which is always listed
+                raise
+        await self._node.meta.settle(deadline)
+
+    # --- series -------------------------------------------------------------------------------------------------------
+
+    async def create_series(
+        self, specs: Sequence[SeriesSpec | CallerError], deadline: Deadline
+    ) -> list[CallerError | None]:
+        """Create series; the error or None for each. An error in place of a spec is passed through."""
+        outcomes: list[CallerError | None] = [spec if isinstance(spec, CallerError) else None for spec in specs]
+        wanted = {place: spec for place, spec in enumerate(specs) if not isinstance(spec, CallerError)}
+        while True:
+            await self._create_all(wanted, outcomes, deadline)
+            # The storage group that this node knew has been deleted: try again with a new one.
+            failed = compress(count(), outcomes)
+            wanted = {place: wanted[place] for place in failed if place in wanted and _is_gone(outcomes[place])}
+            if not wanted or deadline.passed:
+                return outcomes
+            await self._catalog.refresh(deadline)
+
+    async def create_together(
+        self, names: Sequence[tuple[str, str | None]], declared: Callable[[], Sequence[SeriesSpec]], deadline: Deadline
+    ) -> None:
+        """Create the series of one device as later clients mean it: all or none, and none above or below another.
+
+        `names`: path and alias of each. `declared()` makes them, or raises; what exists already is told first.
+        """
+        nodes = check_series_path(names[0][0])
+        device = parent_path(names[0][0])
+        group = await self._catalog.storage_group(device, deadline)
+        self._refuse_template(names[0][0], device)
+        aliases = {f"{device}.{alias}": (alias, path) for path, alias in names if alias is not None}
+        paths = [path for path, _ in names]
+        length = len(split_path(group.path)) + 1
+        above = [join_path(nodes[:end]) for end in range(length, len(nodes))]
+        below = {f"{path}.**": path for path in paths}
+        asked = [*aliases, *paths, *above, *below]
+        found = await self._selected(group, asked, deadline, limit=1)
+        taken = {pattern: series[0] for pattern, series in zip(asked, found, strict=True) if series}
+        for pattern, (alias, path) in aliases.items():
+            if pattern in taken:
+                raise CallerError(Status.ALIAS_ALREADY_EXIST, f"Alias [{alias}] for Path [{path}] already exist")
+        for path in paths:
+            if path in taken:
+                raise CallerError(Status.PATH_ALREADY_EXIST, f"Path [{path}] already exist")
+        specs = declared()
+        for pattern in (*above, *below):
+            if pattern in taken:
+                text = f"Path [{below.get(pattern, taken[pattern])}] already exist"
+                raise CallerError(Status.PATH_ALREADY_EXIST, text, later=SERIES_IN_THE_WAY)
+        for spec in await self.aligned_alike(specs, deadline):
+            if isinstance(spec, CallerError):
+                raise spec
+        for outcome in await self.create_series(specs, deadline):
+            if outcome is not None:
+                raise outcome
+
+    def _refuse_template(self, path: str, device: str) -> None:
+        templates = self._node.meta.state.templates
+        templated = templates.path_of(device) if templates.paths else None
+        if templated is not None:
+            raise CallerError(
+                Status.METADATA_ERROR,
+                f"Cannot create timeseries [{path}] since device template [{templates.paths[templated]}] already set "
+                f"on path [{templated}].",
+                later=TEMPLATE_SET,
+            )
+
+    async def aligned_alike(
+        self, specs: Sequence[SeriesSpec | CallerError], deadline: Deadline
+    ) -> list[SeriesSpec | CallerError]:
+        """319 instead of each that is aligned where its device's series are not, or the other way round."""
+        aligned: dict[str, bool] = {}
+        checked: list[SeriesSpec | CallerError] = []
+        async for step in _steps(specs):
+            devices = dict.fromkeys(parent_path(spec.path) for spec in step if isinstance(spec, SeriesSpec))
+            for group, members in (await self._by_database(devices, deadline)).items():
+                aligned |= (await self._catalog.look_up(group, dict.fromkeys(members, ()), deadline)).aligned
+            checked += [spec if isinstance(spec, CallerError) else _as_aligned(spec, aligned) for spec in step]
+        return checked
+
+    async def _by_database(self, devices: Iterable[str], deadline: Deadline) -> dict[StorageGroupRef, list[str]]:
+        by_database: dict[StorageGroupRef, list[str]] = {}
+        for device in devices:
+            by_database.setdefault(await self._catalog.storage_group(device, deadline), []).append(device)
+        return by_database
+
+    async def ensure_measurements(
+        self, devices: Iterable[str], measurements: Mapping[str, Facts], deadline: Deadline
+    ) -> None:
+        """Give existing devices those of these measurements that they lack."""
+        async for step in _steps(devices):
+            for name in measurements:
+                check_series_path(f"{step[0]}.{name}")
+            for group, members in (await self._by_database(step, deadline)).items():
+                await self._catalog.ensure(group, [(measurements, members)], deadline)
+
+    async def _create_all(
+        self, wanted: Mapping[int, SeriesSpec], outcomes: list[CallerError | None], deadline: Deadline
+    ) -> None:
+        batches: dict[int, _Batch] = {}
+        async for step in _steps(wanted.items()):
+            groups: dict[str, StorageGroupRef] = {}
+            for place, spec in step:
+                outcomes[place] = None
+                try:
+                    check_series_path(spec.path)
+                    device = split_device(spec.path)[0]
+                    if device not in groups:
+                        groups[device] = await self._catalog.storage_group(device, deadline)
+                except CallerError as error:
+                    outcomes[place] = error
+                    continue
+                batch = batches.setdefault(groups[device].id, _Batch(groups[device], [], []))
+                batch.places.append(place)
+                batch.specs.append(spec)
+        await asyncio.gather(*(self._create(batch, outcomes, deadline) for batch in batches.values()))
+
+    async def _create(self, batch: _Batch, outcomes: list[CallerError | None], deadline: Deadline) -> None:
+        created = await create_declared(self._catalog, batch.group, batch.specs, deadline)
+        for place, outcome in zip(batch.places, created, strict=True):
+            outcomes[place] = outcome
+
+    async def alter(self, path: str, change: Alter, deadline: Deadline) -> None:
+        await self._node.meta.barrier(deadline)
+        found = self._node.meta.state.storage_group_of(path)
+        if found is None:
+            raise path_does_not_exist(path)
+        if self._node.meta.state.templates.path_of(path) and await self.select(path, Choice(template="*"), deadline):
+            text = f"{path} comes from a device template, so it cannot have tags, attributes or an alias"
+            raise CallerError(Status.METADATA_ERROR, text, later=TEMPLATE_SET)
+        await self._catalog.at_schema_slot(reference(found), AlterSeries(path, change), deadline)
+
+    async def delete_series(self, paths: Sequence[str], deadline: Deadline) -> list[CallerError | None]:
+        """Delete all series that match the patterns of 0.12; the error or None for each, 304 if nothing matches."""
+        await self._node.meta.barrier(deadline)
+        outcomes: list[CallerError | None] = []
+        for path in paths:
+            outcomes.append(None)
+            try:
+                pattern = PathPattern.parse(path)
+                if not await self._delete(pattern, DeleteIntent(IntentKind.TIMESERIES, (pattern,)), deadline):
+                    raise path_does_not_exist(path)
+            except CallerError as error:
+                outcomes[-1] = error
+        return outcomes
+
+    async def delete_selected_series(self, paths: Sequence[str], deadline: Deadline) -> None:
+        """Delete all series that match the patterns of the tree dialect; 304 if there are none."""
+        await self._node.meta.barrier(deadline)
+        globs = [Glob.parse(path) for path in paths]
+        # Series of templates go with these.
+        choice = Choice(template="") if self._node.meta.state.templates.paths else EVERYTHING
+        kind = IntentKind.TIMESERIES
+        if not any([await self._delete_selected(glob, kind, deadline, choice=choice) for glob in globs]):
+            raise CallerError(
+                Status.TIMESERIES_NOT_EXIST,
+                f"Timeseries [{', '.join(paths)}] does not exist or is represented by device template",
+            )
+
+    async def delete_points(self, paths: Sequence[str], exact: bool, low: int, high: int, deadline: Deadline) -> None:
+        """Delete the points with low <= time <= high of all matching series, if there are any."""
+        if low > high:
+            return
+        await self._node.meta.barrier(deadline)
+        first, last = INT64_MIN, INT64_MAX
+        if low > INT64_MIN:
+            first = low // self._node.partition_interval
+        if high < INT64_MAX:
+            last = high // self._node.partition_interval
+        times = (low, high, first, last)
+        for path in paths:
+            if exact:
+                await self._delete_selected(Glob.parse(path), IntentKind.RANGE, deadline, *times)
+            else:  # in DELETE, IoTDB 0.12 supports * only as a whole node
+                pattern = PathPattern.parse(path, prefix_stars=False)
+                await self._delete(pattern, DeleteIntent(IntentKind.RANGE, (pattern,), *times), deadline)
+
+    async def _delete_selected(
+        self, glob: Glob, kind: IntentKind, deadline: Deadline, *times: Any, choice: Choice = EVERYTHING
+    ) -> bool:
+        """As `_delete`. A choice, or a pattern that logs cannot hold, is first translated by the schema slot.
+
+        Series are found by their aliases too, but not for the deletion of points.
+        """
+        pattern, last = glob.older, glob.nodes[-1]
+        # An intent adds the real path of an alias only if its pattern has no wildcard.
+        by_alias = kind is IntentKind.TIMESERIES and self._catalog.has_sets and any(map(is_glob_node, glob.nodes))
+        is_direct = last in (ANY, ANY_DEPTH) or not (is_glob_node(last) or by_alias)
+        if pattern is not None and choice == EVERYTHING and is_direct:
+            return await self._delete(pattern, DeleteIntent(kind, (pattern,), *times), deadline)
+        choice = structs.replace(choice, aliases=Aliases.ALL if kind is IntentKind.TIMESERIES else Aliases.NONE)
+        found = False
+        for group in self._node.meta.state.storage_groups():
+            if not glob.touches(split_path(group.path)):
+                continue
+            for attempts_left in reversed(range(DELETE_ATTEMPTS_MAX)):
+                try:
+                    async for intent in self._intents(reference(group), glob, choice, kind, times, deadline):
+                        found |= await self._delete_in(reference(group), intent, deadline)
+                    break
+                except CallerError as error:
+                    if error.code != Status.METADATA_ERROR or not attempts_left:
+                        raise
+        return found
+
+    async def _intents(
+        self,
+        group: StorageGroupRef,
+        glob: Glob,
+        choice: Choice,
+        kind: IntentKind,
+        times: Sequence[Any],
+        deadline: Deadline,
+    ) -> AsyncIterator[DeleteIntent]:
+        """Yield the deletes for the chosen series. Below the fleet level they name every series."""
+        patterns: Iterator[tuple[str, ...]]
+        if self._catalog.has_sets:
+            covering = await self._ask(group, "selected patterns", deadline, pattern=str(glob), choice=choice)
+            patterns, template = map(tuple, covering), choice.template
+        else:
+            (paths,) = await self._selected(group, [str(glob)], deadline, choice=choice)
+            patterns, template = map(split_path, paths), None
+        while step := tuple(PathPattern(nodes, below=False) for nodes in islice(patterns, PATTERNS_PER_DELETE)):
+            yield structs.replace(DeleteIntent(kind, step, *times), template=template)
+
+    async def devices(self, pattern: str, deadline: Deadline) -> list[tuple[str, bool, str | None]]:
+        """Return (path, whether it is aligned, its template) of the devices that match a glob."""
+        glob = Glob.parse(pattern)
+        groups = [group for group in self._node.meta.state.storage_groups() if glob.touches(split_path(group.path))]
+        found = [await self._ask(reference(group), "selected devices", deadline, pattern=pattern) for group in groups]
+        return [device for devices in found for device in devices]
+
+    async def select(self, pattern: str, choice: Choice, deadline: Deadline, limit: int | None = None) -> list[str]:
+        """The paths of series that match a pattern of the tree dialect, and the choice; `limit`: of a storage group."""
+        glob = Glob.parse(pattern)
+        groups = [group for group in self._node.meta.state.storage_groups() if glob.touches(split_path(group.path))]
+        found = [await self._selected(reference(group), [pattern], deadline, limit, choice) for group in groups]
+        return [path for (paths,) in found for path in paths]
+
+    async def delete_chosen(self, pattern: str, choice: Choice, deadline: Deadline) -> bool:
+        """Delete the series that `select` finds; whether there were any."""
+        return await self._delete_selected(Glob.parse(pattern), IntentKind.TIMESERIES, deadline, choice=choice)
+
+    async def _selected(
+        self,
+        group: StorageGroupRef,
+        patterns: Sequence[str],
+        deadline: Deadline,
+        limit: int | None = None,
+        choice: Choice = EVERYTHING,
+    ) -> list[list[str]]:
+        """For each pattern of the tree dialect the paths of the storage group's series that match."""
+        matches = await self._ask(group, "selected series", deadline, patterns=patterns, limit=limit, choice=choice)
+        return [[series[0] for series in matching] for matching in matches]
+
+    async def _ask(self, group: StorageGroupRef, question: str, deadline: Deadline, **details: Any) -> Any:
+        async def ask() -> Any:
+            place = self._catalog.schema_place(group)
+            item = (group.id, group.path, place.slot, place.epoch)
+            request = SchemaQuestion(place.group, "strong", question, [item], **details)
+            (response,) = await self._node.ask_leader(place.group, SCHEMA, request, deadline)
+            return response.value
+
+        return await self._catalog.following(ask, deadline)
+
+    async def _delete(self, pattern: PathPattern, intent: DeleteIntent, deadline: Deadline) -> bool:
+        """Execute a delete in all storage groups that the pattern touches; whether any series matched.
+
+        A failure in one storage group does not stop the others; the error lists all failures.
+        """
+        groups = [reference(group) for group in self._node.meta.state.storage_groups_touched(pattern)]
+        found = await asyncio.gather(
+            *(self._delete_in(group, intent, deadline) for group in groups), return_exceptions=True
+        )
+        errors: list[CallerError] = []
+        for outcome in found:
+            if isinstance(outcome, CallerError):
+                errors.append(outcome)
+            elif isinstance(outcome, BaseException):
+                raise outcome
+        if errors:
+            raise _combined(errors)
+        return any(found)
+
+    async def _delete_in(self, group: StorageGroupRef, intent: DeleteIntent, deadline: Deadline) -> bool:
+        try:
+            value = await self._catalog.at_schema_slot(group, intent, deadline)
+        except CallerError as error:
+            if type(error) is CallerError and error.code == Status.TIMESERIES_NOT_EXIST:
+                return False
+            raise
+        if value["intent"]:
+            await self._wait_until_retired(group, int(value["intent"]), deadline)
+        return True
+
+    async def _wait_until_retired(self, group: StorageGroupRef, number: int, deadline: Deadline) -> None:
+        """Wait for the leader of the schema slot to report that the delete has been carried out."""
+
+        async def ask() -> None:
+            place = self._catalog.schema_place(group)
+            asked = Retired(place.group, group.id, place.slot, place.epoch, number)
+            await self._node.ask_leader(place.group, RETIRED, asked, deadline)
+
+        try:
+            await self._catalog.following(ask, deadline)
+        except CallerError:  # the delete is in the log: it is carried out, whatever the failure of this question
+            raise CallerError(
+                Status.TIME_OUT, f"the delete in {group.path} has begun and is being carried out"
+            ) from None
+
+
+async def _steps(items: Iterable[T]) -> AsyncIterator[list[T]]:
+    """Yield the items in lists of `ITEMS_PER_STEP`, and let other tasks run in between."""
+    remaining = iter(items)
+    while step := list(islice(remaining, ITEMS_PER_STEP)):
+        yield step
+        if len(step) == ITEMS_PER_STEP:
+            await asyncio.sleep(0)
+
+
+def _as_aligned(spec: SeriesSpec, aligned: Mapping[str, bool]) -> SeriesSpec | CallerError:
+    device = parent_path(spec.path)
+    if aligned.get(device, spec.aligned) is spec.aligned:
+        return spec
+    word, call = ("not ", "createTimeseries") if spec.aligned else ("", "createAlignedTimeseries")
+    text = f"time series under this device is {word}aligned, please use {call} or change device. (Path: {device})"
+    return CallerError(Status.ALIGNED_TIMESERIES_ERROR, text)
+
+
+def _is_gone(error: CallerError | None) -> bool:
+    return error is not None and error.code == Status.STORAGE_GROUP_NOT_EXIST
+
+
+def _combined(errors: Sequence[CallerError]) -> CallerError:
+    """One error for several: an unknown outcome if there is one, otherwise with the code of the first error."""
+    if len(errors) == 1:
+        return errors[0]
+    messages = list(dict.fromkeys(error.message for error in errors))
+    text = "; ".join(messages[:ERRORS_SHOWN_MAX])
+    if len(messages) > ERRORS_SHOWN_MAX:
+        text += f"; and {len(messages) - ERRORS_SHOWN_MAX} more"
+    if any(isinstance(error, OutcomeUnknown) for error in errors):
+        return OutcomeUnknown(text)
+    return CallerError(errors[0].code, text)

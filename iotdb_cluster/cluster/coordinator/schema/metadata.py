@@ -1,0 +1,59 @@
+"""The fetchMetadata call of 0.12 clients."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from typing import Any
+
+from iotdb_cluster.cluster.coordinator.read.reads import ReadServices, StatementReads
+from iotdb_cluster.query.requests import MatchSeries
+from iotdb_cluster.rpc.handler import MetadataKind
+from iotdb_cluster.schema import Choice, PathPattern, Series, path_does_not_exist, split_path
+
+
+class Metadata:
+    """Describes the series whose schema a user may read."""
+
+    def __init__(self, services: ReadServices) -> None:
+        self._services = services
+
+    async def fetch(self, user: str, kind: MetadataKind, pattern: str) -> str | Sequence[str]:
+        """Return the schema tree as JSON, the paths that match, or the type of the first one."""
+        node = self._services.node
+        reads = StatementReads(self._services, node.deadline(node.settings.read_timeout_ms), node.world.clock.wall_ms())
+        await reads.begin()
+        visible = Choice(readable=reads.auth.readable(user, schema=True))
+        if kind == "METADATA_IN_JSON":
+            everything = [series for series in await reads.everything() if visible.covers(split_path(series.path))]
+            return "===  Timeseries Tree  ===\n\n" + json.dumps(self._tree(everything), indent=2)
+        PathPattern.parse(pattern)
+        (matches,) = await reads.answer(MatchSeries((pattern,)))
+        matches = [series for series in matches if visible.covers(split_path(series.path))]
+        if kind == "ALL_COLUMNS":
+            return [series.path for series in matches]
+        if not matches:
+            raise path_does_not_exist(pattern)
+        return str(matches[0].type.name)
+
+    def _tree(self, everything: Sequence[Series]) -> dict[str, Any]:
+        """Nest objects by path node, with series as leaves. A series that has children is left out."""
+        state = self._services.node.meta.state
+        paths = [split_path(series.path) for series in everything]
+        parents = {nodes[:length] for nodes in paths for length in range(1, len(nodes))}
+        root: dict[str, Any] = {}
+        for series, nodes in zip(everything, paths, strict=True):
+            if nodes in parents:
+                continue
+            parent = root
+            for node in nodes[:-1]:
+                parent = parent.setdefault(node, {})
+            group = state.storage_group_of(series.path)
+            parent[nodes[-1]] = {
+                "DataType": series.type.name,
+                "Encoding": series.encoding.name,
+                "Compressor": series.compressor.name,
+                "args": "{" + ", ".join(f"{key}={value}" for key, value in series.shown_properties) + "}",
+                "StorageGroup": "root" if group is None else group.path,
+            }
+        return root or {"root": {}}

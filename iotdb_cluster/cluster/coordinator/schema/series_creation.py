@@ -1,0 +1,100 @@
+"""Creates the series that a client declares, in one database: by measurement set where possible, else one by one."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog
+from iotdb_cluster.cluster.coordinator.schema.set_requests import (
+    SERIES_PER_ENTRY,
+    SET_SERIES_PER_ENTRY,
+    Creation,
+    entries_of,
+)
+from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
+from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
+from iotdb_cluster.data import CreateSeries, SetLookup
+from iotdb_cluster.schema import Facts, SeriesSpec, check_spec, facts_of, split_device
+
+SPECS_PER_STEP = 2_000  # grouped into sets without yielding the event loop
+
+
+async def create_declared(
+    catalog: Catalog, group: StorageGroupRef, specs: Sequence[SeriesSpec], deadline: Deadline
+) -> list[CallerError | None]:
+    """Create series with legal paths in this database, in order; return the error or None for each."""
+    outcomes: list[CallerError | None] = []
+    for start in range(0, len(specs), SPECS_PER_STEP):
+        step = specs[start : start + SPECS_PER_STEP]
+        creations = _as_sets(step) if len(step) > 1 and catalog.has_sets else None
+        if creations is None:
+            outcomes += await _create_each(catalog, group, step, deadline)
+        else:
+            errors = await _create_sets(catalog, group, creations, deadline)
+            outcomes += [errors.get(spec.path) for spec in step]
+    return outcomes
+
+
+def _as_sets(specs: Sequence[SeriesSpec]) -> list[Creation] | None:
+    """Group the series by device and set; None if one is invalid, occurs twice, or has an alias, tags or attributes."""
+    by_device: dict[str, dict[str, Facts]] = {}
+    for spec in specs:
+        device, name = split_device(spec.path)
+        measurements = by_device.setdefault(device, {})
+        if spec.alias is not None or spec.tags or spec.attributes or name in measurements:
+            return None
+        measurements[name] = facts_of(spec)
+    by_set: dict[tuple[tuple[str, Facts], ...], list[str]] = {}
+    for device, measurements in by_device.items():
+        by_set.setdefault(tuple(measurements.items()), []).append(device)
+    try:
+        for facts in {facts for items in by_set for _, facts in items}:
+            check_spec(facts.series(""))
+    except CallerError:
+        return None  # each series then gets its own error
+    return [(dict(items), devices) for items, devices in by_set.items()]
+
+
+async def _create_sets(
+    catalog: Catalog, group: StorageGroupRef, creations: Sequence[Creation], deadline: Deadline
+) -> dict[str, CallerError]:
+    """Return the errors by path."""
+    errors: dict[str, CallerError] = {}
+    for entry in entries_of(creations, SET_SERIES_PER_ENTRY):
+        try:
+            errors |= _errors_of(await catalog.ensure_entry(group, entry, deadline), entry)
+        except CallerError as error:
+            errors |= {f"{device}.{name}": error for names, devices in entry for device in devices for name in names}
+    return errors
+
+
+def _errors_of(lookup: SetLookup, entry: Sequence[Creation]) -> Mapping[str, CallerError]:
+    """The first outcomes of a repeated entry are not stored: it reports success for every series that exists."""
+    errors: dict[str, CallerError] = {}
+    for (names, devices), indexes in zip(entry, lookup.indexes, strict=True):
+        for device, index in zip(devices, indexes, strict=True):
+            existing = dict(lookup.sets[index].types)
+            if lookup.created:
+                for path in [f"{device}.{name}" for name in existing]:
+                    errors[path] = CallerError(Status.PATH_ALREADY_EXIST, f"Path [{path}] already exist")
+            else:
+                for path in [f"{device}.{name}" for name in names if name not in existing]:
+                    errors[path] = OutcomeUnknown(f"{path} was not created, or has been deleted since")
+    return errors
+
+
+async def _create_each(
+    catalog: Catalog, group: StorageGroupRef, specs: Sequence[SeriesSpec], deadline: Deadline
+) -> list[CallerError | None]:
+    outcomes: list[CallerError | None] = []
+    for start in range(0, len(specs), SERIES_PER_ENTRY):
+        body = CreateSeries(group.path, tuple(specs[start : start + SERIES_PER_ENTRY]))
+        try:
+            failures = (await catalog.at_schema_slot(group, body, deadline))["series"]
+            outcomes += [
+                None if failure is None else CallerError(Status(failure[0]), failure[1]) for failure in failures
+            ]
+        except CallerError as error:
+            outcomes += [error] * len(body.series)
+    return outcomes

@@ -1,0 +1,107 @@
+"""Specifications of new series from client calls and SQL, with their validation."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Iterable
+from contextlib import suppress
+from dataclasses import replace
+from enum import IntEnum
+from functools import cache
+from typing import Any, TypeVar
+
+from iotdb_cluster.common.columns import ClientType, Compressor, Encoding
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
+from iotdb_cluster.rpc.handler import Done, SeriesRequest
+from iotdb_cluster.schema import SeriesSpec, check_spec, check_tags, declared
+from iotdb_cluster.sql.ast.statements import CreateTimeseries
+from iotdb_cluster.sql.request_names import (
+    Quoting,
+    guess_quoting,
+    parse_measurements,
+    parse_path,
+    parse_series_path,
+)
+
+T = TypeVar("T")
+SERIES_PER_TURN = 250  # that are parsed or checked without yielding the event loop
+Code = TypeVar("Code", bound=IntEnum)
+
+
+async def paced(series: Iterable[T]) -> AsyncIterator[T]:
+    """Yield the items, and let other tasks run after every `SERIES_PER_TURN` of them."""
+    for count, item in enumerate(series, 1):
+        yield item
+        if count % SERIES_PER_TURN == 0:
+            await asyncio.sleep(0)
+
+
+def parse_request(request: SeriesRequest, dialect: Dialect) -> SeriesRequest:
+    """Return the request with its full path and its alias in internal form."""
+    quoting = Quoting.OPTIONAL if dialect.backquoted_names else guess_quoting(request.path)
+    path, alias = request.path, request.alias
+    with suppress(CallerError):  # the check of the series' path reports it, for this series only
+        path = parse_series_path(path, dialect) if request.measurement is None else parse_path(path)
+    if request.measurement is not None:
+        path = ".".join((path, *parse_measurements([request.measurement], quoting)))
+    if alias and alias.startswith("`") and dialect.backquoted_names:
+        (alias,) = parse_measurements([alias], quoting)
+    return replace(request, path=path, alias=alias, measurement=None)
+
+
+def series_spec(request: SeriesRequest, dialect: Dialect) -> SeriesSpec:
+    """From a typed call; 400 for a code that the release lacks, 303 if the type does not support the encoding."""
+    spec = declared(
+        request.path,
+        _known(ClientType, "data type", request.type, request.path, dialect),
+        _known(Encoding, "encoding", request.encoding, request.path, dialect),
+        _known(Compressor, "compressor", request.compressor, request.path, dialect),
+        request.alias or None,
+        request.tags,
+        request.attributes,
+        request.props,
+        aligned=request.aligned,
+    )
+    check_spec(spec)
+    return spec
+
+
+@cache
+def _codes(codes: type[IntEnum], dialect: Dialect) -> dict[int, Any]:
+    return {code.value: code for code in codes if code <= dialect.highest_codes[codes]}
+
+
+def _known(codes: type[Code], what: str, number: int, path: str, dialect: Dialect) -> Code:
+    found: dict[int, Code] = _codes(codes, dialect)
+    if number in found:
+        return found[number]
+    known = ", ".join(f"{code.value} {code.name}" for code in found.values())
+    text = f"{path}: there is no {what} {number}; known are {known}"
+    raise CallerError(Status.EXECUTE_STATEMENT_ERROR, text)
+
+
+def statement_spec(statement: CreateTimeseries) -> SeriesSpec:
+    """From SQL; omitted properties get the defaults of the type. 411 for a key that is both tag and attribute."""
+    check_tags(dict(statement.tags), dict(statement.attributes))
+    encoding = statement.encoding
+    spec = declared(
+        statement.path,
+        ClientType(statement.data_type),
+        DEFAULT_DIALECT.default_encoding(statement.data_type) if encoding is None else encoding,
+        Compressor.SNAPPY if statement.compressor is None else statement.compressor,
+        statement.alias,
+        dict(statement.tags),
+        dict(statement.attributes),
+        dict(statement.properties),
+        aligned=statement.aligned,
+    )
+    check_spec(spec)
+    return spec
+
+
+def lossless_notice(properties: Iterable[Iterable[tuple[str, str]]]) -> Done | None:
+    """Return a notice for the client if the properties of a new series ask for lossy compression."""
+    if any(key.lower() == "loss" for pairs in properties for key, _ in pairs):
+        return Done("Created. Lossy compression (LOSS) is not supported and has no effect: every point is stored.")
+    return None

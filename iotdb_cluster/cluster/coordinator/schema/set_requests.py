@@ -1,0 +1,170 @@
+"""Builds the requests that look up and create series by measurement set, and reads their responses.
+
+The `legacy` functions translate to and from the per-series forms that nodes below the fleet level understand.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import islice
+from typing import Any, TypeAlias
+
+from iotdb_cluster.cluster.coordinator.write.resolved_series import WRITE_FAILED, Known
+from iotdb_cluster.cluster.transport import messages
+from iotdb_cluster.common.columns import ClientType, DataType
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.data import EnsureSeries, SetLookup, SetRequest, SetSchema
+from iotdb_cluster.schema import Facts, Memo, path_does_not_exist, split_device
+
+# Limits of one entry, so that validating and applying it takes a few milliseconds.
+DEVICES_PER_ENTRY = 1_000
+MEASUREMENTS_PER_ENTRY = 1_000  # summed over its sets
+SET_SERIES_PER_ENTRY = 20_000  # each costs time only if the devices have different sets already
+SERIES_PER_ENTRY = 250  # of an entry that lists every series
+CHARACTERS_PER_ENTRY = 250_000  # of its devices, and again of its measurements
+
+Creation: TypeAlias = tuple[Mapping[str, Facts], Sequence[str]]  # measurements, and the devices that must have them
+
+
+def entries_of(creations: Iterable[Creation], series_max: int) -> Iterator[list[Creation]]:
+    """Split and combine creations into the contents of entries. The pieces of one creation go to different entries."""
+    limits = (DEVICES_PER_ENTRY, MEASUREMENTS_PER_ENTRY, series_max, 2 * CHARACTERS_PER_ENTRY)
+    entry: list[Creation] = []
+    used = [0] * len(limits)
+    for creation in creations:
+        for number, (names, devices) in enumerate(_pieces(*creation, series_max)):
+            needed = (len(devices), len(names), len(devices) * len(names), sum(map(len, (*names, *devices))))
+            used = [total + more for total, more in zip(used, needed, strict=True)]
+            if entry and (number or any(total > limit for total, limit in zip(used, limits, strict=True))):
+                yield entry
+                entry, used = [], list(needed)
+            entry.append((names, devices))
+    if entry:
+        yield entry
+
+
+def _pieces(measurements: Mapping[str, Facts], devices: Sequence[str], series_max: int) -> Iterator[Creation]:
+    if not measurements or not devices:
+        return
+    width = min(MEASUREMENTS_PER_ENTRY, series_max, CHARACTERS_PER_ENTRY // max(map(len, measurements)))
+    devices_max = min(DEVICES_PER_ENTRY, CHARACTERS_PER_ENTRY // max(map(len, devices)))
+    if len(measurements) <= width and len(devices) <= min(devices_max, series_max // len(measurements)):
+        yield measurements, devices
+        return
+    items = iter(measurements.items())
+    while names := dict(islice(items, width)):
+        step = min(devices_max, series_max // len(names))
+        for start in range(0, len(devices), step):
+            yield names, devices[start : start + step]
+
+
+def _by_set(devices: Sequence[str], indexes: list[int]) -> Mapping[int, Sequence[str]]:
+    if indexes and indexes.count(indexes[0]) == len(indexes):
+        return {indexes[0]: devices}
+    members: dict[int, list[str]] = {}
+    for device, index in zip(devices, indexes, strict=True):
+        members.setdefault(index, []).append(device)
+    return members
+
+
+def known_of(lookup: SetLookup, requests: Sequence[SetRequest]) -> Known:
+    """Return the result of a look-up in which each device occurs once."""
+    types: dict[str, Mapping[str, int]] = {}
+    names: dict[str, Mapping[str, str]] = {}
+    aligned: dict[str, bool] = {}
+    shared = [dict(schema.types) for schema in lookup.sets]
+    for (_, devices), indexes in zip(requests, lookup.indexes, strict=True):
+        for index, members in _by_set(devices, indexes).items():
+            schema = lookup.sets[index]
+            types |= dict.fromkeys(members, shared[index])
+            if schema.aliases:
+                aliases = dict(schema.aliases)
+                names |= dict.fromkeys(members, aliases)
+            if schema.aligned is not None:
+                aligned |= dict.fromkeys(members, schema.aligned)
+    return Known(lookup.epoch, types, {}, names, aligned, series_paths=frozenset(lookup.series_paths))
+
+
+def known_after(lookup: SetLookup, entry: Sequence[Creation]) -> Known:
+    """Return what exists after an entry. A series is missing only if it was deleted before the entry was repeated."""
+    sets: list[SetSchema] = []
+    indexes: list[list[int]] = []
+    errors: dict[str, dict[str, CallerError]] = {}
+    for (measurements, devices), before in zip(entry, lookup.indexes, strict=True):
+        renumbered = {}
+        for index, members in _by_set(devices, before).items():
+            schema = lookup.sets[index]
+            existing = dict(schema.types)
+            missing = {name: facts for name, facts in measurements.items() if name not in existing}
+            if lookup.created:
+                created = [(name, int(facts.client_type)) for name, facts in missing.items()]
+                aligned = schema.aligned or any(facts.aligned for facts in missing.values())
+                schema = SetSchema((*schema.types, *created), schema.aliases, aligned)
+            elif missing:
+                errors |= {device: {name: _vanished(device, name) for name in missing} for device in members}
+            renumbered[index] = len(sets)
+            sets.append(schema)
+        indexes.append(list(map(renumbered.__getitem__, before)))
+    known = known_of(SetLookup(lookup.epoch, sets, indexes), [((), devices) for _, devices in entry])
+    return Known(known.epoch, known.types, errors, known.names, known.aligned)
+
+
+def _vanished(device: str, name: str) -> CallerError:
+    error = path_does_not_exist(f"{device}.{name}")
+    return CallerError(error.code, error.message, later=WRITE_FAILED)
+
+
+# --- below the fleet level --------------------------------------------------------------------------------------------
+
+
+def legacy_request(database: str, requests: Sequence[SetRequest]) -> dict[str, dict[str, int]]:
+    """Return the devices of a `Resolve` message, including the series that the devices' own paths would name."""
+    wanted = {device: dict.fromkeys(names, int(DataType.TEXT)) for names, devices in requests for device in devices}
+    for parent, name in [split_device(device) for device in wanted if device != database]:
+        wanted.setdefault(parent, {})[name] = int(DataType.TEXT)
+    return wanted
+
+
+def legacy_lookup(response: messages.Resolved, requests: Sequence[SetRequest]) -> SetLookup:
+    def schema_of(device: str, names: Sequence[str]) -> SetSchema:
+        types, aliases = response.devices.get(device, {}), response.names.get(device, {})
+        declared = {name: ClientType[kind] for name, kind in response.declared.get(device, {}).items()}
+        return SetSchema(
+            tuple([(name, int(declared.get(name, types[name]))) for name in names if name in types]),
+            tuple([(name, aliases[name]) for name in names if name in aliases]),
+            response.aligned.get(device),
+        )
+
+    numbers: Memo[SetSchema, int] = Memo(lambda _: len(numbers))
+    indexes = [[numbers[schema_of(device, names)] for device in devices] for names, devices in requests]
+    parents = {device: split_device(device) for _, devices in requests for device in devices}
+    series_paths = [device for device, (parent, name) in parents.items() if name in response.devices.get(parent, ())]
+    return SetLookup(response.epoch, list(numbers), indexes, series_paths)
+
+
+def legacy_entry(database: str, entry: Sequence[Creation]) -> EnsureSeries:
+    specs = [
+        facts.series(f"{device}.{name}")
+        for measurements, devices in entry
+        for device in devices
+        for name, facts in measurements.items()
+    ]
+    return EnsureSeries(database, tuple(specs))
+
+
+def legacy_outcome(value: Any, entry: Sequence[Creation]) -> SetLookup:
+    """Return what exists after a `legacy_entry` with this result."""
+    outcomes = enumerate(value["series"])
+
+    def schema_of(measurements: Mapping[str, Facts]) -> SetSchema:
+        types, aliases = [], []
+        for (name, facts), (index, kind) in zip(measurements.items(), islice(outcomes, len(measurements)), strict=True):
+            if isinstance(kind, int):
+                types.append((name, int(facts.client_type) if kind == facts.type else kind))
+            if str(index) in value["measurements"]:
+                aliases.append((name, value["measurements"][str(index)]))
+        return SetSchema(tuple(types), tuple(aliases))
+
+    numbers: Memo[SetSchema, int] = Memo(lambda _: len(numbers))
+    indexes = [[numbers[schema_of(measurements)] for _ in devices] for measurements, devices in entry]
+    return SetLookup(int(value["epoch"]), list(numbers), indexes)

@@ -1,0 +1,65 @@
+"""Which devices get most points: counted only while somebody looks."""
+
+from __future__ import annotations
+
+import asyncio
+from heapq import nlargest
+
+import numpy as np
+
+from iotdb_cluster.common.columns import Block, Tablet, device_numbers, pick
+from iotdb_cluster.common.limits import HOTTEST_DEVICES, HOTTEST_WATCHED_MS
+from iotdb_cluster.data.cutting import nulls_in
+from iotdb_cluster.runtime.world import Clock
+
+_COUNTED_MAX = 20 * HOTTEST_DEVICES  # the lower half goes when there are more
+
+
+class Heat:
+    """Of the writes through this node. `watched`: whether `add` is to be called."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._points: dict[str, int] = {}
+        self._since_ms = 0.0
+        self._end: asyncio.TimerHandle | None = None
+        self.watched = False
+
+    def add(self, device: str, points: int) -> None:
+        counts = self._points
+        counts[device] = counts.get(device, 0) + points
+        if len(counts) > _COUNTED_MAX:
+            self._points = dict(nlargest(_COUNTED_MAX // 2, counts.items(), key=lambda item: item[1]))
+
+    def add_block(self, block: Block) -> None:
+        """Count the points of a block. Of many devices, only those with the most points can become the hottest."""
+        if isinstance(block.device, str):
+            self.add(block.device, len(block) * len(block.shape) - nulls_in(block))
+            return
+        names, numbers = device_numbers(block)
+        cells = np.full(len(block), len(block.shape))
+        for column in (block if isinstance(block, Tablet) else block.to_tablet()).columns:
+            if column.valid is not None:
+                cells -= ~column.valid
+        points = np.bincount(numbers, cells).astype(np.int64)
+        busiest = (-points).argsort(kind="stable")[: _COUNTED_MAX // 2]
+        for name, count in zip(pick(names, busiest), points[busiest].tolist(), strict=True):
+            self.add(name, count)
+
+    def hottest(self) -> tuple[float, list[tuple[str, int]]]:
+        """For how many seconds was counted since the last call, and the devices with their points, most first."""
+        now_ms, found = (
+            self._clock.monotonic_ms(),
+            nlargest(HOTTEST_DEVICES, self._points.items(), key=lambda item: item[1]),
+        )
+        seconds = (now_ms - self._since_ms) / 1000 if self.watched else 0.0
+        self._points, self._since_ms, self.watched = {}, now_ms, True
+        if self._end is not None:
+            self._end.cancel()
+        self._end = asyncio.get_running_loop().call_later(HOTTEST_WATCHED_MS / 1000, self.close)
+        return seconds, found
+
+    def close(self) -> None:
+        if self._end is not None:
+            self._end.cancel()
+        self.watched, self._points = False, {}

@@ -1,0 +1,211 @@
+"""What the schema says about the series of a write, and which of the write's columns fit it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple, TypeVar
+
+from iotdb_cluster.common.columns import ClientType, Shape
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.dialects import CURRENT_DIALECT, DEFAULT_DIALECT, Dialect
+from iotdb_cluster.query.requests import SeriesInfo
+from iotdb_cluster.schema import takes
+
+T = TypeVar("T")
+_CLIENT_TYPES: dict[int | None, ClientType] = {int(kind): kind for kind in ClientType}
+OTHER_ALIGNMENT, WRITE_FAILED = 609, 507  # of release 1.0 on; the second whatever the reason
+
+
+class StorageGroupRef(NamedTuple):
+    """The part of a storage group's record that statements need."""
+
+    id: int
+    path: str
+    ttl_ms: int | None
+
+
+class WriteOptions(NamedTuple):
+    """How a write is interpreted. The default is for the cluster's own writes, such as a restore."""
+
+    dialect: Dialect = DEFAULT_DIALECT
+    aligned: bool = False  # the client says that the device's series are aligned
+    user: str | None = None  # who must be allowed to create missing series; None: no check
+    widens: bool = False  # accept a narrower numeric type as for 1.0+ clients, whatever the dialect
+    lenient: bool = False
+
+    @property
+    def is_lenient(self) -> bool:
+        """Whether the checks that came after 0.12 are skipped: alignment, series below series, huge timestamps."""
+        return self.lenient or not self.dialect.aligned_series
+
+
+@dataclass(frozen=True, slots=True)
+class Resolved:
+    """The result of checking a write's columns against the schema: positions of the valid ones, and why others fail."""
+
+    group: StorageGroupRef
+    epoch: int  # of the schema
+    kept: tuple[int, ...] | None  # None: all columns
+    error: CallerError | None
+    names: tuple[str, ...] | None = None  # measurements of the kept columns, if the client used aliases
+    casts: tuple[ClientType, ...] | None = None  # types of the kept columns' series, if some are written as another
+    aligned: bool | None = None  # whether the device's series are; None if that is not known
+    of_old_clients: bool = False  # series are declared with later types, which clients before 1.0 do not see
+
+    def holds_for(self, options: WriteOptions) -> bool:
+        """Whether a write may use this cached result, which another client may have produced."""
+        if options.dialect.extended_types:
+            return True
+        if self.casts is not None and not (options.widens and ClientType.BLOB not in self.casts):
+            return False
+        return options.is_lenient or self.aligned is options.aligned
+
+
+@dataclass(frozen=True, slots=True)
+class Known:
+    """Types of series by device and measurement at a schema epoch, and why missing ones could not be created.
+
+    Devices share the inner maps. Those with the same object in `types` also have equal `names` and `aligned`.
+    """
+
+    epoch: int
+    types: Mapping[str, Mapping[str, int]]  # codes of `ClientType`
+    errors: Mapping[str, Mapping[str, CallerError]]
+    names: Mapping[str, Mapping[str, str]] = field(default_factory=dict)  # alias -> measurement, by device
+    aligned: Mapping[str, bool] = field(default_factory=dict)  # by device that has series
+    refused: dict[str, CallerError] = field(default_factory=dict)  # devices that cannot be written so
+    series_paths: frozenset[str] = frozenset()  # devices whose own path names a series
+
+    @classmethod
+    def combined(cls, parts: Sequence[Known]) -> Known:
+        """Combine results for different devices, under the lowest epoch."""
+        if len(parts) == 1:
+            return parts[0]
+        return cls(
+            min(part.epoch for part in parts),
+            _union(part.types for part in parts),
+            _union(part.errors for part in parts),
+            _union(part.names for part in parts),
+            _union(part.aligned for part in parts),
+            _union(part.refused for part in parts),
+            frozenset().union(*(part.series_paths for part in parts)),
+        )
+
+    def client_type(self, device: str, name: str) -> ClientType | None:
+        """The type with which the series was declared, None where there is none."""
+        return _CLIENT_TYPES.get(self.types.get(device, {}).get(name))
+
+    def joined(self, created: Known) -> Known:
+        """With series that have been created since."""
+        return Known(
+            min(self.epoch, created.epoch) if any(self.types.values()) else created.epoch,
+            merged(self.types, created.types),
+            merged(self.errors, created.errors),
+            merged(self.names, created.names),
+            {**self.aligned, **created.aligned},
+            self.refused,
+            self.series_paths,
+        )
+
+    def resolve(self, group: StorageGroupRef, device: str, shape: Shape, options: WriteOptions) -> Resolved:
+        """Check a write's columns against the schema: missing series and other types are left out."""
+        if device in self.refused:
+            return Resolved(group, self.epoch, (), self.refused[device])
+        dialect, errors = options.dialect, self.errors.get(device, {})
+        kept, failed, missing = [], [], []
+        casts: dict[int, ClientType] = {}
+        reason: CallerError | None = None
+        for at, (name, kind) in enumerate(zip(shape.measurements, shape.client_types, strict=True)):
+            existing = self.client_type(device, name)
+            if existing is None:
+                missing.append(f"{device}.{name}")
+                reason = reason or errors.get(name)
+            elif takes(existing, kind, dialect) or (options.widens and takes(existing, kind, CURRENT_DIALECT)):
+                kept.append(at)
+                casts[at] = existing
+            else:
+                failed.append((name, kind, existing))
+        aliases = self.names.get(device, {})
+        names = None
+        if any(shape.measurements[at] in aliases for at in kept):
+            # If a series is given by name and by alias, the last column wins.
+            columns = {aliases.get(shape.measurements[at], shape.measurements[at]): at for at in kept}
+            names, kept = tuple(columns), list(columns.values())
+        written = [shape.client_types[at] for at in kept]
+        # Clients before 1.0 write the stored representation of DATE, BLOB and the like: that needs no cast.
+        raw = [not dialect.extended_types and casts[at].kept is shape.types[at] for at in kept]
+        targets = [kind if is_raw else casts[at] for at, kind, is_raw in zip(kept, written, raw, strict=True)]
+        cast = None if targets == written else tuple(targets)
+        if not failed and not missing:
+            chosen = None if names is None and cast is None else tuple(kept)
+            of_old_clients = targets != [casts[at] for at in kept]
+            return Resolved(group, self.epoch, chosen, None, names, cast, self.aligned.get(device), of_old_clients)
+        if failed:
+            error = _other_type(device, failed, dialect)
+        else:
+            error = reason or CallerError(Status.TIMESERIES_NOT_EXIST, f"Path [{' '.join(missing)}] does not exist")
+        return Resolved(group, self.epoch, tuple(kept), error, names, cast)
+
+
+def _other_type(device: str, failed: list[tuple[str, ClientType, ClientType]], dialect: Dialect) -> CallerError:
+    names = ", ".join(name for name, _, _ in failed)
+    if dialect.extended_types:
+        causes = ", ".join(
+            f"data type of {device}.{name} is not consistent, "
+            f"registered type {existing.name}, inserting type {kind.name}"
+            for name, kind, existing in failed
+        )
+        return CallerError(Status.STORAGE_ENGINE_ERROR, f"Fail to insert measurements [{names}] caused by [{causes}]")
+    name, kind, existing = failed[0]
+    return CallerError(
+        Status.STORAGE_ENGINE_ERROR,
+        f"failed to insert measurements [{names}] caused by DataType mismatch, Insert measurement "
+        f"{name} type {kind.name}, metadata tree type {existing.kept.name}",
+    )
+
+
+def misaligned(device: str, aligned: bool | None, options: WriteOptions, complete: bool) -> CallerError | None:
+    """Why a client may not write so to a device whose series are `aligned` (None: it has none).
+
+    `complete`: all series that it names exist.
+    """
+    if aligned is None or aligned is options.aligned or options.is_lenient:
+        return None
+    word = "" if aligned else "not "
+    if options.dialect.exact_alignment:
+        wanted = str(aligned).lower()
+        text = f"Timeseries under path [{device}] is {word}aligned , please set InsertPlan.isAligned() = {wanted}"
+        return CallerError(Status.METADATA_ERROR, text)
+    if complete:
+        return None
+    text = f"Timeseries under this device is {word}aligned, please use createTimeseries or change device. "
+    return CallerError(Status.METADATA_ERROR, f"{text}(Path: {device})", later=OTHER_ALIGNMENT)
+
+
+def merged(left: Mapping[str, Mapping[str, T]], right: Mapping[str, Mapping[str, T]]) -> dict[str, Mapping[str, T]]:
+    """Merge maps by device and measurement. Devices that share both inner maps share the result."""
+    result = dict(left)
+    unions: dict[tuple[int, int], Mapping[str, T]] = {}
+    for device, added in right.items():
+        existing = left.get(device)
+        key = id(existing), id(added)
+        if key not in unions:
+            unions[key] = {**(existing or {}), **added}
+        result[device] = unions[key]
+    return result
+
+
+def _union(parts: Iterable[Mapping[str, T]]) -> dict[str, T]:
+    union: dict[str, T] = {}
+    for part in parts:
+        union.update(part)
+    return union
+
+
+def places_by_storage_group(series: Sequence[SeriesInfo]) -> dict[int, list[int]]:
+    """The places of the series by the id of their storage group."""
+    found: dict[int, list[int]] = {}
+    for at, one in enumerate(series):
+        found.setdefault(one.storage_group_id, []).append(at)
+    return found

@@ -1,0 +1,220 @@
+"""The write service. Thrift, SQL INSERT, REST, MQTT, import, SELECT INTO and continuous queries all write through it.
+
+It parses names, checks timestamps, privileges and read-only mode, and reports an error or None for every row.
+`outcomes.outcome_of` says what such an error means for an acknowledgement. Types are inferred in `rows`, the schema
+is changed in `auto_creation`, and `writes` replicates the result.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from itertools import chain, repeat
+from sys import getsizeof
+
+import numpy as np
+
+from iotdb_cluster.cluster.coordinator.access.privileges import Privileges
+from iotdb_cluster.cluster.coordinator.schema.auto_creation import AutoCreation
+from iotdb_cluster.cluster.coordinator.write.names import parse_device
+from iotdb_cluster.cluster.coordinator.write.parts import Batch, Failure
+from iotdb_cluster.cluster.coordinator.write.resolved_series import WriteOptions
+from iotdb_cluster.cluster.coordinator.write.routing import named_columns
+from iotdb_cluster.cluster.coordinator.write.untyped_rows import RowsWriter, UntypedRows
+from iotdb_cluster.cluster.coordinator.write.writer import Writer
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.common.columns import Block, device_numbers, pick
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import INSERTED_TIME_MS_MAX, INT64_MAX, INT64_MIN, MIB
+from iotdb_cluster.common.outcomes import Outcome, most_severe, outcome_of
+from iotdb_cluster.common.precision import PER_MS
+from iotdb_cluster.data import span_of
+from iotdb_cluster.data.cutting import shape_with
+from iotdb_cluster.dialects import CURRENT_DIALECT, DEFAULT_DIALECT
+from iotdb_cluster.query.requests import Write
+from iotdb_cluster.rpc.caches import ComputedCache
+from iotdb_cluster.rpc.handler import Session, TextRow
+from iotdb_cluster.rpc.values import NOTHING_NAMED
+from iotdb_cluster.schema import split_path
+from iotdb_cluster.sql.ast.statements import Insert
+from iotdb_cluster.sql.request_names import Quoting, guess_quoting, parse_measurements
+from iotdb_cluster.sql.times import semantic_error
+
+ROW_COLUMNS_MAX = 65_535  # a log entry counts the columns of a row in 16 bits
+NAMES_CACHED_BYTES_MAX = 8 * MIB
+INSERTS_TOGETHER_MAX = 1_000  # untyped ones; more are written in several steps, between which other tasks run
+Errors = list[CallerError | None]
+
+
+class WriteService:
+    """Each public method takes one form of input. Those that raise CallerError have then written nothing."""
+
+    def __init__(self, node: NodeContext, privileges: Privileges, creation: AutoCreation, writer: Writer) -> None:
+        self._node = node
+        self._privileges = privileges
+        self._creation = creation
+        self._writer = writer
+        self._rows = RowsWriter(node, creation, writer)
+
+    # --- typed values -------------------------------------------------------------------------------------------------
+
+    async def write_blocks(self, session: Session, batch: Batch, aligned: bool, deadline: Deadline) -> list[Failure]:
+        """Write the result of `parse_blocks`. A missing WRITE_DATA privilege refuses the whole request."""
+        options = _options(session, aligned)
+        if options.dialect.strict_writes:
+            self._check_plausible(max([span_of(block)[1] for block in batch.blocks]))
+        return await self._write_blocks(session, batch, options, deadline)
+
+    async def write_query_result(self, request: Write, deadline: Deadline) -> None:
+        """Write rows of SELECT INTO or a continuous query. Raises the most severe error; other rows are stored."""
+        session = Session(0, request.user, "Z", "", CURRENT_DIALECT)
+        failures = await self._write_blocks(
+            session, Batch.whole([request.tablet]), _options(session, request.aligned), deadline
+        )
+        error = most_severe(failure.error for failure in failures)
+        if error is not None:
+            raise error
+
+    async def _write_blocks(
+        self, session: Session, batch: Batch, options: WriteOptions, deadline: Deadline
+    ) -> list[Failure]:
+        if self._privileges.is_restricted(session.user):
+            for device, names in self._to_authorize(session.user, batch.blocks):
+                await self._authorize(session, device, names, deadline)
+        self._privileges.require_writable()
+        return await self._writer.insert(batch, self._node.world.clock.wall_ms(), deadline, options)
+
+    def _to_authorize(self, user: str, blocks: Sequence[Block]) -> dict[tuple[str, tuple[str, ...]], None]:
+        """Return each (device, measurements) that no grant on a whole subtree covers."""
+        devices = [(block.device,) if isinstance(block.device, str) else block.device.names for block in blocks]
+        unchecked = set(self._privileges.outside_granted_subtrees(user, list(chain.from_iterable(devices))))
+        writes: dict[tuple[str, tuple[str, ...]], None] = {}
+        for block in blocks if unchecked else ():
+            names, numbers = device_numbers(block)
+            rows = np.flatnonzero(np.fromiter(map(unchecked.__contains__, names), np.bool_, len(names))[numbers])
+            for columns, own in named_columns(block, rows) if len(rows) else ():
+                shape = block.shape if columns is None else shape_with(block.shape, columns)
+                writes |= dict.fromkeys(zip(pick(names, np.unique(numbers[own])), repeat(shape.measurements)))
+        return writes
+
+    # --- untyped values -----------------------------------------------------------------------------------------------
+
+    async def write_texts(self, session: Session, rows: Sequence[TextRow], aligned: bool, deadline: Deadline) -> Errors:
+        """Write the string records of one request. A missing WRITE_DATA privilege refuses the whole request."""
+        options = _options(session, aligned)
+        if any(row.types for row in rows):  # only the 0.12 protocol mixes typed and untyped values
+            options = options._replace(dialect=DEFAULT_DIALECT)
+        inserts = [_parsed_row(row, options, _text_quoting(session, row.device)) for row in rows]
+        if options.dialect.typed_literals:
+            inserts = list(map(_with_nulls, inserts))
+        if self._privileges.is_restricted(session.user):
+            for device, names in dict.fromkeys((insert.device, insert.measurements) for insert in inserts):
+                await self._authorize(session, device, names, deadline)
+        self._privileges.require_writable()
+        return await self._write_each(session, inserts, deadline, authorized=True)
+
+    async def write_statements(self, session: Session, statements: Sequence[Insert], deadline: Deadline) -> Errors:
+        """Write INSERT statements, each with its own outcome."""
+        inserts = [
+            UntypedRows(
+                insert.device, insert.measurements, insert.times, insert.columns, _options(session, insert.aligned)
+            )
+            for insert in statements
+        ]
+        return await self._write_each(session, inserts, deadline)
+
+    async def write_published(self, session: Session, rows: Sequence[TextRow], deadline: Deadline) -> Errors:
+        """Write rows from a sender that cannot be told about errors (MQTT), each with its own outcome."""
+        options = WriteOptions(session.dialect, user=session.user, lenient=True)
+        return await self._write_each(session, [_parsed_row(row, options, Quoting.OPTIONAL) for row in rows], deadline)
+
+    async def _write_each(
+        self, session: Session, inserts: Sequence[UntypedRows], deadline: Deadline, *, authorized: bool = False
+    ) -> Errors:
+        errors: Errors = []
+        for start in range(0, len(inserts), INSERTS_TOGETHER_MAX):
+            errors += await self._write_some(
+                session, inserts[start : start + INSERTS_TOGETHER_MAX], deadline, authorized
+            )
+        return errors
+
+    async def _write_some(
+        self, session: Session, inserts: Sequence[UntypedRows], deadline: Deadline, authorized: bool
+    ) -> Errors:
+        errors: Errors = [None] * len(inserts)
+        valid: list[int] = []
+        for index, insert in enumerate(inserts):
+            try:
+                if not authorized:
+                    self._privileges.require_insert(session, insert.device, insert.measurements)
+                    self._privileges.require_writable()
+                self._validate(insert)
+                valid.append(index)
+            except CallerError as error:
+                errors[index] = error
+        written = await self._rows.write([inserts[index] for index in valid], session.zone, deadline)
+        for index, outcome in zip(valid, written, strict=True):
+            errors[index] = outcome
+        return errors
+
+    # --- checks -------------------------------------------------------------------------------------------------------
+
+    async def _authorize(self, session: Session, device: str, names: Sequence[str], deadline: Deadline) -> None:
+        """Raise the errors that refuse a whole request. An invalid path is left to fail its own rows later."""
+        try:
+            split_path(device)
+        except CallerError:
+            return
+        self._privileges.require_insert(session, device, names)
+        try:
+            await self._creation.authorize_database(device, names, session.user, deadline)
+        except CallerError as error:
+            if outcome_of(error) is not Outcome.REJECTED:
+                raise
+
+    def _validate(self, insert: UntypedRows) -> None:
+        if not insert.measurements:
+            raise CallerError(Status.QUERY_PROCESS_ERROR, NOTHING_NAMED)
+        if len(insert.measurements) > ROW_COLUMNS_MAX:
+            text = f"a row of {len(insert.measurements)} measurements exceeds the limit of {ROW_COLUMNS_MAX}: split it"
+            raise CallerError(Status.ILLEGAL_PARAMETER, text)
+        earliest, latest = min(insert.times), max(insert.times)
+        if earliest < INT64_MIN or latest > INT64_MAX:
+            raise CallerError(Status.ILLEGAL_PARAMETER, f"a timestamp of {insert.device} does not fit in 64 bits")
+        if insert.options.dialect.strict_writes and not insert.options.is_lenient:
+            self._check_plausible(latest)
+
+    def _check_plausible(self, latest: int) -> None:
+        """Refuse a timestamp that is so large that it is probably in a finer unit."""
+        precision = self._node.settings.timestamp_precision
+        if latest > INSERTED_TIME_MS_MAX * PER_MS[precision]:
+            raise semantic_error(
+                f"Current system timestamp precision is {precision}, please check whether the timestamp {latest} is "
+                "correct."
+            )
+
+
+def _options(session: Session, aligned: bool) -> WriteOptions:
+    return WriteOptions(session.dialect, aligned, session.user, widens=not session.sent_version)
+
+
+def _text_quoting(session: Session, device: str) -> Quoting:
+    return Quoting.OPTIONAL if session.dialect.backquoted_names else guess_quoting(device)
+
+
+_parsed_names = ComputedCache[tuple[tuple[str, ...], Quoting], tuple[str, ...]](
+    lambda key: parse_measurements(*key), lambda key: 2 * sum(map(getsizeof, key[0])) + 200, NAMES_CACHED_BYTES_MAX
+)
+
+
+def _parsed_row(row: TextRow, options: WriteOptions, quoting: Quoting) -> UntypedRows:
+    names, columns = _parsed_names[row.measurements, quoting], list(zip(row.values))
+    return UntypedRows(parse_device(row.device), names, (row.time,), columns, options, row.types)
+
+
+def _with_nulls(insert: UntypedRows) -> UntypedRows:
+    """From 0.13 on, the string `null` in a string record means no value."""
+    if ("null",) not in insert.columns:
+        return insert
+    return replace(insert, columns=[(None,) if cells == ("null",) else cells for cells in insert.columns])

@@ -1,0 +1,124 @@
+"""Parts of inserts as entries of their data group's log, which calls of several clients share.
+
+Each data group has a lane, and the calls that wait in it share one entry: the more clients there are, the less is
+logged, sent and applied for each of them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from itertools import chain
+from typing import TypeAlias
+
+from iotdb_cluster.cluster.coordinator.schema.catalog import Place
+from iotdb_cluster.cluster.coordinator.write.lanes import Lanes, Load
+from iotdb_cluster.cluster.coordinator.write.parts import Part
+from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import Deadline, ProposedEntry, Step, step_after
+from iotdb_cluster.common.columns import Block
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import ENTRY_BLOCKS_MAX, ENTRY_POINTS_BYTES_MAX, KIB
+from iotdb_cluster.common.request_ids import RequestId
+from iotdb_cluster.data import UNIT_BYTES, Header, encode_insert, encode_units
+from iotdb_cluster.data.cutting import joined_rows
+from iotdb_cluster.meta import FLEET_LEVEL
+
+SEVERAL_UNITS_LEVEL = 3  # the cluster level from which on an entry may have points of several units
+WAITING_BYTES_MAX = 64 * KIB  # of points that share an entry; a call with more gains nothing by it, and goes at once
+WAITING_BLOCKS_MAX = 1_000  # the same: they are applied in one piece
+Placed: TypeAlias = Sequence[tuple[Part, Place]]
+Written: TypeAlias = list[tuple[Part, CallerError | None]]  # each part with the error that it met
+OpenUnit: TypeAlias = Callable[[StorageGroupRef, int, Deadline], Awaitable[None]]
+
+
+class SharedEntries:
+    """Writes parts to the data groups that own their slots."""
+
+    def __init__(self, node: NodeContext, open_unit: OpenUnit) -> None:
+        """`open_unit(storage group, partition, deadline)` opens a unit, where a group says that it is closed."""
+        self._node = node
+        self._open_unit = open_unit
+        load_max = Load(WAITING_BYTES_MAX, WAITING_BLOCKS_MAX)
+        self._lanes = Lanes(node, self._write_calls, load_max, "an entry of group {} for several calls".format)
+
+    async def write(self, owner: int, placed: Placed, deadline: Deadline) -> Written:
+        """Write parts of one data group; each is taken whole or not at all."""
+        size = sum([part.bytes for part, _ in placed])
+        blocks = sum([len(part.batch.blocks) for part, _ in placed])
+        return await self._lanes.submit(owner, placed, Load(size, blocks), deadline)
+
+    async def _write_calls(self, owner: int, calls: Sequence[Placed], deadline: Deadline) -> list[Written]:
+        if len(calls) == 1:
+            return [await self._write(owner, calls[0], deadline)]
+        errors = dict(await self._write(owner, list(chain.from_iterable(calls)), deadline))
+        return [[(part, errors[part]) for part, _ in placed] for placed in calls]
+
+    async def _write(self, owner: int, placed: Placed, deadline: Deadline) -> Written:
+        """As few entries as possible; where one is refused for the sake of one part, each gets its own."""
+        several = len(placed) > 1 and self._node.meta.state.level >= SEVERAL_UNITS_LEVEL
+        shares = _shares(placed) if several else [[one] for one in placed]
+        written: Written = []
+        apart: list[tuple[Part, Place]] = []
+        for share, error in await self._propose(owner, shares, deadline):
+            if len(share) > 1 and error is not None and _concerns_one(error):
+                apart += share
+            else:
+                written += [(part, error) for part, _ in share]
+        if apart:
+            alone = await self._propose(owner, [[one] for one in apart], deadline)
+            written += [(part, error) for ((part, _),), error in alone]
+        return written
+
+    async def _propose(
+        self, owner: int, shares: Sequence[Placed], deadline: Deadline
+    ) -> list[tuple[Placed, CallerError | None]]:
+        """Propose an entry for each share; the error of each or None."""
+        entries = [self._entry(share, deadline) for share in shares]
+        outcomes = await self._node.proposals.propose_together(lambda: owner, entries, deadline)
+        errors = [outcome if isinstance(outcome, CallerError) else None for outcome in outcomes]
+        return list(zip(shares, errors, strict=True))
+
+    def _entry(self, share: Placed, deadline: Deadline) -> ProposedEntry:
+        units: dict[tuple[int, int, int, int], tuple[list[int], list[Block]]] = {}
+        for part, place in share:
+            key = part.group.id, place.slot, place.epoch, part.partition
+            epochs, blocks = units.setdefault(key, ([], []))
+            epochs.append(part.epoch)
+            blocks += part.batch.blocks
+        joins = self._node.meta.state.level >= FLEET_LEVEL
+        by_unit = [joined_rows(blocks) if joins and len(blocks) > 1 else blocks for _, blocks in units.values()]
+
+        def payload(request: RequestId) -> bytes:
+            headers = [
+                Header(request, group, slot, epoch, min(epochs), partition)
+                for (group, slot, epoch, partition), (epochs, _) in units.items()
+            ]
+            if len(headers) == 1:
+                return encode_insert(headers[0], by_unit[0])
+            return encode_units(list(zip(headers, by_unit, strict=True)))
+
+        async def open_units() -> None:
+            for part, _ in share:
+                await self._open_unit(part.group, part.partition, deadline)
+
+        return ProposedEntry(payload, open_units, by_unit, divisible=len(share) > 1)
+
+
+def _concerns_one(refusal: CallerError) -> bool:
+    """Whether an entry may have been refused for the sake of a part of it: the others must not wait, or fail."""
+    return step_after(refusal) not in (Step.ASK, Step.END) or refusal.code == Status.EXECUTE_STATEMENT_ERROR
+
+
+def _shares(placed: Placed) -> list[Placed]:
+    """The parts of one data group by the entries that take them."""
+    shares: list[list[tuple[Part, Place]]] = []
+    room = blocks = 0
+    for part, place in placed:
+        size, count = part.bytes + UNIT_BYTES, len(part.batch.blocks)
+        if size > room or count > blocks:
+            shares.append([])
+            room, blocks = ENTRY_POINTS_BYTES_MAX, ENTRY_BLOCKS_MAX
+        shares[-1].append((part, place))
+        room, blocks = room - size, blocks - count
+    return list(shares)

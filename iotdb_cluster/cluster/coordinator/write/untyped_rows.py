@@ -1,0 +1,332 @@
+"""Writes untyped values: converts them to the types of their series, which are inferred for new series."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Container, Mapping, Sequence, Sized
+from dataclasses import dataclass, replace
+from itertools import chain, groupby, repeat
+from typing import NamedTuple, cast
+
+import numpy as np
+
+from iotdb_cluster.cluster.coordinator.schema.auto_creation import AutoCreation
+from iotdb_cluster.cluster.coordinator.write.parts import Failure
+from iotdb_cluster.cluster.coordinator.write.resolved_series import Known, StorageGroupRef, WriteOptions, merged
+from iotdb_cluster.cluster.coordinator.write.ttl import OutOfTtl
+from iotdb_cluster.cluster.coordinator.write.writer import Writer
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.common.columns import (
+    NULL,
+    ClientType,
+    Column,
+    DataType,
+    Int64Array,
+    Tablet,
+    client_shape,
+    devices_of,
+    pick,
+)
+from iotdb_cluster.common.errors import CallerError, CreationDenied
+from iotdb_cluster.common.limits import TABLET_COLUMNS_MAX
+from iotdb_cluster.common.outcomes import Outcome, most_severe, outcome_of
+from iotdb_cluster.data.cutting import take_rows
+from iotdb_cluster.rpc.batches import SMALL_TABLET_ROWS_MAX
+from iotdb_cluster.rpc.layouts import Grouping, Layout, Layouts
+from iotdb_cluster.rpc.zones import zone_info
+from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.schema import (
+    CURRENT_LITERALS,
+    LEGACY_LITERALS,
+    LENIENT_LITERALS,
+    Cell,
+    Faults,
+    Literals,
+    Moment,
+    rules_for,
+)
+from iotdb_cluster.sql import ParseContext
+from iotdb_cluster.sql.times import time_of
+
+CELLS_INLINE_MAX = 20_000  # more are converted on a worker thread
+INSERTS_PER_TURN = 200  # with more, other tasks get a turn between the steps of a write
+SHARING_INSERTS_MIN = 4  # fewer are faster to convert one by one
+
+
+@dataclass(frozen=True, slots=True)
+class UntypedRows:
+    """Rows of one device, by column. `types` has, for each column, the type that the client declared, if any."""
+
+    device: str
+    measurements: tuple[str, ...]
+    times: Sequence[int]
+    columns: Sequence[Sequence[Cell]]
+    options: WriteOptions
+    types: tuple[DataType | None, ...] | None = None
+
+
+class _Typed(NamedTuple):
+    """An insert, its number in the request, and the type of each of its series (None: there is no such series)."""
+
+    number: int
+    rows: UntypedRows
+    kinds: tuple[ClientType | None, ...]
+    known: Known
+
+
+class _Converted(NamedTuple):
+    """The valid values of some inserts. `numbers[i]` has the insert of each row of block i, or the only one."""
+
+    blocks: list[Tablet]
+    numbers: list[Int64Array | int]
+    errors: dict[int, CallerError]
+
+
+class RowsWriter:
+    """Converts and writes inserts. Each has its own outcome: an invalid one does not affect the others."""
+
+    def __init__(self, node: NodeContext, creation: AutoCreation, writer: Writer) -> None:
+        self._node = node
+        self._creation = creation
+        self._writer = writer
+        self._layouts = Layouts()
+
+    async def write(self, inserts: Sequence[UntypedRows], zone: str, deadline: Deadline) -> list[CallerError | None]:
+        """Write the inserts in order. Return for each None, or why it was not completely written."""
+        errors: list[CallerError | None] = [None] * len(inserts)
+        batches: dict[tuple[int, WriteOptions], tuple[StorageGroupRef, dict[int, UntypedRows]]] = {}
+        groups: dict[str, StorageGroupRef] = {}
+        now_ms = self._node.world.clock.wall_ms()
+        for index, insert in enumerate(inserts):
+            device, options = insert.device, insert.options
+            try:
+                group = groups.get(device)
+                if group is None:
+                    group = groups[device] = await self._creation.database(
+                        device, insert.measurements, options.user, deadline
+                    )
+                # An expired message must neither decide the type of a new series nor wait for the right to create it.
+                if options.lenient and max(insert.times) < (oldest := self._node.oldest_of(now_ms, group)(device)):
+                    raise OutOfTtl(max(insert.times), oldest)
+                batches.setdefault((group.id, options), (group, {}))[1][index] = insert
+            except CallerError as error:
+                errors[index] = error
+        typed: dict[int, _Typed] = {}
+        for (_, options), (group, batch) in batches.items():
+            await _yield_if_many(batch)
+            typed |= await self._typed(group, batch, options, deadline)
+        for index, insert, _, known in list(typed.values()):
+            if insert.device in known.refused:
+                errors[index] = known.refused[insert.device]
+                del typed[index]
+        for options, indexes in _rounds(inserts, sorted(typed)):
+            await _yield_if_many(indexes)
+            converted = await self._convert([typed[index] for index in indexes], _literals(options), zone)
+            for index, invalid in converted.errors.items():
+                errors[index] = invalid
+            if converted.blocks:
+                now_ms = self._node.world.clock.wall_ms()
+                for failure in await self._writer.insert(converted.blocks, now_ms, deadline, options):
+                    for index, failed in _failed_inserts(converted, failure).items():
+                        errors[index] = most_severe((failed, errors[index]))
+        return errors
+
+    async def _typed(
+        self, group: StorageGroupRef, batch: Mapping[int, UntypedRows], options: WriteOptions, deadline: Deadline
+    ) -> dict[int, _Typed]:
+        """Look up the series of inserts into one database, creating the missing ones."""
+        inserts = list(batch.values())
+        lists = dict.fromkeys((insert.device, insert.measurements) for insert in inserts)
+        # Inferring types costs more than all the rest, so it is skipped for series that probably exist.
+        new = {device for device, names in lists if not self._writer.has_series(device, names)}
+        while True:
+            try:
+                known = await self._resolve(group, inserts, new, options, deadline)
+            except CallerError as error:
+                known = Known(0, {}, {}, refused={device: error for device, _ in lists})
+                return {index: _Typed(index, insert, (), known) for index, insert in batch.items()}
+            kinds = {(device, names): tuple(map(known.client_type, repeat(device), names)) for device, names in lists}
+            deleted = {device for (device, _), types in kinds.items() if None in types} - new
+            if not deleted:
+                break
+            new |= deleted
+        typed = {
+            index: _Typed(index, insert, kinds[insert.device, insert.measurements], known)
+            for index, insert in batch.items()
+        }
+        # The schema is resolved for the union of all columns, so one insert can cause the refusal of another.
+        refused: dict[tuple[str, tuple[str, ...]], dict[int, UntypedRows]] = {}
+        for index, insert in batch.items() if known.refused else ():
+            refusal = known.refused.get(insert.device)
+            if isinstance(refusal, CreationDenied) or outcome_of(refusal) is Outcome.REJECTED:
+                refused.setdefault((insert.device, insert.measurements), {})[index] = insert
+        if len(refused) > 1:
+            for alike in refused.values():
+                typed |= await self._typed(group, alike, options, deadline)
+        return typed
+
+    async def _resolve(
+        self,
+        group: StorageGroupRef,
+        inserts: Sequence[UntypedRows],
+        new: Container[str],
+        options: WriteOptions,
+        deadline: Deadline,
+    ) -> Known:
+        """Return the types of the series. Those of the `new` devices are created if they are missing.
+
+        The earliest value of the first insert that has one decides the type.
+        """
+        infer, settings = _literals(options).infer, self._node.settings
+        rules = rules_for(options.dialect, settings.inference, settings.exact_infer_types)
+        devices: dict[str, dict[str, ClientType | None]] = {}
+        untypable: dict[str, dict[str, CallerError]] = {}
+        for insert in inserts:
+            columns = devices.setdefault(insert.device, {})
+            if insert.device not in new:
+                columns |= dict.fromkeys(insert.measurements)
+                continue
+            order = sorted(range(len(insert.times)), key=insert.times.__getitem__)
+            for position, (name, cells) in enumerate(zip(insert.measurements, insert.columns, strict=True)):
+                if columns.setdefault(name) is not None:
+                    continue
+                declared = insert.types[position] if insert.types else None
+                first = next((cells[row] for row in order if cells[row] is not None), None)
+                try:
+                    if first is not None:
+                        columns[name] = infer(first, rules) if declared is None else ClientType(declared)
+                except CallerError as error:
+                    untypable.setdefault(insert.device, {})[name] = error
+        known = await self._creation.series(group, devices, options, deadline)
+        return replace(known, errors=merged(untypable, known.errors)) if untypable else known
+
+    async def _convert(self, inserts: Sequence[_Typed], literals: Literals, zone: str) -> _Converted:
+        def moment(text: str) -> int:
+            return time_of(
+                text, ParseContext(zone_info(zone), 0, self._node.settings.timestamp_precision), lenient=True
+            )
+
+        def convert() -> _Converted:
+            converted = _Converted([], [], {})
+            # Consecutive inserts share blocks; a large one is a block already, and a series named twice needs care.
+            for shares, run in groupby(inserts, _can_share_block):
+                some = list(run)
+                if shares and len(some) >= SHARING_INSERTS_MIN:
+                    _convert_together(some, self._layouts, literals, moment, converted)
+                    continue
+                for insert in some:
+                    block, error = _convert_alone(insert, literals, moment)
+                    if error is not None:
+                        converted.errors[insert.number] = error
+                    if block is not None:
+                        converted.blocks.append(block)
+                        converted.numbers.append(insert.number)
+            return converted
+
+        if sum([len(insert.rows.times) * len(insert.kinds) for insert in inserts]) <= CELLS_INLINE_MAX:
+            return convert()
+        return await self._node.world.workers.run(convert, pool=Pool.SHORT)
+
+
+async def _yield_if_many(inserts: Sized) -> None:
+    if len(inserts) > INSERTS_PER_TURN:
+        await asyncio.sleep(0)
+
+
+def _failed_inserts(converted: _Converted, failure: Failure) -> dict[int, CallerError]:
+    """Return the error of each insert that has rows in a failure."""
+    numbers, error = converted.numbers[failure.origin], failure.error
+    if isinstance(numbers, int):
+        return {numbers: error}
+    rows = slice(None) if failure.rows is None else failure.rows
+    if not isinstance(error, OutOfTtl):
+        return dict.fromkeys(numbers[rows].tolist(), error)
+    times = converted.blocks[failure.origin].times[rows]
+    first_times = dict(zip(numbers[rows][::-1].tolist(), times[::-1].tolist(), strict=True))
+    return {number: OutOfTtl(time, error.oldest) for number, time in first_times.items()}
+
+
+def _rounds(inserts: Sequence[UntypedRows], indexes: Sequence[int]) -> list[tuple[WriteOptions, list[int]]]:
+    """Group inserts with equal options into as few writes as keep the order of each device's inserts."""
+    rounds: list[tuple[WriteOptions, list[int]]] = []
+    latest: dict[str, int] = {}
+    for index in indexes:
+        insert = inserts[index]
+        number = latest.get(insert.device, 0)
+        while number < len(rounds) and rounds[number][0] != insert.options:
+            number += 1
+        if number == len(rounds):
+            rounds.append((insert.options, []))
+        rounds[number][1].append(index)
+        latest[insert.device] = number
+    return rounds
+
+
+def _literals(options: WriteOptions) -> Literals:
+    if not options.dialect.typed_literals:
+        return LEGACY_LITERALS
+    return LENIENT_LITERALS if options.is_lenient else CURRENT_LITERALS
+
+
+def _can_share_block(insert: _Typed) -> bool:
+    names = insert.rows.measurements
+    is_small = len(insert.rows.times) <= SMALL_TABLET_ROWS_MAX and len(names) <= TABLET_COLUMNS_MAX
+    return is_small and len(set(names)) == len(names) and insert.kinds.count(None) < len(names)
+
+
+def _convert_together(
+    inserts: Sequence[_Typed], cache: Layouts, literals: Literals, moment: Moment, converted: _Converted
+) -> None:
+    """Add the rows of many inserts to `converted`, in a few blocks of many devices."""
+    untyped, kinds = [insert.rows for insert in inserts], [insert.kinds for insert in inserts]
+    codes = {types: bytes([NULL if kind is None else kind for kind in types]) for types in dict.fromkeys(kinds)}
+    layouts = cache.of([insert.measurements for insert in untyped], list(map(codes.__getitem__, kinds)))
+    owners = np.arange(len(inserts)).repeat([len(insert.times) for insert in untyped])  # of each row
+    times = np.fromiter(chain.from_iterable(insert.times for insert in untyped), np.int64, len(owners))
+    devices = pick([insert.device for insert in untyped], owners)
+    grouping = Grouping(cast(Sequence[Layout], pick(layouts, owners)), devices, times)
+    numbers = np.array([insert.number for insert in inserts], np.int64)
+    failed = {index for index, types in enumerate(kinds) if None in types}
+    rows = [row for insert in untyped for row in zip(*insert.columns, strict=True)]
+    for part, shape, named, cells in grouping.transpose(rows):
+        order = grouping.order[part]
+        columns, faults = zip(*map(literals.read, cells, shape.client_types, repeat(moment)), strict=True)
+        failed.update(owners[order[list(chain.from_iterable(faults))]].tolist())
+        block = Tablet(devices_of(grouping.devices[part]), shape, times[order], list(columns))
+        if any(column.valid is not None for column in columns):  # a null cell names no series here
+            positions = np.arange(len(columns), dtype=np.int16)[:, None] if named is None else named
+            block.named = np.where([column.mask() for column in columns], positions, -1)
+            kept = np.flatnonzero(block.named.max(axis=0) >= 0)
+            if len(kept) < len(order):
+                block, order = cast(Tablet, take_rows(block, kept)), order[kept]
+        if len(order):
+            converted.blocks.append(block)
+            converted.numbers.append(numbers[owners[order]])
+    for index in failed:
+        _, error = _convert_alone(inserts[index], literals, moment)
+        if error is not None:
+            converted.errors[inserts[index].number] = error
+
+
+def _convert_alone(typed: _Typed, literals: Literals, moment: Moment) -> tuple[Tablet | None, CallerError | None]:
+    """Return the valid values of an insert, and the error of the others."""
+    _, insert, kinds, known = typed
+    columns: dict[str, tuple[ClientType, Column]] = {}
+    faults: dict[str, Faults] = {}
+    missing: dict[str, CallerError | None] = {}
+    for name, cells, kind in zip(insert.measurements, insert.columns, kinds, strict=True):
+        if kind is None:
+            missing[name] = known.errors.get(insert.device, {}).get(name)
+            continue
+        column, invalid = literals.read(cells, kind, moment)
+        if invalid:
+            faults[name] = invalid
+        if column.valid is None or column.valid.any():
+            columns[name] = kind, column
+    block = None
+    if columns:
+        shape = client_shape(tuple(columns), tuple(kind for kind, _ in columns.values()))
+        values = [column for _, column in columns.values()]
+        block = Tablet(insert.device, shape, np.array(insert.times, np.int64), values)
+    return block, literals.failure(insert.device, faults, missing) if faults or missing else None

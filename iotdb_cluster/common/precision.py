@@ -1,0 +1,11 @@
+"""The unit of a cluster's timestamps (`timestamp_precision`): how many of them make a second, a millisecond."""
+
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+
+PER_SECOND = {"ms": 1_000, "us": 1_000_000, "ns": 1_000_000_000}
+PER_MS = {unit: count // 1_000 for unit, count in PER_SECOND.items()}
+
+
+def from_ms(time_ms: int, precision: str) -> int:
+    """A time or a length in that unit, at most what int64 holds."""
+    return min(max(time_ms * PER_MS[precision], INT64_MIN), INT64_MAX)

@@ -1,0 +1,1 @@
+"""Access to the operating system: clock, files, sockets and threads (`world`), tasks, cancellation and TLS."""

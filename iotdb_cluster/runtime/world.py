@@ -1,0 +1,457 @@
+"""The only door to time, randomness, files, sockets and threads.
+
+A node is given a `World` and asks nothing else: the simulation gives another one (design: one world). The interfaces
+stand first, their real form (`real_world`) behind them; only `server` and `cli` make a real one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import errno
+import fcntl
+import os
+import posixpath
+import random
+import resource
+import socket
+import ssl
+import sys
+import time
+from collections.abc import Callable, Mapping
+from contextlib import closing, suppress
+from dataclasses import dataclass
+from enum import Enum
+from functools import partial
+from typing import Any, Protocol, TypeVar
+
+from crc32c import crc32c
+
+from iotdb_cluster.common.limits import (
+    BRIEF_MS_MAX,
+    CLIENT_DESCRIPTORS_PART,
+    LONG_THREADS_FIRST,
+    LONG_THREADS_MAX,
+    LONG_THREADS_TURNS,
+    LONG_TURN_MS,
+    MIB,
+    PASSWORD_THREADS,
+    SHORT_THREADS,
+    UPKEEP_THREADS,
+)
+from iotdb_cluster.runtime.cancellation import BriefWork, Lane, SharedWork
+from iotdb_cluster.runtime.threads import Threads
+from iotdb_cluster.runtime.tls import Tls, TlsServer
+
+T = TypeVar("T")
+BACKLOG = 1_024  # connections that wait to be accepted
+_ELAPSED = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)  # beside Linux the latter does not stop in sleep
+_GET_FLAGS, _SET_FLAGS, _NO_COPY = 0x80086601, 0x40086602, 0x00800000  # linux/fs.h: FS_IOC_*FLAGS, FS_NOCOW_FL
+
+
+class Clock(Protocol):
+    """`monotonic_ms` never goes back and measures durations; `elapsed_ms` does too, also while the machine sleeps.
+
+    `wall_ms`, `wall_ns`: the Unix time that users see.
+    """
+
+    def monotonic_ms(self) -> float: ...
+    def elapsed_ms(self) -> float: ...
+    def wall_ms(self) -> int: ...
+    def wall_ns(self) -> int: ...
+
+
+class File(Protocol):
+    """An open file. Methods raise OSError; `read` gives fewer bytes at the end of the file."""
+
+    def read(self, offset: int, length: int) -> bytes: ...
+    def write(self, offset: int, data: bytes | bytearray | memoryview) -> None: ...
+    def sync(self) -> None: ...
+    def size(self) -> int: ...
+    def truncate(self, size: int) -> None: ...
+    def close(self) -> None: ...
+
+
+class FileSystem(Protocol):
+    """Files by path. What is not synced may be lost, or torn, by a crash.
+
+    A new, renamed or removed name is durable once its directory was synced.
+    """
+
+    def open(self, path: str, *, create: bool = False) -> File: ...
+    def exists(self, path: str) -> bool: ...
+    def list(self, path: str) -> list[str]: ...
+    def make_directories(self, path: str) -> None: ...
+    def rename(self, source: str, target: str) -> None: ...
+    def remove(self, path: str) -> None: ...
+    def remove_tree(self, path: str) -> None: ...
+    def sync_directory(self, path: str) -> None: ...
+    def free_bytes(self, path: str) -> int: ...
+    def lock(self, path: str) -> File: ...
+    def overwrite_in_place(self, path: str) -> None:
+        """Files that are made in this directory need no room to be overwritten, where the system can see to that."""
+        ...
+
+
+class Server(Protocol):
+    """A listening socket; `port` is the one in fact bound."""
+
+    @property
+    def port(self) -> int: ...
+    async def close(self) -> None: ...
+
+
+class Network(Protocol):
+    """Stream connections, as asyncio protocols. Both raise OSError."""
+
+    async def listen(
+        self, host: str, port: int, factory: Callable[[], asyncio.BaseProtocol], tls: Tls | None = None
+    ) -> Server:
+        """With `tls` connections may use TLS, or not: see `tls.is_encrypted`."""
+        ...
+
+    async def connect(
+        self,
+        host: str,
+        port: int,
+        factory: Callable[[], asyncio.BaseProtocol],
+        timeout_ms: float,
+        tls: ssl.SSLContext | None = None,
+    ) -> tuple[asyncio.BaseTransport, asyncio.BaseProtocol]: ...
+    def crowded(self, transport: asyncio.BaseTransport) -> bool:
+        """Whether this accepted connection takes one of the last descriptors, which are for files and peers."""
+        ...
+
+
+class Pool(Enum):
+    """Worker threads by what they do: none waits for those of another pool."""
+
+    UPKEEP = "upkeep"  # what no client waits for: flushes, compaction, copies
+    SHORT = "short"  # packing, decoding, small reads
+    LONG = "long"  # queries and digests: what may take minutes, and has interruption points
+    LOG = "log"  # the durable log's writes, one after another
+    PASSWORD = "password"  # hashing, which is slow by intent
+
+
+class Workers(Protocol):
+    """Threads for what would hold the loop longer than `LOOP_BLOCKED_MS_MAX`."""
+
+    async def run(self, work: Callable[..., T], *args: Any, pool: Pool = Pool.UPKEEP) -> T:
+        """The result of the work. Who is cancelled waits until it has ended: it uses what its caller owns.
+
+        Long work then ends at its next interruption point (see `interruption`); what waits for a thread never begins.
+        """
+        ...
+
+    def brief(self, work: Callable[[], T]) -> T:
+        """The result of work that is thought to be small, at once. Raises Abandoned where it takes too long."""
+        ...
+
+    def open_tasks(self) -> Mapping[str, int]:
+        """By the name of the pool: work that runs or waits for a thread."""
+        ...
+
+    def close(self) -> None: ...
+
+
+@dataclass(frozen=True)
+class World:
+    clock: Clock
+    random: random.Random
+    files: FileSystem
+    network: Network
+    workers: Workers
+    give_back: Callable[[], None] = lambda: None
+    """Have the system take back memory that was freed; takes milliseconds, on any thread."""
+
+
+def disk_is_full(error: BaseException | None) -> bool:
+    """Whether an error comes from a full disk: the write may be tried again, and nothing is torn."""
+    while error is not None and not isinstance(error, OSError):
+        error = error.__cause__
+    return error is not None and error.errno in (errno.ENOSPC, errno.EDQUOT)
+
+
+# --- files that are written as a whole --------------------------------------------------------------------------------
+
+
+def read_file(files: FileSystem, path: str) -> bytes:
+    """All of a file. Raises OSError."""
+    with closing(files.open(path)) as file:
+        return file.read(0, file.size())
+
+
+def file_checksum(file: File) -> int:
+    """CRC32C of all of a file, read piece by piece. Raises OSError."""
+    crc = 0
+    for offset in range(0, file.size(), MIB):
+        crc = crc32c(file.read(offset, MIB), crc)
+    return crc
+
+
+def replace_file(files: FileSystem, path: str, data: bytes, temporary: str = "", *, sync_name: bool = True) -> None:
+    """Write a file anew: afterwards, also after a crash, it holds the old bytes or the new ones. Raises OSError.
+
+    It is written as `temporary`, which is the path with `.tmp` behind it where no other name is given. Without
+    `sync_name` the caller syncs the directory: once for many files.
+    """
+    temporary = temporary or path + ".tmp"
+    with closing(files.open(temporary, create=True)) as file:
+        file.truncate(0)
+        file.write(0, data)
+        file.sync()
+    files.rename(temporary, path)
+    if sync_name:
+        files.sync_directory(posixpath.dirname(path) or ".")
+
+
+def make_durable_directories(files: FileSystem, path: str) -> None:
+    """Make the directories that a path needs, each one's name synced in its parent. Raises OSError."""
+    missing: list[str] = []
+    at = posixpath.normpath(path)
+    while not files.exists(at):
+        missing.append(at)
+        at = posixpath.dirname(at) or "."
+    # The deepest one that is there may be new as well: the program may have ended before its name was synced. Those
+    # above it were synced before it was made.
+    for directory in (at, *reversed(missing)):
+        files.make_directories(directory)
+        parent = posixpath.dirname(directory) or "."
+        if parent != directory:
+            files.sync_directory(parent)
+
+
+# --- the real form ----------------------------------------------------------------------------------------------------
+
+
+class _RealClock:
+    def monotonic_ms(self) -> float:
+        return time.monotonic() * 1000.0
+
+    def elapsed_ms(self) -> float:
+        return time.clock_gettime(_ELAPSED) * 1000.0
+
+    def wall_ms(self) -> int:
+        return time.time_ns() // 1_000_000
+
+    def wall_ns(self) -> int:
+        return time.time_ns()
+
+
+class _RealFile:
+    def __init__(self, descriptor: int) -> None:
+        self._descriptor = descriptor
+
+    def read(self, offset: int, length: int) -> bytes:
+        pieces: list[bytes] = []
+        while length > 0:
+            piece = os.pread(self._descriptor, length, offset)
+            if not piece:
+                break
+            pieces.append(piece)
+            offset += len(piece)
+            length -= len(piece)
+        return pieces[0] if len(pieces) == 1 else b"".join(pieces)
+
+    def write(self, offset: int, data: bytes | bytearray | memoryview) -> None:
+        view = memoryview(data)
+        while len(view):
+            written = os.pwrite(self._descriptor, view, offset)
+            offset += written
+            view = view[written:]
+
+    def sync(self) -> None:
+        os.fdatasync(self._descriptor)
+
+    def size(self) -> int:
+        return os.fstat(self._descriptor).st_size
+
+    def truncate(self, size: int) -> None:
+        os.ftruncate(self._descriptor, size)
+
+    def close(self) -> None:
+        if self._descriptor >= 0:
+            os.close(self._descriptor)
+            self._descriptor = -1
+
+
+class RealFileSystem:
+    """The files of this machine."""
+
+    def open(self, path: str, *, create: bool = False) -> File:
+        return _RealFile(os.open(path, os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT if create else 0), 0o644))
+
+    def exists(self, path: str) -> bool:
+        return os.path.exists(path)
+
+    def list(self, path: str) -> list[str]:
+        """The names in a directory, sorted; none where it does not exist."""
+        try:
+            return sorted(os.listdir(path))
+        except FileNotFoundError:
+            return []
+
+    def make_directories(self, path: str) -> None:
+        os.makedirs(path, exist_ok=True)
+
+    def rename(self, source: str, target: str) -> None:
+        os.replace(source, target)
+
+    def remove(self, path: str) -> None:
+        os.remove(path)
+
+    def remove_tree(self, path: str) -> None:
+        for name in self.list(path):
+            below = os.path.join(path, name)
+            if os.path.isdir(below) and not os.path.islink(below):
+                self.remove_tree(below)
+            else:
+                os.remove(below)
+        os.rmdir(path)
+
+    def sync_directory(self, path: str) -> None:
+        descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        try:
+            os.fsync(descriptor)
+        finally:
+            os.close(descriptor)
+
+    def free_bytes(self, path: str) -> int:
+        space = os.statvfs(path)
+        return space.f_bavail * space.f_frsize
+
+    def overwrite_in_place(self, path: str) -> None:
+        """btrfs writes elsewhere unless a file, or the directory that it was made in, has the attribute C (chattr)."""
+        descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        try:
+            flags = bytearray(8)
+            fcntl.ioctl(descriptor, _GET_FLAGS, flags)
+            wanted = int.from_bytes(flags[:4], sys.byteorder) | _NO_COPY
+            fcntl.ioctl(descriptor, _SET_FLAGS, wanted.to_bytes(4, sys.byteorder) + bytes(4))
+        except OSError:  # the file system has no such attribute
+            return
+        finally:
+            os.close(descriptor)
+
+    def lock(self, path: str) -> File:
+        """Lock a file until it is closed; BlockingIOError where another process holds it."""
+        descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except OSError:
+            os.close(descriptor)
+            raise
+        return _RealFile(descriptor)
+
+
+class _RealServer:
+    def __init__(self, server: asyncio.Server) -> None:
+        self._server = server
+
+    @property
+    def port(self) -> int:
+        return int(self._server.sockets[0].getsockname()[1])
+
+    async def close(self) -> None:
+        self._server.close()
+
+
+def place_to_listen(host: str, port: int) -> tuple[socket.AddressFamily, Any]:
+    """The family of addresses that a host has, IPv4 where it has both, and the address; "" is every one."""
+    found = socket.getaddrinfo(host or None, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+    family, *_, address = min(found, key=lambda one: one[0] != socket.AF_INET)
+    return family, address
+
+
+def _listener(host: str, port: int) -> socket.socket:
+    """A listening socket; "" is every address. Accepted connections inherit the probing of silent ends."""
+    if not host and socket.has_dualstack_ipv6():
+        listener = socket.create_server(("", port), family=socket.AF_INET6, backlog=BACKLOG, dualstack_ipv6=True)
+    else:
+        family, address = place_to_listen(host, port)
+        listener = socket.create_server(address, family=family, backlog=BACKLOG)
+    listener.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    listener.setblocking(False)
+    return listener
+
+
+class _RealNetwork:
+    def crowded(self, transport: asyncio.BaseTransport) -> bool:
+        limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+        # The system gives the lowest free number.
+        number: int = transport.get_extra_info("socket").fileno()
+        return limit != resource.RLIM_INFINITY and number >= limit * CLIENT_DESCRIPTORS_PART
+
+    async def listen(
+        self, host: str, port: int, factory: Callable[[], asyncio.BaseProtocol], tls: Tls | None = None
+    ) -> Server:
+        loop = asyncio.get_running_loop()
+        listener = _listener(host, port)
+        try:
+            if tls is not None:
+                return TlsServer(listener, factory, tls)
+            return _RealServer(await loop.create_server(factory, sock=listener, backlog=BACKLOG))
+        except BaseException:
+            listener.close()
+            raise
+
+    async def connect(
+        self,
+        host: str,
+        port: int,
+        factory: Callable[[], asyncio.BaseProtocol],
+        timeout_ms: float,
+        tls: ssl.SSLContext | None = None,
+    ) -> tuple[asyncio.BaseTransport, asyncio.BaseProtocol]:
+        loop = asyncio.get_running_loop()
+        try:
+            async with asyncio.timeout(timeout_ms / 1000):
+                transport, protocol = await loop.create_connection(factory, host, port, ssl=tls)
+        except TimeoutError:
+            raise OSError(errno.ETIMEDOUT, f"no answer from {host}:{port} within {timeout_ms:.0f} ms") from None
+        # The system draws this end's port from a range that the usual ports of a node lie in: a node of this machine
+        # that is down must get its port back when it starts again, also while this connection has it.
+        transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        return transport, protocol
+
+
+class RealWorkers:
+    """Threads of this process; a pool starts them when it first needs them."""
+
+    def __init__(self) -> None:
+        sizes = {
+            Pool.SHORT: SHORT_THREADS,
+            Pool.LOG: 1,
+            Pool.LONG: LONG_THREADS_MAX,
+            Pool.UPKEEP: UPKEEP_THREADS,
+            Pool.PASSWORD: PASSWORD_THREADS,
+        }
+        self._pools = {pool: Threads(size, pool.value) for pool, size in sizes.items()}
+        self._first, self._long = Lane(LONG_THREADS_FIRST), Lane(LONG_THREADS_TURNS)
+
+    async def run(self, work: Callable[..., T], *args: Any, pool: Pool = Pool.UPKEEP) -> T:
+        if pool is not Pool.LONG:
+            return await self._pools[pool].run(partial(work, *args))
+        shared = SharedWork(self._first, self._long, LONG_TURN_MS)
+        return await self._pools[pool].run(partial(shared.run, work, *args), shared.abandon)
+
+    def open_tasks(self) -> Mapping[str, int]:
+        return {pool.value: threads.open for pool, threads in self._pools.items()}
+
+    def brief(self, work: Callable[[], T]) -> T:
+        return BriefWork(BRIEF_MS_MAX).run(work)
+
+    def close(self) -> None:
+        for threads in self._pools.values():
+            threads.close()
+
+
+def _give_back() -> None:
+    """glibc keeps what lies between pieces in use, which after a flush is most of it."""
+    with suppress(AttributeError):  # another library than glibc
+        ctypes.CDLL(None).malloc_trim(0)
+
+
+def real_world() -> World:
+    """The world of this machine; nobody can predict its random numbers."""
+    return World(_RealClock(), random.SystemRandom(), RealFileSystem(), _RealNetwork(), RealWorkers(), _give_back)

@@ -1,0 +1,1 @@
+"""The node process: its arguments, directories, logs and ports, and the HTTP and MQTT servers."""

@@ -1,0 +1,140 @@
+"""The command line of a node, and the settings that it and the property files make."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+from iotdb_cluster.cluster.config import FILES, BadConfiguration, Loaded, PropertyFile, load
+from iotdb_cluster.server.command_names import name_of, own_name
+from iotdb_cluster.server.credentials import open_to_all, read_credentials
+from iotdb_cluster.server.homes import home_of, usual_home
+from iotdb_cluster.server.memory import default_memtable_mb
+
+USAGE = """usage: {name} [-s | -a [--replace NODE]] [printgc] [-c CONF_DIR] [-home DIR]
+           [-cluster_rpc_ip HOST] [-internal_meta_port N] [-internal_data_port N] [-cluster_rpc_port N]
+           [-seed_nodes LIST] [-default_replica_num N] [-nodetool_port N] [-web_port N] [--accept-loss]
+       {name} -r IP META_PORT [-c CONF_DIR] [-seed_nodes LIST]
+
+One node in the foreground, until Ctrl-C or SIGTERM.
+
+  -c CONF_DIR        directory of iotdb-cluster.properties and iotdb-engine.properties
+  -home DIR          where data/, logs/ and node.pid go; else the parent of CONF_DIR, or {home}
+  -a                 join a running cluster: ask the seed nodes
+  --replace NODE     join in the place of this member, which is dead (its identifier)
+  --accept-loss      start without the damaged part of the log; join without what only NODE had
+  -r IP META_PORT    remove a member, as {remove} does
+  -NAME VALUE        the other options are keys of the property files, which they override
+  -s, -sc, printgc   accepted, without effect"""
+OVERRIDES = {
+    "-internal_meta_port",
+    "-internal_data_port",
+    "-cluster_rpc_port",
+    "-cluster_rpc_ip",
+    "-seed_nodes",
+    "-nodetool_port",
+    "-web_port",
+    "-default_replica_num",
+}
+
+
+@dataclass(slots=True)
+class Arguments:
+    """The command line: where the property files are, and what it overrides."""
+
+    conf: Path | None = None
+    given_home: Path | None = None
+    overrides: dict[str, str] = field(default_factory=dict)
+    print_gc: bool = False
+    accept_loss: bool = False
+    joins: bool = False
+    replaces: int = 0
+
+    @property
+    def home(self) -> Path:
+        """Where `logs/`, `node.pid` and, unless the files say otherwise, `data/` are."""
+        return self.given_home or home_of(self.conf)
+
+
+def usage() -> str:
+    """The help text."""
+    return USAGE.format(name=own_name("node"), remove=name_of("remove"), home=usual_home())
+
+
+def _synopsis() -> str:
+    return usage().partition("\n\n")[0]
+
+
+def parse_arguments(words: Sequence[str]) -> Arguments:
+    """Raises BadConfiguration for an unknown word or a missing value."""
+    found = Arguments()
+    rest = list(words)
+    while rest:
+        word = rest.pop(0)
+        if word == "printgc":
+            found.print_gc = True
+        elif word == "--accept-loss":
+            found.accept_loss = True
+        elif word in ("-s", "-sc"):
+            continue
+        elif word == "-a":
+            found.joins = True
+        elif word == "--replace":
+            value = rest.pop(0) if rest else ""
+            if not value.isdigit() or not int(value):
+                raise BadConfiguration(
+                    f"--replace needs the identifier of the member that is dead, not {value!r}\n{_synopsis()}"
+                )
+            found.joins, found.replaces = True, int(value)
+        elif word in {"-c", "-home", *OVERRIDES}:
+            if not rest:
+                raise BadConfiguration(f"{word} needs a value\n{_synopsis()}")
+            value = rest.pop(0)
+            if word == "-c":
+                found.conf = Path(value)
+            elif word == "-home":
+                found.given_home = Path(value)
+            else:
+                found.overrides[word[1:]] = value
+        elif not word.startswith("-") and found.conf is None:
+            found.conf = Path(word)
+        else:
+            raise BadConfiguration(f"{word} is not an option of this command\n{_synopsis()}")
+    return found
+
+
+def read_property_files(conf: Path) -> list[PropertyFile]:
+    """Read the property files that exist in a directory. Raises BadConfiguration."""
+    files = []
+    for name in FILES:
+        path = conf / name
+        try:
+            files.append(PropertyFile.decode(name, str(path), path.read_bytes()))
+        except (FileNotFoundError, NotADirectoryError):
+            continue
+        except OSError as error:
+            raise BadConfiguration(f"cannot read {path}: {error.strerror}") from None
+    return files
+
+
+def read_settings(arguments: Arguments) -> Loaded:
+    """Read the property files; a directory that was named must hold at least one of them. Raises BadConfiguration."""
+    conf = arguments.conf or arguments.home / "conf"
+    files = read_property_files(conf)
+    if arguments.conf is not None and not files:
+        raise BadConfiguration(f"{conf} holds neither {FILES[0]} nor {FILES[1]}")
+    usual = PropertyFile(FILES[1], "memory of this machine", f"memtable_memory_mb={default_memtable_mb()}")
+    loaded = load([usual, *files], arguments.overrides, str(arguments.home.resolve()))
+    settings = replace(
+        loaded.settings,
+        accept_loss=arguments.accept_loss,
+        joins=arguments.joins,
+        replaces=arguments.replaces,
+        credentials=read_credentials(loaded.settings),
+    )
+    if settings.joins and all(seed.name == settings.address.name for seed in settings.seeds):
+        raise BadConfiguration(
+            f"seed_nodes names only this node, {settings.address.name}: a node that joins needs a member to ask"
+        )
+    return replace(loaded, settings=settings, notices=(*loaded.notices, *open_to_all(settings)))

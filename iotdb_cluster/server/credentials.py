@@ -1,0 +1,90 @@
+"""Reads the files with secrets that the configuration names."""
+
+from __future__ import annotations
+
+import ssl
+from pathlib import Path
+
+from iotdb_cluster.cluster.config import BadConfiguration, Credentials, Settings
+from iotdb_cluster.runtime.tls import Tls, trusting
+
+SECRET_BYTES_MIN = 16
+SECRET_BYTES_MAX = 4_096
+MAKE_ONE = "python3 -c 'import secrets; print(secrets.token_hex(32))'"
+
+
+def read_credentials(settings: Settings) -> Credentials:
+    """Raises BadConfiguration, which names the key and the file."""
+    return Credentials(_secret(settings.cluster_secret_file), _internal_tls(settings), _client_tls(settings))
+
+
+def open_to_all(settings: Settings) -> list[str]:
+    """A line for the log for each secret file that every user of this machine can read."""
+    secrets = {
+        "cluster_secret_file": settings.cluster_secret_file,
+        "internal_tls_key": settings.internal_tls_key or settings.internal_tls_certificate,
+        "rpc_tls_key": settings.rpc_tls_key or settings.rpc_tls_certificate,
+    }
+    return [
+        f"{key}: every user of this machine can read {path}: chmod 600"
+        for key, path in secrets.items()
+        if path and Path(path).stat().st_mode & 0o004
+    ]
+
+
+def _secret(path: str) -> bytes:
+    if not path:
+        return b""
+    try:
+        found = Path(path).read_bytes().strip()
+    except OSError as error:
+        raise BadConfiguration(f"cluster_secret_file={path}: {error.strerror}") from None
+    if not SECRET_BYTES_MIN <= len(found) <= SECRET_BYTES_MAX:
+        raise BadConfiguration(
+            f"cluster_secret_file={path}: a secret has {SECRET_BYTES_MIN} to {SECRET_BYTES_MAX} bytes, not "
+            f"{len(found)}; one is made by {MAKE_ONE}"
+        )
+    return found
+
+
+def _internal_tls(settings: Settings) -> Tls | None:
+    certificate, key, authority = (
+        settings.internal_tls_certificate,
+        settings.internal_tls_key,
+        settings.internal_tls_ca,
+    )
+    if not (certificate or key or authority):
+        return None
+    if not certificate or not authority:
+        raise BadConfiguration("TLS between nodes needs internal_tls_certificate and internal_tls_ca, not one of them")
+    contexts = []
+    for purpose in (ssl.Purpose.CLIENT_AUTH, ssl.Purpose.SERVER_AUTH):
+        try:
+            context = trusting(purpose, authority)
+        except ValueError as error:
+            raise BadConfiguration(f"internal_tls_ca={error}") from None
+        context.check_hostname = False  # the authority is the cluster's own: its certificates are nodes
+        context.verify_mode = ssl.CERT_REQUIRED
+        _load_certificate(context, certificate, key, "internal_tls_certificate")
+        contexts.append(context)
+    return Tls(*contexts)
+
+
+def _client_tls(settings: Settings) -> Tls | None:
+    if not settings.rpc_tls_certificate:
+        if settings.rpc_tls_key:
+            raise BadConfiguration("rpc_tls_key is set and rpc_tls_certificate is not")
+        return None
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    _load_certificate(context, settings.rpc_tls_certificate, settings.rpc_tls_key, "rpc_tls_certificate")
+    return Tls(context)
+
+
+def _load_certificate(context: ssl.SSLContext, certificate: str, key: str, name: str) -> None:
+    try:
+        context.load_cert_chain(certificate, key or None, password="")  # instead of asking for one
+    except OSError as error:
+        reason = error.strerror
+        if isinstance(error, ssl.SSLError):
+            reason = "a certificate and its private key are wanted, in PEM form and without a password"
+        raise BadConfiguration(f"{name}={certificate}{key and f', key {key}'}: {reason}") from None

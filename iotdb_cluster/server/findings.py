@@ -1,0 +1,143 @@
+"""Turns the checkup reports of nodes into problems and advice, for `iotdb doctor` and the console."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from iotdb_cluster.common.addresses import read_place
+from iotdb_cluster.common.limits import GIB, MIB
+
+OPEN_FILES_WANTED, OPEN_FILES_MIN = 65_535, 4_096
+BACKLOG_WANTED = 1_024
+CLOCK_MS_MAX = 1_000
+SYNC_MS_GOOD, SYNC_MS_MAX = 10, 50
+MEMORY_PART_MIN = 0.05
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """`wrong`: it harms now or soon; else it is advice. `node`: its address, empty for the cluster."""
+
+    wrong: bool
+    node: str
+    what: str
+    do: str
+
+
+def findings(checkup: Mapping[str, Any], groups: Mapping[str, Any]) -> list[Finding]:
+    """From the answers of a node to `checkup` and `groups`; what is wrong comes first."""
+    nodes = checkup["nodes"]
+    up = {row["id"]: row["node"] for row in nodes if "report" in row}
+    found = [finding for row in nodes for finding in _of_node(row, up)]
+    found += group_findings(groups["groups"])
+    found += _of_differences([row for row in nodes if "report" in row])
+    found += map(_of_creation_gap, checkup.get("creation_gaps", ()))
+    return sorted(found, key=lambda one: not one.wrong)
+
+
+def _of_node(row: Mapping[str, Any], up: Mapping[int, str]) -> Iterator[Finding]:
+    node = row["node"]
+    if "report" not in row:
+        what = f"does not answer: {row['failure']}"
+        yield Finding(
+            True, node, what, "start it, or see docs/operations.md, A node is dead; an older release: upgrade it"
+        )
+        return
+    report = row["report"]
+    for other in filter(up.__contains__, report["unreached"]):
+        what = f"has no connection to {up[other]}, which runs"
+        yield Finding(True, node, what, "let no firewall close that node's ports for meta and data, nor the next ones")
+    if abs(row["clock_offset_ms"]) > CLOCK_MS_MAX:
+        what = f"its clock differs by {row['clock_offset_ms'] / 1000:.1f} s from that of the node asked"
+        yield Finding(True, node, what, "let chrony or ntpd set the clocks of all machines")
+    for warning in report["warnings"]:
+        what, _, do = warning.partition(": ")
+        yield Finding(True, node, what, do)
+    yield from _of_disk(node, report)
+    yield from _of_machine(node, report["machine"])
+
+
+def _of_disk(node: str, report: Mapping[str, Any]) -> Iterator[Finding]:
+    free, reserve, sync_ms = report["disk_free_bytes"], report["disk_reserve_bytes"], report["sync_ms"]
+    if free < 2 * reserve:
+        what = f"{free / GIB:.1f} GiB of disk are free; below {reserve / GIB:.1f} inserts are refused"
+        yield Finding(True, node, what, "make room, set a TTL, or add a node")
+    if sync_ms is None:
+        yield Finding(True, node, "nothing could be written beside its log", "look at the disk, and at the node's log")
+    elif sync_ms > SYNC_MS_GOOD:
+        what = f"a small synced write takes {sync_ms:.0f} ms, and every insert waits for one"
+        yield Finding(sync_ms > SYNC_MS_MAX, node, what, "put wal_dir on a local SSD that nothing else keeps busy")
+
+
+def _of_machine(node: str, machine: Mapping[str, float]) -> Iterator[Finding]:
+    files = machine.get("open_files_max", -1)
+    if 0 <= files < OPEN_FILES_WANTED:
+        what = f"it may open {files:.0f} files; each client takes one"
+        yield Finding(
+            files < OPEN_FILES_MIN, node, what, f"ulimit -n {OPEN_FILES_WANTED}, or LimitNOFILE= of the service"
+        )
+    total, left = machine.get("memory_bytes", 0), machine.get("memory_free_bytes", 0)
+    if left < MEMORY_PART_MIN * total:
+        what = f"{left / MIB:.0f} of {total / MIB:.0f} MiB of memory are left on its machine"
+        yield Finding(True, node, what, "set memtable_memory_mb lower, or end what else runs there")
+    if machine.get("backlog_max", BACKLOG_WANTED) < BACKLOG_WANTED:
+        what = "bursts of connections may be refused"
+        yield Finding(False, node, what, f"sysctl -w net.core.somaxconn={BACKLOG_WANTED}")
+    if machine.get("ports_at_risk"):
+        _, (meta, data, client) = read_place(node)
+        ports = f"{meta},{meta + 1},{data},{data + 1},{client}"
+        what = "another program's outgoing connection may hold one of its ports when it restarts"
+        yield Finding(False, node, what, f"sysctl -w net.ipv4.ip_local_reserved_ports={ports} and the nodetool port")
+
+
+def group_findings(rows: Sequence[Mapping[str, Any]]) -> Iterator[Finding]:
+    """From the rows of `groups`."""
+    present = [row for row in rows if row["group"] >= 0]
+    led = {row["group"] for row in present if row["role"] == "leader"}
+    for group in sorted({row["group"] for row in present} - led):
+        do = "start its members that are off; if they are lost, see docs/operations.md, A majority is dead"
+        yield Finding(True, "", f"group {group} has no leader: what it owns can be neither written nor read", do)
+    for row in present:
+        for text in row.get("damaged", ()):
+            do = "it is repaired from other replicas within minutes; if not, replace the node: its disk fails"
+            yield Finding(True, row["node"], f"damaged data, group {row['group']}: {text}", do)
+
+
+def _of_creation_gap(gap: Mapping[str, Any]) -> Finding:
+    """This is advice, because a user may be restricted to existing series on purpose."""
+    user, queries = gap["user"], gap["continuous_queries"]
+    what = (
+        f"user {user} may write data but not create all schema for it: MQTT messages that need it stay unacknowledged"
+    )
+    if queries:
+        what += f", and these continuous queries wait if they need it: {', '.join(queries)}"
+    grants = "; ".join(f"GRANT {grant} TO USER {user}" for grant in gap["missing"])
+    return Finding(False, "", what, f"create the series in advance, or run: {grants}")
+
+
+def _of_differences(rows: list[dict[str, Any]]) -> Iterator[Finding]:
+    versions = _by_value({row["node"]: row["report"]["version"] for row in rows})
+    if len(versions) > 1:
+        do = "upgrade the others, one by one: docs/operations.md, Upgrading"
+        yield Finding(False, "", f"releases differ: {_told(versions)}", do)
+    keys = sorted({key for row in rows for key in row["report"]["settings"]})
+    for key in keys:
+        # During an upgrade, older nodes do not report new keys.
+        reporting = [row for row in rows if key in row["report"]["settings"]]
+        values = _by_value({row["node"]: row["report"]["settings"][key] for row in reporting})
+        if len(values) > 1:
+            do = "use the same property files everywhere; LOAD CONFIGURATION or a restart applies them"
+            yield Finding(False, "", f"{key} differs: {_told(values)}", do)
+
+
+def _by_value(values: Mapping[str, str]) -> dict[str, list[str]]:
+    found: dict[str, list[str]] = {}
+    for node, value in values.items():
+        found.setdefault(value, []).append(node)
+    return found
+
+
+def _told(values: Mapping[str, list[str]]) -> str:
+    return "; ".join(f"{value} on {', '.join(nodes)}" for value, nodes in values.items())

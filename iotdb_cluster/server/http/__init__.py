@@ -1,0 +1,1 @@
+"""The HTTP server: the REST API, the browser console, `/metrics` and `/health`."""

@@ -1,0 +1,75 @@
+"""The routes of the console: its pages, and what these ask of a node besides the REST interface."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import asdict
+from typing import Any, Protocol, TypeAlias
+
+import msgspec
+from aiohttp import web
+
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.histogram import BOUNDS_MS
+from iotdb_cluster.rpc import Session
+from iotdb_cluster.server.findings import findings, group_findings
+from iotdb_cluster.server.http.console import CONSOLE_CALLS, FRONT, HEADERS, Page, pages
+from iotdb_cluster.server.http.rest import Call, Clients
+from iotdb_cluster.sql.lexer import KEYWORDS as LATER_KEYWORDS
+from iotdb_cluster.sql.v012.lexer import KEYWORDS
+
+CONSOLE = "/console/"
+LOOKED_AT = ("load", "hottest", "status", "groups", "host", "migration", "snapshots")
+Handler: TypeAlias = Callable[[web.Request], Awaitable[web.StreamResponse]]
+
+
+class Watched(Protocol):
+    async def overview(self, session: Session, commands: Sequence[str]) -> dict[str, Any]:
+        """What the nodetool port answers to each of the commands; on the node's loop. 602 for those who may not."""
+        ...
+
+
+def add_console(router: web.UrlDispatcher, node: Watched, answering: Callable[[Call], Handler]) -> None:
+    """`answering(call)` carries calls out for users who are logged in."""
+    found = pages()
+    found["words.json"] = Page.of("words.json", json.dumps(sorted(KEYWORDS | LATER_KEYWORDS)).encode())
+    for name, page in found.items():
+        router.add_get(CONSOLE + name, _sending(page))
+    router.add_get(CONSOLE, _sending(found[FRONT]))
+    router.add_get("/", _lead_to_console)
+
+    async def overview(_: Clients, session: Session, __: None) -> dict[str, Any]:
+        told = await node.overview(session, LOOKED_AT)
+        wrong = group_findings(told["groups"].get("groups", ()))
+        return {**told, "findings": [asdict(one) for one in wrong], "bounds_ms": BOUNDS_MS}
+
+    async def checkup(_: Clients, session: Session, __: None) -> dict[str, Any]:
+        """As `iotdb doctor`."""
+        told = await node.overview(session, ("checkup", "groups"))
+        for part in told.values():
+            if "error" in part or part.get("forming"):
+                raise CallerError(Status.PARTITION_NOT_READY, part.get("error", "the cluster is being formed"))
+        return {"findings": [asdict(one) for one in findings(told["checkup"], told["groups"])]}
+
+    for name, run in (("overview", overview), ("checkup", checkup)):
+        router.add_post(CONSOLE + name, answering(Call(lambda _: None, run, msgspec.json.encode, is_query=True)))
+    for name, call in CONSOLE_CALLS.items():
+        router.add_post(CONSOLE + name, answering(call))
+
+
+def _sending(page: Page) -> Handler:
+    async def answer(request: web.Request) -> web.StreamResponse:
+        headers = {**HEADERS, "Content-Type": page.kind, "ETag": page.tag}
+        if request.headers.get("If-None-Match") == page.tag:
+            return web.Response(status=304, headers=headers)
+        if "gzip" not in request.headers.get("Accept-Encoding", ""):
+            return web.Response(body=page.body, headers=headers)
+        return web.Response(body=page.zipped, headers={**headers, "Content-Encoding": "gzip"})
+
+    return answer
+
+
+async def _lead_to_console(_: web.Request) -> web.StreamResponse:
+    """By a relative path, so that it also holds behind a proxy that puts the node below a path of its own."""
+    return web.Response(status=302, headers={"Location": CONSOLE.removeprefix("/")})

@@ -1,0 +1,299 @@
+"""The web port of a node's process: the console, `/metrics`, `/health`, and the REST interface (`rest`).
+
+HTTP is spoken on a thread with an event loop of its own, so that `/health` and `/metrics` answer while the node's loop
+is busy, and JSON takes none of its time. What a call asks for is carried out in the node's loop, as calls of the client
+port are.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, Protocol, TypeVar
+from weakref import WeakKeyDictionary
+
+from aiohttp import web
+
+import iotdb_cluster
+from iotdb_cluster.cluster.config import is_loopback
+from iotdb_cluster.cluster.operations import Metric, not_serving
+from iotdb_cluster.common.addresses import place_text
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import (
+    WEB_ANSWER_MS_MAX,
+    WEB_BODY_MS_MAX,
+    WEB_CALLS_MAX,
+    WEB_CONNECTIONS_MAX,
+    WEB_FIGURES_MS_MAX,
+    WEB_IDLE_MS_MAX,
+    WEB_SMALL_BODY_BYTES,
+)
+from iotdb_cluster.rpc import Session
+from iotdb_cluster.runtime.tls import Tls, is_encrypted
+from iotdb_cluster.runtime.world import Network
+from iotdb_cluster.server.http.console_routes import Watched, add_console
+from iotdb_cluster.server.http.metrics import MetricsPage
+from iotdb_cluster.server.http.request_bodies import BodyReader
+from iotdb_cluster.server.http.rest import CALLS, LOGINS, PING, SUCCESS, Call, Clients, Refused, failure, login
+from iotdb_cluster.server.local_zone import machine_zone
+from iotdb_cluster.server.port_threads import STOP_S_MAX, NodeLoop, PortThread
+
+logger = logging.getLogger(__name__)
+T = TypeVar("T")
+
+INLINE_BODY_BYTES_MAX = 4_096  # longer ones are read on a worker thread
+_JSON = "application/json"
+_REALM = {"WWW-Authenticate": 'Basic realm="IoTDB"'}
+
+
+class Served(Watched, Protocol):
+    """The node behind the port. All but `metrics` may be asked by any thread."""
+
+    def metrics(self) -> list[Metric]:
+        """Only on the node's loop, which changes what they are taken from."""
+        ...
+
+    @property
+    def serving(self) -> bool: ...
+
+    @property
+    def clients(self) -> Clients | None:
+        """What carries calls out; None while the node does not serve."""
+        ...
+
+    @property
+    def web_plain_passwords(self) -> bool:
+        """Whether other machines may send passwords without TLS."""
+        ...
+
+
+class _Site:
+    """The answers to all paths."""
+
+    def __init__(self, node: Served, node_loop: NodeLoop) -> None:
+        self._node = node
+        self._node_loop = node_loop
+        self._metrics = MetricsPage()
+        self._zone = machine_zone()
+        self._places = asyncio.Semaphore(WEB_CALLS_MAX)
+        self._bodies = BodyReader(WEB_BODY_MS_MAX)
+        self._large_json = ThreadPoolExecutor(1, "web-json")  # large JSON takes many times its size while converted
+        self._sessions: WeakKeyDictionary[Any, tuple[str, Session]] = WeakKeyDictionary()  # by connection
+        self.application = web.Application(middlewares=[_plainly])
+        self.application.on_response_prepare.append(_without_versions)
+        router = self.application.router
+        router.add_get("/metrics", self._answer_metrics)
+        router.add_get("/health", self._answer_health)
+        router.add_get(PING, self._answer_ping)
+        for path in LOGINS:
+            router.add_get(path, self._answer_login)
+        for path, call in CALLS.items():
+            router.add_post(path, self._answering(call))
+        add_console(router, node, self._answering)
+
+    # --- for machines that watch --------------------------------------------------------------------------------------
+
+    async def _answer_health(self, _: web.Request) -> web.Response:
+        up = self._node.serving
+        body = json.dumps({"serving": up, "version": iotdb_cluster.__version__}).encode()
+        return web.Response(status=200 if up else 503, body=body, headers={"Content-Type": _JSON})
+
+    async def _answer_metrics(self, request: web.Request) -> web.Response:
+        async def tell() -> list[Metric]:
+            return self._node.metrics()
+
+        try:
+            async with asyncio.timeout(WEB_FIGURES_MS_MAX / 1000):
+                metrics = await self._node_loop.run(tell())
+        except TimeoutError:
+            logger.warning("the node has not told its metrics within %d ms", WEB_FIGURES_MS_MAX)
+            metrics = not_serving()
+        except RuntimeError:  # the node has ended
+            metrics = not_serving()
+        return await self._metrics.answer(request, metrics)
+
+    async def _answer_ping(self, _: web.Request) -> web.Response:
+        self._clients()
+        return _answered(SUCCESS)
+
+    # --- for clients --------------------------------------------------------------------------------------------------
+
+    def _clients(self) -> Clients:
+        found = self._node.clients
+        if found is None:
+            raise Refused(503, Status.INTERNAL_SERVER_ERROR, "the node does not serve yet: try again in a moment")
+        return found
+
+    async def _session(self, request: web.Request) -> Session:
+        """As at the client port a login holds for its connection."""
+        authorization = request.headers.get("Authorization")
+        if request.transport is None:
+            raise ConnectionResetError
+        peer = request.transport.get_extra_info("peername")
+        host, port = peer[:2] if isinstance(peer, tuple) else ("", 0)
+        if is_loopback(host) and _is_page_of_a_site(request):
+            text = "open the console as http://127.0.0.1 with this port; a proxy must send that as Host"
+            raise Refused(403, Status.NOT_LOGIN, text)
+        known = self._sessions.get(request.transport)
+        if known is not None and known[0] == authorization:
+            return known[1]
+        if not (is_loopback(host) or self._node.web_plain_passwords or is_encrypted(request.transport)):
+            text = "this port takes passwords of other machines by TLS alone: use https (or set web_plain_passwords)"
+            raise Refused(403, Status.NOT_LOGIN, text)
+        session = await self._node_loop.run(login(self._clients(), authorization, place_text(host, port), self._zone))
+        self._sessions[request.transport] = (authorization or "", session)
+        return session
+
+    async def _answer_login(self, request: web.Request) -> web.Response:
+        await self._session(request)
+        return _answered(SUCCESS)
+
+    def _answering(self, call: Call) -> Callable[[web.Request], Awaitable[web.StreamResponse]]:
+        async def answer(request: web.Request) -> web.StreamResponse:
+            clients = self._clients()
+            session = await self._session(request)
+            if request.content_type != _JSON:  # so that no page of another site can send it in its reader's name
+                text = f"send JSON (curl -H 'Content-Type: {_JSON}')"
+                raise Refused(415, Status.ILLEGAL_PARAMETER, text)
+            async with self._places, self._bodies.body_of(request) as body:
+                try:
+                    found = await self._carried_out(_route(request), call, clients, session, body)
+                except CallerError:
+                    raise
+                except Exception as error:
+                    text = clients.unexpected(error, f"answering {request.path}")
+                    raise CallerError(Status.INTERNAL_SERVER_ERROR, text) from None
+            return await _sent(request, found)
+
+        return answer
+
+    async def _carried_out(self, path: str, call: Call, clients: Clients, session: Session, body: bytes) -> bytes:
+        if len(body) <= INLINE_BODY_BYTES_MAX:
+            asked = call.read(body)
+        else:
+            asked = await self._converted(len(body), call.read, body)
+
+        async def run() -> Any:
+            return await clients.counted(path, session, call.run(clients, session, asked))
+
+        if not call.is_query:  # what has begun to be written is completed, also where the client goes
+            return call.write(await asyncio.shield(self._node_loop.run(run())))
+        result = await self._node_loop.run(run())
+        return await self._converted(getattr(result, "nbytes", 0), call.write, result)
+
+    async def _converted(self, size: int, convert: Callable[[Any], T], value: Any) -> T:
+        """Convert about `size` bytes from or to JSON on a worker thread."""
+        executor = self._large_json if size > WEB_SMALL_BODY_BYTES else None
+        return await asyncio.get_running_loop().run_in_executor(executor, convert, value)
+
+    def close(self) -> None:
+        self._large_json.shutdown(wait=False, cancel_futures=True)
+
+
+def _is_page_of_a_site(request: web.Request) -> bool:
+    """Whether a browser calls for a page that it has from a name in the DNS.
+
+    On the machine of the node that may be any site, if its owner lets the name mean 127.0.0.1 to reach this port.
+    """
+    _, dot, top = request.host.partition(":")[0].rpartition(".")
+    return "Origin" in request.headers and bool(dot) and not (top.isdigit() or top == "localhost")
+
+
+def _route(request: web.Request) -> str:
+    """Under which its calls are counted: as the route has it, not as the client writes it."""
+    resource = request.match_info.route.resource
+    return "" if resource is None else resource.canonical
+
+
+async def _without_versions(_: web.Request, response: web.StreamResponse) -> None:
+    """Nobody needs to know of what programs the port is made."""
+    response.headers.popall("Server", None)
+
+
+def _answered(body: bytes, status: int = 200) -> web.Response:
+    return web.Response(status=status, body=body, headers={"Content-Type": _JSON, **(_REALM if status == 401 else {})})
+
+
+async def _sent(request: web.Request, body: bytes) -> web.StreamResponse:
+    """Send it within a time, which bounds how long its memory is needed."""
+    response = _answered(body)
+    try:
+        async with asyncio.timeout(WEB_ANSWER_MS_MAX / 1000):
+            await response.prepare(request)
+            await response.write_eof()
+    except TimeoutError:
+        if request.transport is not None:
+            request.transport.abort()
+    return response
+
+
+@web.middleware
+async def _plainly(request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]) -> Any:
+    """Failures as the original's interface tells them: with a code and a message in JSON, most with status 200."""
+    try:
+        return await handler(request)
+    except Refused as error:
+        return _answered(failure(error), error.http)
+    except CallerError as error:
+        return _answered(failure(error))
+    except web.HTTPNotFound:
+        text = "/console/, /metrics, /health, /ping, /rest/v2/query and others are here: see docs/rest.md\n"
+        return web.Response(status=404, text=text)
+    except web.HTTPMethodNotAllowed as error:
+        text = f"{request.path} takes {' and '.join(sorted(error.allowed_methods))}"
+        response = _answered(failure(CallerError(Status.ILLEGAL_PARAMETER, text)), 405)
+        response.headers["Allow"] = error.headers["Allow"]
+        return response
+
+
+class _Ended(asyncio.Protocol):
+    """One connection too many."""
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        transport.close()
+
+
+class WebPort(PortThread):
+    """The thread of the port."""
+
+    def __init__(self, network: Network, place: tuple[str, int], node: Served, tls: Tls | None) -> None:
+        super().__init__("web")
+        self._network = network
+        self._place = place
+        self._node = node
+        self._tls = tls
+
+    async def serve(self, listens: Callable[[], None], ended: asyncio.Event) -> None:
+        site = _Site(self._node, self.node_loop)
+        runner = web.AppRunner(
+            site.application,
+            access_log=None,
+            auto_decompress=False,  # `BodyReader` does it, off the event loop and within limits
+            handler_cancellation=True,
+            keepalive_timeout=WEB_IDLE_MS_MAX / 1000,
+            shutdown_timeout=STOP_S_MAX / 2,
+        )
+        await runner.setup()
+        try:
+
+            def connected() -> asyncio.BaseProtocol:
+                http = runner.server
+                return _Ended() if http is None or len(http.connections) >= WEB_CONNECTIONS_MAX else http()
+
+            server = await self._network.listen(*self._place, connected, self._tls)
+            listens()
+            await ended.wait()
+            await server.close()
+        finally:
+            await runner.cleanup()
+            site.close()
+
+
+def start_web(network: Network, place: tuple[str, int], node: Served, tls: Tls | None = None) -> WebPort:
+    """Serve at (host, port) until `close`; OSError where the port is taken. The running loop is the node's."""
+    port = WebPort(network, place, node, tls)
+    port.start()
+    return port

@@ -1,0 +1,85 @@
+"""Bodies of calls: JSON objects, whose fields are read one by one, each by its type."""
+
+from __future__ import annotations
+
+from enum import Enum
+from typing import Any, TypeVar
+
+import msgspec
+
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import MIB, WEB_DECODED_BYTES_MAX
+from iotdb_cluster.server.http.rest.json_size import BYTES_PER_CHARACTER_MAX, decoded_size
+
+T = TypeVar("T")
+NO_VALUE = 305  # Apache IoTDB's status code for a field that is missing or has the wrong type
+_NULL = msgspec.Raw(b"null")
+_OTHER_IN_V1 = {"device": "deviceId"}
+
+
+class Form(Enum):
+    """The versions of the interface, which write the names of fields differently."""
+
+    V1 = 1
+    V2 = 2
+
+    def wire_name(self, field: str) -> str:
+        """The field's name on the wire; `field` is that of version 2."""
+        if self is Form.V2:
+            return field
+        first, *others = field.split("_")
+        return _OTHER_IN_V1.get(field, first + "".join(map(str.capitalize, others)))
+
+
+class Refused(CallerError):
+    """A call that is not carried out, with the status of HTTP that says so; all others are answered with 200."""
+
+    def __init__(self, http: int, status: Status, message: str, later: int = 0) -> None:
+        super().__init__(status, message, later=later)
+        self.http = http
+
+
+def _check_size(body: bytes) -> None:
+    if len(body) * BYTES_PER_CHARACTER_MAX > WEB_DECODED_BYTES_MAX and decoded_size(body) > WEB_DECODED_BYTES_MAX:
+        text = f"the body has so many values that they need more than {WEB_DECODED_BYTES_MAX // MIB} MiB of memory"
+        raise Refused(413, Status.ILLEGAL_PARAMETER, f"{text}: send fewer rows in a call")
+
+
+def read_json(body: bytes | msgspec.Raw, kind: type[T], what: str) -> T:
+    """The value; raises CallerError, which says what `what` has instead."""
+    if isinstance(body, bytes):  # a `Raw` is part of a body that was checked
+        _check_size(body)
+    try:
+        return msgspec.json.decode(body, type=kind)
+    except (msgspec.MsgspecError, ValueError, RecursionError) as error:
+        raise CallerError(Status.ILLEGAL_PARAMETER, f"{what}: {error}", later=NO_VALUE) from None
+
+
+class Body:
+    """An object by the names of version 2."""
+
+    def __init__(self, data: bytes, form: Form) -> None:
+        self._form = form
+        try:
+            self._fields: dict[str, msgspec.Raw] = read_json(data or b"{}", dict[str, msgspec.Raw], "the body")
+        except Refused:
+            raise
+        except CallerError as error:
+            raise Refused(400, error.code, f"{error.message}: send a JSON object") from None
+
+    def optional(self, field: str, kind: type[T]) -> T | None:
+        """The field's value; None where it is missing or null."""
+        name = self._form.wire_name(field)
+        found = self._fields.get(name)
+        return None if found is None or found == _NULL else read_json(found, kind, name)
+
+    def need(self, field: str, kind: type[T]) -> T:
+        found = self.optional(field, kind)
+        if found is None:
+            text = f"{self._form.wire_name(field)} should not be null"
+            raise CallerError(Status.ILLEGAL_PARAMETER, text, later=NO_VALUE)
+        return found
+
+    def need_all(self, **kinds: Any) -> list[Any]:
+        """The values of several fields, in this order."""
+        return [self.need(field, kind) for field, kind in kinds.items()]

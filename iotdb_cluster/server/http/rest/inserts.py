@@ -1,0 +1,123 @@
+"""Bodies of inserts to blocks of columns."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, cast
+
+import msgspec
+import numpy as np
+
+from iotdb_cluster.common.columns import Block, ClientType, Tablet, client_shape, devices_of
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import TABLET_COLUMNS_MAX, TABLET_ROWS_MAX
+from iotdb_cluster.rpc.layouts import Grouping, Layout, Layouts
+from iotdb_cluster.server.http.rest.bodies import NO_VALUE, Body, Form, read_json
+from iotdb_cluster.server.http.rest.cells import read_column
+
+_layouts = Layouts()
+
+
+@dataclass(frozen=True, slots=True)
+class Rows:
+    """`aligned`: whether devices that are new become aligned ones."""
+
+    blocks: list[Block]
+    aligned: bool
+
+
+def _refused(text: str) -> CallerError:
+    return CallerError(Status.ILLEGAL_PARAMETER, text, later=NO_VALUE)
+
+
+def read_tablet(form: Form, data: bytes) -> Rows:
+    """Rows of one device, a list of values for each measurement."""
+    times, names, kinds, columns, aligned, device = Body(data, form).need_all(
+        timestamps=list[int],
+        measurements=list[str],
+        data_types=list[str],
+        values=list[msgspec.Raw],
+        is_aligned=bool,
+        device=str,
+    )
+    if not (len(names) == len(kinds) == len(columns)):
+        raise _refused(f"{len(names)} measurements with {len(kinds)} data types and {len(columns)} lists of values")
+    cells = [read_json(column, list[Any], f"the values of {name}") for name, column in zip(names, columns, strict=True)]
+    return Rows([_tablet(device, names, kinds, times, cells)] if times else [], aligned)
+
+
+def _tablet(
+    device: str, names: Sequence[str], kinds: Sequence[str], times: Sequence[int], columns: Sequence[Sequence[Any]]
+) -> Tablet:
+    if not names:
+        raise _refused(f"nothing to insert into {device}: measurements is empty")
+    if len(names) > TABLET_COLUMNS_MAX or len(times) > TABLET_ROWS_MAX:
+        text = f"{len(times)} rows of {len(names)} columns: at most {TABLET_ROWS_MAX} of {TABLET_COLUMNS_MAX} in a call"
+        raise _refused(text)
+    types = tuple([_type_of(kind, f"{device}.{name}") for kind, name in zip(kinds, names, strict=True)])
+    read = []
+    for name, kind, cells in zip(names, types, columns, strict=True):
+        if len(cells) != len(times):
+            raise _refused(f"{name} has {len(cells)} values for {len(times)} timestamps")
+        read.append(read_column(kind, cells, f"{device}.{name}"))
+    try:
+        return Tablet(device, client_shape(tuple(names), types), np.array(times, np.int64), read)
+    except OverflowError:
+        raise _refused("a timestamp is beyond 64 bits") from None
+
+
+def _type_of(name: str, path: str) -> ClientType:
+    try:
+        return ClientType[name.upper()]
+    except KeyError:
+        known = ", ".join(kind.name for kind in ClientType)
+        raise _refused(f"The {name} data type of {path} is illegal: it must be one of {known}") from None
+
+
+def read_records(form: Form, data: bytes) -> Rows:
+    """A row of some device for each timestamp, with measurements and types of its own."""
+    lists = Body(data, form).need_all(
+        timestamps=list[int],
+        measurements_list=list[tuple[str, ...]],
+        data_types_list=list[tuple[str, ...]],
+        values_list=list[list[Any]],
+        is_aligned=bool,
+        devices=list[str],
+    )
+    times, names, kinds, rows, aligned, devices = lists
+    lengths = {len(times), len(names), len(kinds), len(rows), len(devices)}
+    if len(lengths) > 1:
+        raise _refused(f"the lists of insertRecords differ in length: {sorted(lengths)} entries")
+    if not list(map(len, names)) == list(map(len, kinds)) == list(map(len, rows)):
+        row = next(row for row, cells in enumerate(rows) if not len(names[row]) == len(kinds[row]) == len(cells))
+        sizes = f"{len(names[row])} measurements, {len(kinds[row])} data types and {len(rows[row])} values"
+        raise CallerError(Status.QUERY_PROCESS_ERROR, f"record {row + 1} of {devices[row]} has {sizes}")
+    try:
+        return Rows(_blocks(devices, names, kinds, times, rows) if times else [], aligned)
+    except (CallerError, OverflowError):
+        for device, measurements, types, time, cells in zip(devices, names, kinds, times, rows, strict=True):
+            _tablet(device, measurements, types, [time], [[cell] for cell in cells])  # raises with the series' path
+        raise
+
+
+def _blocks(
+    devices: Sequence[str],
+    names: Sequence[tuple[str, ...]],
+    kinds: Sequence[tuple[str, ...]],
+    times: Sequence[int],
+    rows: Sequence[Sequence[Any]],
+) -> list[Block]:
+    codes = {types: bytes([_type_of(name, "a record") for name in types]) for types in dict.fromkeys(kinds)}
+    layouts = _layouts.of(names, list(map(codes.__getitem__, kinds)))
+    if not all(layouts):
+        raise _refused("a record has no measurements, or too many")
+    timestamps = np.array(times, np.int64)
+    grouping = Grouping(cast(list[Layout], layouts), devices, timestamps)
+    blocks: list[Block] = []
+    for part, shape, named, cells in grouping.transpose(rows):
+        columns = list(map(read_column, shape.client_types, cells, shape.measurements))
+        blocks.append(
+            Tablet(devices_of(grouping.devices[part]), shape, timestamps[grouping.order[part]], columns, named)
+        )
+    return blocks

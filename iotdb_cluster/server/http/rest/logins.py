@@ -1,0 +1,41 @@
+"""Who calls: basic authentication, checked as a login at the client port is."""
+
+from __future__ import annotations
+
+import base64
+import binascii
+
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.dialects import CURRENT_DIALECT
+from iotdb_cluster.rpc.handler import Session
+from iotdb_cluster.server.http.rest.bodies import Refused
+from iotdb_cluster.server.http.rest.calls import Clients
+
+_NO_PASSWORD = 800  # of 1.0 and later
+
+
+async def login(clients: Clients, authorization: str | None, address: str, zone: str) -> Session:
+    """A session of the user whom the header names; `address` is "host:port" of the client."""
+    if authorization is None:
+        text = "INIT_AUTH_ERROR: send a user and a password (basic authentication; curl -u USER)"
+        raise Refused(401, Status.NOT_LOGIN, text, _NO_PASSWORD)
+    user, password = _read(authorization)
+    try:
+        await clients.handler.login(user, password, address)
+    except CallerError as error:
+        if error.code is not Status.WRONG_LOGIN_PASSWORD:
+            raise
+        raise Refused(401, error.code, f"WRONG_LOGIN_PASSWORD: {error.message}") from None
+    return Session(clients.next_id("session"), user, zone, address, CURRENT_DIALECT)
+
+
+def _read(authorization: str) -> tuple[str, str]:
+    scheme, _, encoded = authorization.strip().rpartition(" ")  # Apache IoTDB also accepts the header without a scheme
+    try:
+        user, colon, password = base64.b64decode(encoded.strip(), validate=True).decode().partition(":")
+    except (binascii.Error, UnicodeDecodeError):
+        colon = ""
+    if scheme.strip().lower() not in ("basic", "") or not colon:
+        text = "Illegal format of authorization header: it must be Basic and USER:PASSWORD in base64"
+        raise Refused(400, Status.ILLEGAL_PARAMETER, text)
+    return user, password

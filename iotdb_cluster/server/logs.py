@@ -1,0 +1,95 @@
+"""The logs of a node: on its console, and in files that are exchanged, so that they never fill the disk."""
+
+from __future__ import annotations
+
+import json
+import logging
+import re
+import sys
+from collections.abc import Mapping
+from datetime import UTC, datetime
+from logging.handlers import RotatingFileHandler, TimedRotatingFileHandler
+from pathlib import Path
+
+from iotdb_cluster.common.limits import KIB, MIB, STATEMENT_SHOWN_CHARS_MAX
+
+DAYS_KEPT = 7
+AUDIT_BYTES, AUDIT_FILES_KEPT = 32 * MIB, 10
+SLOW_QUERIES, AUDIT = "iotdb_cluster.slow_sql", "iotdb_cluster.audit"
+_TEXT = "%(asctime)s [%(threadName)s] %(levelname)s %(name)s:%(lineno)d - %(message)s"
+_BRIEF = "%(asctime)s %(message)s"
+FORMATS = ("text", "json")
+MESSAGE_CHARS_MAX = STATEMENT_SHOWN_CHARS_MAX + KIB  # of one record, and of its traceback
+_CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]")
+
+
+def _shortened(message: str) -> str:
+    extra = len(message) - MESSAGE_CHARS_MAX
+    return message if extra <= 0 else f"{message[:MESSAGE_CHARS_MAX]}... ({extra} more characters)"
+
+
+def _escaped(text: str) -> str:
+    return _CONTROL.sub(lambda match: match[0].encode("unicode_escape").decode(), text)
+
+
+class TextLines(logging.Formatter):
+    """Writes each message on one line and indents tracebacks, so that text from a client cannot forge a record."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        record.message = _escaped(_shortened(record.getMessage()))
+        record.asctime = self.formatTime(record)
+        lines = [self.formatMessage(record)]
+        if record.exc_info:
+            traceback = _shortened(self.formatException(record.exc_info))
+            lines += [f"  {_escaped(line)}" for line in traceback.split("\n")]
+        return "\n".join(lines)
+
+
+class JsonLines(logging.Formatter):
+    """An object a line. What the program says in figures (`extra={"facts": ...}`) gets keys of its own."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        line = {
+            "time": datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds"),
+            "level": record.levelname,
+            "logger": record.name,
+            "line": record.lineno,
+            "thread": record.threadName,
+            "message": _shortened(record.getMessage()),
+            **getattr(record, "facts", {}),
+        }
+        if record.exc_info:
+            line["exception"] = _shortened(self.formatException(record.exc_info))
+        return json.dumps(line, ensure_ascii=False, default=str)
+
+
+def start_logging(directory: Path, environment: Mapping[str, str]) -> None:
+    """IOTDB_LOG_LEVEL and IOTDB_LOG_FORMAT (text or json) say how. Raises OSError, and ValueError for other formats."""
+    form = environment.get("IOTDB_LOG_FORMAT", "text").lower()
+    if form not in FORMATS:
+        raise ValueError(f"IOTDB_LOG_FORMAT={form}: expected {' or '.join(FORMATS)}")
+    directory.mkdir(parents=True, exist_ok=True)
+
+    def formatter(text: str) -> logging.Formatter:
+        return JsonLines() if form == "json" else TextLines(text)
+
+    def daily(name: str) -> logging.Handler:
+        return TimedRotatingFileHandler(
+            directory / name, when="midnight", backupCount=DAYS_KEPT, encoding="utf-8", delay=True
+        )
+
+    everything: list[logging.Handler] = [logging.StreamHandler(sys.stdout), daily("log_all.log")]
+    for handler in everything:
+        handler.setFormatter(formatter(_TEXT))
+    logging.basicConfig(level=environment.get("IOTDB_LOG_LEVEL", "INFO").upper(), handlers=everything, force=True)
+    slow = daily("log_slow_sql.log")
+    slow.setFormatter(formatter(_BRIEF))
+    logging.getLogger(SLOW_QUERIES).addHandler(slow)
+    audit = RotatingFileHandler(
+        directory / "log_audit.log", maxBytes=AUDIT_BYTES, backupCount=AUDIT_FILES_KEPT, encoding="utf-8", delay=True
+    )
+    audit.setFormatter(formatter(_BRIEF))
+    logger = logging.getLogger(AUDIT)
+    logger.addHandler(audit)
+    logger.setLevel(logging.INFO)
+    logger.propagate = False

@@ -1,0 +1,65 @@
+"""What this process uses of its machine, and how much the machine has."""
+
+from __future__ import annotations
+
+import os
+import resource
+import time
+from collections.abc import Iterable
+from pathlib import Path
+
+from iotdb_cluster.common.limits import KIB
+
+PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
+_KERNEL = Path("/proc/sys/net")
+
+
+def process_usage() -> dict[str, float]:
+    """Busy seconds of all cores since the start, resident memory, and what is left of the machine's.
+
+    Memory is 0 where the system does not tell it.
+    """
+    memory = Path("/proc/self/statm")
+    pages = int(memory.read_text().split()[1]) if memory.exists() else 0
+    return {
+        "cpu_seconds_total": round(time.process_time(), 3),
+        "memory_bytes": pages * PAGE_BYTES,
+        "machine_memory_free_bytes": _machine_memory().get("memory_free_bytes", 0),
+    }
+
+
+def _machine_memory() -> dict[str, float]:
+    found: dict[str, float] = {}
+    memory = Path("/proc/meminfo")
+    for line in memory.read_text().splitlines() if memory.exists() else ():
+        name, _, value = line.partition(":")
+        if name in ("MemTotal", "MemAvailable"):
+            found[{"MemTotal": "memory_bytes", "MemAvailable": "memory_free_bytes"}[name]] = int(value.split()[0]) * KIB
+    return found
+
+
+def machine_figures(ports: Iterable[int] = ()) -> dict[str, float]:
+    """Limits and memory; what the system does not tell is missing.
+
+    `ports_at_risk`: how many of these ports the system may give to outgoing connections of any program.
+    """
+    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    found = {"open_files_max": -1 if soft == resource.RLIM_INFINITY else soft, **_machine_memory()}
+    backlog = _KERNEL / "core/somaxconn"
+    if backlog.exists():
+        found["backlog_max"] = int(backlog.read_text())
+    drawn = _KERNEL / "ipv4/ip_local_port_range"
+    if drawn.exists():
+        low, high = map(int, drawn.read_text().split())
+        reserved = _reserved((_KERNEL / "ipv4/ip_local_reserved_ports").read_text())
+        found["ports_at_risk"] = sum(low <= port <= high and port not in reserved for port in ports)
+    return found
+
+
+def _reserved(text: str) -> set[int]:
+    """From "8080,9000-9010"."""
+    found: set[int] = set()
+    for part in filter(None, text.strip().split(",")):
+        first, _, last = part.partition("-")
+        found |= set(range(int(first), int(last or first) + 1))
+    return found

@@ -1,0 +1,12 @@
+"""The server side of MQTT 3.1, 3.1.1 and 5 for clients that only publish. `server.mqtt.listener` listens on the port.
+
+`packets` decodes and encodes packets, `payloads` reads the JSON of a message, `ingest` writes messages and decides
+their outcomes, `sessions` holds the state of client ids, and `connection` runs the protocol.
+"""
+
+from __future__ import annotations
+
+from iotdb_cluster.server.mqtt.connection import Connection, Server
+from iotdb_cluster.server.mqtt.ingest import Ingest, Node
+
+__all__ = ["Connection", "Ingest", "Node", "Server"]

@@ -1,0 +1,265 @@
+"""One MQTT connection. A message is acknowledged only when it is stored or can never be stored.
+
+For any other outcome the connection is closed, because that is what makes a client send the message again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import logging
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import cast
+
+from iotdb_cluster.common.addresses import place_text
+from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
+from iotdb_cluster.common.limits import (
+    CLIENT_OUTPUT_BYTES_MAX,
+    CLIENT_STALL_MS_MAX,
+    KIB,
+    MQTT_CONNECT_MS_MAX,
+    MQTT_CONNECTIONS_MAX,
+    MQTT_MESSAGES_OPEN_MAX,
+)
+from iotdb_cluster.common.outcomes import outcome_of
+from iotdb_cluster.rpc import Session
+from iotdb_cluster.runtime.tls import is_encrypted
+from iotdb_cluster.server.mqtt import packets
+from iotdb_cluster.server.mqtt.ingest import Ingest
+from iotdb_cluster.server.mqtt.packets import Kind, Packet, ProtocolError, Publish, Reason, Version
+from iotdb_cluster.server.mqtt.sessions import Sessions, SessionState
+
+logger = logging.getLogger(__name__)
+
+HEADER_BYTES_MAX = 128 * KIB  # of a packet besides its payload: the topic, properties, or the fields of CONNECT
+_LOGIN_REFUSALS = {Status.WRONG_LOGIN_PASSWORD: Reason.BAD_CREDENTIALS, Status.NO_PERMISSION: Reason.NOT_AUTHORIZED}
+
+
+@dataclass(slots=True)
+class Server:
+    """What the connections of one port share."""
+
+    ingest: Ingest
+    message_bytes_max: int
+    sessions: Sessions[Connection] = field(default_factory=Sessions)
+    tasks: set[asyncio.Task[None]] = field(default_factory=set)
+
+
+@dataclass(frozen=True, slots=True)
+class _Client:
+    """A client that has logged in."""
+
+    id: str
+    session: Session
+    state: SessionState[Connection]
+    keep_alive_s: int
+
+
+class Connection(asyncio.Protocol):
+    """Buffers what arrives; one task handles the packets in order, also those that outlast the socket."""
+
+    def __init__(self, server: Server) -> None:
+        self._server = server
+        self._body_bytes_max = server.message_bytes_max + HEADER_BYTES_MAX
+        self._buffer = bytearray()
+        self._arrived = asyncio.Event()
+        self._finished = asyncio.Event()
+        self._version = Version.V3_1_1
+        self._reading = True
+        self._closing_reason: Reason | None = None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)
+        tasks = self._server.tasks
+        if len(tasks) >= MQTT_CONNECTIONS_MAX:
+            self._transport.abort()
+            return
+        peer = transport.get_extra_info("peername") or ("", 0)
+        self._address = place_text(*peer[:2])
+        task = asyncio.get_running_loop().create_task(self._serve())
+        tasks.add(task)
+        task.add_done_callback(tasks.discard)
+
+    def data_received(self, data: bytes) -> None:
+        if not self._reading:
+            return
+        self._buffer += data
+        self._arrived.set()
+        if len(self._buffer) > self._body_bytes_max + HEADER_BYTES_MAX:
+            self._transport.pause_reading()
+
+    def eof_received(self) -> bool:
+        """Keep a half-closed connection open for the acknowledgements, which TLS does not allow."""
+        self._stop_reading()
+        return not is_encrypted(self._transport)
+
+    def connection_lost(self, _: Exception | None) -> None:
+        self._stop_reading()
+
+    def _stop_reading(self, reason: Reason | None = None) -> None:
+        """End the connection after the packets that have arrived: QoS 0 messages among them are not sent again."""
+        self._reading = False
+        self._closing_reason = self._closing_reason or reason
+        self._arrived.set()
+
+    def _send(self, data: bytes) -> None:
+        if not data or self._transport.is_closing():
+            return
+        self._transport.write(data)
+        if self._transport.get_write_buffer_size() > CLIENT_OUTPUT_BYTES_MAX:  # the client does not read
+            self._transport.abort()
+
+    # --- the life of a connection -------------------------------------------------------------------------------------
+
+    async def _serve(self) -> None:
+        try:
+            client = await self._connect()
+            if client is not None:
+                await self._serve_client(client)
+        except Exception:
+            logger.exception("unexpected failure on the MQTT connection of %s", self._address)
+        finally:
+            self._finished.set()
+            if self._transport.get_write_buffer_size():  # `close` would wait for a peer that may never read
+                self._transport.abort()
+            else:
+                self._transport.close()
+
+    async def _connect(self) -> _Client | None:
+        """Handle CONNECT. Return None if the connection is refused."""
+        try:
+            packet = await self._wait_for_packet(MQTT_CONNECT_MS_MAX / 1000)
+            if packet is None:
+                return None
+            self._version = packets.read_version(packet)
+            packets.check_header(packet, self._version)
+            connect = packets.read_connect(packet, self._version)
+            session = await self._login(connect)
+        except ProtocolError as error:
+            logger.info("the MQTT connection of %s is refused: %s", self._address, error)
+            self._send(packets.refuse(self._version, error.reason))
+            return None
+        assigned_id = "" if connect.client_id else f"iotdb-assigned-{session.id}"
+        client_id = connect.client_id or assigned_id
+        state, resumed, replaced = self._server.sessions.attach(connect, client_id, self)
+        self._send(packets.accept(self._version, resumed, self._server.message_bytes_max, assigned_id))
+        if replaced is not None:
+            replaced._stop_reading(Reason.SESSION_TAKEN_OVER)
+            await replaced._finished.wait()  # its messages are older than those of this connection
+        return _Client(client_id, session, state, connect.keep_alive_s)
+
+    async def _login(self, connect: packets.Connect) -> Session:
+        encrypted = is_encrypted(self._transport)
+        try:
+            return await self._server.ingest.login(connect.user, connect.password, self._address, encrypted)
+        except CallerError as error:
+            raise ProtocolError(_LOGIN_REFUSALS.get(error.code, Reason.SERVER_UNAVAILABLE), error.message) from None
+
+    async def _serve_client(self, client: _Client) -> None:
+        try:
+            while (packet := await self._wait_for_packet(client.keep_alive_s * 1.5 or None)) is not None:
+                if not await self._handle_arrived(client, packet):
+                    break
+        except ProtocolError as error:
+            logger.warning("MQTT client %r at %s is disconnected: %s", client.id, self._address, error)
+            self._closing_reason = error.reason
+        finally:
+            self._server.sessions.detach(client.state)
+        if self._closing_reason is not None:
+            self._send(packets.disconnect(self._version, self._closing_reason))
+
+    async def _wait_for_packet(self, timeout_s: float | None) -> Packet | None:
+        """Return the next packet, or None at the end. Without a timeout, only a packet that has begun must finish."""
+        loop = asyncio.get_running_loop()
+        try:
+            async with asyncio.timeout(timeout_s) as timeout:
+                while (packet := packets.take_packet(self._buffer, self._body_bytes_max)) is None and self._reading:
+                    if self._buffer and timeout.when() is None:
+                        timeout.reschedule(loop.time() + CLIENT_STALL_MS_MAX / 1000)
+                    self._arrived.clear()
+                    if not self._transport.is_closing():
+                        self._transport.resume_reading()
+                    await self._arrived.wait()
+                return packet
+        except TimeoutError:
+            raise ProtocolError(Reason.KEEP_ALIVE_TIMEOUT, "no complete packet arrived in time") from None
+
+    # --- packets ------------------------------------------------------------------------------------------------------
+
+    async def _handle_arrived(self, client: _Client, first: Packet) -> bool:
+        """Handle this packet and those that follow it in the buffer. Return False if the connection has to end."""
+        messages: list[Publish] = []
+        packet: Packet | None = first
+        try:
+            for _ in range(MQTT_MESSAGES_OPEN_MAX):
+                packet = packet or packets.take_packet(self._buffer, self._body_bytes_max)
+                if packet is None:
+                    break
+                packets.check_header(packet, self._version)
+                if packet.kind == Kind.DISCONNECT:
+                    await self._store(client, messages)
+                    return False
+                if packet.kind == Kind.PUBLISH:
+                    messages.append(self._read_message(packet))
+                elif packet.kind == Kind.PUBREL:
+                    packet_id = packets.read_release(packet, self._version)
+                    if any(message.packet_id == packet_id for message in messages):  # PUBCOMP must follow the write
+                        waiting, messages = messages, []
+                        if not await self._store(client, waiting) or self._closing_reason is not None:
+                            return False
+                    client.state.unreleased.pop(packet_id, None)
+                    self._send(packets.acknowledge(self._version, Kind.PUBCOMP, packet_id))
+                else:
+                    self._respond(packet)
+                packet = None
+        except ProtocolError:
+            await self._store(client, messages)  # they came before the invalid packet
+            raise
+        return await self._store(client, messages)
+
+    def _read_message(self, packet: Packet) -> Publish:
+        message = packets.read_publish(packet, self._version)
+        if len(message.payload) > self._server.message_bytes_max:
+            raise packets.too_large(len(message.payload))
+        return message
+
+    def _respond(self, packet: Packet) -> None:
+        if packet.kind == Kind.PINGREQ:
+            self._send(packets.PINGRESP)
+        elif packet.kind == Kind.CONNECT:
+            raise ProtocolError(Reason.PROTOCOL_ERROR, "a second CONNECT packet")
+        else:
+            self._send(packets.refuse_subscription(packet, self._version))
+
+    async def _store(self, client: _Client, messages: Sequence[Publish]) -> bool:
+        """Write and acknowledge messages. Return False if the cluster cannot take any more for now."""
+        if not messages:
+            await asyncio.sleep(0)  # a flood of other packets must not starve the other connections
+            return True
+        is_new = [not client.state.is_duplicate(message) for message in messages]
+        payloads = [message.payload for message in itertools.compress(messages, is_new)]
+        results = iter(await self._server.ingest.store(client.session, client.id, payloads))
+        responses, available = [], True
+        for message, new in zip(messages, is_new, strict=True):
+            error = next(results) if new else None
+            if outcome_of(error).is_final:
+                responses.append(self._acknowledge(client, message, error))
+            elif not isinstance(error, CreationDenied):
+                self._stop_reading(Reason.SERVER_BUSY)
+                available = False
+            elif message.qos:
+                self._stop_reading(Reason.NOT_AUTHORIZED)
+        self._send(b"".join(responses))
+        return available
+
+    def _acknowledge(self, client: _Client, message: Publish, error: CallerError | None) -> bytes:
+        if not message.qos:
+            return b""
+        reason = Reason.SUCCESS
+        if error is not None:
+            reason = Reason.NOT_AUTHORIZED if error.code is Status.NO_PERMISSION else Reason.INVALID_PAYLOAD
+        elif message.qos == 2:
+            client.state.await_release(message)
+        kind = Kind.PUBACK if message.qos == 1 else Kind.PUBREC
+        return packets.acknowledge(self._version, kind, message.packet_id, reason)

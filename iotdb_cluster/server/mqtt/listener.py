@@ -1,0 +1,41 @@
+"""The MQTT port: a listener with its own thread and event loop. The protocol is in `iotdb_cluster.server.mqtt`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+from iotdb_cluster.runtime.tls import Tls
+from iotdb_cluster.runtime.world import Network
+from iotdb_cluster.server.mqtt import Connection, Ingest, Node, Server
+from iotdb_cluster.server.port_threads import PortThread
+
+
+class MqttPort(PortThread):
+    def __init__(
+        self, network: Network, place: tuple[str, int], message_bytes_max: int, node: Node, tls: Tls | None
+    ) -> None:
+        super().__init__("mqtt")
+        self._network = network
+        self._place = place
+        self._tls = tls
+        self._server = Server(Ingest(node, self.node_loop.run), message_bytes_max)
+
+    async def serve(self, listens: Callable[[], None], ended: asyncio.Event) -> None:
+        listener = await self._network.listen(*self._place, lambda: Connection(self._server), self._tls)
+        listens()
+        await ended.wait()
+        await listener.close()
+        tasks = list(self._server.tasks)
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+
+def start_mqtt(
+    network: Network, place: tuple[str, int], message_bytes_max: int, node: Node, tls: Tls | None = None
+) -> MqttPort:
+    """Serve at (host, port) until `close`; OSError if the port is taken. The running loop must be the node's."""
+    port = MqttPort(network, place, message_bytes_max, node, tls)
+    port.start()
+    return port

@@ -1,0 +1,104 @@
+"""Reads the JSON payloads that Apache IoTDB accepts by MQTT.
+
+Only the structure is checked here. Names, types and values are interpreted by the write service.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass, field
+from decimal import Decimal, InvalidOperation
+from typing import Any
+
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.rpc import TextRow
+
+FORM = (
+    'expected {"device": "root.a.d1", "timestamp": 1700000000000, "measurements": ["x"], "values": [1.5]}, the same '
+    'with "timestamps" and a list of values for each, or a list of such objects'
+)
+_TIMESTAMP_DIGITS_MAX = 19  # of a 64-bit integer; converting 1e999999999 would take minutes
+
+
+@dataclass(slots=True)
+class Points:
+    """The usable rows of a message, and the first reason why some of it is unusable."""
+
+    rows: list[TextRow] = field(default_factory=list)
+    error: CallerError | None = None
+
+    def reject(self, reason: str) -> None:
+        self.error = self.error or CallerError(Status.ILLEGAL_PARAMETER, f"{reason}: {FORM}")
+
+
+def read_points(payload: bytes) -> Points:
+    """Read a message. An invalid object, row or value does not affect the others."""
+    points = Points()
+    try:
+        # Numbers stay text, so that the type of their series decides how they are rounded.
+        document = json.loads(payload, parse_int=str, parse_float=str, parse_constant=str)
+    except (ValueError, RecursionError) as error:
+        points.reject(f"the payload is not JSON ({error})")
+        return points
+    for item in document if isinstance(document, list) else [document]:
+        _read_object(item, points)
+    return points
+
+
+def _read_object(item: Any, points: Points) -> None:
+    if not isinstance(item, dict):
+        points.reject("the payload is not an object")
+        return
+    device, names, values = item.get("device"), item.get("measurements"), item.get("values")
+    times, rows = (item["timestamps"], values) if "timestamps" in item else ([item.get("timestamp")], [values])
+    if not _is_text(device) or not str(device).startswith("root."):
+        points.reject('"device" must be a path starting with "root."')
+    elif not isinstance(names, list) or not names or not all(map(_is_text, names)):
+        points.reject('"measurements" must be a list of names')
+    elif not isinstance(times, list) or not isinstance(rows, list) or len(times) != len(rows):
+        points.reject('"timestamps" and "values" must be lists of the same length')
+    else:
+        for time, row in zip(times, rows, strict=True):
+            _read_row(str(device), names, time, row, points)
+
+
+def _read_row(device: str, names: list[str], time: Any, row: Any, points: Points) -> None:
+    timestamp = _timestamp(time)
+    if timestamp is None:
+        points.reject(f"{str(time)[:40]!r} is not a timestamp")
+        return
+    if not isinstance(row, list) or len(row) != len(names):
+        points.reject(f"a row must have one value for each of {len(names)} measurements")
+        return
+    cells = {}
+    for name, value in zip(names, row, strict=True):
+        if isinstance(value, bool) or _is_text(value):
+            cells[name] = _literal(value)
+        elif value is not None:
+            points.reject("a value must be a number, a string, true, false or null")
+    if cells:
+        points.rows.append(TextRow(device, tuple(cells), list(cells.values()), timestamp))
+
+
+def _is_text(value: Any) -> bool:
+    """JSON can spell lone surrogates, which UTF-8 cannot store."""
+    return isinstance(value, str) and (value.isascii() or value.encode(errors="replace").decode() == value)
+
+
+def _timestamp(text: Any) -> int | None:
+    """Return the integer part of a JSON number, as Apache IoTDB does."""
+    if not isinstance(text, str):
+        return None
+    try:
+        number = Decimal(text)
+    except InvalidOperation:
+        return None
+    return int(number) if number.is_finite() and number.adjusted() < _TIMESTAMP_DIGITS_MAX else None
+
+
+def _literal(value: bool | str) -> str:
+    """Spell a value as in an INSERT. One pair of outer quotes is removed later, so a string's own pair is doubled."""
+    if isinstance(value, bool):
+        return str(value).lower()
+    quoted = len(value) >= 2 and value[0] == value[-1] and value[0] in "'\""
+    return f"'{value}'" if quoted else value

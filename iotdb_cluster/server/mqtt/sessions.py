@@ -1,0 +1,68 @@
+"""The state of MQTT client identifiers. It is kept in the memory of one node and is not replicated."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from hashlib import blake2b
+from typing import Generic, TypeVar
+
+from iotdb_cluster.server.mqtt.packets import Connect, Publish
+
+SESSIONS_KEPT_MAX = 10_000  # without a connection; the oldest is dropped
+UNRELEASED_MAX = 100  # QoS 2 messages of a session that are recognized as duplicates; older ones are written again
+T = TypeVar("T")
+
+
+def _digest(data: bytes) -> bytes:
+    return blake2b(data, digest_size=16).digest()
+
+
+@dataclass(slots=True)
+class SessionState(Generic[T]):
+    """`unreleased`: payload digests of the QoS 2 messages that are stored and wait for PUBREL, by packet id."""
+
+    key: bytes
+    owner: T | None
+    persists: bool
+    unreleased: dict[int, bytes] = field(default_factory=dict)
+
+    def is_duplicate(self, message: Publish) -> bool:
+        """The payload is compared too: a client that has lost its own state reuses packet ids for new messages."""
+        known = self.unreleased.get(message.packet_id) if message.qos == 2 else None
+        return known is not None and known == _digest(message.payload)
+
+    def await_release(self, message: Publish) -> None:
+        self.unreleased[message.packet_id] = _digest(message.payload)
+        if len(self.unreleased) > UNRELEASED_MAX:
+            del self.unreleased[next(iter(self.unreleased))]
+
+
+class Sessions(Generic[T]):
+    """Sessions by user and client identifier, so that one user cannot disconnect the clients of another."""
+
+    def __init__(self) -> None:
+        self._connected: dict[bytes, SessionState[T]] = {}
+        self._idle: dict[bytes, SessionState[T]] = {}
+
+    def attach(self, connect: Connect, client_id: str, owner: T) -> tuple[SessionState[T], bool, T | None]:
+        """Return the session of a new connection, whether it is a resumed one, and the connection that it replaces."""
+        key = _digest(f"{connect.user}\0{client_id}".encode())
+        previous = self._connected.get(key) or self._idle.pop(key, None)
+        state = self._connected[key] = SessionState(key, owner, connect.persists)
+        if previous is None:
+            return state, False, None
+        resumed = connect.resumes and previous.persists
+        if resumed:
+            state.unreleased = previous.unreleased
+        return state, resumed, previous.owner
+
+    def detach(self, state: SessionState[T]) -> None:
+        """End the connection of a session."""
+        state.owner = None
+        if self._connected.get(state.key) is not state:
+            return
+        del self._connected[state.key]
+        if state.persists:
+            self._idle[state.key] = state
+            if len(self._idle) > SESSIONS_KEPT_MAX:
+                del self._idle[next(iter(self._idle))]

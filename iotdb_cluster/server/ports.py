@@ -1,0 +1,101 @@
+"""Ports that a node is to listen on, before it does.
+
+The system draws the ports of outgoing connections from a range in which a node's usual ports lie. While a connection of
+another program has one, nobody can listen there, also for a minute after the connection was closed.
+"""
+
+from __future__ import annotations
+
+import errno
+import itertools
+import socket
+import struct
+import time
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+from iotdb_cluster.common.addresses import place_text
+from iotdb_cluster.runtime.world import place_to_listen
+
+WAIT_S = 60  # so long Linux keeps the port of a connection that was closed
+PAUSE_S = 0.25
+_LISTENS = "0A"  # in the tables of the kernel
+
+
+class HeldPorts:
+    """Bound sockets that do not listen: the system gives their ports to no connection, and a node may listen there."""
+
+    def __init__(self, places: Iterable[tuple[str, int]]) -> None:
+        """`places`: address and port; the address "" is every one."""
+        self._missing = list(places)
+        self._sockets: list[socket.socket] = []
+
+    def wait(self) -> Iterator[list[str]]:
+        """Hold them; while connections have some of them a line for each, again and again, for a minute at most.
+
+        The caller sleeps for PAUSE_S in between. A port on which a program listens is not waited for.
+        """
+        end = time.monotonic() + WAIT_S
+        while (lines := self._hold()) and time.monotonic() < end:
+            yield lines
+
+    def close(self) -> None:
+        while self._sockets:
+            self._sockets.pop().close()
+
+    def _hold(self) -> list[str]:
+        lines, missing = [], []
+        for host, port in self._missing:
+            try:
+                self._sockets.append(_bound(host, port))
+            except OSError as error:  # whoever listens there says what is wrong with a port
+                other_end = connection_on(port) if error.errno == errno.EADDRINUSE else ""
+                if other_end:
+                    missing.append((host, port))
+                    lines.append(f"port {port} is held by a connection to {other_end}")
+        self._missing = missing
+        return lines
+
+
+def _bound(host: str, port: int) -> socket.socket:
+    family, address = place_to_listen(host, port)
+    bound = socket.socket(family)
+    try:
+        bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        bound.bind(address)
+    except BaseException:
+        bound.close()
+        raise
+    return bound
+
+
+def port_taken(port: int) -> bool:
+    """Whether nobody can listen on this port of loopback."""
+    try:
+        _bound("127.0.0.1", port).close()
+    except OSError:
+        return True
+    return False
+
+
+def connection_on(port: int) -> str:
+    """The other end of a connection that has this port; empty where a program listens on it, or nothing is known."""
+    found = ""
+    for name in ("/proc/net/tcp", "/proc/net/tcp6"):
+        table = Path(name)
+        for line in itertools.islice(table.read_text().splitlines(), 1, None) if table.exists() else ():
+            _, local, remote, state, *_ = line.split()
+            if int(local.rpartition(":")[2], 16) != port:
+                continue
+            if state == _LISTENS:
+                return ""
+            found = _address(remote)
+    return found
+
+
+def _address(text: str) -> str:
+    """An address as the kernel's tables have it: words in the machine's order of bytes, and a port, hexadecimal."""
+    words, _, port = text.partition(":")
+    packed = b"".join(struct.pack("=I", int(words[at : at + 8], 16)) for at in range(0, len(words), 8))
+    host = socket.inet_ntop(socket.AF_INET if len(packed) == 4 else socket.AF_INET6, packed)
+    return place_text(host, int(port, 16))

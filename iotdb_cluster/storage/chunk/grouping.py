@@ -1,0 +1,72 @@
+"""Which series share a time column in a file, and which devices share a table group."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+
+from iotdb_cluster.common.columns import DataType
+
+SeriesKey = tuple[str, DataType]  # (measurement, type)
+
+SPARSE_FACTOR = 3  # rows are kept together unless the table has more than so many times the cells that hold a value
+SMALL_GROUP_DEVICES = 64  # fewer devices cost less as nulls in another table group than as a group of their own
+FAMILIES_TRIED_MAX = 32
+
+
+def families(members: Sequence[tuple[Collection[SeriesKey], int]]) -> list[tuple[list[SeriesKey], list[int]]]:
+    """Cluster (series, number of devices that have them); return each cluster's series and indexes in `members`.
+
+    A member keeps at least half of its cluster's columns in use, and three quarters if it has many devices.
+    """
+    columns: list[set[SeriesKey]] = []
+    widths_max: list[float] = []
+    indexes: list[list[int]] = []
+    by_key: dict[SeriesKey, list[int]] = {}
+    for index in sorted(range(len(members)), key=lambda index: (-members[index][1], -len(members[index][0]))):
+        keys, devices = members[index]
+        width_max = len(keys) * (2 if devices < SMALL_GROUP_DEVICES else 4 / 3)
+        related = sorted(filter(None, map(by_key.get, keys)), key=len)[:2]
+        fits = []
+        for family in {family for numbers in related for family in numbers[-FAMILIES_TRIED_MAX:]}:
+            width = len(columns[family].union(keys))
+            if width <= min(width_max, widths_max[family]):
+                fits.append((width - len(columns[family]), width, family))
+        family = min(fits)[2] if fits else len(columns)
+        if not fits:
+            columns.append(set())
+            widths_max.append(2 * len(keys))
+            indexes.append([])
+        for key in keys:
+            if key not in columns[family]:
+                by_key.setdefault(key, []).append(family)
+        columns[family].update(keys)
+        widths_max[family] = min(widths_max[family], 2 * len(keys))
+        indexes[family].append(index)
+    return [(sorted(keys), numbers) for keys, numbers in zip(columns, indexes, strict=True)]
+
+
+def shared_groups(parts: Sequence[tuple[Collection[SeriesKey], int, int]]) -> Iterator[list[SeriesKey]]:
+    """`parts` are (series, rows, cells) that are stored together now; each series comes in exactly one group.
+
+    Parts that have a series in common become one group. If that would be mostly nulls each series stands alone.
+    """
+    group_of: dict[SeriesKey, int] = {}
+    members: dict[int, list[int]] = {}
+    for number, (keys, _, _) in enumerate(parts):
+        met = sorted({group_of[key] for key in keys if key in group_of})
+        joined = [number]
+        for other in met[1:]:
+            joined += members.pop(other)
+        home = met[0] if met else number
+        members.setdefault(home, []).extend(joined)
+        for part in joined:
+            group_of.update(dict.fromkeys(parts[part][0], home))
+    for numbers in members.values():
+        union = list(dict.fromkeys(key for number in sorted(numbers) for key in parts[number][0]))
+        rows = sum(parts[number][1] for number in numbers)
+        cells = sum(parts[number][2] for number in numbers)
+        if rows * len(union) <= SPARSE_FACTOR * cells:
+            yield union
+        else:
+            for key in union:
+                yield [key]

@@ -1,0 +1,451 @@
+"""Reading chunk files."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from operator import itemgetter
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+
+from iotdb_cluster.common.columns import BoolArray, Column, DataType, Int64Array, TextColumn, concat_columns
+from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.runtime.cancellation import interruptible, interruption_point
+from iotdb_cluster.runtime.world import FileSystem, file_checksum
+from iotdb_cluster.storage.caches import Cache
+from iotdb_cluster.storage.chunk import layout
+from iotdb_cluster.storage.chunk.grouping import SeriesKey
+from iotdb_cluster.storage.chunk.index import Directory, FileIndex, load_directory, load_index
+from iotdb_cluster.storage.chunk.pages import Fields, PageReader, PageRecord
+from iotdb_cluster.storage.chunk.table_reader import DeviceSource, TableGroup
+from iotdb_cluster.storage.codecs.numbers import Parts
+from iotdb_cluster.storage.device_table import device_shape
+from iotdb_cluster.storage.durable import open_file
+from iotdb_cluster.storage.statistics.segments import Total, total_of_blocks, total_of_points, unpack_blocks
+from iotdb_cluster.storage.tables import Table
+from iotdb_cluster.storage.tombstones import Ranges
+from iotdb_cluster.storage.types import FileInfo, Position
+
+Array = npt.NDArray[Any]
+
+SMALL_FILE_BYTES = 64 * 1024  # a file of up to this size tells the totals of all its series together
+CUT_BYTES = 500  # memory that the statistics of a range take, with their key
+INDEX_BYTES = 600  # memory that a column's index takes, roughly: of itself, and of each page
+TOTALS_BYTES, TOTAL_BYTES = 300, 250  # memory that the totals of a series take, roughly: of all, and of each
+
+
+@dataclass(slots=True)
+class ColumnIndex:
+    """Where the pages of a column stand."""
+
+    pages: list[PageRecord]
+    bitmaps: list[PageRecord]
+
+
+@dataclass(slots=True)
+class Group:
+    """The head of a row group."""
+
+    number: int
+    rows: int
+    low: Position
+    high: Position
+    places: dict[tuple[str, DataType], int]
+    columns: Array  # COLUMN[m]
+    rows_of_page: int
+    blocks_of_page: int
+    time_pages: list[PageRecord]
+    first_times: Int64Array  # [b]
+    last_times: Int64Array  # [b]
+
+    def page_rows(self, page: int) -> int:
+        return min(self.rows_of_page, self.rows - page * self.rows_of_page)
+
+
+class ChunkFile:
+    """An immutable file of a unit, opened at its first use. For any thread.
+
+    `pins` counts the readers (and the unit itself) that may still read it; `Store` alone changes it.
+    """
+
+    def __init__(self, files: FileSystem, info: FileInfo, cache: Cache) -> None:
+        self.info = info
+        self.pins = 1
+        self._files = files
+        self.cache = cache
+        self._pages = PageReader(files, info.path, cache)
+        self._index: FileIndex | None = None
+
+    def __repr__(self) -> str:
+        return f"ChunkFile({self.info.path})"
+
+    def close(self) -> None:
+        self._pages.close()
+
+    def verify(self) -> None:
+        """Read the whole file and compare it with its checksum; CorruptData."""
+        with open_file(self._files, self.info.path) as file:
+            crc = file_checksum(file)
+        if crc != self.info.crc32c:
+            raise CorruptData(f"{self.info.path}: does not match its checksum")
+
+    # --- index --------------------------------------------------------------------------------------------------------
+
+    @property
+    def index(self) -> FileIndex:
+        if self._index is None:
+            self._index = load_index(self._files, self.info, self._pages)
+        return self._index
+
+    def row_groups(self) -> dict[str, list[int]]:
+        """Return the numbers of the row groups of each device that has some, in the order of time."""
+        return self.index.row_groups
+
+    def has_device(self, device: str) -> bool:
+        index = self.index
+        return device in index.row_groups or (bool(index.tables) and self._directory().names.find(device) >= 0)
+
+    def group_times(self, number: int) -> tuple[int, int]:
+        """(first, last) time of a row group."""
+        first, last = self.index.groups.item(number)[-2:]
+        return first, last
+
+    def last_span(self, device: str) -> tuple[int, int] | None:
+        """Return the time range of the group with rows of a device that ends last; None if there is no such group."""
+        index = self.index
+        spans = list(map(self.group_times, index.row_groups.get(device, ())))
+        numbers = self._directory().groups_of(device) if index.tables else []
+        spans += [(index.tables[number].first_time, index.tables[number].last_time) for number in numbers]
+        return max(spans, key=itemgetter(1), default=None)
+
+    def _directory(self) -> Directory:
+        return self.cache.get((self.info.path, "directory"), lambda: load_directory(self.index, self._pages))
+
+    def tables(
+        self, devices: Sequence[str] | None = None, low: int = INT64_MIN, high: int = INT64_MAX
+    ) -> list[TableGroup]:
+        """Return the table groups that may hold rows of these devices (None: of any) in a time range."""
+        records = self.index.tables
+        if not records:
+            return []
+        directory = self._directory()
+        numbers = range(len(records)) if devices is None else directory.groups_near(devices)
+        return [
+            TableGroup(self._pages, number, records[number], directory)
+            for number in interruptible(numbers)
+            if records[number].first_time <= high and records[number].last_time >= low
+        ]
+
+    def group(self, number: int) -> Group:
+        return self.cache.get((self.info.path, number), lambda: self._load_group(number))
+
+    def _load_group(self, number: int) -> tuple[Group, int]:
+        row = self.index.groups[number]
+        data = self._pages.read(int(row["offset"]), int(row["length"]), int(row["crc"]), "a row group")
+        cut = Fields(data, self.info.path)
+        rows, column_count, page_rows, block_rows, *bounds = layout.HEAD.unpack(cut.take(layout.HEAD.size))
+        if not page_rows or not block_rows or page_rows % block_rows:
+            raise CorruptData(f"{self.info.path}: a row group has pages of {page_rows} and blocks of {block_rows} rows")
+        names = cut.names(column_count)
+        columns = cut.array(layout.COLUMN, column_count)
+        kinds = [DataType(kind) for kind in columns["kind"].tolist()]
+        pages, blocks = -(-rows // page_rows), -(-rows // block_rows)
+        group = Group(
+            number,
+            rows,
+            (bounds[0], bounds[1]),
+            (bounds[2], bounds[3]),
+            {key: place for place, key in enumerate(zip(names, kinds, strict=True))},
+            columns,
+            page_rows,
+            page_rows // block_rows,
+            cut.array(layout.PAGE, pages).tolist(),
+            cut.integers(blocks),
+            cut.integers(blocks),
+        )
+        return group, len(data) + 16 * blocks + 120 * column_count + 1000
+
+    def column(self, group: Group, place: int) -> ColumnIndex:
+        return self.cache.get(
+            (self.info.path, group.number, place),
+            lambda: (self._described(group, place)[0], INDEX_BYTES * (1 + len(group.time_pages))),
+        )
+
+    def blocks(self, group: Group, place: int, *, passing: bool = False) -> Array:
+        """BLOCK[b], the statistics of a column: of a long one more than all else that is remembered of it.
+
+        `passing`: only something small that is made of them is asked again.
+        """
+        key = (self.info.path, group.number, place, "blocks")
+        return self.cache.get(key, lambda: self._load_blocks(group, place), passing=passing)
+
+    def _load_blocks(self, group: Group, place: int) -> tuple[Array, int]:
+        index, blocks = self._described(group, place)
+        self.cache.put([((self.info.path, group.number, place), index)], INDEX_BYTES * (1 + len(group.time_pages)))
+        found = blocks()
+        return found, found.nbytes + TOTALS_BYTES
+
+    def _described(self, group: Group, place: int) -> tuple[ColumnIndex, Callable[[], Array]]:
+        """(where its pages stand, what unpacks its statistics) of a column."""
+        row, pages = group.columns[place], len(group.time_pages)
+        packed = self._pages.read(int(row["offset"]), int(row["length"]), int(row["crc"]), "a column's description")
+        cut = Fields.of_lz4(packed, int(row["raw"]), self.info.path)
+        index = ColumnIndex(cut.array(layout.PAGE, pages).tolist(), cut.array(layout.PAGE, pages).tolist())
+
+        def blocks() -> Array:
+            try:
+                return unpack_blocks(DataType(int(row["kind"])), cut.rest(), group.first_times, group.last_times)
+            except CorruptData as error:
+                raise CorruptData(f"{self.info.path}: {error}") from error
+
+        return index, blocks
+
+    def totals(self, device: str, key: tuple[str, DataType]) -> list[Total]:
+        """What the file has of a series: one of each row group with a cell of it, ascending in time.
+
+        A small file tells of all its series at once: thin data have many files, and are mostly asked for whole.
+        """
+        numbers = self.row_groups().get(device)
+        if not numbers:  # a file never has a device in both kinds of groups
+            if not self.has_device(device):
+                return []
+            return self.cache.get((self.info.path, device, key), lambda: self._load_table_totals(device, key))
+        if self.info.bytes <= SMALL_FILE_BYTES:
+            return self.cache.get((self.info.path, "totals"), self._load_all_totals).get((device, key), [])
+        return self.cache.get((self.info.path, device, key), lambda: self._load_totals(numbers, key))
+
+    def _load_totals(self, numbers: Sequence[int], key: tuple[str, DataType]) -> tuple[list[Total], int]:
+        interruption_point()
+        found: list[Total] = []
+        for number in numbers:
+            group = self.group(number)
+            place = group.places.get(key)
+            if place is not None and group.columns[place]["count"]:
+                found.append(total_of_blocks(key[1], self.blocks(group, place, passing=True)))
+        return found, TOTALS_BYTES + TOTAL_BYTES * len(found)
+
+    def _load_table_totals(self, device: str, key: SeriesKey) -> tuple[list[Total], int]:
+        totals: list[Total] = []
+        for table in self.tables((device,)):
+            rows = table.rows_of(device)
+            # Statistics of strings are counts and times only.
+            column = table.column(key, rows) if key[1] is not DataType.TEXT else _text_presence(table, key, rows)
+            total = None if column is None else total_of_points(column, table.times(rows))
+            if total is not None:
+                totals.append(total)
+        return totals, TOTALS_BYTES + TOTAL_BYTES * len(totals)
+
+    def _load_all_totals(self) -> tuple[dict[tuple[str, tuple[str, DataType]], list[Total]], int]:
+        """Nothing else of the groups is remembered, which would take several times as much memory."""
+        found: dict[tuple[str, tuple[str, DataType]], list[Total]] = {}
+        size = TOTALS_BYTES
+        for device, numbers in self.row_groups().items():
+            interruption_point()
+            for number in numbers:
+                group, _ = self._load_group(number)
+                for key, place in group.places.items():
+                    if group.columns[place]["count"]:
+                        blocks = self._described(group, place)[1]()
+                        found.setdefault((device, key), []).append(total_of_blocks(key[1], blocks))
+                        size += TOTALS_BYTES + TOTAL_BYTES
+        return found, size
+
+    def shapes(self, device: str) -> Iterator[tuple[Collection[SeriesKey], int, int]]:
+        """Yield (series, rows, cells) of a device for each group that has rows of it."""
+        for table in self.tables((device,)):
+            yield device_shape(table, table.rows_of(device))
+        for number in self.row_groups().get(device, ()):
+            group = self.group(number)
+            yield group.places, group.rows, int(group.columns["count"].sum())
+
+    def extents(self) -> Iterator[tuple[str, int, int, int]]:
+        """Yield (series path, first time, last time, points) for each column of each row group, bypassing the cache."""
+        for device, numbers in self.row_groups().items():
+            for number in numbers:
+                group, _ = self._load_group(number)
+                columns = group.columns[["first_time", "last_time", "count"]].tolist()
+                for (name, _), (first, last, count) in zip(group.places, columns, strict=True):
+                    if count:
+                        yield f"{device}.{name}", first, last, count
+
+    def device_spans(self) -> list[tuple[str, int, int, int]]:
+        """Return (device, first time, last time, rows) for each device of each group."""
+        spans = self.index.groups[["first_time", "last_time", "rows"]].tolist()
+        result = [(device, *spans[number]) for device, numbers in self.row_groups().items() for number in numbers]
+        for table in self.tables():
+            names = map(table.names.names.__getitem__, table.devices.tolist())
+            firsts, lasts = table.times(table.starts[:-1]), table.times(table.starts[1:] - 1)
+            result += zip(names, firsts.tolist(), lasts.tolist(), np.diff(table.starts).tolist(), strict=True)
+        return result
+
+    def row_sources(
+        self, device: str, wanted: Sequence[SeriesKey], hidden: Sequence[Ranges], low: int, high: int
+    ) -> Iterator[GroupSource | DeviceSource]:
+        """What has rows of some series of a device with low <= time <= high, less what is `hidden` of each."""
+        numbers = self.row_groups().get(device, ())
+        for number in numbers:
+            first, last = self.group_times(number)
+            if first <= high and last >= low:
+                source = source_of(self, number, wanted, hidden)
+                if source is not None:
+                    yield source
+        for table in () if numbers else self.tables((device,), low, high):
+            rows = DeviceSource.of(table, device, wanted, hidden, low, high)
+            if rows is not None:
+                yield rows
+
+    # --- pages --------------------------------------------------------------------------------------------------------
+
+    def times(self, group: Group, page: int) -> Int64Array:
+        """The times of a page of rows."""
+        return self._pages.times(group.time_pages[page], group.page_rows(page))
+
+    def some_times(self, group: Group, page: int, parts: Parts, out: Int64Array) -> None:
+        """Some of the times of a page, one after another, into `out: int64[parts.cells]`."""
+        self._pages.some_numbers(DataType.INT64, group.time_pages[page], parts, out)
+
+    def some_cells(self, group: Group, place: int, kind: DataType, page: int, parts: Parts, out: Array) -> bool:
+        """Some of the numbers of a page, as `some_times`; False where rows have no cell, or these are no numbers."""
+        index = self.column(group, place)
+        if not kind.is_numeric or index.bitmaps[page][1] or not index.pages[page][1]:
+            return False
+        self._pages.some_numbers(kind, index.pages[page], parts, out)
+        return True
+
+    def cells(self, group: Group, place: int, kind: DataType, page: int) -> Column | None:
+        """The cells of one column in one page of rows; None if the page has none."""
+        index = self.column(group, place)
+        return self._pages.cells(kind, index.pages[page], index.bitmaps[page], group.page_rows(page))
+
+
+def _text_presence(table: TableGroup, key: SeriesKey, rows: slice) -> Column | None:
+    """Return a column of empty strings that has the nulls of a TEXT column."""
+    if key not in table.keys:
+        return None
+    return Column(DataType.TEXT, TextColumn.full(rows.stop - rows.start, b""), table.presence(key, rows))
+
+
+class GroupSource:
+    """Some columns of a row group as a source of rows, less what tombstones hide (`hidden[i]` of column i)."""
+
+    def __init__(
+        self, file: ChunkFile, group: Group, wanted: Sequence[tuple[str, DataType]], hidden: Sequence[Ranges]
+    ) -> None:
+        self._file = file
+        self._group = group
+        self._wanted = wanted
+        self._hidden = hidden
+        self._loaded: tuple[int, Table] | None = None
+        self.firsts = group.first_times[:: group.blocks_of_page]
+        ends = np.minimum(np.arange(1, len(self.firsts) + 1) * group.blocks_of_page, len(group.last_times))
+        self.lasts = group.last_times[ends - 1]
+
+    def load(self, page: int) -> Table:
+        """The rows of a page; the last one is remembered."""
+        if self._loaded is not None and self._loaded[0] == page:
+            return self._loaded[1]
+        table = self._load(page)
+        self._loaded = (page, table)
+        return table
+
+    def statistics(self) -> tuple[Int64Array, Array, BoolArray | None]:
+        """(numbers, BLOCK[b], which ones tombstones may change) of the one wanted column's blocks that have a cell."""
+        blocks = self._file.blocks(self._group, self._group.places[self._wanted[0]])
+        numbers, hidden = np.flatnonzero(blocks["count"]), self._hidden[0]
+        blocks = blocks[numbers]
+        return numbers, blocks, hidden.touch_each(blocks["first_time"], blocks["last_time"]) if hidden else None
+
+    def blocks(self, numbers: Int64Array, rows_max: int) -> Iterator[tuple[int, Int64Array, Column]]:
+        """(how many blocks, their times, their cells) of statistics blocks of the one wanted column, ascending.
+
+        They come page by page, pages gathered up to `rows_max` rows. Rows may be without a cell, and tombstones are
+        not regarded.
+        """
+        group = self._group
+        block_rows = group.rows_of_page // group.blocks_of_page
+        some: list[tuple[int, Parts]] = []
+        count = 0
+        for part in np.split(numbers, np.flatnonzero(np.diff(numbers // group.blocks_of_page)) + 1):
+            page = int(part[0]) // group.blocks_of_page
+            parts = Parts((part - page * group.blocks_of_page) * block_rows, block_rows, group.page_rows(page))
+            some.append((page, parts))
+            count += parts.cells
+            if count >= rows_max:
+                yield self._gathered(some, count)
+                some, count = [], 0
+        if some:
+            yield self._gathered(some, count)
+
+    def known_cuts(self, ranges: Sequence[tuple[int, int]]) -> list[bytes | None]:
+        """What is remembered of the one wanted column's cells in ranges of time: a BLOCK record, b"" where none is."""
+        return self._file.cache.known([self._cut_key(*one) for one in ranges])
+
+    def keep_cuts(self, cuts: Iterable[tuple[tuple[int, int], bytes]]) -> None:
+        """Remember that of ranges."""
+        self._file.cache.put(((self._cut_key(*one), cut) for one, cut in cuts), CUT_BYTES)
+
+    def _cut_key(self, start: int, end: int) -> tuple[Any, ...]:
+        return self._file.info.path, self._group.number, self._wanted[0], start, end
+
+    def _gathered(self, some: Sequence[tuple[int, Parts]], count: int) -> tuple[int, Int64Array, Column]:
+        """As `blocks` gives it, of some blocks of some pages, `count` rows together."""
+        kind, place = self._wanted[0][1], self._group.places[self._wanted[0]]
+        times = np.empty(count, np.int64)
+        numbers = np.empty(count, kind.dtype) if kind.is_numeric else times
+        columns: list[Column] | None = None
+        at = blocks = 0
+        for page, parts in some:
+            here = slice(at, at + parts.cells)
+            self._file.some_times(self._group, page, parts, times[here])
+            if columns is None and not self._file.some_cells(self._group, place, kind, page, parts, numbers[here]):
+                columns = [Column(kind, numbers[:at])] if at else []
+            if columns is not None:
+                columns += self._cells_of(page, parts)
+            at, blocks = at + parts.cells, blocks + len(parts.starts)
+        return blocks, times, Column(kind, numbers) if columns is None else concat_columns(columns)
+
+    def _cells_of(self, page: int, parts: Parts) -> list[Column]:
+        key = self._wanted[0]
+        column = self._file.cells(self._group, self._group.places[key], key[1], page)
+        if column is None:
+            raise CorruptData(f"{self._file.info.path}: a page without cells has statistics that count some")
+        return [column[part] for part in parts.slices()]
+
+    def _load(self, page: int) -> Table:
+        first, last = int(self.firsts[page]), int(self.lasts[page])
+        columns: list[Column | None] = []
+        touched = False
+        for key, hidden in zip(self._wanted, self._hidden, strict=True):
+            place = self._group.places.get(key)
+            if place is None or (hidden and hidden.hides(first, last)):
+                columns.append(None)
+                continue
+            columns.append(self._file.cells(self._group, place, key[1], page))
+            touched = touched or bool(hidden)
+        if all(column is None for column in columns):
+            return Table(np.empty(0, np.int64), [None] * len(columns))
+        times = self._file.times(self._group, page)
+        if touched:
+            columns = [
+                column if column is None or not hidden else hidden.without(column, times)
+                for column, hidden in zip(columns, self._hidden, strict=True)
+            ]
+        return Table(times, columns)
+
+
+def source_of(
+    file: ChunkFile, number: int, wanted: Sequence[tuple[str, DataType]], hidden: Sequence[Ranges]
+) -> GroupSource | None:
+    """A row group as a source; None if it has no cell of what is wanted."""
+    group = file.group(number)
+    for key, ranges in zip(wanted, hidden, strict=True):
+        place = group.places.get(key)
+        if place is None:
+            continue
+        row = group.columns[place]
+        if row["count"] and not (ranges and ranges.hides(int(row["first_time"]), int(row["last_time"]))):
+            return GroupSource(file, group, wanted, hidden)
+    return None

@@ -1,0 +1,1 @@
+"""Encodes and decodes pages of numbers, strings and bytes."""

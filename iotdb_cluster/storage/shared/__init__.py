@@ -1,0 +1,1 @@
+"""Chunk files that several sparse shards share, with their manifest, flush and compaction."""

@@ -1,0 +1,1 @@
+"""Precomputed statistics of pages, and aggregation over series and time windows."""

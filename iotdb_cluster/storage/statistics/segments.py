@@ -1,0 +1,200 @@
+"""Statistics of runs of cells: of the blocks of a column when it is written, of windows when it is read."""
+
+from __future__ import annotations
+
+import struct
+from typing import Any, NamedTuple
+
+import numpy as np
+import numpy.typing as npt
+
+from iotdb_cluster.common.columns import Column, DataType, Int64Array, TextColumn
+from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.storage.chunk import layout
+from iotdb_cluster.storage.codecs.ids import pack_nested, take_nested
+from iotdb_cluster.storage.codecs.pages import decode_values, encode_values
+from iotdb_cluster.storage.statistics.sums import merged_sums, segment_sums
+
+PACKED_BLOCKS_MIN = 24  # fewer statistics blocks stand as they are
+
+Array = npt.NDArray[Any]
+
+# One statistics block. Values stand as their bits, widened to 64 with zeros; numbers a type has not are 0.
+BLOCK = np.dtype(
+    [
+        ("count", "<u4"),
+        ("first_time", "<i8"),
+        ("last_time", "<i8"),
+        ("first", "<u8"),
+        ("last", "<u8"),
+        ("min", "<u8"),
+        ("max", "<u8"),
+        ("sum_hi", "<f8"),
+        ("sum_lo", "<f8"),
+    ]
+)
+
+_ONE = struct.Struct("<IqqQQQQdd")  # a BLOCK
+
+
+class Total(NamedTuple):
+    """All cells of a series in one place, as one statistics block."""
+
+    first_time: int
+    last_time: int
+    block: bytes  # BLOCK[1]
+
+
+def to_bits(values: Array) -> Array:
+    """uint64: the bits of native values of any fixed width."""
+    return values.view(np.dtype(f"u{values.dtype.itemsize}")).astype(np.uint64)
+
+
+def from_bits(kind: DataType, bits: Array) -> Array:
+    """The inverse of `to_bits`."""
+    dtype = kind.dtype
+    return np.ascontiguousarray(bits).astype(np.dtype(f"u{dtype.itemsize}")).view(dtype)
+
+
+def segment_bounds(values: Array, starts: Int64Array) -> tuple[Array, Array]:
+    """(least, greatest) of each segment of numbers `values[..., n]`, in the order of Java's Double.compare."""
+    if values.dtype.kind != "f":
+        return np.minimum.reduceat(values, starts, axis=-1), np.maximum.reduceat(values, starts, axis=-1)
+    with np.errstate(invalid="ignore"):
+        greatest = np.maximum.reduceat(values, starts, axis=-1)
+        if np.isnan(greatest).any():
+            least = np.fmin.reduceat(values, starts, axis=-1)
+        else:
+            least = np.minimum.reduceat(values, starts, axis=-1)
+    if (least == 0).any() or (greatest == 0).any():
+        zero, negative = values == 0, np.signbit(values)
+        has_negative = np.logical_or.reduceat(zero & negative, starts, axis=-1)
+        has_positive = np.logical_or.reduceat(zero & ~negative, starts, axis=-1)
+        one = values.dtype.type
+        least = np.where(least == 0, np.where(has_negative, one(-0.0), one(0.0)), least)
+        greatest = np.where(greatest == 0, np.where(has_positive, one(0.0), one(-0.0)), greatest)
+    return least, greatest
+
+
+def largest_of(least: Array, greatest: Array) -> npt.NDArray[np.float64]:
+    """The largest magnitude, as double, between two bounds; NaN where one is."""
+    return np.maximum(np.abs(least.astype(np.float64)), np.abs(greatest.astype(np.float64)))
+
+
+def smallest_of(least: Array, greatest: Array) -> npt.NDArray[np.float64]:
+    """A magnitude, as double, that no number between two bounds is below: 0 where they have different signs."""
+    low, high = least.astype(np.float64), greatest.astype(np.float64)
+    magnitude: npt.NDArray[np.float64] = np.maximum(np.maximum(low, -high), 0.0)
+    return magnitude
+
+
+def block_statistics(kind: DataType, values: Array | None, times: Int64Array, starts: Int64Array) -> Array:
+    """BLOCK[m, s] for the segments of `values[m, n]` (native; None for TEXT: m is then 1) at `times[n]`.
+
+    `starts` is int64[s], ascending, the first 0; no segment is empty.
+    """
+    ends = np.append(starts[1:], len(times)) - 1
+    rows = 1 if values is None else len(values)
+    blocks = np.zeros((rows, len(starts)), BLOCK)
+    blocks["count"] = ends + 1 - starts
+    blocks["first_time"] = times[starts]
+    blocks["last_time"] = times[ends]
+    if values is None:
+        return blocks
+    blocks["first"] = to_bits(values[:, starts])
+    blocks["last"] = to_bits(values[:, ends])
+    if kind.is_numeric:
+        least, greatest = segment_bounds(values, starts)
+        blocks["min"] = to_bits(least)
+        blocks["max"] = to_bits(greatest)
+        sizes = largest_of(least, greatest), smallest_of(least, greatest)
+        blocks["sum_hi"], blocks["sum_lo"] = segment_sums(values, starts, *sizes)
+    return blocks
+
+
+def total_of_blocks(kind: DataType, blocks: Array) -> Total:
+    """Several blocks, ascending in time, as one; at least one of them has a cell."""
+    blocks = blocks[np.flatnonzero(blocks["count"])]
+    total = blocks[:1].copy()
+    if len(blocks) > 1:
+        total["count"] = blocks["count"].sum()
+        total["last_time"], total["last"] = blocks["last_time"][-1], blocks["last"][-1]
+        if kind.is_numeric:
+            start = np.zeros(1, np.int64)
+            least, _ = segment_bounds(from_bits(kind, blocks["min"]), start)
+            _, greatest = segment_bounds(from_bits(kind, blocks["max"]), start)
+            sums = merged_sums(blocks["sum_hi"], blocks["sum_lo"], start)
+            total["min"], total["max"] = to_bits(least), to_bits(greatest)
+            total["sum_hi"], total["sum_lo"] = sums
+    return Total(int(total["first_time"][0]), int(total["last_time"][0]), total.tobytes())
+
+
+def total_of_points(column: Column, times: Int64Array) -> Total | None:
+    """The same of cells in order of time; None where there is none."""
+    values = column.values
+    if column.valid is not None:
+        times, values = times[column.valid], values[column.valid]
+    if not len(times):
+        return None
+    if len(times) == 1 and not isinstance(values, TextColumn):
+        return _total_of_one(column.type, values, int(times[0]))
+    matrix = None if isinstance(values, TextColumn) else values[None, :]
+    total = block_statistics(column.type, matrix, times, np.zeros(1, np.int64))
+    return Total(int(times[0]), int(times[-1]), total.tobytes())
+
+
+def _total_of_one(kind: DataType, values: Array, time: int) -> Total:
+    """`block_statistics` of a single cell, at a tenth of the price: thin data have many."""
+    bits = int(to_bits(values)[0])
+    if not kind.is_numeric:
+        return Total(time, time, _ONE.pack(1, time, time, bits, bits, 0, 0, 0.0, 0.0))
+    return Total(time, time, _ONE.pack(1, time, time, bits, bits, bits, bits, float(values[0]) + 0.0, 0.0))
+
+
+def _fields(kind: DataType) -> list[tuple[str, DataType]]:
+    """Which fields of a BLOCK a type has, and as what they are packed; times apart."""
+    fields = [("count", DataType.INT32)]
+    if kind is not DataType.TEXT:
+        fields += [("first", kind), ("last", kind)]
+    if kind.is_numeric:
+        fields += [("min", kind), ("max", kind), ("sum_hi", DataType.DOUBLE), ("sum_lo", DataType.DOUBLE)]
+    return fields
+
+
+def pack_blocks(kind: DataType, blocks: Array, first_times: Int64Array, last_times: Int64Array, level: int) -> bytes:
+    """BLOCK[b] to bytes; the times are those of all rows in each block, which a full column has too."""
+    if len(blocks) < PACKED_BLOCKS_MIN:
+        return layout.DESCRIPTION.pack(layout.BLOCKS_PLAIN, 1) + blocks.tobytes()
+    own = not (np.array_equal(blocks["first_time"], first_times) and np.array_equal(blocks["last_time"], last_times))
+    parts = [layout.DESCRIPTION.pack(layout.BLOCKS_PACKED, own)]
+    fields = _fields(kind) + ([("first_time", DataType.INT64), ("last_time", DataType.INT64)] if own else [])
+    for name, form in fields:
+        values = blocks[name]
+        if form is kind and name in ("first", "last", "min", "max"):
+            values = from_bits(kind, values)
+        parts.append(pack_nested(encode_values(form, np.ascontiguousarray(values, form.dtype), level)))
+    return b"".join(parts)
+
+
+def unpack_blocks(kind: DataType, data: bytes, first_times: Int64Array, last_times: Int64Array) -> Array:
+    """The inverse of `pack_blocks`; CorruptData where the bytes do not give as many blocks as there are times."""
+    if len(data) < layout.DESCRIPTION.size:
+        raise CorruptData(f"a column's description of {len(data)} bytes")
+    form, own = layout.DESCRIPTION.unpack_from(data)
+    count, at = len(first_times), layout.DESCRIPTION.size
+    if form == layout.BLOCKS_PLAIN:
+        if len(data) - at != BLOCK.itemsize * count:
+            raise CorruptData(f"a column's description of {len(data)} bytes has not {count} statistics blocks")
+        return np.frombuffer(data, BLOCK, count, at)
+    if form != layout.BLOCKS_PACKED:
+        raise CorruptData(f"a column's description has the form {form}, which this program does not know")
+    blocks = np.zeros(count, BLOCK)
+    blocks["first_time"], blocks["last_time"] = first_times, last_times
+    fields = _fields(kind) + ([("first_time", DataType.INT64), ("last_time", DataType.INT64)] if own else [])
+    for name, packed in fields:
+        codec, version, inner, at = take_nested(data, at)
+        values: Any = decode_values(packed, codec, version, inner, count)
+        blocks[name] = to_bits(values) if packed is kind and name in ("first", "last", "min", "max") else values
+    if at != len(data):
+        raise CorruptData(f"a column's description has {len(data) - at} bytes too many")
+    return blocks

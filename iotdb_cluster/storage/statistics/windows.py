@@ -1,0 +1,274 @@
+"""Statistics of windows of one series, from stored statistics blocks where they answer and from points where they must.
+
+All blocks of 1,024 rows of all sources are laid out by time. A block that meets no block of another source and no
+tombstone answers as it is if it lies inside one window; otherwise its own points do. Where blocks do meet, the points
+are merged first.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any, Protocol
+
+import numpy as np
+import numpy.typing as npt
+
+from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, TextColumn, Values, concat_values, native
+from iotdb_cluster.runtime.cancellation import interruption_point
+from iotdb_cluster.storage.merge import MemorySource, Source, merged
+from iotdb_cluster.storage.statistics.segments import BLOCK, block_statistics
+from iotdb_cluster.storage.statistics.window_partials import Partials, Plan
+from iotdb_cluster.storage.tables import Table
+
+Array = npt.NDArray[Any]
+
+
+REDUCED_ROWS = 65_536  # points that were read are brought to partial results when there are so many
+CUTS_MAX = 512  # parts of blocks that are remembered, of one series and query; a query of more reads their points
+GATHER_ROWS = 131_072  # points of edge blocks that are looked at together
+
+
+class BlockReader(Source, Protocol):
+    """A source whose statistics blocks can be read one by one."""
+
+    def blocks(self, numbers: Int64Array, rows_max: int) -> Iterator[tuple[int, Int64Array, Column]]: ...
+    def known_cuts(self, ranges: Sequence[tuple[int, int]]) -> list[bytes | None]: ...
+    def keep_cuts(self, cuts: Iterable[tuple[tuple[int, int], bytes]]) -> None: ...
+
+
+@dataclass(slots=True)
+class StoredBlocks:
+    """The statistics blocks of a source, those without cells left out.
+
+    `touched` is bool[b]: which blocks tombstones may change.
+    """
+
+    reader: BlockReader
+    numbers: Int64Array  # int64[b]: of each block, its number in the source
+    blocks: Array  # BLOCK[b]
+    touched: BoolArray | None = None
+
+
+@dataclass(slots=True)
+class BlockSource:
+    """A source of rows; `stored` is None where it has no statistics."""
+
+    source: Source
+    stored: StoredBlocks | None
+
+
+class _Read:
+    """Points of several ranges, in order of time, reduced many at a time: a range alone is a block or two."""
+
+    def __init__(self, plan: Plan, partials: Partials) -> None:
+        self._plan, self._partials = plan, partials
+        self._ranges: list[tuple[int, int]] = []
+        self._times: list[Int64Array] = []
+        self._values: list[Values] = []
+        self._count = 0
+
+    def begin(self, low: int, high: int) -> None:
+        self._ranges.append((low, high))
+
+    def add_table(self, table: Table) -> None:
+        """Of one column."""
+        column = table.columns[0]
+        if column is None:
+            return
+        times, values = table.times, column.values
+        if column.valid is not None:
+            times, values = times[column.valid], values[column.valid]
+        for at in range(0, len(times), REDUCED_ROWS):
+            some = slice(at, at + REDUCED_ROWS)
+            self._times.append(times[some])
+            self._values.append(native(values[some]))
+            self._count += len(self._times[-1])
+            if self._count >= REDUCED_ROWS:
+                self.end()
+
+    def end(self) -> None:
+        if self._count:
+            bounds = np.array(self._ranges, np.int64)
+            pieces = _pieces(self._plan, bounds[:, 0], bounds[:, 1])
+            interruption_point()
+            self._partials.add_points(self._plan, np.concatenate(self._times), concat_values(self._values), pieces)
+        self._ranges = self._ranges[-1:]
+        self._times, self._values, self._count = [], [], 0
+
+
+def _pieces(plan: Plan, lows: Int64Array, highs: Int64Array) -> tuple[Int64Array, Int64Array, Int64Array]:
+    """(starts, ends, window) of what ranges (ascending, disjoint, inclusive) have of each window.
+
+    Blocks that answer for themselves may lie between two ranges of one window, so these are not joined.
+    """
+    first = np.searchsorted(plan.ends, lows, "left")
+    counts = np.maximum(np.searchsorted(plan.starts, highs, "right") - first, 0)
+    owner = np.repeat(np.arange(len(lows)), counts)
+    window = np.arange(len(owner)) - np.repeat(np.cumsum(counts) - counts, counts) + first[owner]
+    return np.maximum(plan.starts[window], lows[owner]), np.minimum(plan.ends[window], highs[owner]), window
+
+
+@dataclass(frozen=True, slots=True)
+class _Layout:
+    """Blocks by their first time; of a source without statistics its pages, as blocks that tell their times alone."""
+
+    blocks: Array  # BLOCK[n] of all sources, one source after another
+    order: Int64Array  # int64[b]: places in `blocks` of those that meet the windows, ascending in time
+    alone: BoolArray  # bool[b]: whether no other block and no tombstone meets it
+
+
+def _lay_out(sources: Sequence[BlockSource], low: int, high: int) -> _Layout:
+    stored = sources[0].stored
+    if len(sources) == 1 and stored is not None:
+        first, last = stored.blocks["first_time"], stored.blocks["last_time"]
+        order = np.arange(np.searchsorted(last, low, "left"), np.searchsorted(first, high, "right"))
+        untouched = np.ones(len(order), np.bool_) if stored.touched is None else ~stored.touched[order]
+        return _Layout(stored.blocks, order, untouched)
+    tables, whole = [], []
+    for source in sources:
+        stored = source.stored
+        if stored is None:
+            table = np.zeros(len(source.source.firsts), BLOCK)
+            table["first_time"], table["last_time"] = source.source.firsts, source.source.lasts
+            whole.append(np.zeros(len(table), np.bool_))
+        else:
+            table = stored.blocks
+            whole.append(np.ones(len(table), np.bool_) if stored.touched is None else ~stored.touched)
+        tables.append(table)
+    blocks = np.concatenate(tables)
+    first, last = blocks["first_time"], blocks["last_time"]
+    inside = np.flatnonzero((last >= low) & (first <= high))
+    order = inside[np.argsort(first[inside], kind="stable")]
+    alone = np.concatenate(whole)[order]
+    if len(order):
+        first = first[order]
+        reach = np.maximum.accumulate(last[order])
+        alone[1:] &= reach[:-1] < first[1:]
+        alone[:-1] &= first[1:] > last[order[:-1]]
+    return _Layout(blocks, order, alone)
+
+
+def add_series(plan: Plan, partials: Partials, sources: Sequence[BlockSource]) -> None:
+    """Add what one series has in the windows; `sources` of a unit from the earliest writes to the latest."""
+    read = _Read(plan, partials)
+    only = sources[0].source
+    low, high = int(plan.starts[0]), int(plan.ends[-1])
+    if len(sources) == 1 and isinstance(only, MemorySource):  # it lies in order of time, and no block answers
+        read.begin(low, high)
+        read.add_table(only.table)
+        read.end()
+        return
+    layout = _lay_out(sources, low, high)
+    if not len(layout.order):
+        return
+    ranges = list(_ranges_to_read(layout, sources, plan, partials))
+    if ranges:
+        firsts = np.array([source.source.firsts[0] for source in sources])
+        lasts = np.array([source.source.lasts[-1] for source in sources])
+    for begin, end in ranges:
+        read.begin(begin, end)
+        meeting = np.flatnonzero((firsts <= end) & (lasts >= begin)).tolist()
+        for table in merged([sources[at].source for at in meeting], begin, end):
+            read.add_table(table)
+    read.end()
+
+
+def _ranges_to_read(
+    layout: _Layout, sources: Sequence[BlockSource], plan: Plan, partials: Partials
+) -> Iterator[tuple[int, int]]:
+    """Adds to `partials` what blocks say by themselves; gives the ranges of time whose points must be merged."""
+    low, high = int(plan.starts[0]), int(plan.ends[-1])
+    order, alone = layout.order, layout.alone
+    first, last = layout.blocks["first_time"][order], layout.blocks["last_time"][order]
+    window, latest, answered = plan.windows_of(first, last)
+    needed = window <= latest
+    if plan.blocks_answer:
+        answered &= alone
+        partials.add_blocks(plan, layout.blocks[order[answered]], window[answered])
+        needed &= ~answered
+    _add_edges(plan, partials, sources, np.sort(order[needed & alone]))
+    rest = needed & ~alone
+    if not rest.any():
+        return
+    begins = np.flatnonzero(rest & ~np.concatenate(([False], rest[:-1])))
+    stops = np.flatnonzero(rest & ~np.concatenate((rest[1:], [False])))
+    # blocks between two ranges belong to no window or answer for themselves, so the ranges do not meet, except
+    # where a block outside all windows was left out: what was read already is not read again
+    done = low - 1
+    for begin, stop in zip(begins.tolist(), stops.tolist(), strict=True):
+        start = max(int(first[begin]), done + 1, low)
+        end = min(int(last[begin : stop + 1].max()), high)
+        if start <= end:
+            yield start, end
+            done = end
+
+
+def _add_edges(plan: Plan, partials: Partials, sources: Sequence[BlockSource], chosen: Int64Array) -> None:
+    """The points of blocks that no other source meets, but that lie in several windows or at the edge of one.
+
+    `chosen` are their places in all sources' blocks, ascending.
+    """
+    at = 0
+    for source in sources:
+        size = len(source.source.firsts) if source.stored is None else len(source.stored.blocks)
+        begin, end = np.searchsorted(chosen, (at, at + size)) if len(sources) > 1 else (0, len(chosen))
+        if source.stored is not None and begin < end:
+            _add_edges_of(plan, partials, source.stored, chosen[begin:end] - at)
+        at += size
+
+
+def _add_edges_of(plan: Plan, partials: Partials, stored: StoredBlocks, places: Int64Array) -> None:
+    """Windows of a dashboard cut the same blocks at the same times again: what they cut out is remembered."""
+    blocks = stored.blocks[places]
+    firsts, lasts = blocks["first_time"], blocks["last_time"]
+    starts, ends, window = _pieces(plan, firsts, lasts)
+    if not plan.blocks_answer or len(starts) > CUTS_MAX:
+        _add_points_of(plan, partials, stored, places)
+        return
+    ranges = list(zip(starts.tolist(), ends.tolist(), strict=True))
+    cuts = stored.reader.known_cuts(ranges)
+    missing = [at for at, cut in enumerate(cuts) if cut is None]
+    if missing:
+        owners = np.unique(np.searchsorted(lasts, starts[missing], "left"))
+        made = _cut_out(plan, stored, places[owners], starts[missing], ends[missing])
+        for at, cut in zip(missing, made, strict=True):
+            cuts[at] = cut
+        stored.reader.keep_cuts([(ranges[at], cut) for at, cut in zip(missing, made, strict=True)])
+    filled = [at for at, cut in enumerate(cuts) if cut]
+    partials.add_blocks(plan, np.frombuffer(b"".join([cut for cut in cuts if cut]), BLOCK), window[filled])
+
+
+def _cut_out(plan: Plan, stored: StoredBlocks, places: Int64Array, starts: Int64Array, ends: Int64Array) -> list[bytes]:
+    """Of each range (ascending, disjoint) the statistics of its cells in these blocks; b"" where it has none."""
+    all_times, all_values = [], []
+    for _, times, column in stored.reader.blocks(stored.numbers[places], GATHER_ROWS):
+        interruption_point()
+        valid = column.valid
+        all_times.append(times if valid is None else times[valid])
+        all_values.append(native(column.values if valid is None else column.values[valid]))
+    times, values = np.concatenate(all_times), concat_values(all_values)
+    lows = np.searchsorted(times, starts, "left")
+    lengths = np.searchsorted(times, ends, "right") - lows
+    begins = np.cumsum(lengths) - lengths
+    rows = np.repeat(lows - begins, lengths) + np.arange(int(lengths.sum()))
+    filled = np.flatnonzero(lengths).tolist()
+    found = [b""] * len(starts)
+    if filled:
+        matrix = None if isinstance(values, TextColumn) else values[rows][None, :]
+        data, size = block_statistics(plan.kind, matrix, times[rows], begins[filled])[0].tobytes(), BLOCK.itemsize
+        for number, at in enumerate(filled):
+            found[at] = data[number * size : (number + 1) * size]
+    return found
+
+
+def _add_points_of(plan: Plan, partials: Partials, stored: StoredBlocks, places: Int64Array) -> None:
+    begin = 0
+    for count, times, column in stored.reader.blocks(stored.numbers[places], GATHER_ROWS):
+        blocks = stored.blocks[places[begin : begin + count]]
+        begin += count
+        values = column.values
+        if column.valid is not None:
+            times, values = times[column.valid], values[column.valid]
+        interruption_point()
+        partials.add_points(plan, times, native(values), _pieces(plan, blocks["first_time"], blocks["last_time"]))
