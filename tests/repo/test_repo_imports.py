@@ -1,0 +1,220 @@
+"""The import rules between packages (docs/design/README.md), checked against the source."""
+
+import ast
+from collections.abc import Iterator
+from functools import cache
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[2]
+PACKAGE = ROOT / "iotdb_cluster"
+WORLD = "runtime.world"
+SHARED = {"common", "dialects", "runtime"}  # any layer may import these; `runtime.world` is a layer of its own
+# What each layer may import besides itself and SHARED. A module belongs to the layer with the longest matching name.
+LAYERS: dict[str, set[str]] = {
+    "common": set(),
+    "dialects": set(),
+    "runtime": set(),
+    WORLD: set(),
+    "raft": set(),
+    "schema": set(),
+    "partition": set(),
+    "auth": {"schema"},
+    "sql": {"schema"},
+    "storage": {WORLD},
+    "query": {"storage", "schema", "sql"},
+    "meta": {"partition", "schema", "auth"},
+    "data": {"storage", "schema", "query", WORLD},
+    "rpc": {WORLD},
+    "cluster": {"rpc", "raft", "meta", "data", "partition", "schema", "sql", "query", "auth", "storage", WORLD},
+    "server.http.rest": {"rpc", "schema"},
+    "server.http.console": {"server.http.rest", "rpc", "schema"},
+    "server.mqtt": {"rpc"},
+    "server": {"cluster", "server.http.rest", "server.http.console", "server.mqtt", "rpc", "schema", "sql", WORLD},
+    "cli.import_export.files": {"schema", "sql"},
+    "cli": {"server", "cluster", "cli.import_export.files", "storage", "schema", "sql", "query", "rpc", WORLD},
+    "tools": set(),  # wrappers for released `python -m` names
+}
+OTHER_LAYER = {"server.mqtt.listener": "server"}
+# The packages inside `cluster/`, lowest first, with those that they may import. `node.py` assembles them.
+CLUSTER_LAYERS: dict[str, set[str]] = {
+    "config": set(),
+    "log": set(),
+    "multiraft": {"log"},
+    "transport": {"config", "multiraft"},
+    "replicas": {"config", "log", "multiraft", "transport"},
+    "serving": {"config", "multiraft", "transport", "replicas"},
+    "maintenance": {"config", "log", "multiraft", "transport", "replicas", "serving"},
+    "coordinator": {"config", "transport", "replicas", "maintenance"},
+    "membership": {"config", "log", "multiraft", "transport", "replicas"},
+    "migration": {"config", "log", "multiraft", "transport", "replicas", "maintenance"},
+    "operations": {
+        *("config", "log", "multiraft", "transport", "replicas", "maintenance"),
+        *("coordinator", "membership", "migration"),
+    },
+}
+SYNCHRONOUS = ("raft", "sql", "query", "schema", "partition", "auth", "meta", "data")
+USE_THE_SYSTEM = {"common", "runtime", WORLD, "server", "cli", "cli.import_export.files", "tools"}
+# All other layers reach time, randomness, files, sockets and threads only through `world`.
+WORLDLY = {
+    "concurrent",
+    "io",
+    "multiprocessing",
+    "os",
+    "pathlib",
+    "secrets",
+    "select",
+    "shutil",
+    "signal",
+    "socket",
+    "subprocess",
+    "tempfile",
+    "threading",
+    "time",
+    "uuid",
+}
+WORLDLY_CALLS = {
+    "open",
+    "random.random",
+    "random.randrange",
+    "random.randint",
+    "random.choice",
+    "random.shuffle",
+    "datetime.now",
+    "datetime.datetime.now",
+    "asyncio.to_thread",
+    "asyncio.open_connection",
+    "asyncio.start_server",
+    "np.random.default_rng",
+}
+
+
+def module_name(path: Path) -> str:
+    return ".".join(path.relative_to(PACKAGE).with_suffix("").parts).removesuffix(".__init__")
+
+
+def layer_of(module: str) -> str:
+    matches = [layer for layer in (*LAYERS, "simulation") if f"{module}.".startswith(f"{layer}.")]
+    return OTHER_LAYER.get(module) or max(matches, key=len, default="")
+
+
+def modules(layer: str) -> list[Path]:
+    return [path for path in sorted(PACKAGE.rglob("*.py")) if layer_of(module_name(path)) == layer]
+
+
+@cache
+def nodes_of(path: Path) -> list[ast.AST]:
+    return list(ast.walk(ast.parse(path.read_text())))
+
+
+def imports(path: Path) -> Iterator[tuple[int, str]]:
+    """Yield (line, module). `from package import module` yields the module, not the package."""
+    for node in nodes_of(path):
+        if isinstance(node, ast.Import):
+            yield from ((node.lineno, alias.name) for alias in node.names)
+        elif isinstance(node, ast.ImportFrom):
+            assert node.level == 0, f"{path}:{node.lineno}: use an absolute import"
+            for alias in node.names:
+                inner = ROOT / node.module.replace(".", "/") / alias.name
+                is_module = inner.is_dir() or inner.with_suffix(".py").exists()
+                yield node.lineno, f"{node.module}.{alias.name}" if is_module else node.module
+
+
+def own_imports(path: Path) -> list[tuple[int, str]]:
+    prefix = "iotdb_cluster."
+    return [(line, name.removeprefix(prefix)) for line, name in imports(path) if name.startswith(prefix)]
+
+
+def test_every_module_is_in_a_layer() -> None:
+    assert {path.name for path in modules("")} <= {"__init__.py", "__main__.py"}
+    assert {path.parent for path in modules("")} == {PACKAGE}
+
+
+def test_every_package_says_what_it_holds() -> None:
+    for directory in {path.parent for path in PACKAGE.rglob("*.py")}:
+        assert ast.get_docstring(nodes_of(directory / "__init__.py")[0]), directory
+
+
+@pytest.mark.parametrize("layer", LAYERS)
+def test_imports_go_one_way(layer: str) -> None:
+    allowed = LAYERS[layer] | SHARED | {layer}
+    wrong = [
+        f"{path.relative_to(ROOT)}:{line} imports {name}"
+        for path in modules(layer)
+        for line, name in own_imports(path)
+        if layer_of(name) not in allowed
+    ]
+    assert not wrong, "\n".join(wrong)
+
+
+def test_every_module_of_the_cluster_is_in_a_package() -> None:
+    cluster = PACKAGE / "cluster"
+    assert {path.name for path in cluster.glob("*.py")} == {"__init__.py", "node.py"}
+    assert {path.parent.name for path in cluster.glob("*/*.py")} == set(CLUSTER_LAYERS)
+
+
+def test_the_cluster_packages_are_listed_lowest_first() -> None:
+    order = list(CLUSTER_LAYERS)
+    for package, below in CLUSTER_LAYERS.items():
+        assert below <= set(order[: order.index(package)]), package
+
+
+@pytest.mark.parametrize("package", CLUSTER_LAYERS)
+def test_cluster_packages_use_only_the_interfaces_of_lower_ones(package: str) -> None:
+    allowed = {f"cluster.{lower}{part}" for lower in CLUSTER_LAYERS[package] for part in ("", ".messages")}
+    wrong = [
+        f"{path.relative_to(ROOT)}:{line} imports {name}"
+        for path in sorted((PACKAGE / "cluster" / package).rglob("*.py"))
+        for line, name in own_imports(path)
+        if layer_of(name) == "cluster" and name.split(".")[1] != package and name not in allowed
+    ]
+    assert not wrong, "\n".join(wrong)
+
+
+def test_there_are_no_import_cycles() -> None:
+    """Imports under TYPE_CHECKING count too."""
+    graph = {module_name(path): {name for _, name in own_imports(path)} for path in PACKAGE.rglob("*.py")}
+    while leaves := {name for name, needs in graph.items() if needs.isdisjoint(graph)}:
+        graph = {name: needs for name, needs in graph.items() if name not in leaves}
+    assert not graph, f"these modules, or their imports, form a cycle: {sorted(graph)}"
+
+
+@pytest.mark.parametrize("layer", [layer for layer in LAYERS if layer not in USE_THE_SYSTEM])
+def test_only_the_world_touches_the_system(layer: str) -> None:
+    wrong = []
+    for path in modules(layer):
+        wrong += [
+            f"{path.relative_to(ROOT)}:{line} imports {name}"
+            for line, name in imports(path)
+            if name.split(".")[0] in WORLDLY and not is_harmless(path, name)
+        ]
+        wrong += [
+            f"{path.relative_to(ROOT)}:{node.lineno} calls {name_of(node.func)}"
+            for node in nodes_of(path)
+            if isinstance(node, ast.Call) and name_of(node.func) in WORLDLY_CALLS
+        ]
+    assert not wrong, "\n".join(wrong)
+
+
+def is_harmless(path: Path, name: str) -> bool:
+    """Allow `threading` for locks, and `pathlib` to find the IDL files."""
+    if name == "threading":
+        used = {name_of(node) for node in nodes_of(path) if isinstance(node, ast.Attribute)}
+        return {member for member in used if member.startswith("threading.")} <= {"threading.Lock", "threading.RLock"}
+    return name == "pathlib" and module_name(path) == "rpc.idl"
+
+
+@pytest.mark.parametrize("layer", SYNCHRONOUS)
+def test_state_machines_and_planners_are_synchronous(layer: str) -> None:
+    for path in modules(layer):
+        for node in nodes_of(path):
+            assert not isinstance(node, ast.AsyncFunctionDef | ast.Await), f"{path}:{node.lineno}"
+
+
+def name_of(node: ast.expr) -> str:
+    if isinstance(node, ast.Name):
+        return node.id
+    if isinstance(node, ast.Attribute):
+        return f"{name_of(node.value)}.{node.attr}"
+    return ""
