@@ -135,12 +135,12 @@ class Buffer:
             tablets, packed, count = self.tablets, self.packed, self.unsorted
             self.tablets, self.packed, self._growing, self.unsorted, self.picks = [], [], {}, 0, 0
             self.sorting = tablets, packed
-        written = tablets + [rows.written() for rows in packed]
         try:
-            runs = [*self.runs, Run.of(names, written)]
+            runs = [*self.runs, Run.of(names, tablets + [rows.written() for rows in packed])]
         except MemoryError:  # the query fails, but the rows must reach the flush
             with gate:
-                self.tablets += written
+                self.tablets += tablets
+                self.packed += packed
                 self.unsorted += count
                 self.sorting = [], []
             raise
