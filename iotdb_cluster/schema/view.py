@@ -151,6 +151,12 @@ class SchemaView:
         """Return the number of matching series."""
         return sum(scan.count() for scan in self._scans(pattern))
 
+    def aliased(self, pattern: PathPattern) -> list[str]:
+        """Return the real paths of the series that match by their alias. The last node must not be a wildcard."""
+        (scan,) = self._scans(PathPattern(pattern.nodes, False, pattern.prefix_stars))
+        sets = [(devices, name) for devices, ((name, _),) in scan.sets() if name != pattern.nodes[-1]]
+        return sorted(f"{device}.{name}" for devices, name in sets for device in devices)
+
     def has_rejected(self, pattern: PathPattern, choice: Choice) -> bool:
         """Return whether a matching series has a type or a template that `choice` does not accept."""
         return any(scan.has_rejected(choice) for scan in self._scans(pattern))

@@ -70,3 +70,17 @@ def test_deleting_by_alias_and_wildcard_also_deletes_the_points(target: Target) 
     target.run(f"CREATE TIMESERIES {path}.d.s(speed) DOUBLE", f"INSERT INTO {path}.d(time, s) VALUES ({T0}, 1.5)")
     target.run(f"DELETE TIMESERIES {path}.*.speed", f"CREATE TIMESERIES {path}.d.s DOUBLE")
     assert list(rows_of(target.admin, f"SELECT s FROM {path}.d")) == []
+
+
+@pytest.mark.parametrize("others", [[], ["e.speed", "f.speed.front"]])
+def test_a_0_12_client_deletes_the_points_of_series_that_it_names_by_alias(target: Target, others: list[str]) -> None:
+    path = f"root.{unique('alias')}"
+    target.run(f"CREATE TIMESERIES {path}.d.s(speed) DOUBLE")
+    deleted, kept = ["d.s", *others], ["d.t", "e.s"]
+    for device, _, name in (series.rpartition(".") for series in deleted + kept):
+        target.run(f"INSERT INTO {path}.{device}(time, {name}) VALUES ({T0}, 1.5)")
+    with closing(connect(target.port, dialect=None)) as connection:
+        connection.execute(f"DELETE TIMESERIES {path}.*.speed")
+    target.run(*(f"CREATE TIMESERIES {path}.{series} DOUBLE" for series in deleted))
+    for series in deleted + kept:
+        assert len(rows_of(target.admin, f"SELECT {series} FROM {path}")) == (series in kept), series

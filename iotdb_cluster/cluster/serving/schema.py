@@ -185,6 +185,7 @@ def _everything(tree: SchemaView, asked: SchemaQuestion) -> list[Any]:
 
 _QUESTIONS: dict[str, Callable[[SchemaView, SchemaQuestion], Any]] = {
     "series": _series,
+    "aliased series": lambda tree, asked: tree.aliased(PathPattern.parse(asked.pattern)),
     "selected series": _selected,
     "selected series table": _series_table,
     "selected patterns": lambda tree, asked: covering_patterns(tree, Glob.parse(asked.pattern), asked.choice),

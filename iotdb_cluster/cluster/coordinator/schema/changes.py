@@ -407,7 +407,7 @@ class SchemaChanges:
         """
         groups = [reference(group) for group in self._node.meta.state.storage_groups_touched(pattern)]
         found = await asyncio.gather(
-            *(self._delete_in(group, intent, deadline) for group in groups), return_exceptions=True
+            *(self._delete_matching(group, pattern, intent, deadline) for group in groups), return_exceptions=True
         )
         errors: list[CallerError] = []
         for outcome in found:
@@ -418,6 +418,18 @@ class SchemaChanges:
         if errors:
             raise _combined(errors)
         return any(found)
+
+    async def _delete_matching(
+        self, group: StorageGroupRef, pattern: PathPattern, intent: DeleteIntent, deadline: Deadline
+    ) -> bool:
+        """As `_delete_in`. Series that a wildcard pattern finds by alias go first: it does not match their points."""
+        found = False
+        may_name_aliases = pattern.has_wildcard and not pattern.is_wildcard(pattern.nodes[-1])
+        if intent.intent is IntentKind.TIMESERIES and may_name_aliases and self._catalog.has_sets:
+            paths = iter(await self._ask(group, "aliased series", deadline, pattern=pattern.text))
+            while step := tuple(map(PathPattern.exact, islice(paths, PATTERNS_PER_DELETE))):
+                found |= await self._delete_in(group, DeleteIntent(IntentKind.TIMESERIES, step), deadline)
+        return await self._delete_in(group, intent, deadline) or found
 
     async def _delete_in(self, group: StorageGroupRef, intent: DeleteIntent, deadline: Deadline) -> bool:
         try:
