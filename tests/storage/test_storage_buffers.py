@@ -4,11 +4,11 @@ import struct
 
 import pytest
 
-from iotdb_cluster.columns import DataType, Rows, shape_of
+from iotdb_cluster.common.columns import DataType, Rows, shape_of
 from iotdb_cluster.storage.memtable import Memtable
 
 
-@pytest.mark.parametrize("failing", ["columns.Rows.to_tablet", "storage.runs.Run.of"])
+@pytest.mark.parametrize("failing", ["common.columns.Rows.to_tablet", "storage.runs.Run.of"])
 def test_a_sort_that_runs_out_of_memory_loses_no_rows(failing: str, monkeypatch: pytest.MonkeyPatch) -> None:
     memtable, shape = Memtable(), shape_of(("s",), (DataType.TEXT,))
 
