@@ -37,7 +37,7 @@ sys.path.append(str(HERE))
 from cpu import cpu_ms  # noqa: E402 - needs the path
 from load import START_MS, STEP_MS, Connection, create, encode, payloads, t, write  # noqa: E402 - needs the path
 from thin_requests import AIMS as THIN_AIMS  # noqa: E402 - needs the path
-from thin_requests import FETCH_SIZES, thin_cost  # noqa: E402 - needs the path
+from thin_requests import FETCH_SIZES, prepare_thin, thin_cost  # noqa: E402 - needs the path
 
 CLIENTS, DEVICES, SENSORS = 10, 50, 10
 # Of a round, on all connections together; so many tablets that each round has its share of flushes.
@@ -205,8 +205,16 @@ async def measure(
 
 async def measure_thin(clusters: dict[str, dict[str, list[int]]], rounds: int) -> dict[str, dict[str, float]]:
     """What thin data cost, by kind and commit."""
-    by_commit = {name: await thin_cost(running, rounds) for name, running in clusters.items()}
-    return {kind: {name: found[kind] for name, found in by_commit.items()} for kind in THIN_AIMS}
+    for running in clusters.values():
+        await prepare_thin(running)
+    medians = {}
+    for kind in reversed(THIN_AIMS):  # the counts come before the flushes, which add many databases
+        spent: dict[str, list[float]] = {name: [] for name in clusters}
+        for turn in range(rounds + 1):
+            for name in list(clusters)[:: 1 if turn % 2 else -1]:
+                spent[name].append(await thin_cost(clusters[name], kind, turn))
+        medians[kind] = {name: round(statistics.median(some[1:]), 3) for name, some in spent.items()}
+    return medians
 
 
 def main() -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from itertools import cycle
 
 import numpy as np
@@ -17,6 +18,8 @@ AIMS = {
     "the same count, again": 30.0,
 }
 FLUSH, COUNT, COUNT_AGAIN = AIMS
+CALLS = {FLUSH: 1, COUNT: 5, COUNT_AGAIN: 50}  # of a round
+IDLE_WINDOW_S, IDLE_CPU_MS, IDLE_WAITS_MAX = 0.2, 20, 1_500
 FETCH_SIZES = cycle(range(10_001, 100_000))  # a question with one of its own is new: its result is not remembered
 FLUSHES, ASKS = "executeUpdateStatement", "executeQueryStatement"
 UNKNOWN = 701
@@ -44,24 +47,35 @@ async def _run(connection: Connection, method: str, statement: str, fetch_size: 
         raise SystemExit(f"{statement}: {status.message}")
 
 
-async def thin_cost(running: dict[str, list[int]], rounds: int) -> dict[str, float]:
-    """ms of CPU by name: one FLUSH, and the medians of a count as a new question and as one that is asked again."""
+async def _wait_until_idle(pids: list[int]) -> None:
+    """Let the compactions that earlier writes have caused end."""
+    for _ in range(IDLE_WAITS_MAX):
+        before = cpu_ms(*pids)
+        await asyncio.sleep(IDLE_WINDOW_S)
+        if cpu_ms(*pids) - before < IDLE_CPU_MS:
+            return
+    raise SystemExit("the server does not become idle")
+
+
+async def prepare_thin(running: dict[str, list[int]]) -> None:
     connection = await Connection.open(running["ports"][0])
-    await _run(connection, FLUSHES, "FLUSH")  # what others have written
-    await _write(connection, "daily", 50, DAY_MS, 3_650)
-    found = {}
-    before = cpu_ms(*running["pids"])
-    await _run(connection, FLUSHES, "FLUSH")
-    found[FLUSH] = cpu_ms(*running["pids"]) - before
     await _write(connection, "weekly", 100, 7 * DAY_MS, 52)
     await _run(connection, FLUSHES, "FLUSH")
-    for kind, calls in ((COUNT, 5), (COUNT_AGAIN, 50)):
-        spent = []
-        for _ in range(rounds + 1):
-            before = cpu_ms(*running["pids"])
-            for _ in range(calls):
-                await _run(connection, ASKS, WEEKLY, next(FETCH_SIZES) if kind == COUNT else 10_000)
-            spent.append((cpu_ms(*running["pids"]) - before) / calls)
-        found[kind] = float(np.median(spent[1:]))
     connection.writer.close()
-    return found
+
+
+async def thin_cost(running: dict[str, list[int]], kind: str, turn: int) -> float:
+    """Return the ms of CPU of one FLUSH, or of one count, which is either new or cached."""
+    connection = await Connection.open(running["ports"][0])
+    if kind == FLUSH:
+        await _write(connection, f"daily{turn}_", 50, DAY_MS, 3_650)
+    await _wait_until_idle(running["pids"])
+    calls, before = CALLS[kind], cpu_ms(*running["pids"])
+    for _ in range(calls):
+        if kind == FLUSH:
+            await _run(connection, FLUSHES, "FLUSH")
+        else:
+            await _run(connection, ASKS, WEEKLY, next(FETCH_SIZES) if kind == COUNT else 10_000)
+    spent = cpu_ms(*running["pids"]) - before
+    connection.writer.close()
+    return spent / calls
