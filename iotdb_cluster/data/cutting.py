@@ -73,8 +73,8 @@ def span_of(block: Block) -> tuple[int, int]:
         if size <= FEW_ROWS * width:  # numpy's calls would cost more than the rows
             times = [_TIME.unpack_from(packed, at)[0] for at in range(0, size, width)]
             return min(times), max(times)
-    found = times_of(block)
-    return int(found.min()), int(found.max())
+    ordered = times_of(block).astype(np.int64)  # reductions over big-endian numbers are slow
+    return ordered.item(ordered.argmin()), ordered.item(ordered.argmax())
 
 
 def points_in(blocks: Sequence[Block]) -> int:

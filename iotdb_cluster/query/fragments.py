@@ -21,7 +21,7 @@ from iotdb_cluster.query.device_rows import device_batches
 from iotdb_cluster.query.operators.joining import Source, concat_rows, next_rows, row_sizes
 from iotdb_cluster.query.partials import Partials
 from iotdb_cluster.query.requests import Needs, Point, SeriesInfo
-from iotdb_cluster.runtime.cancellation import interruptible
+from iotdb_cluster.runtime.cancellation import interruptible, is_brief
 from iotdb_cluster.storage import ReadInterface, Statistics, round_values, statistics_of
 
 DEVICE_ROWS_MIN = 256  # rows of one device that are read ahead at least, where a batch has so many
@@ -77,7 +77,10 @@ def _scan_unit(
             wanted = [(series[at].measurement, series[at].type) for at in where]
             sources.append(Source(tuple(where)))
             read = partial(_read, reader, device, wanted, ascending, rows_each)
-            readers.append(device_batches(read, max(low, visible), high, ascending, rows_each, len(devices)))
+            if len(devices) == 1 and is_brief():  # a query on the event loop holds its one page only briefly
+                readers.append(read(max(low, visible), high))
+            else:
+                readers.append(device_batches(read, max(low, visible), high, ascending, rows_each, len(devices)))
     with Reservation("the rows of a scan") as reservation:
         while True:
             for source, batches in zip(sources, readers, strict=True):
@@ -179,8 +182,8 @@ def _units_met(units: Sequence[Unit], starts: Int64Array, ends: Int64Array) -> l
     if len(starts) == 1:
         low, high = int(starts[0]), int(ends[0])
         return [unit for unit in units if unit.low <= high and unit.high >= low]
-    first = np.searchsorted(ends, np.array([unit.low for unit in units], np.int64), "left")
-    last = np.searchsorted(starts, np.array([unit.high for unit in units], np.int64), "right")
+    first = ends.searchsorted(np.array([unit.low for unit in units], np.int64), "left")
+    last = starts.searchsorted(np.array([unit.high for unit in units], np.int64), "right")
     return [units[at] for at in np.flatnonzero(first < last).tolist()]
 
 

@@ -46,8 +46,8 @@ class _Cursor:
         self.rank = rank
         self._source = source
         self._low, self._high, self._ascending = low, high, ascending
-        begin = int(np.searchsorted(source.lasts, low, "left"))
-        end = int(np.searchsorted(source.firsts, high, "right"))
+        begin = int(source.lasts.searchsorted(low, "left"))
+        end = int(source.firsts.searchsorted(high, "right"))
         self._pages = iter(range(begin, end) if ascending else range(end - 1, begin - 1, -1))
         self._page = -1
         self._table: Table | None = None
@@ -72,8 +72,8 @@ class _Cursor:
         table = self._table
         if table is None:
             table = self._source.load(self._page)
-            begin = int(np.searchsorted(table.times, self._low, "left"))
-            end = int(np.searchsorted(table.times, self._high, "right"))
+            begin = int(table.times.searchsorted(self._low, "left"))
+            end = int(table.times.searchsorted(self._high, "right"))
             if begin > 0 or end < len(table):
                 table = table[begin:end]
             if not self._ascending:
@@ -81,7 +81,7 @@ class _Cursor:
         if bound >= self.last:
             self._table = table[len(table) :]
             return table
-        cut = int(np.searchsorted(table.times, bound, "right"))
+        cut = int(table.times.searchsorted(bound, "right"))
         self._table = table[cut:]
         self.first = bound + 1
         return table[:cut]

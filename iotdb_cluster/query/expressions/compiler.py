@@ -95,6 +95,10 @@ def is_aggregate(node: Expression) -> bool:
 
 def aggregates_in(node: Expression) -> bool:
     """Return whether the expression is or contains an aggregation."""
+    if type(node) is Binary:
+        return aggregates_in(node.left) or aggregates_in(node.right)
+    if type(node) in (Constant, Path, TimeOperand):
+        return False
     return is_aggregate(node) or any(map(aggregates_in, children_of(node)))
 
 

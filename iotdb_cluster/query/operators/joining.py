@@ -73,7 +73,7 @@ def _until(times: Int64Array, horizon: int | None, ascending: bool) -> int:
     if horizon is None:
         return len(times)
     if ascending:
-        return int(np.searchsorted(times, horizon, "right"))
+        return int(times.searchsorted(horizon, "right"))
     return len(times) - int(np.searchsorted(times[::-1], horizon, "left"))
 
 
@@ -109,7 +109,7 @@ def _join_rows(
         if len(rows) == len(times):
             places = np.arange(len(times))
         elif ascending:
-            places = np.searchsorted(times, rows.times)
+            places = times.searchsorted(rows.times)
         else:
             places = len(times) - 1 - np.searchsorted(times[::-1], rows.times)
         for where, column in zip(columns, rows.columns, strict=True):

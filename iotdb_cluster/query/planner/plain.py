@@ -42,16 +42,22 @@ class Plain:
 _select_lists = Cache[tuple[tuple[Item, ...], tuple[str, ...]], Plain](
     "select_lists", entries_max=SELECT_LISTS_CACHED_MAX
 )
+_previous: list[tuple[Query | None, Plain | None]] = [(None, None)]  # one plan asks several times, and hashing is slow
 
 
 def plain_of(query: Query) -> Plain | None:
     """None for other select lists."""
+    previous, plain = _previous[0]
+    if query is previous:
+        return plain
     key = query.items, query.from_
     plain = _select_lists.get(key)
     if plain is None:
         plain = _read(query)
         if plain is not None and len(query.items) <= MATCHED_REMEMBERED_MAX:
             _select_lists.put(key, plain)
+    if len(query.items) <= MATCHED_REMEMBERED_MAX:
+        _previous[0] = query, plain
     return plain
 
 

@@ -138,6 +138,8 @@ def paths_of(node: Expression) -> tuple[str, ...]:
 
 
 def has_paths(node: Expression) -> bool:
-    if isinstance(node, Binary):
+    if type(node) is Binary:
         return has_paths(node.left) or has_paths(node.right)
+    if type(node) in (Constant, TimeOperand):
+        return False
     return isinstance(node, Path) or any(map(has_paths, children_of(node)))

@@ -61,8 +61,8 @@ class Plan:
 
         One that meets none has its first window behind its last one.
         """
-        window = np.searchsorted(self.ends, first, "left")
-        latest = np.searchsorted(self.starts, last, "right") - 1
+        window = self.ends.searchsorted(first, "left")
+        latest = self.starts.searchsorted(last, "right") - 1
         here = np.minimum(window, len(self.ends) - 1)
         return window, latest, (window == latest) & (self.starts[here] <= first) & (self.ends[here] >= last)
 
@@ -106,8 +106,8 @@ class Partials:
     ) -> None:
         """Points in order of time; `pieces` are (starts, ends, window), ascending, disjoint, ends inclusive."""
         starts, ends, window = pieces
-        lows = np.searchsorted(times, starts, "left")
-        highs = np.searchsorted(times, ends, "right")
+        lows = times.searchsorted(starts, "left")
+        highs = times.searchsorted(ends, "right")
         filled = np.flatnonzero(highs > lows)
         if not len(filled):
             return

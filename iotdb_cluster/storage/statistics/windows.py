@@ -102,8 +102,8 @@ def _pieces(plan: Plan, lows: Int64Array, highs: Int64Array) -> tuple[Int64Array
 
     Blocks that answer for themselves may lie between two ranges of one window, so these are not joined.
     """
-    first = np.searchsorted(plan.ends, lows, "left")
-    counts = np.maximum(np.searchsorted(plan.starts, highs, "right") - first, 0)
+    first = plan.ends.searchsorted(lows, "left")
+    counts = np.maximum(plan.starts.searchsorted(highs, "right") - first, 0)
     owner = np.repeat(np.arange(len(lows)), counts)
     window = np.arange(len(owner)) - np.repeat(np.cumsum(counts) - counts, counts) + first[owner]
     return np.maximum(plan.starts[window], lows[owner]), np.minimum(plan.ends[window], highs[owner]), window
@@ -122,7 +122,7 @@ def _lay_out(sources: Sequence[BlockSource], low: int, high: int) -> _Layout:
     stored = sources[0].stored
     if len(sources) == 1 and stored is not None:
         first, last = stored.blocks["first_time"], stored.blocks["last_time"]
-        order = np.arange(np.searchsorted(last, low, "left"), np.searchsorted(first, high, "right"))
+        order = np.arange(last.searchsorted(low, "left"), first.searchsorted(high, "right"))
         untouched = np.ones(len(order), np.bool_) if stored.touched is None else ~stored.touched[order]
         return _Layout(stored.blocks, order, untouched)
     tables, whole = [], []
@@ -212,7 +212,7 @@ def _add_edges(plan: Plan, partials: Partials, sources: Sequence[BlockSource], c
     at = 0
     for source in sources:
         size = len(source.source.firsts) if source.stored is None else len(source.stored.blocks)
-        begin, end = np.searchsorted(chosen, (at, at + size)) if len(sources) > 1 else (0, len(chosen))
+        begin, end = chosen.searchsorted((at, at + size)) if len(sources) > 1 else (0, len(chosen))
         if source.stored is not None and begin < end:
             _add_edges_of(plan, partials, source.stored, chosen[begin:end] - at)
         at += size
@@ -230,7 +230,7 @@ def _add_edges_of(plan: Plan, partials: Partials, stored: StoredBlocks, places: 
     cuts = stored.reader.known_cuts(ranges)
     missing = [at for at, cut in enumerate(cuts) if cut is None]
     if missing:
-        owners = np.unique(np.searchsorted(lasts, starts[missing], "left"))
+        owners = np.unique(lasts.searchsorted(starts[missing], "left"))
         made = _cut_out(plan, stored, places[owners], starts[missing], ends[missing])
         for at, cut in zip(missing, made, strict=True):
             cuts[at] = cut
@@ -248,8 +248,8 @@ def _cut_out(plan: Plan, stored: StoredBlocks, places: Int64Array, starts: Int64
         all_times.append(times if valid is None else times[valid])
         all_values.append(native(column.values if valid is None else column.values[valid]))
     times, values = np.concatenate(all_times), concat_values(all_values)
-    lows = np.searchsorted(times, starts, "left")
-    lengths = np.searchsorted(times, ends, "right") - lows
+    lows = times.searchsorted(starts, "left")
+    lengths = times.searchsorted(ends, "right") - lows
     begins = np.cumsum(lengths) - lengths
     rows = np.repeat(lows - begins, lengths) + np.arange(int(lengths.sum()))
     filled = np.flatnonzero(lengths).tolist()
