@@ -326,6 +326,7 @@ class Compiler:
     def _call(self, function: Function | None, node: Call, arguments: Sequence[Value]) -> Value:
         if not isinstance(function, ScalarFunction | SeriesFunction | LambdaFunction):
             raise refuse(f"Failed to reflect UDF instance, because UDF {node.name.upper()} has not been registered.")
+        node = function.without_mistakes(node) if self._stored else node
         kind, options = function.bind(node, arguments)
         names = [argument.name for argument in arguments]
         name = default_label(node, names) if self._nested else function.column_name(node, names)

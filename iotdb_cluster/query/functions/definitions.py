@@ -7,6 +7,8 @@ from dataclasses import KW_ONLY, dataclass
 from types import EllipsisType
 from typing import Any, NamedTuple, Protocol, TypeAlias
 
+from msgspec import structs
+
 from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
 from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
@@ -81,6 +83,18 @@ class Function:
     def column_name(self, call: Call, inputs: Sequence[str]) -> str:
         """Return the name of a checked call's column."""
         return (self.label or default_label)(call, inputs)
+
+    def without_mistakes(self, call: Call) -> Call:
+        """Drop surplus constants and invalid optional attributes, which earlier releases ignored."""
+        attributes = dict(call.attributes)
+        for option in self.attributes:
+            if option.default is not ... and option.name in attributes:
+                try:
+                    option.read(attributes[option.name])
+                except ValueError:
+                    del attributes[option.name]
+        count = len(self.inputs) + len(self.constants) if self.constants else None
+        return structs.replace(call, arguments=call.arguments[:count], attributes=tuple(attributes.items()))
 
     def bind(self, call: Call, arguments: Sequence[Value]) -> tuple[Kind, Options]:
         """Check a call, and return its result type and options. Raises CallerError."""

@@ -38,7 +38,7 @@ from iotdb_cluster.query.planner.series import END, columns_of, expressions_of, 
 from iotdb_cluster.query.requests import DevicePart, Needs, Output, SeriesInfo
 from iotdb_cluster.query.windows import Bounds
 from iotdb_cluster.runtime.cancellation import interruptible
-from iotdb_cluster.sql.ast.expressions import Expression, Path, TimeOperand, paths_of
+from iotdb_cluster.sql.ast.expressions import Call, Cast, Expression, Path, TimeOperand, children_of, paths_of
 from iotdb_cluster.sql.ast.queries import OrderKey, Query
 from iotdb_cluster.sql.ast.statements import GroupByTime
 from iotdb_cluster.sql.names import shown_node, shown_path
@@ -111,10 +111,12 @@ class SetPlan:
         self.series = list(dict.fromkeys(leaf for leaf in inputs if isinstance(leaf, SeriesInfo)))
         self.leaves: Sequence[Leaf] = (END, *self.calls) if self.calls else self.series
         self.needs: dict[SeriesInfo, Needs] = dict.fromkeys(self.series, Needs.COUNT)
-        condition = condition_of(query.where, part.find)
+        condition = condition_of(query.where, part.find, stored=query.stored)
         by_windows = query.grouping is None or isinstance(query.grouping, GroupByTime)
         if not by_windows or is_stateful(query) or any(isinstance(leaf, SeriesCall) for leaf in inputs):
             self.method = Method.EACH
+        elif query.stored and query.where is not None and _has_checks(query.where):
+            self.method = Method.EACH  # data groups would apply the checks that a stored query is exempt from
         elif is_aggregation(query) and all(map(_is_pushed_down, self.calls)):
             self.method = Method.STATES
             for call in self.calls:
@@ -197,6 +199,10 @@ class SetPlan:
             kept = np.flatnonzero(passed.mask() & np.asarray(passed.values))
             devices, rows = devices[kept], rows[kept]
         return SetRows(self, devices, rows)
+
+
+def _has_checks(node: Expression) -> bool:
+    return isinstance(node, Call | Cast) or any(map(_has_checks, children_of(node)))
 
 
 def _is_pushed_down(call: AggregateCall) -> bool:
