@@ -179,7 +179,20 @@ def are_plain_paths(patterns: Sequence[str]) -> bool:
     return "*" not in text and '"' not in text
 
 
+def is_empty_subtree(tree: SchemaView, pattern: str) -> bool:
+    """Return whether the pattern is `path.**` or `path.**.name` for a plain path with nothing to match below it.
+
+    Prefixes that match deeper paths add such a pattern for each named device or series.
+    """
+    path, stars, name = pattern.partition(".**")
+    if not stars or name[:1] not in ("", ".") or name.count(".") > 1 or not are_plain_paths((path,)):
+        return False
+    return not tree.has_devices_below(path) and bool(name or not tree.measurements(path).items)
+
+
 def _selected(tree: SchemaView, pattern: str, choice: Choice) -> list[SelectedSet]:
+    if is_empty_subtree(tree, pattern):
+        return []
     if choice != EVERYTHING or not are_plain_paths((pattern,)):
         return tree.select_sets(Glob.parse(pattern), choice)
     device, _, name = pattern.rpartition(".")

@@ -74,6 +74,10 @@ class SchemaView:
         """Return the measurement set of a device; an empty one if there is none. Valid until the next change."""
         return self._index.get(device)[0]
 
+    def has_devices_below(self, path: str) -> bool:
+        """Return whether a device lies below this path, not counting the path itself."""
+        return self._index.candidates(DevicePattern(path, (ANY_NODE,), True)) > 0
+
     def has_tag(self, key: str) -> bool:
         """Whether some series has this tag."""
         return key in self._tag_keys

@@ -14,7 +14,9 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.dialects import CURRENT_DIALECT, V0_12, V1_0
 from iotdb_cluster.query import QueryContext, drive, prepare
 from iotdb_cluster.query import requests as ask
+from iotdb_cluster.query.device_sets import is_empty_subtree
 from iotdb_cluster.query.planner import by_time
+from iotdb_cluster.schema import Glob
 from iotdb_cluster.sql import ParseContext, parse
 from tests.query.fleet_database import FleetDatabase
 
@@ -57,6 +59,13 @@ def test_plans_by_set_agree_with_plans_by_series(
     database.requests.clear()
     assert result(database, text, device_requests=True) == expected
     assert {ask.ScanDevices, ask.AggregateDevices} & set(map(type, database.requests))
+
+
+@pytest.mark.parametrize("pattern", ["d.**", "d.**.a", "d.ab.**", "d.ab.**.a", "d1.**.a", "d1.a.**", "**.a", "**.d.a"])
+def test_only_subtrees_without_matches_are_skipped(database: FleetDatabase, pattern: str) -> None:
+    tree, pattern = database.trees["root.a"], f"root.a.z.{pattern}"
+    is_empty = not tree.select_sets(Glob.parse(pattern))
+    assert is_empty_subtree(tree, pattern) == (is_empty and not pattern.endswith(".d.a"))
 
 
 def test_a_series_that_two_items_match_counts_once(database: FleetDatabase) -> None:

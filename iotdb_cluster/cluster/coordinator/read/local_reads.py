@@ -33,7 +33,14 @@ from iotdb_cluster.common.limits import (
 from iotdb_cluster.data import NotReady, StorageGroupState
 from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.query.device_pages import Page, merge_scans, parts_by_database
-from iotdb_cluster.query.device_sets import DatabaseSets, Fleet, are_plain_paths, fleet_of, select_sets
+from iotdb_cluster.query.device_sets import (
+    DatabaseSets,
+    Fleet,
+    are_plain_paths,
+    fleet_of,
+    is_empty_subtree,
+    select_sets,
+)
 from iotdb_cluster.query.device_states import StatesByKind, merge_answers
 from iotdb_cluster.query.fragments import Unit, last, nearest, scan
 from iotdb_cluster.query.partials import Partials
@@ -235,8 +242,12 @@ class ReadsHere:
     def _match_sets(self, request: MatchSets) -> Fleet:
         if len(request.patterns) > BRIEF_SERIES_MAX:
             raise NotHere
-        named = self._named(request.patterns)
-        schemas = self._searchable(list(map(Glob.parse, request.patterns))) if named is None else _schemas_of(named)
+        patterns = request.patterns
+        named = self._named([pattern.replace(".**", "", 1) for pattern in patterns])
+        pairs = zip(named, patterns, strict=True) if named else ()
+        if any("*" in pattern and not is_empty_subtree(schema.tree, pattern) for (schema, _, _), pattern in pairs):
+            named = None
+        schemas = self._searchable(list(map(Glob.parse, patterns))) if named is None else _schemas_of(named)
         state, choice, decimals = self._node.meta.state, self._choice(), self._node.settings.float_precision
         rules = [path for path, _ in state.ttl_rules]
         databases = [
