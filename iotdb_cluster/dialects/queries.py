@@ -16,6 +16,7 @@ class QueryOptions:
     # WHERE
     untyped_literals: bool = False  # a literal is parsed as the type of the series, and NaN is the greatest number
     where_series_must_exist: bool = False  # otherwise a missing series is null
+    where_under_any_prefix: bool = False  # otherwise a series is missing unless every prefix of FROM has it
     drops_empty_rows: bool = False  # a row that passes WHERE is left out if all selected columns are null
 
     # Functions
@@ -45,9 +46,11 @@ class QueryOptions:
     error_prefix: str = ""
     error_texts: tuple[tuple[str, str], ...] = ()  # (start of the current message, the message that replaces it)
 
+    for_newer_syntax: QueryOptions | None = None  # replaces these options for a statement that 0.12 cannot express
+
 
 QUERY_1_0 = QueryOptions()
-QUERY_0_13 = QueryOptions(
+_LEGACY = QueryOptions(
     legacy_clauses=True,
     untyped_literals=True,
     where_series_must_exist=True,
@@ -87,8 +90,21 @@ QUERY_0_13 = QueryOptions(
         ),
     ),
 )
+QUERY_0_13 = replace(
+    _LEGACY,
+    # Earlier releases of this server ran these statements by the current rules, which refuse less.
+    for_newer_syntax=replace(
+        _LEGACY,
+        untyped_literals=False,
+        where_series_must_exist=False,
+        where_under_any_prefix=True,
+        selects_series=False,
+        last_filters_newest=False,
+        denies_unreadable=False,
+    ),
+)
 QUERY_0_12 = replace(
-    QUERY_0_13,
+    _LEGACY,
     point_fill_for_all_types=False,
     legacy_functions_only=True,
     limits_series=True,

@@ -17,6 +17,7 @@ from iotdb_cluster.query.planner.checks import check_query, computes_on_time, op
 from iotdb_cluster.query.planner.devices import prepare_by_device
 from iotdb_cluster.query.planner.into import prepare_into
 from iotdb_cluster.query.planner.last import prepare_last
+from iotdb_cluster.query.planner.newer_syntax import dialect_for
 from iotdb_cluster.query.planner.tags import prepare_by_tags
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.sql.ast.expressions import Untyped, has_paths
@@ -27,7 +28,9 @@ __all__ = ["prepare_query"]
 
 def prepare_query(query: Query, context: QueryContext) -> Steps[Plan]:
     """Raises CallerError with the codes and messages of the client's dialect."""
-    options = context.dialect.query
+    if (dialect := dialect_for(query, context.dialect)) is not context.dialect:
+        context = replace(context, dialect=dialect)
+    options = dialect.query
     if query.stored and 0 < sum(len(target.names) for target in query.into) < len(query.items):
         # It was created when expressions of the time alone gave no column, so it has no targets for them.
         items = tuple(item for item in query.items if not computes_on_time(item.expression))

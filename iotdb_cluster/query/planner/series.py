@@ -320,7 +320,7 @@ def plan_by_time(query: Query, context: QueryContext, known: dict[str, Sequence[
         missing = next((pattern for pattern in patterns_of(path, query.from_) if not known.get(pattern)), None)
         if missing is not None and context.dialect.query.where_series_must_exist:
             raise unknown_in_where(missing)
-        return find(path) if missing is None else ()
+        return find(path) if missing is None or context.dialect.query.where_under_any_prefix else ()
 
     return plan_series(query, context, known, find, find_condition)
 

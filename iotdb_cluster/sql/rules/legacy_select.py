@@ -66,7 +66,7 @@ def _legacy_clause(keyword: Token | None, **fields: object) -> Clause:
 
 def finish_legacy_select(query: Query) -> Query:
     """Raise CallerError for what 1.0 added, and give FILL and INTO their older meaning."""
-    nodes = [item.expression for item in query.items]
+    nodes = [item.expression for item in query.items if not isinstance(item.expression, TimeOperand)]
     if query.having is not None or query.tags or any(target.names for target in query.into):
         _too_new("this form of HAVING, GROUP BY or INTO")
     if not all(isinstance(key.expression, TimeOperand) for key in query.order):

@@ -10,6 +10,7 @@ from iotdb_cluster.cluster.coordinator.access.visible_schema import VisibleSchem
 from iotdb_cluster.cluster.coordinator.read.reads import StatementReads
 from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.query.device_sets import Fleet
+from iotdb_cluster.query.planner.newer_syntax import dialect_for
 from iotdb_cluster.query.requests import (
     Aggregate,
     AggregateDevices,
@@ -36,6 +37,8 @@ class QueryPrivileges:
         self._operation = "LAST" if statement.operation == "LAST" else "QUERY"
         self._restricted = user != auth.administrator and isinstance(statement, Query)
         self._readable_schema = None if isinstance(statement, Query) else auth.readable(user, schema=True)
+        if self._restricted and isinstance(statement, Query):
+            dialect = dialect_for(statement, dialect)
         self._checks_matches = self._restricted and dialect.query.denies_unreadable
         # ALIGN BY DEVICE tries each measurement on every device, so some of its patterns may well match nothing.
         self._checks_patterns = isinstance(statement, Query) and not statement.by_device
