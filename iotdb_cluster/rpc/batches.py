@@ -28,7 +28,7 @@ from iotdb_cluster.common.columns import (
     offsets_of,
     pick,
 )
-from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.limits import MIB, TABLET_COLUMNS_MAX
 from iotdb_cluster.rpc.layouts import Grouping, Layout, Layouts
 from iotdb_cluster.rpc.lists import Extents, unaligned
 from iotdb_cluster.rpc.row_order import device_keys
@@ -211,7 +211,7 @@ def _read_mixed_records(insert: Insert, frame: Buffer, records: Records, first: 
     """Add the valid, typed records to `insert`; `first` is the item number of the first. Return the other rows."""
     devices, names, values, times = records
     section, counts = _Section(frame, values), _lengths(names)
-    counts[counts > values.stops - values.starts] = 0
+    counts[counts > np.minimum(values.stops - values.starts, TABLET_COLUMNS_MAX)] = 0  # these are refused later
     heads, regular = _walk_records(section, counts)
     codes, first_cells = section.bytes.take(heads, mode="clip"), offsets_of(counts)
     bounds = first_cells.tolist()
