@@ -84,6 +84,12 @@ _STARS = re.compile(rf"{_BLANK}(\*\*?)")
 _NEXT = re.compile(rf"{_BLANK}({_NAME}++|.|\Z)", re.DOTALL)
 _DOUBLE_QUOTED = re.compile(r'"(?:\\.|[^"\\])++"')
 _WITH_SIGNS = re.compile(rf"{_NAME}++(?:[-+/%]++{_NAME}*+)++\*?")
+_WITH_BRACKETS = re.compile(rf"{_NAME}*+\[{_NAME}*+\]{_NAME}*+")
+_ESCAPED = re.compile(r"'(?:\\.|[^'\\])*+'(?!')", re.DOTALL)
+# A SELECT whose quotes are balanced if a backslash escapes the next character of a string.
+_SELECT_WITH_ESCAPES = re.compile(
+    rf"\s*+(?i:select)(?:[^'\"\\]++|{_ESCAPED.pattern}|{_DOUBLE_QUOTED.pattern})*+", re.DOTALL
+)
 _NUMBER_NEXT = re.compile(rf"{_BLANK}\.?[0-9]")
 
 
@@ -156,14 +162,14 @@ def _read(source: Source, match: re.Match[str], expected: Container[str], clause
 
 
 def _legacy_name(text: str, start: int, before: str, clause: str) -> re.Match[str] | None:
-    """Match a name in double quotes, or one such as `d-1` outside the select list, where it could be arithmetic."""
+    """Match a name in double quotes, `a[b]`, or `d-1` outside the select list, where it could be arithmetic."""
     if before != "_DOT" and (
         clause not in ("_SELECT", "_WHERE") or before not in _BEFORE_PATH or text[start].isdigit()
     ):
         return None
     quoted = _DOUBLE_QUOTED.match(text, start)
     if quoted is None:
-        return None if clause == "_SELECT" else _WITH_SIGNS.match(text, start)
+        return _WITH_BRACKETS.match(text, start) or (None if clause == "_SELECT" else _WITH_SIGNS.match(text, start))
     # These are strings: f(s, "key"="value") and IN ("a", "b").
     is_string = before != "_DOT" and _next(text, quoted.end()) in (("=",) if clause == "_SELECT" else (",", ")"))
     return None if is_string else quoted
@@ -184,6 +190,7 @@ class ContextualLexer(Lexer):
         if source.start:
             yield Token(source.start, "", 0)
         position, depth, kind, clause = 0, 0, "", "_SELECT" if source.start else ""
+        escapes = source.grammar.legacy_select and "\\'" in text and _SELECT_WITH_ESCAPES.fullmatch(text)
         for count in range(STATEMENT_TOKENS_MAX + 1):
             expected = states[stack[-1]]
             if "REST" in expected:
@@ -197,6 +204,8 @@ class ContextualLexer(Lexer):
             legacy = source.grammar.legacy_select and "ID" in expected and _legacy_name(text, start, kind, clause)
             if legacy:
                 kind, value, position = "PATTERN" if legacy[0][-1] == "*" else "ID", legacy[0], legacy.end()
+            elif escapes and (string := _ESCAPED.match(text, start)):
+                kind, value, position = "STRING", string[0], string.end()
             else:
                 kind, value, position = _read(source, match, expected, clause)
             if kind in ("_LPAR", "_LSQUARE"):  # a time range mixes them: [0, 10)

@@ -11,7 +11,7 @@ from iotdb_cluster.auth import AuthState
 from iotdb_cluster.cluster.coordinator.access.query_privileges import QueryPrivileges
 from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.dialects import V0_13, V1_0
+from iotdb_cluster.dialects import V0_12, V0_13, V1_0, Dialect
 from iotdb_cluster.query import QueryContext, drive, prepare
 from iotdb_cluster.query.requests import MatchSeries
 from iotdb_cluster.sql import ParseContext, parse
@@ -83,3 +83,16 @@ def test_newer_checks_do_not_stop_a_stored_query(fleet: FleetDatabase, refused: 
     expected = run(same, stored=False)
     assert expected[0]
     assert run(refused, stored=True) == expected
+
+
+@pytest.mark.parametrize(
+    ("text", "same_as"),
+    [
+        (r"SELECT t FROM root.d WHERE t = 'it\'s' OR t = '5\''", V0_12),
+        ("SELECT a[z] FROM root.d[x].e WHERE [y]b > 1", V0_12),
+        (r"SELECT t FROM root.d WHERE t = 'c:\' OR t = 'd:\'", V1_0),
+        (r"SELECT t FROM root.d WHERE t = 'c:\' OR t = 'it''s'", V1_0),
+    ],
+)
+def test_strings_and_names_of_0_13(text: str, same_as: Dialect) -> None:
+    assert parse(text, ParseContext(), V0_13) == parse(text, ParseContext(), same_as)
