@@ -16,17 +16,11 @@ from pathlib import Path
 from random import Random
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
+sys.path.append(str(Path(__file__).parents[1] / "tests" / "raft"))
 
-from iotdb_cluster.raft import (
-    LOCAL_APPEND,
-    LOCAL_APPLY,
-    Config,
-    ConfState,
-    HardState,
-    MemoryLog,
-    Message,
-    RawNode,
-)
+from memory_log import MemoryLog
+
+from iotdb_cluster.raft import LOCAL_APPEND, LOCAL_APPLY, Config, ConfState, HardState, Message, RawNode
 
 REPLICAS = (1, 2, 3)
 KEPT = 100  # entries that stay in the logs

@@ -2,21 +2,17 @@
 
 `RawNode` is the replica; its module says how to drive it. The package does no I/O, reads no clock, and draws random
 numbers only from the generator in `Config`. A run of log entries is one `Entries`, made of parallel lists. `LogView` is
-what the core needs of a durable log; `MemoryLog` implements it for tests. `encode_message` and `decode_message` give
-the bytes on the wire.
+what the core needs of a durable log. `encode_message` and `decode_message` give the bytes on the wire.
 """
 
 from iotdb_cluster.raft.config import Config
 from iotdb_cluster.raft.fast_path import COMMITTED, NEEDS_READY, NOTICE, REFUSED, TAKEN, UNORDERED
-from iotdb_cluster.raft.membership import ChangeRefused, Configuration
-from iotdb_cluster.raft.memory import MemoryLog
+from iotdb_cluster.raft.membership import Configuration
 from iotdb_cluster.raft.message import (
     ENTRY_OVERHEAD_BYTES,
     LOCAL_APPEND,
     LOCAL_APPLY,
     NO_ENTRIES,
-    NO_LIMIT,
-    NO_NODE,
     Compacted,
     ConfChange,
     ConfChangeSingle,
@@ -38,10 +34,9 @@ from iotdb_cluster.raft.message import (
     Unavailable,
     UnknownPeer,
     decode_conf_change,
-    encode_conf_change,
 )
 from iotdb_cluster.raft.progress import ProgressState
-from iotdb_cluster.raft.raw_node import MemberStatus, RawNode, Ready, SoftState, Status
+from iotdb_cluster.raft.raw_node import RawNode, Ready
 from iotdb_cluster.raft.wire import decode_message, encode_message
 
 __all__ = [
@@ -52,12 +47,9 @@ __all__ = [
     "NEEDS_READY",
     "NOTICE",
     "NO_ENTRIES",
-    "NO_LIMIT",
-    "NO_NODE",
     "REFUSED",
     "TAKEN",
     "UNORDERED",
-    "ChangeRefused",
     "Compacted",
     "ConfChange",
     "ConfChangeSingle",
@@ -70,8 +62,6 @@ __all__ = [
     "EntryKind",
     "HardState",
     "LogView",
-    "MemberStatus",
-    "MemoryLog",
     "Message",
     "MessageType",
     "NotInMemory",
@@ -83,12 +73,9 @@ __all__ = [
     "Role",
     "Snapshot",
     "SnapshotNotReady",
-    "SoftState",
-    "Status",
     "Unavailable",
     "UnknownPeer",
     "decode_conf_change",
     "decode_message",
-    "encode_conf_change",
     "encode_message",
 ]

@@ -1,6 +1,6 @@
 """Whole nodes in the simulated world, by name: their settings, when they serve, and whether they have what was written.
 
-Scenarios (`smoke.py`, `powercut.py`, `swarm.py`, `growth.py`) and tests build on it.
+Scenarios (`powercut.py`, `swarm.py`, `growth.py`) and tests build on it.
 """
 
 from __future__ import annotations

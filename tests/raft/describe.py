@@ -8,7 +8,6 @@ from iotdb_cluster.raft import (
     ConfChangeType,
     Entries,
     EntryKind,
-    MemberStatus,
     Message,
     MessageType,
     Ready,
@@ -16,6 +15,7 @@ from iotdb_cluster.raft import (
     Snapshot,
     decode_conf_change,
 )
+from iotdb_cluster.raft.raw_node import MemberStatus
 
 MESSAGE_NAMES = {kind: "Msg" + "".join(part.capitalize() for part in kind.name.split("_")) for kind in MessageType}
 MESSAGE_TYPES = {name: kind for kind, name in MESSAGE_NAMES.items()}

@@ -39,12 +39,12 @@ from describe import (  # noqa: E402
     describe_ready,
     quoted,
 )
+from memory_log import MemoryLog  # noqa: E402
 
 from iotdb_cluster.common.errors import InvariantViolation  # noqa: E402
 from iotdb_cluster.raft import (  # noqa: E402
     LOCAL_APPEND,
     LOCAL_APPLY,
-    NO_LIMIT,
     Compacted,
     ConfChange,
     ConfChangeSingle,
@@ -54,7 +54,6 @@ from iotdb_cluster.raft import (  # noqa: E402
     Entries,
     EntryKind,
     HardState,
-    MemoryLog,
     Message,
     MessageType,
     ProposalDropped,
@@ -63,6 +62,7 @@ from iotdb_cluster.raft import (  # noqa: E402
     UnknownPeer,
     decode_conf_change,
 )
+from iotdb_cluster.raft.message import NO_LIMIT  # noqa: E402
 
 __all__ = [
     "SCRIPTS",

@@ -16,7 +16,6 @@ import pytest
 from iotdb_cluster.raft import (
     LOCAL_APPEND,
     LOCAL_APPLY,
-    NO_LIMIT,
     ConfChange,
     ConfChangeSingle,
     ConfChangeType,
@@ -25,7 +24,6 @@ from iotdb_cluster.raft import (
     Entries,
     EntryKind,
     HardState,
-    MemoryLog,
     Message,
     MessageType,
     ProposalDropped,
@@ -37,6 +35,8 @@ from iotdb_cluster.raft import (
     decode_message,
     encode_message,
 )
+from iotdb_cluster.raft.message import NO_LIMIT
+from tests.raft.memory_log import MemoryLog
 
 
 class SnapshotLog(MemoryLog):

@@ -27,7 +27,6 @@ from iotdb_cluster.raft import (
     ConfState,
     Entries,
     EntryKind,
-    MemoryLog,
     Message,
     MessageType,
     ProposalDropped,
@@ -35,6 +34,7 @@ from iotdb_cluster.raft import (
     UnknownPeer,
     decode_conf_change,
 )
+from tests.raft.memory_log import MemoryLog
 
 IDS = (1, 2, 3)
 

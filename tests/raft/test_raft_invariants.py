@@ -11,7 +11,6 @@ from hypothesis import strategies as st
 
 from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.raft import (
-    NO_LIMIT,
     ConfChange,
     ConfChangeSingle,
     ConfChangeType,
@@ -19,7 +18,6 @@ from iotdb_cluster.raft import (
     ConfState,
     Entries,
     HardState,
-    MemoryLog,
     Message,
     MessageType,
     RawNode,
@@ -27,7 +25,9 @@ from iotdb_cluster.raft import (
     Snapshot,
 )
 from iotdb_cluster.raft.log import RaftLog
+from iotdb_cluster.raft.message import NO_LIMIT
 from iotdb_cluster.raft.progress import Inflights, Progress
+from tests.raft.memory_log import MemoryLog
 
 VOTERS = ConfState((1, 2, 3))
 

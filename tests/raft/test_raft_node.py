@@ -17,7 +17,6 @@ from iotdb_cluster.raft import (
     Entries,
     EntryKind,
     HardState,
-    MemoryLog,
     Message,
     MessageType,
     ProposalDropped,
@@ -26,8 +25,9 @@ from iotdb_cluster.raft import (
     Role,
     UnknownPeer,
     decode_conf_change,
-    encode_conf_change,
 )
+from iotdb_cluster.raft.message import encode_conf_change
+from tests.raft.memory_log import MemoryLog
 
 
 class Group:

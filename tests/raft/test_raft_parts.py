@@ -12,8 +12,6 @@ from hypothesis import strategies as st
 from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.raft import (
     ENTRY_OVERHEAD_BYTES,
-    NO_LIMIT,
-    ChangeRefused,
     Compacted,
     ConfChange,
     ConfChangeSingle,
@@ -21,11 +19,11 @@ from iotdb_cluster.raft import (
     ConfChangeType,
     Configuration,
     Entries,
-    MemoryLog,
     Unavailable,
 )
 from iotdb_cluster.raft.log import RaftLog
-from iotdb_cluster.raft.membership import Members, apply_change, restore
+from iotdb_cluster.raft.membership import ChangeRefused, Members, apply_change, restore
+from iotdb_cluster.raft.message import NO_LIMIT
 from iotdb_cluster.raft.progress import Inflights, Progress, ProgressState
 from iotdb_cluster.raft.quorum import (
     VoteResult,
@@ -34,6 +32,7 @@ from iotdb_cluster.raft.quorum import (
     joint_vote_result,
     vote_result,
 )
+from tests.raft.memory_log import MemoryLog
 
 voters = st.lists(st.integers(1, 9), unique=True, max_size=7).map(tuple)
 acks = st.dictionaries(st.integers(1, 9), st.integers(0, 20))

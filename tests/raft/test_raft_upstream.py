@@ -8,8 +8,8 @@ from types import ModuleType
 
 import pytest
 
-from iotdb_cluster.raft import ChangeRefused, Configuration
-from iotdb_cluster.raft.membership import Members, enter_joint, leave_joint, simple
+from iotdb_cluster.raft import Configuration
+from iotdb_cluster.raft.membership import ChangeRefused, Members, enter_joint, leave_joint, simple
 from iotdb_cluster.raft.progress import Inflights, Progress
 from iotdb_cluster.raft.quorum import VoteResult, joint_committed_index, joint_vote_result
 

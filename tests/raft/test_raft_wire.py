@@ -21,10 +21,9 @@ from iotdb_cluster.raft import (
     Snapshot,
     decode_conf_change,
     decode_message,
-    encode_conf_change,
     encode_message,
 )
-from iotdb_cluster.raft.message import LOCAL_TYPES
+from iotdb_cluster.raft.message import LOCAL_TYPES, encode_conf_change
 
 u64 = st.integers(0, (1 << 64) - 1)
 ids = st.lists(u64, max_size=5).map(tuple)

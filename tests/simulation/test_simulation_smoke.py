@@ -6,7 +6,7 @@ Seed 9 found that a refusal hid an earlier attempt whose outcome was unknown: a 
 
 import pytest
 
-from iotdb_cluster.simulation.smoke import run_smoke
+from tests.simulation.smoke import run_smoke
 
 
 def test_a_seed_repeats_event_for_event() -> None:

@@ -1,4 +1,4 @@
-"""A `LogView` in memory, for tests and simulations."""
+"""A `LogView` in memory, for tests and benchmarks."""
 
 from __future__ import annotations
 
