@@ -9,19 +9,12 @@ from iotdb_cluster.auth.grouped_privileges import (
     no_grouped_permission,
 )
 from iotdb_cluster.auth.passwords import SALT_BYTES, VerifiedPasswords, check_password, hash_password, verify_password
-from iotdb_cluster.auth.privileges import (
-    OPEN_OPERATIONS,
-    OPERATION_PRIVILEGES,
-    Privilege,
-    no_permission,
-    privilege_of,
-)
+from iotdb_cluster.auth.privileges import OPEN_OPERATIONS, Privilege, no_permission, privilege_of
 from iotdb_cluster.auth.state import NAME_CHARS_MIN, AuthState
 
 __all__ = [
     "NAME_CHARS_MIN",
     "OPEN_OPERATIONS",
-    "OPERATION_PRIVILEGES",
     "SALT_BYTES",
     "AuthState",
     "GroupedPrivilege",

@@ -1,6 +1,6 @@
 """The state machine of one data group, driven by the group's log: series schemas, and points in units.
 
-* `encode`, `encode_insert`, `encode_units`, `decode`: log entries, format version 1 (`entries`, `blocks`).
+* `encode`, `encode_insert`, `encode_units`, `decode_points`: log entries, format version 1 (`entries`, `blocks`).
 * `split_by_partition`, `cut`: cut the blocks of a call into entries (`cutting`).
 * `DataGroup`: applies entries, validates proposals, answers reads, makes checkpoints (`group`), and pins their files
   for a copy (`copies`).
@@ -10,10 +10,10 @@
 """
 
 from iotdb_cluster.data.bodies import Body, Kind
-from iotdb_cluster.data.checkpoints import Checkpoint, newest_index
+from iotdb_cluster.data.checkpoints import newest_index
 from iotdb_cluster.data.content import Content, PinnedContent, digests_of, merged_digests
 from iotdb_cluster.data.copies import CopiedFile, GroupCopy
-from iotdb_cluster.data.cutting import Piece, cut, deduplicate, span_of, split_by_partition, times_of
+from iotdb_cluster.data.cutting import cut, span_of, split_by_partition, times_of
 from iotdb_cluster.data.deletes import DeleteAction, DeleteProgress, due_actions
 from iotdb_cluster.data.digests import Pinned
 from iotdb_cluster.data.entries import (
@@ -22,21 +22,17 @@ from iotdb_cluster.data.entries import (
     AlterSeries,
     CreateSeries,
     DeleteIntent,
-    DeleteRetire,
     DeleteUnit,
     DropStorageGroup,
     EnsureSeries,
     EnsureSets,
-    Entry,
     Expire,
     ExpirePaths,
     Header,
     IntentKind,
     ListPartition,
     OpenUnit,
-    decode,
     decode_header,
-    decode_insert,
     decode_points,
     encode,
     encode_insert,
@@ -44,22 +40,18 @@ from iotdb_cluster.data.entries import (
     has_points,
     units_of,
 )
-from iotdb_cluster.data.group import DataGroup, GroupOptions
-from iotdb_cluster.data.handoff import Export
-from iotdb_cluster.data.intents import Intent
+from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.data.moves import Discard, Dissolve, DropSlots, Fence, Import, Own, Ready, Runs, runs_of, slots_in
-from iotdb_cluster.data.outcomes import DONE, NotReady, Result, Retiring, StaleRequest
+from iotdb_cluster.data.outcomes import NotReady, Retiring, StaleRequest
 from iotdb_cluster.data.set_lookups import SetLookup, SetRequest, SetSchema
-from iotdb_cluster.data.state import ImportState, Listed, StorageGroupState, UnitState
+from iotdb_cluster.data.state import StorageGroupState
 from iotdb_cluster.data.view import Held
 
 __all__ = [
-    "DONE",
     "INSERTS",
     "UNIT_BYTES",
     "AlterSeries",
     "Body",
-    "Checkpoint",
     "Content",
     "CopiedFile",
     "CreateSeries",
@@ -67,7 +59,6 @@ __all__ = [
     "DeleteAction",
     "DeleteIntent",
     "DeleteProgress",
-    "DeleteRetire",
     "DeleteUnit",
     "Discard",
     "Dissolve",
@@ -75,30 +66,22 @@ __all__ = [
     "DropStorageGroup",
     "EnsureSeries",
     "EnsureSets",
-    "Entry",
     "Expire",
     "ExpirePaths",
-    "Export",
     "Fence",
     "GroupCopy",
-    "GroupOptions",
     "Header",
     "Held",
     "Import",
-    "ImportState",
-    "Intent",
     "IntentKind",
     "Kind",
     "ListPartition",
-    "Listed",
     "NotReady",
     "OpenUnit",
     "Own",
-    "Piece",
     "Pinned",
     "PinnedContent",
     "Ready",
-    "Result",
     "Retiring",
     "Runs",
     "SetLookup",
@@ -106,13 +89,9 @@ __all__ = [
     "SetSchema",
     "StaleRequest",
     "StorageGroupState",
-    "UnitState",
     "cut",
-    "decode",
     "decode_header",
-    "decode_insert",
     "decode_points",
-    "deduplicate",
     "digests_of",
     "due_actions",
     "encode",

@@ -322,15 +322,6 @@ _BODIES: Final[dict[Kind, type[Body]]] = {
 # --- bytes ------------------------------------------------------------------------------------------------------------
 
 
-class Entry(NamedTuple):
-    """A decoded entry. An insert has `blocks`, any other kind a `body`."""
-
-    kind: Kind
-    header: Header
-    blocks: list[Block]
-    body: Body | None
-
-
 def _head(kind: int, header: Header) -> bytes:
     (node, start, sequence, low), storage_group, slot, slot_epoch, schema_epoch, partition = header
     return _HEADER.pack(
@@ -435,11 +426,3 @@ def _decode_body(kind: Kind, payload: bytes) -> Body:
 
 
 _decode_cached = cached("decoded_sets", DECODED_SETS_MAX)(_decode_body)
-
-
-def decode(payload: bytes, strict: bool = False) -> Entry:
-    """A complete entry; CorruptData as `decode_header`, `decode_insert` and `decode_body` raise it."""
-    kind, header = decode_header(payload)
-    if kind in INSERTS:
-        return Entry(kind, header, [block for some in decode_points(kind, payload, strict) for block in some], None)
-    return Entry(kind, header, [], decode_body(kind, payload))

@@ -14,7 +14,7 @@ from iotdb_cluster.data.moves import Runs, runs_of
 from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.data.set_lookups import SetLookup, SetRequest, SetSchema, look_up_sets
 from iotdb_cluster.data.state import GroupState, ImportState, StorageGroupState, UnitState
-from iotdb_cluster.schema import PathPattern, Series, split_path
+from iotdb_cluster.schema import Series, split_path
 from iotdb_cluster.storage import PinnedUnit, Stage, Store, UnitId, UnitReader
 
 
@@ -189,21 +189,6 @@ class GroupView:
         known = self.schema(storage_group, slot, slot_epoch)
         found = {} if known is None else {device: known.tree.measurements(device).aligned for device in devices}
         return {device: aligned for device, aligned in found.items() if aligned is not None}
-
-    def match(
-        self, storage_group: int, slot: int, slot_epoch: int, pattern: PathPattern, limit: int | None = None
-    ) -> tuple[int, list[Series]]:
-        """(schema epoch, the matching series, by path), for reads: includes series that are being deleted.
-
-        Raises as `schema`.
-        """
-        known = self.schema(storage_group, slot, slot_epoch)
-        return (0, []) if known is None else (known.epoch, known.tree.match(pattern, limit=limit))
-
-    def partitions(self, storage_group: int, slot: int, slot_epoch: int) -> list[int]:
-        """The listed time partitions, ascending; raises as `schema`."""
-        known = self.schema(storage_group, slot, slot_epoch)
-        return [] if known is None else sorted(known.directory)
 
     # --- slot moves ---------------------------------------------------------------------------------------------------
 

@@ -10,21 +10,7 @@ from iotdb_cluster.meta.changes import UNDER_WAY
 from iotdb_cluster.meta.cluster import META_VOTERS_MAX, refused
 from iotdb_cluster.meta.continuous import ContinuousQuery
 from iotdb_cluster.meta.lengths import UNIT_KEY, counts_ms, marked
-from iotdb_cluster.meta.records import (
-    META_GROUP,
-    Change,
-    ChangeKind,
-    Group,
-    Move,
-    Node,
-    NodeAddress,
-    NodeState,
-    Replica,
-    Result,
-    Role,
-    StorageGroup,
-    WantedMove,
-)
+from iotdb_cluster.meta.records import META_GROUP, Group, Move, Node, NodeAddress, NodeState, Role, StorageGroup
 from iotdb_cluster.meta.state import FLEET_LEVEL, LEVEL, MetaState
 from iotdb_cluster.meta.ttls import TtlRules
 from iotdb_cluster.meta.view import cluster_view
@@ -36,8 +22,6 @@ __all__ = [
     "META_VOTERS_MAX",
     "UNDER_WAY",
     "UNIT_KEY",
-    "Change",
-    "ChangeKind",
     "ContinuousQuery",
     "Group",
     "MetaState",
@@ -45,12 +29,9 @@ __all__ = [
     "Node",
     "NodeAddress",
     "NodeState",
-    "Replica",
-    "Result",
     "Role",
     "StorageGroup",
     "TtlRules",
-    "WantedMove",
     "cluster_view",
     "commands",
     "counts_ms",

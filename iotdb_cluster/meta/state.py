@@ -20,7 +20,7 @@ from iotdb_cluster.meta.records import META_GROUP, Change, Group, Loss, Move, No
 from iotdb_cluster.meta.storage_groups import StorageGroups
 from iotdb_cluster.meta.templates import Templates
 from iotdb_cluster.meta.ttls import BELOW, TtlRules
-from iotdb_cluster.partition import PartitionTable, Ring, SlotMap
+from iotdb_cluster.partition import PartitionTable, SlotMap
 from iotdb_cluster.schema.globs import Glob
 from iotdb_cluster.schema.paths import PathPattern
 
@@ -126,11 +126,6 @@ class MetaState:
 
     def node(self, identifier: int) -> Node | None:
         return self.cluster.nodes.get(identifier)
-
-    @property
-    def ring(self) -> Ring:
-        """The ring of the members that are neither leaving nor dead; it prescribes the members of the groups."""
-        return self.cluster.ring
 
     @property
     def groups(self) -> list[Group]:

@@ -7,7 +7,7 @@ slots.
 from __future__ import annotations
 
 from iotdb_cluster.partition.ring import Ring
-from iotdb_cluster.partition.slots import SlotMap, SlotStrategy, partition_bounds, partition_of, schema_slot_of, slot_of
+from iotdb_cluster.partition.slots import SlotMap, SlotStrategy, partition_bounds, partition_of
 from iotdb_cluster.partition.table import PartitionTable
 
 __all__ = [
@@ -17,6 +17,4 @@ __all__ = [
     "SlotStrategy",
     "partition_bounds",
     "partition_of",
-    "schema_slot_of",
-    "slot_of",
 ]

@@ -29,11 +29,6 @@ def slot_of(storage_group: str, partition: int, salt: int = SLOT_SALT) -> int:
     return ((h1 + h2) & _LOW_32_BITS) % SLOTS
 
 
-def schema_slot_of(storage_group: str, salt: int = SLOT_SALT) -> int:
-    """The slot of the storage group's schema: that of its time partition 0."""
-    return slot_of(storage_group, 0, salt)
-
-
 class SlotStrategy(StrEnum):
     """How slots are assigned, fixed when the cluster is founded. The values are those of the key `slot_strategy`."""
 

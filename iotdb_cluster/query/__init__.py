@@ -11,12 +11,12 @@ from iotdb_cluster.query.errors import refuse
 from iotdb_cluster.query.explain import prepare_explain
 from iotdb_cluster.query.plan import Header, Plan, QueryContext, drive
 from iotdb_cluster.query.planner import prepare_query
-from iotdb_cluster.query.requests import Request, SeriesInfo, Steps
+from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.query.show import prepare_show
 from iotdb_cluster.sql.ast.queries import Explain, Query
 from iotdb_cluster.sql.ast.statements import Statement
 
-__all__ = ["Header", "Plan", "QueryContext", "Request", "SeriesInfo", "Steps", "drive", "is_planned", "prepare"]
+__all__ = ["Header", "Plan", "QueryContext", "Steps", "drive", "is_planned", "prepare"]
 
 
 def prepare(statement: Statement, context: QueryContext) -> Steps[Plan]:

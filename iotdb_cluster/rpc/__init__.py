@@ -7,51 +7,20 @@
 All input is validated here (docs/design/rpc.md): the calls that come out are typed and within limits.
 """
 
-from iotdb_cluster.rpc.handler import (
-    ClientHandler,
-    Done,
-    InsertKind,
-    MetadataKind,
-    Redirect,
-    ResultHeader,
-    ResultSet,
-    SeriesRequest,
-    ServerProperties,
-    Session,
-    StatementKind,
-    TemplateRequest,
-    TextRow,
-)
-from iotdb_cluster.rpc.peer_client import PeerClient, PeerPool, PeerTraffic
+from iotdb_cluster.rpc.handler import InsertKind, Session, TextRow
+from iotdb_cluster.rpc.peer_client import PeerPool
 from iotdb_cluster.rpc.peer_messages import PeerIdentity
-from iotdb_cluster.rpc.peer_server import PeerAnswer, PeerHandler, PeerServer
+from iotdb_cluster.rpc.peer_server import PeerServer
 from iotdb_cluster.rpc.secret import PeerSecurity
 from iotdb_cluster.rpc.service import ClientService
-from iotdb_cluster.rpc.zones import canonical_zone, zone_info
 
 __all__ = [
-    "ClientHandler",
     "ClientService",
-    "Done",
     "InsertKind",
-    "MetadataKind",
-    "PeerAnswer",
-    "PeerClient",
-    "PeerHandler",
     "PeerIdentity",
     "PeerPool",
     "PeerSecurity",
     "PeerServer",
-    "PeerTraffic",
-    "Redirect",
-    "ResultHeader",
-    "ResultSet",
-    "SeriesRequest",
-    "ServerProperties",
     "Session",
-    "StatementKind",
-    "TemplateRequest",
     "TextRow",
-    "canonical_zone",
-    "zone_info",
 ]

@@ -27,7 +27,6 @@ STOP, BOOL, BYTE, DOUBLE, I16, I32, I64, STRING, STRUCT, MAP, SET, LIST = 0, 2, 
 TRUE_FIELD, FALSE_FIELD = 33, 34
 TYPES = frozenset((BOOL, BYTE, DOUBLE, I16, I32, I64, STRING, STRUCT, MAP, SET, LIST))
 
-_U16 = struct.Struct(">H").unpack_from
 _U32 = struct.Struct(">I").unpack_from
 _S32 = struct.Struct(">i").unpack_from
 _S64 = struct.Struct(">q").unpack_from

@@ -56,19 +56,6 @@ class Glob:
         return 1 << len(self.nodes)
 
     @property
-    def end(self) -> int:
-        """The state of a path that matches, and below which nothing does."""
-        return self._done
-
-    def takes_all_below(self, state: int) -> bool:
-        """Whether every path below the one that led to this state matches."""
-        return self.nodes[-1] == ANY_DEPTH and bool(state & self._done >> 1)
-
-    @property
-    def has_wildcard(self) -> bool:
-        return any(map(is_glob_node, self.nodes))
-
-    @property
     def reach(self) -> PathPattern:
         """A pattern of 0.12's form that matches all that this one does, and perhaps more."""
         depth = self.nodes.index(ANY_DEPTH) if ANY_DEPTH in self.nodes else len(self.nodes)
@@ -97,27 +84,6 @@ class Glob:
         """Whether the path that led to this state matches."""
         return bool(state & self._done)
 
-    def names(self, state: int) -> list[str] | None:
-        """The only nodes that lead on from here, None where others may, too."""
-        return self._leads(state)[0]
-
-    def behind_any(self, state: int) -> int | None:
-        """The state after one more node, whatever its name; None where it depends on the name."""
-        return self._leads(state)[1]
-
-    def _leads(self, state: int) -> tuple[list[str] | None, int | None]:
-        found = self._led.get(state)
-        if found is None:
-            wanted = [node for at, node in enumerate(self.nodes) if state >> at & 1]
-            names = None if any(map(is_glob_node, wanted)) else wanted
-            same = self.step(state, "") if all(node in (ANY, ANY_DEPTH) for node in wanted) else None
-            found = self._led[state] = names, same
-        return found
-
-    @cached_property
-    def _led(self) -> dict[int, tuple[list[str] | None, int | None]]:
-        return {}  # a walk of many nodes meets few states
-
     def after(self, nodes: Sequence[str]) -> int:
         """The state at this path, from which a walk goes on."""
         state = 1
@@ -132,7 +98,3 @@ class Glob:
     def touches(self, prefix_nodes: Sequence[str]) -> bool:
         """Whether a path at or below this one can match: what a storage group or device must be asked."""
         return self.after(prefix_nodes) != 0
-
-    def below(self, prefix_nodes: Sequence[str]) -> int:
-        """The state at a node from which a walk goes on."""
-        return self.after(prefix_nodes)

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 from iotdb_cluster.common import limits
 from iotdb_cluster.common.cache import cached
@@ -223,12 +223,6 @@ class PathPattern:
                 return self.nodes[:at]
         return self.nodes
 
-    def node_matches(self, at: int, node: str) -> bool:
-        """Whether `node` may stand at place `at` (root is 0) of a matching path; beyond the pattern: `below`."""
-        if at >= len(self.nodes):
-            return self.below
-        return _node_matches(self.nodes[at], node, self.prefix_stars)
-
     def matches(self, path_nodes: Sequence[str]) -> bool:
         """Whether the path with these nodes matches."""
         short = len(path_nodes) - len(self.nodes)
@@ -257,7 +251,3 @@ class PathPattern:
             else:
                 parts.append(re.escape(node))
         return "(?s:" + r"\.".join(parts) + (r"(?:\..+)?" if self.below else "") + ")"
-
-    def concat(self, nodes: Sequence[str]) -> PathPattern:
-        """The pattern with these nodes behind its own: FROM prefix and SELECT suffix."""
-        return replace(self, nodes=(*self.nodes, *nodes))

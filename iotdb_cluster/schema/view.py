@@ -120,10 +120,6 @@ class SchemaView:
                 cache[glob, choice] = selected
         return selected
 
-    def cached_sets(self, glob: Glob, choice: Choice = EVERYTHING) -> list[SelectedSet] | None:
-        """Return the result of `select_sets` if it is cached."""
-        return self._selected.get((glob, choice))
-
     def candidates(self, glob: Glob) -> int:
         """Return how many devices a search for these series has to test."""
         return self._index.candidates(split_series_pattern(glob_nodes(glob))[0])

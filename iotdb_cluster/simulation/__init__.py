@@ -5,10 +5,8 @@
 
 from __future__ import annotations
 
-from iotdb_cluster.simulation.disk import FaultRule, Mount, PowerCut, SimulatedDisk
+from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 from iotdb_cluster.simulation.loop import DeadSimulation, NodeRun, VirtualLoop
-from iotdb_cluster.simulation.network import NodeNetwork, SimulatedNetwork
-from iotdb_cluster.simulation.transport import NetworkFaults
 from iotdb_cluster.simulation.world import (
     NodeFailed,
     SimulatedClock,
@@ -19,16 +17,11 @@ from iotdb_cluster.simulation.world import (
 
 __all__ = [
     "DeadSimulation",
-    "FaultRule",
-    "Mount",
-    "NetworkFaults",
     "NodeFailed",
-    "NodeNetwork",
     "NodeRun",
     "PowerCut",
     "SimulatedClock",
     "SimulatedDisk",
-    "SimulatedNetwork",
     "SimulatedWorkers",
     "Simulation",
     "SimulationTimeout",

@@ -186,14 +186,11 @@ class Simulation:
         return World(SimulatedClock(self.loop), rng, disk, self.network.of(name), workers)
 
     # --- nodes --------------------------------------------------------------------------------------------------------
-    def add_node(
-        self, name: str, main: Main, *, disk: SimulatedDisk | None = None, start: bool = True
-    ) -> SimulatedDisk:
+    def add_node(self, name: str, main: Main, *, start: bool = True) -> SimulatedDisk:
         """Add a node, and start it; its disk. `main` gets a new world at each start."""
         check(name not in self.nodes, "node %s is there already", name)
         rng = self._derived("node", name)
-        if disk is None:
-            disk = SimulatedDisk(rng, trace=lambda *event: self.trace(name, *event))
+        disk = SimulatedDisk(rng, trace=lambda *event: self.trace(name, *event))
         clock = SimulatedClock(
             self.loop,
             1.0 + rng.uniform(-self._drift, self._drift),
@@ -206,12 +203,10 @@ class Simulation:
             self.restart(name)
         return disk
 
-    def restart(self, name: str, main: Main | None = None) -> None:
-        """Start a node that does not run; with another main function where one is given."""
+    def restart(self, name: str) -> None:
+        """Start a node that does not run."""
         node = self.nodes[name]
         check(node.run is None, "node %s runs already", name)
-        if main is not None:
-            node.main = main
         node.starts += 1
         node.disk.power_on()
         self.trace(name, "starts", node.starts)

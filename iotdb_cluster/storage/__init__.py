@@ -15,55 +15,37 @@ Failures: `SystemFault` where the disk fails, `CorruptData` (a SystemFault) wher
 
 from iotdb_cluster.storage.chunk.inspection import chunk_facts
 from iotdb_cluster.storage.compaction import hidden_upto
-from iotdb_cluster.storage.copies import MirroredUnit, PinnedUnit
+from iotdb_cluster.storage.copies import PinnedUnit
 from iotdb_cluster.storage.device_scan import DeviceRows, has_long_history, scan_devices
 from iotdb_cluster.storage.digest import digest_of
 from iotdb_cluster.storage.interface import ReadInterface
-from iotdb_cluster.storage.jobs import CompactionJob, FlushJob
-from iotdb_cluster.storage.latest import LatestPoints, latest_points
+from iotdb_cluster.storage.latest import latest_points
 from iotdb_cluster.storage.reader import UnitReader
 from iotdb_cluster.storage.shared.jobs import AnyCompactionJob, AnyFlushJob
-from iotdb_cluster.storage.stage import Stage, StagedUnit, checksum_of
+from iotdb_cluster.storage.stage import Stage, StagedUnit
 from iotdb_cluster.storage.statistics.point_counts import PointCounts
 from iotdb_cluster.storage.statistics.segments import segment_bounds
 from iotdb_cluster.storage.statistics.series import statistics_of
 from iotdb_cluster.storage.statistics.sums import merged_sums, round_values
 from iotdb_cluster.storage.store import Store
-from iotdb_cluster.storage.tombstones import Tombstone
-from iotdb_cluster.storage.types import (
-    FileInfo,
-    MergeRequest,
-    Point,
-    Position,
-    Statistics,
-    StoreOptions,
-    UnitId,
-)
+from iotdb_cluster.storage.types import FileInfo, MergeRequest, Statistics, StoreOptions, UnitId
 
 __all__ = [
     "AnyCompactionJob",
     "AnyFlushJob",
-    "CompactionJob",
     "DeviceRows",
     "FileInfo",
-    "FlushJob",
-    "LatestPoints",
     "MergeRequest",
-    "MirroredUnit",
     "PinnedUnit",
-    "Point",
     "PointCounts",
-    "Position",
     "ReadInterface",
     "Stage",
     "StagedUnit",
     "Statistics",
     "Store",
     "StoreOptions",
-    "Tombstone",
     "UnitId",
     "UnitReader",
-    "checksum_of",
     "chunk_facts",
     "digest_of",
     "has_long_history",

@@ -58,10 +58,6 @@ class UnitReader:
         self.close()
 
     @property
-    def unit(self) -> UnitId:
-        return self.snapshot.unit
-
-    @property
     def version(self) -> tuple[int, int]:
         """It changes with every write and deletion, and with nothing else: equal ones mean equal points."""
         return self.snapshot.number, self.snapshot.sequence

@@ -11,7 +11,6 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from iotdb_cluster.auth import (
-    OPERATION_PRIVILEGES,
     AuthState,
     Privilege,
     VerifiedPasswords,
@@ -21,6 +20,7 @@ from iotdb_cluster.auth import (
     privilege_of,
     verify_password,
 )
+from iotdb_cluster.auth.privileges import OPERATION_PRIVILEGES
 from iotdb_cluster.common.errors import CallerError, Status
 
 READ, INSERT = Privilege.READ_TIMESERIES, Privilege.INSERT_TIMESERIES

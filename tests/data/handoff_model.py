@@ -50,13 +50,13 @@ from iotdb_cluster.data import (
     ListPartition,
     Own,
     Ready,
-    Result,
     Runs,
     due_actions,
     encode,
     encode_insert,
     runs_of,
 )
+from iotdb_cluster.data.outcomes import Result
 from iotdb_cluster.schema import PathPattern, SeriesSpec
 from iotdb_cluster.simulation import PowerCut, SimulatedDisk
 from iotdb_cluster.storage import StagedUnit, UnitId
@@ -591,7 +591,8 @@ class History:
             owner, epoch = self.owner[slot]
             group = self.replicas[owner][0].group
             if self.serves(slot) and not group.is_dropped(storage_group):
-                _, found = group.match(storage_group, slot, epoch, PathPattern.parse(f"{PATHS[storage_group]}.*.*"))
+                known = group.schema(storage_group, slot, epoch)
+                found = [] if known is None else known.tree.match(PathPattern.parse(f"{PATHS[storage_group]}.*.*"))
                 ensure({one.path for one in found} == series, "series differ", found, series)
 
     def read(self, replica: Replica, storage_group: int, partition: int, slot: int, epoch: int) -> dict[int, int]:

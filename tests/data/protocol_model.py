@@ -43,7 +43,6 @@ from iotdb_cluster.data import (
     NotReady,
     OpenUnit,
     Own,
-    Result,
     Retiring,
     decode_header,
     due_actions,
@@ -53,6 +52,7 @@ from iotdb_cluster.data import (
 from iotdb_cluster.data import (
     group as group_module,
 )
+from iotdb_cluster.data.outcomes import Result
 from iotdb_cluster.data.state import StorageGroupState
 from iotdb_cluster.schema import PathPattern, SeriesSpec
 from iotdb_cluster.simulation import SimulatedDisk

@@ -31,7 +31,6 @@ from iotdb_cluster.data import (
     Body,
     CreateSeries,
     DeleteIntent,
-    DeleteRetire,
     DeleteUnit,
     Discard,
     Dissolve,
@@ -50,7 +49,6 @@ from iotdb_cluster.data import (
     OpenUnit,
     Own,
     Ready,
-    decode,
     decode_header,
     decode_points,
     encode,
@@ -59,8 +57,9 @@ from iotdb_cluster.data import (
     units_of,
 )
 from iotdb_cluster.data.blocks import encoded_bytes
-from iotdb_cluster.data.entries import HEADER_BYTES
+from iotdb_cluster.data.entries import HEADER_BYTES, DeleteRetire
 from iotdb_cluster.schema import Alter, PathPattern, SeriesSpec
+from tests.data.decoding import decode
 
 HEADER = Header(RequestId(3, 7, 12345678901, 12345678900), 2**40, 9_999, 5, 77, -12)
 names = st.text(st.characters(codec="utf-8"), min_size=1, max_size=12)

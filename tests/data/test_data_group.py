@@ -16,14 +16,12 @@ from iotdb_cluster.common.errors import CallerError, CorruptData, InvariantViola
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
 from iotdb_cluster.data import (
-    DONE,
     AlterSeries,
     Body,
     CreateSeries,
     DataGroup,
     DeleteIntent,
     DeleteProgress,
-    DeleteRetire,
     DeleteUnit,
     DropStorageGroup,
     EnsureSeries,
@@ -35,7 +33,6 @@ from iotdb_cluster.data import (
     NotReady,
     OpenUnit,
     Own,
-    Result,
     Retiring,
     StaleRequest,
     due_actions,
@@ -43,6 +40,8 @@ from iotdb_cluster.data import (
     encode_insert,
     encode_units,
 )
+from iotdb_cluster.data.entries import DeleteRetire
+from iotdb_cluster.data.outcomes import DONE, Result
 from iotdb_cluster.data.state import GroupState, SlotState
 from iotdb_cluster.schema import Alter, PathPattern, SeriesSpec, template_facts
 from iotdb_cluster.simulation import PowerCut, SimulatedDisk
@@ -139,7 +138,7 @@ def test_ensured_series_and_their_points(log: Log) -> None:
     assert log.put(log.insert([1], [11])) == DONE
     assert log.points() == {1: 11, 2: 20, 3: 30}
     assert log.create("s", kind=DataType.TEXT)["series"] == [2]  # the loser sees what exists
-    assert log.group.partitions(SG, SLOT, 1) == [0]
+    assert sorted(log.group.schema(SG, SLOT, 1).directory) == [0]
 
 
 def test_each_created_series_has_an_outcome(log: Log) -> None:
@@ -283,7 +282,7 @@ def test_deletes_of_series(log: Log) -> None:
         1,
         {"root.sg.d": [None], "root.sg.x": [None, None]},
     )
-    assert [one.path for one in log.group.match(SG, SLOT, 1, PathPattern.parse("root"))[1]] == ["root.sg.d.s"]
+    assert [one.path for one in log.group.schema(SG, SLOT, 1).tree.match(PathPattern.parse("root"))] == ["root.sg.d.s"]
     with pytest.raises(Retiring, match="being deleted") as waits:
         raise log.error(EnsureSeries("root.sg", (SeriesSpec.default("root.sg.d.s", DataType.TEXT),)))
     assert (waits.value.number, waits.value.partitions) == (1, (0, 7))

@@ -16,7 +16,6 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.packing import unpack
 from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
 from iotdb_cluster.data import (
-    DONE,
     Body,
     DataGroup,
     DeleteIntent,
@@ -37,16 +36,17 @@ from iotdb_cluster.data import (
     OpenUnit,
     Own,
     Ready,
-    Result,
     due_actions,
     encode,
     encode_insert,
     runs_of,
 )
+from iotdb_cluster.data.outcomes import DONE, Result
 from iotdb_cluster.data.state import GroupState
 from iotdb_cluster.schema import PathPattern, SchemaTree, SeriesSpec
 from iotdb_cluster.simulation import PowerCut, SimulatedDisk
-from iotdb_cluster.storage import StagedUnit, checksum_of
+from iotdb_cluster.storage import StagedUnit
+from iotdb_cluster.storage.stage import checksum_of
 
 SG, SLOT = 5, 40
 SHAPE = shape_of(("s",), (DataType.INT64,))
@@ -201,7 +201,7 @@ def test_a_slot_moves_with_all_that_is_in_it(source: Member, target: Member) -> 
     assert source.group.storage_groups() == []
     assert source.group.store.units() == []
     assert source.group.slots() == dict.fromkeys(range(SLOT + 1, SLOT + 5), 1)
-    assert target.group.partitions(SG, SLOT, 2) == [0, 1]
+    assert sorted(target.group.schema(SG, SLOT, 2).directory) == [0, 1]
     for member in (source, target):
         digest = member.group.digest()
         member.restart()

@@ -10,8 +10,9 @@ import pytest
 
 from iotdb_cluster.common import packing
 from iotdb_cluster.common.limits import SLOTS
-from iotdb_cluster.meta import META_GROUP, ChangeKind, MetaState, NodeState, Replica, Role, commands
+from iotdb_cluster.meta import META_GROUP, MetaState, NodeState, Role, commands
 from iotdb_cluster.meta.commands import DATA_REPLICAS_FROM
+from iotdb_cluster.meta.records import ChangeKind, Replica
 from tests.meta.model import AGREED, Meta, address, bootstrap
 
 
@@ -177,7 +178,7 @@ def test_a_machine_is_replaced(meta: Meta) -> None:
     ]  # fmt: skip
     assert meta.join(2, incarnation=99, replaces=2) == answer
     meta.do(commands.register_node, 4, 99, 2, address(2), 1)
-    assert state.ring.nodes == (1, 3, 4)
+    assert state.cluster.ring.nodes == (1, 3, 4)
 
 
 # --- leaving ----------------------------------------------------------------------------------------------------------

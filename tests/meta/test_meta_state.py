@@ -13,7 +13,8 @@ from iotdb_cluster.common import packing
 from iotdb_cluster.common.errors import CorruptData, InvariantViolation, OutcomeUnknown, Status
 from iotdb_cluster.common.limits import INT64_MAX, SLOTS
 from iotdb_cluster.common.request_ids import RequestId
-from iotdb_cluster.meta import META_GROUP, META_VOTERS_MAX, UNIT_KEY, MetaState, Replica, commands, marked
+from iotdb_cluster.meta import META_GROUP, META_VOTERS_MAX, UNIT_KEY, MetaState, commands, marked
+from iotdb_cluster.meta.records import Replica
 from iotdb_cluster.schema import PathPattern
 from tests.meta.model import Meta, address, bootstrap
 
@@ -61,7 +62,7 @@ def test_bootstrap(meta: Meta) -> None:
     assert (state.replication, state.partition_interval, state.level) == (3, 604_800_000, 1)
     assert state.auth.password_of("root") == "hash"
     assert state.group(META_GROUP) is state.meta_group
-    assert state.ring.nodes == (1, 2, 3)
+    assert state.cluster.ring.nodes == (1, 2, 3)
 
 
 def test_fewer_nodes_than_replicas() -> None:

@@ -13,16 +13,8 @@ from hypothesis import strategies as st
 
 from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.common.limits import SLOTS
-from iotdb_cluster.partition import (
-    PartitionTable,
-    Ring,
-    SlotMap,
-    SlotStrategy,
-    partition_bounds,
-    partition_of,
-    schema_slot_of,
-    slot_of,
-)
+from iotdb_cluster.partition import PartitionTable, Ring, SlotMap, SlotStrategy, partition_bounds, partition_of
+from iotdb_cluster.partition.slots import slot_of
 
 TIMES = st.integers(-(1 << 63), (1 << 63) - 1)
 NODES = st.sets(st.integers(1, 40), min_size=1, max_size=9)
@@ -33,7 +25,7 @@ NODES = st.sets(st.integers(1, 40), min_size=1, max_size=9)
 def test_slot_is_the_documented_hash(path: str, partition: int) -> None:
     h1, h2 = mmh3.hash64(path.encode() + struct.pack(">q", partition), 2333, signed=False)
     assert slot_of(path, partition) == (h1 + h2) % 2**32 % SLOTS
-    assert schema_slot_of(path) == slot_of(path, 0)
+    assert SlotMap().schema_slot_of(path) == slot_of(path, 0)
 
 
 def test_slots_are_pinned() -> None:

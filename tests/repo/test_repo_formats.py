@@ -25,7 +25,6 @@ from iotdb_cluster.data import (
     Body,
     CreateSeries,
     DeleteIntent,
-    DeleteRetire,
     DeleteUnit,
     Discard,
     Dissolve,
@@ -46,6 +45,7 @@ from iotdb_cluster.data import (
     encode_units,
 )
 from iotdb_cluster.data.checkpoints import Checkpoint, ImportBlob, SchemaBlob, load_newest, write_checkpoint
+from iotdb_cluster.data.entries import DeleteRetire
 from iotdb_cluster.data.state import ImportState
 from iotdb_cluster.meta import MetaState, commands
 from iotdb_cluster.query import requests as ask

@@ -12,8 +12,8 @@ from iotdb_cluster.common import limits
 from iotdb_cluster.common.columns import Column, DataType, RowBatch
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.dialects import V0_12, V0_13, V1_0
-from iotdb_cluster.rpc import ResultHeader
 from iotdb_cluster.rpc.checker import decode, encode
+from iotdb_cluster.rpc.handler import ResultHeader
 from iotdb_cluster.rpc.idl import client as idl
 from iotdb_cluster.rpc.methods import NOT_SUPPORTED
 from iotdb_cluster.rpc.template_calls import create_statement

@@ -4,8 +4,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from iotdb_cluster.rpc import canonical_zone, zone_info
-from iotdb_cluster.rpc.zones import is_offset
+from iotdb_cluster.rpc.zones import canonical_zone, is_offset, zone_info
 
 
 @pytest.mark.parametrize(

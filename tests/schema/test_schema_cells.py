@@ -12,7 +12,9 @@ from hypothesis import strategies as st
 from iotdb_cluster.common.columns import ClientType, DataType
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.dialects import V0_13, V1_0
-from iotdb_cluster.schema import Cell, InferenceRules, convert, infer_cell, read_cells, rules_for
+from iotdb_cluster.schema import Cell, rules_for
+from iotdb_cluster.schema.cells import infer_cell, read_cells
+from iotdb_cluster.schema.inference import InferenceRules, convert
 
 BOOLEAN, INT32, INT64, FLOAT, DOUBLE, TEXT, TIMESTAMP, DATE, BLOB, STRING = ClientType
 

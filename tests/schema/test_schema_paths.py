@@ -12,13 +12,13 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.schema import (
     PathPattern,
     check_series_path,
-    check_storage_group_path,
     join_path,
     parent_path,
     split_device,
     split_path,
     storage_group_for,
 )
+from iotdb_cluster.schema.paths import check_storage_group_path
 
 NAMES = st.sampled_from(["a", "ab", "abc", "b", '"a.b"', '"a"', "a-b", "汉", '"x\\".y"'])
 PATHS = st.lists(NAMES, min_size=0, max_size=4).map(lambda nodes: ("root", *nodes))

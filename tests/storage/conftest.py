@@ -17,7 +17,6 @@ import pytest
 from iotdb_cluster.common.columns import Block, Column, DataType, Devices, Rows, Tablet, TextColumn, shape_of
 from iotdb_cluster.storage import (
     PointCounts,
-    Position,
     ReadInterface,
     Store,
     UnitId,
@@ -26,6 +25,7 @@ from iotdb_cluster.storage import (
     latest_points,
     scan_devices,
 )
+from iotdb_cluster.storage.types import Position
 
 MIN, MAX = -(1 << 63), (1 << 63) - 1
 KINDS = list(DataType)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Iterable, Sequence
 from itertools import accumulate
 
@@ -43,8 +42,6 @@ from iotdb_cluster.sql.ast.expressions import Binary, Constant, ConstantKind, Pa
 from iotdb_cluster.sql.ast.queries import Item, Query
 from iotdb_cluster.sql.ast.statements import Delete, DeleteStorageGroups, DeleteTimeseries, SetStorageGroup
 from iotdb_cluster.sql.request_names import parse_path, parse_series_path
-
-logger = logging.getLogger(__name__)
 
 
 class ClientCalls:

@@ -6,7 +6,7 @@ records of one Ready. docs/design/durable-log.md has the format and the rules.
 
 from __future__ import annotations
 
-from iotdb_cluster.cluster.log.durable_log import DurableLog, LogFault, LogOptions, Pin
+from iotdb_cluster.cluster.log.durable_log import DurableLog, LogFault, LogOptions
 from iotdb_cluster.cluster.log.identity import Identity, open_identity, read_identity, set_identifier
 from iotdb_cluster.cluster.log.record import Append, Compact, Configuration, Install, Record, Remove, State
 from iotdb_cluster.cluster.log.replica_log import ReplicaLog
@@ -24,7 +24,6 @@ __all__ = [
     "Install",
     "LogFault",
     "LogOptions",
-    "Pin",
     "Record",
     "Remove",
     "ReplicaLog",

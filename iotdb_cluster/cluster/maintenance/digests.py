@@ -21,9 +21,9 @@ class Contents:
         self._node = node
         node.calls.serve(CONTENT, self._content)
 
-    async def digests(self, timeout_ms: float = CONTENT_MS) -> dict[str, str]:
+    async def digests(self) -> dict[str, str]:
         """A digest per storage group, by path. Groups are not read at a common instant: there should be no writes."""
-        deadline = self._node.deadline(timeout_ms)
+        deadline = self._node.deadline(CONTENT_MS)
         await self._node.meta.barrier(deadline)
         state = self._node.meta.state
         found = await asyncio.gather(*(self._ask(group.id, deadline) for group in state.groups))

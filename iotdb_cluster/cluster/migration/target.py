@@ -10,7 +10,6 @@ import asyncio
 import logging
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from iotdb_cluster.cluster.migration.file_copy import BrokenFile, Fetcher, ListedFile, listed_files
 from iotdb_cluster.cluster.migration.rounds import next_round
@@ -24,7 +23,6 @@ from iotdb_cluster.storage import FileInfo, Stage, StagedUnit
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 FETCH_WAIT_MS = 500  # a poll is answered with the progress if the round is not done by then
 OPEN_MS = 30_000
 ROUND_MS = 100

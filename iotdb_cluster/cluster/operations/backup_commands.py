@@ -18,8 +18,6 @@ class BackupCommands:
 
     def __init__(self, node: NodeContext, backup: Backup, restore: Restore, contents: Contents) -> None:
         self._node = node
-        self._backup = backup
-        self._restore = restore
         self._contents = contents
         self._jobs = Jobs(node)
         self.commands: dict[str, Callable[[dict[str, Any]], Awaitable[dict[str, Any]]]] = {

@@ -12,7 +12,7 @@ from collections import Counter, OrderedDict
 from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader
 from iotdb_cluster.cluster.transport import Deadline, messages
@@ -39,7 +39,6 @@ from iotdb_cluster.runtime.world import Pool
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 DECODE_INLINE_BYTES = 64 * 1024  # longer requests are decoded on a worker
 TRIM_DELAY_MS = 50
 SCARCE_IDLE_MS_MAX = 2_000  # while memory is scarce, idle cursors end early; the coordinator reopens them if needed

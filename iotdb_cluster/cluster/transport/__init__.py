@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from iotdb_cluster.cluster.transport import messages
 from iotdb_cluster.cluster.transport.calls import Calls, Deadline
-from iotdb_cluster.cluster.transport.failures import error_of, failure_of
+from iotdb_cluster.cluster.transport.failures import failure_of
 from iotdb_cluster.cluster.transport.leaders import Leaders
 from iotdb_cluster.cluster.transport.methods import Answer, Method, Question, packed
 from iotdb_cluster.cluster.transport.pacing import Pacer
@@ -39,7 +39,6 @@ __all__ = [
     "RequestIds",
     "Step",
     "Waits",
-    "error_of",
     "failure_of",
     "messages",
     "packed",

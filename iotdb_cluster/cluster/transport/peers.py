@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import struct
 from collections.abc import Callable, Iterable
 
@@ -21,7 +20,6 @@ from iotdb_cluster.rpc.peer_server import PeerAnswer, PeerHandler, PeerServer
 from iotdb_cluster.rpc.secret import OPEN, PeerSecurity
 from iotdb_cluster.runtime.world import World
 
-logger = logging.getLogger(__name__)
 SWEEP_MS = 60_000  # between two searches for connections to addresses that are no longer members
 _TIMEOUT = struct.Struct(">I")  # in front of each call's body: the caller's timeout in ms
 _PORTS: dict[Channel, Callable[[NodeAddress], int]] = {

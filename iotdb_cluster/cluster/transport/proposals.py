@@ -89,10 +89,6 @@ class Proposals:
         self._requests = requests
         self.here: Here | None = None  # takes inserts without a call, where this node leads (`serving` provides it)
 
-    async def propose(self, group: int, payload: bytes, deadline: Deadline) -> Any:
-        """The applied entry's value. The entry may be logged twice: it must be idempotent or carry a request id."""
-        return await self._ask(PROPOSE, group, GROUP.pack(group) + payload, _Doubt(), deadline)
-
     async def propose_once(self, group: Callable[[], int], entry: ProposedEntry, deadline: Deadline) -> Any:
         """Propose under a new request id, and retry under the same id until the outcome is known or the deadline.
 

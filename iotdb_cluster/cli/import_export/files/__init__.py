@@ -15,19 +15,17 @@ from iotdb_cluster.cli.import_export.files.describe import describe
 from iotdb_cluster.cli.import_export.files.inputs import sources_of
 from iotdb_cluster.cli.import_export.files.options import TIME_FORMATS, NoRecords, Options, Unclear
 from iotdb_cluster.cli.import_export.files.overwrites import Overwrites
-from iotdb_cluster.cli.import_export.files.plan import Known, Plan, agreed, check_rounding, nothing_known
+from iotdb_cluster.cli.import_export.files.plan import Plan, agreed, check_rounding, nothing_known
 from iotdb_cluster.cli.import_export.files.planning import plan_of
 from iotdb_cluster.cli.import_export.files.sources import Source, text_of
 from iotdb_cluster.cli.import_export.files.tables import Part
-from iotdb_cluster.cli.import_export.files.write import FORMATS, Field, Style, Writer, packed, writer_of
+from iotdb_cluster.cli.import_export.files.write import Field, Style, packed, writer_of
 
 __all__ = [
-    "FORMATS",
     "TIME_FORMATS",
     "Batch",
     "Counts",
     "Field",
-    "Known",
     "NoRecords",
     "Options",
     "Overwrites",
@@ -37,7 +35,6 @@ __all__ = [
     "Source",
     "Style",
     "Unclear",
-    "Writer",
     "agreed",
     "ahead",
     "check_rounding",

@@ -24,7 +24,6 @@ from iotdb_cluster.common.columns import ClientType, Column, DataType, Int64Arra
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.precision import PER_SECOND
 
-FORMATS = ("csv", "jsonl", "parquet")
 _ESCAPES = (("\\", "\\\\"), ('"', '\\"'), ("\n", "\\n"), ("\r", "\\r"), ("\t", "\\t"))
 _YEARS = (-62_135_596_800, 253_402_300_800)  # Unix seconds of the years 1 to 9999: others have no usual spelling
 

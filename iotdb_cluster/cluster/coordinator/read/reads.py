@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec import structs
 
@@ -65,8 +65,6 @@ from iotdb_cluster.query.requests import (
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.schema import Choice, Glob, PathPattern, Series, split_path
-
-T = TypeVar("T")
 
 DECODE_INLINE_BYTES = 64 * 1024  # longer answers of other nodes are decoded on a worker thread
 DEVICES_INLINE_MAX = 30_000  # of a match that is processed on the event loop, ...

@@ -28,7 +28,6 @@ from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.data import span_of, times_of
 from iotdb_cluster.data.cutting import RowsOf, concat_rows, nulls_in, take_rows
 from iotdb_cluster.meta import FLEET_LEVEL
-from iotdb_cluster.partition import partition_of
 from iotdb_cluster.runtime.world import Pool
 
 CUT_INLINE_ROWS, CUT_INLINE_BLOCKS = 50_000, 5_000  # calls with more are split into entries on a worker thread
@@ -257,9 +256,3 @@ def _failures_of(block: Rows, start: int, failures: Sequence[Failure]) -> list[F
             error = OutOfTtl(int(times_of(block)[0 if rows is None else rows[0]]), error.oldest)
         own.append(Failure(0, rows, error))
     return own
-
-
-def partition_range(low: int, high: int, interval: int) -> tuple[int, int]:
-    """The first and last time partition of [low, high]."""
-    bounds = partition_of(np.array([low, high], np.int64), interval)
-    return int(bounds[0]), int(bounds[1])

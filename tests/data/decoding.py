@@ -1,0 +1,24 @@
+"""Decodes a complete log entry. A data group decodes only the parts that it needs."""
+
+from typing import NamedTuple
+
+from iotdb_cluster.common.columns import Block
+from iotdb_cluster.data.bodies import Body, Kind
+from iotdb_cluster.data.entries import INSERTS, Header, decode_body, decode_header, decode_points
+
+
+class Entry(NamedTuple):
+    """A decoded entry. An insert has `blocks`, any other kind a `body`."""
+
+    kind: Kind
+    header: Header
+    blocks: list[Block]
+    body: Body | None
+
+
+def decode(payload: bytes, strict: bool = False) -> Entry:
+    """Raises CorruptData as `decode_header`, `decode_points` and `decode_body` do."""
+    kind, header = decode_header(payload)
+    if kind in INSERTS:
+        return Entry(kind, header, [block for some in decode_points(kind, payload, strict) for block in some], None)
+    return Entry(kind, header, [], decode_body(kind, payload))
