@@ -34,7 +34,7 @@ test-times: env  ## all tests, then the seconds that each directory and each tes
 	$(PYTEST) -n 2 --times --durations 0 --durations-min 3
 
 package: env     ## build the package, install it into an environment of its own, use it with the stock client
-	$(PY) -m pytest -q -s tests/tools/test_tools_installed.py
+	$(PY) -m pytest -q -s tests/cli/test_tools_installed.py
 
 test-clients: env ## the stock Java, Go and Python clients against a cluster (builds what is installed)
 	$(PY) tests/clients/run.py

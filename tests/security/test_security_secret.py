@@ -19,7 +19,7 @@ from iotdb_cluster.rpc import PeerIdentity, PeerPool, PeerSecurity, PeerServer
 from iotdb_cluster.rpc.peer_messages import Proof, hello_message
 from iotdb_cluster.rpc.secret import introduce
 from iotdb_cluster.runtime.world import real_world
-from tests.tools.by_hand import ByHand, script
+from tests.server.by_hand import ByHand, script
 
 SECRET = "correct horse battery staple"
 ME = PeerIdentity(3, b"\x01\xff", "data", "cluster", 9)

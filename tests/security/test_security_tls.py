@@ -28,7 +28,7 @@ from iotdb_cluster.runtime import tls
 from iotdb_cluster.runtime.world import real_world
 from iotdb_cluster.server.credentials import read_credentials
 from tests.security.certificates import make_authority, make_certificate
-from tests.tools.by_hand import ROOT, ByHand, script
+from tests.server.by_hand import ROOT, ByHand, script
 
 pytestmark = pytest.mark.skipif(shutil.which("openssl") is None, reason="openssl is not installed")
 

@@ -11,7 +11,7 @@ from iotdb_cluster.simulation.client import Record
 from iotdb_cluster.simulation.history import Delete, History, Operation, Write
 from iotdb_cluster.simulation.nodes import FLEET_NODE, small_groups
 from iotdb_cluster.storage.chunk.writer import ChunkWriter
-from tests.cluster.test_cluster_restore import SETTINGS, files_below, run_job, target_with
+from tests.cluster.operations.test_cluster_restore import SETTINGS, files_below, run_job, target_with
 from tests.cluster.trial import Trial
 
 DEVICES, PARTITIONS = 30, 4

@@ -1,7 +1,7 @@
 """Seeds of the swarm: what clients saw is linearizable, a healed majority lives, and what is planted is found.
 
 An early plan's seed 1031 found that a coordinator without a replica of the group asked the same cut-off node first, at
-every call, until the call's time was up: `tests/cluster/test_cluster_leader_hints.py` keeps that, since a change of the
+every call, until the call's time was up: `test_cluster_leader_hints.py` keeps that, since a change of the
 plan changes what a seed means.
 """
 

@@ -1,0 +1,208 @@
+"""Imports and exports with a real server: what comes out goes in again, value for value."""
+
+import gzip
+import json
+import os
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+
+from iotdb_cluster.cli.client.connection import Connection, Disconnected, Results, first_bad
+from iotdb_cluster.cli.import_export import tablets
+from iotdb_cluster.cli.import_export.files import Counts, Options
+from iotdb_cluster.cli.import_export.import_session import Unconfirmed
+from iotdb_cluster.cli.import_export.importer import Screen, import_files
+from iotdb_cluster.cli.import_export.tablets import request_of
+from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
+from iotdb_cluster.dialects import V1_0
+
+ROOT = Path(__file__).parents[3]
+WAIT_S = 120
+TEXTS = [
+    *("plain", 'a,"b"\nc', "motor\rstopped", "a\\,b", "", None, "NA"),
+    *("4711_001", "007", " both ", "\u2028", "1,5", "true"),
+]
+COLUMNS: dict[str, tuple[DataType, list[Any]]] = {
+    "t": (DataType.TEXT, TEXTS),
+    "code": (DataType.TEXT, [f"{at:03}" for at in range(13)]),
+    "d": (DataType.DOUBLE, [0.1, 20.0, 1e22, float("nan"), float("-inf"), None, -0.0, 5e-324, 1.5, 2.5, 3, 1e-7, 7]),
+    "f": (DataType.FLOAT, [0.1, 20.0, 3.4028235e38, None, 1.5, 2.5, 1e-45, 1.0, 2.0, 3.0, 4.0, 5.0, 6.5]),
+    "i": (DataType.INT32, [1, -(1 << 31), (1 << 31) - 1, None, 0, 1, 2, 3, 4, 5, 6, 7, 8]),
+    "l": (DataType.INT64, [1, -(1 << 63), (1 << 63) - 1, None, 1 << 53, (1 << 53) + 1, 2, 3, 4, 5, 6, 7, 8]),
+    "b": (DataType.BOOLEAN, [True, False, None] * 4 + [True]),
+}  # fmt: skip
+TIMES = [-1, 0, 1, 1_609_459_200_000, 1_625_097_600_123, *range(1_700_000_000_000, 1_700_000_000_008)]
+
+
+def run(command: str, port: str, *words: str, given: bytes | None = None, **env: str) -> tuple[int, str]:
+    """(exit code, all that is printed)"""
+    done = subprocess.run(
+        [sys.executable, "-m", f"iotdb_cluster.tools.{command}_files", "-p", port, *words],
+        env={**os.environ, "PYTHONPATH": str(ROOT), "TZ": "Europe/Berlin", **env},
+        input=given,
+        stdin=subprocess.DEVNULL if given is None else None,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        timeout=WAIT_S,
+        check=False,
+    )
+    return done.returncode, done.stdout.decode()
+
+
+@pytest.fixture
+def connection(port: str) -> Iterator[Connection]:
+    made = Connection("127.0.0.1", int(port))
+    made.open("root", "root", "UTC")
+    yield made
+    made.close()
+
+
+def rows(connection: Connection, query: str) -> dict[str, list[Any]]:
+    found = connection.execute(query)
+    assert isinstance(found, Results)
+    columns: dict[str, list[Any]] = {}
+    for page in found.pages():
+        for one in page.columns:
+            columns.setdefault(one.name, []).extend(map(repr, one.cells.tolist()))
+    return columns
+
+
+def store(connection: Connection, device: str) -> dict[str, list[Any]]:
+    kinds = tuple(kind for kind, _ in COLUMNS.values())
+    columns = [Column.of(kind, cells) for kind, cells in COLUMNS.values()]
+    tablet = Tablet(device, shape_of(tuple(COLUMNS), kinds), np.array(TIMES), columns)
+    assert first_bad(connection.call("insertTablet", request_of(connection.session, tablet))) is None
+    return rows(connection, f"select {', '.join(COLUMNS)} from {device}")
+
+
+@pytest.mark.parametrize("name", ["all.csv", "all.csv.gz", "all.jsonl", "all.jsonl.zst", "all.parquet"])
+def test_an_export_goes_in_again(port: str, connection: Connection, tmp_path: Path, name: str) -> None:
+    """Into a database that has forgotten the series, by their types; floats of CSV and JSON keep their digits."""
+    device = f"root.trip.{re.sub('[^a-z]', '_', name)}"
+    before = store(connection, device)
+    assert run("export", port, device, "-o", str(tmp_path / name), "--types")[0] == 0
+    connection.execute(f"delete timeseries {device}.*")
+    code, said = run("import", port, str(tmp_path / name))
+    assert (code, "Import completely!" in said) == (0, True), said
+    after = rows(connection, f"select {', '.join(COLUMNS)} from {device}")
+    assert after == before
+
+
+def test_what_stands_in_an_export(port: str, connection: Connection) -> None:
+    connection.execute("insert into root.out.d(time, t, x) values(2021-07-01T12:00:00+02:00, 'a \"b\"', 20)")
+    code, csv = run("export", port, "select t, x from root.out.d", "--types")
+    assert (code, csv) == (
+        0,
+        'Time,root.out.d.t(TEXT),root.out.d.x(FLOAT)\n2021-07-01T12:00:00.000+02:00,"a ""b""",20.0\n',
+    )
+    code, lines = run("export", port, "root.out.d", "--format", "jsonl", "--numbers")
+    assert json.loads(lines) == {"Time": 1_625_133_600_000, "root.out.d.t": 'a "b"', "root.out.d.x": 20.0}
+    assert run("export", port, "select count(x) from root.out.d") == (0, "count(root.out.d.x)\n1\n")
+    code, said = run("export", port, "nonsense")
+    assert (code, said[:4]) == (1, "401:")
+
+
+def test_import_says_first_what_it_will_do(port: str, connection: Connection, tmp_path: Path) -> None:
+    file = tmp_path / "boiler.csv"
+    file.write_text("date;temp (°C);état\n04.03.2021;20,5;ok\n14.07.2021;21;n/a\n")
+    code, said = run("import", port, "--dry-run", str(file))
+    assert code == 0
+    assert "time: date, read in Europe/Berlin" in said
+    assert "2021-03-03T23:00:00Z, 2021-07-13T22:00:00Z" in said
+    assert "root.boiler.temp_C DOUBLE: 20.5, 21.0  <- temp (°C)" in said
+    assert rows(connection, "select * from root.boiler") == {}
+    code, said = run("import", port, str(file), "--device", "root.plant.boiler")
+    assert (code, "2 rows: 3 points, 2 series of 1 devices" in said) == (0, True), said
+    assert rows(connection, "select etat from root.plant.boiler")["root.plant.boiler.etat"] == ["b'ok'"]
+
+
+def test_refused_rows_can_be_mended_and_imported(port: str, connection: Connection, tmp_path: Path) -> None:
+    file = tmp_path / "x.csv"
+    file.write_text("Time,root.mend.a(INT32),root.mend.b\n1,1,x\n2,2.5,y\n3,3,z\n")
+    code, said = run("import", port, str(file))
+    assert (code, "2 of 3 rows were imported" in said) == (1, True), said
+    failed = tmp_path / "x.csv.failed"
+    assert failed.read_text() == "Time,root.mend.a(INT32),root.mend.b\n2,2.5,y\n"
+    assert (tmp_path / "x.csv.failed.reasons").read_text().startswith("Line '3', column 'root.mend.a': '2.5' can't")
+    failed.write_text(failed.read_text().replace("2.5", "2"))
+    assert run("import", port, str(failed))[0] == 0
+    assert rows(connection, "select a from root.mend")["root.mend.a"] == ["1", "2", "3"]
+
+
+def test_standard_input_and_folders(port: str, connection: Connection, tmp_path: Path) -> None:
+    text = b"time,a\n2021-01-01,1\n"
+    assert run("import", port, "-", "--device", "root.pipe", given=text)[0] == 0
+    for day in (2, 3):
+        folder = tmp_path / "all" / str(day)
+        folder.mkdir(parents=True)
+        value = "2.5" if day == 3 else "2"
+        (folder / "a.csv.gz").write_bytes(gzip.compress(f"time,a\n2021-01-0{day},{value}\n".encode()))
+    assert run("import", port, str(tmp_path / "all"), "--device", "root.folder")[0] == 0
+    assert rows(connection, "select a from root.pipe")["root.pipe.a"] == ["1"]
+    assert rows(connection, "select a from root.folder")["root.folder.a"] == ["2.0", "2.5"]
+
+
+class Failing(Connection):
+    """The server goes away for good with the third tablet."""
+
+    tablets = 0
+
+    def send(self, method: str, *arguments: Any) -> None:
+        Failing.tablets += method == "insertTablet"
+        if method == "insertTablet" and Failing.tablets >= 3:
+            raise Disconnected("the server has closed the connection")
+        super().send(method, *arguments)
+
+
+def test_an_interrupted_import_goes_on(
+    port: str, connection: Connection, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tablets, "AHEAD", 1)
+    monkeypatch.setattr(Failing, "tablets", 0)
+    file = tmp_path / "long.csv.gz"
+    count = 400_000
+    lines = "".join(f"{1_700_000_000 + at},{at},Störung {at}\n" for at in range(count))
+    file.write_bytes(gzip.compress(f"time,n,t\n{lines}".encode("latin-1"), 1))
+    said: list[str] = []
+
+    def connect(kind: type[Connection] = Connection) -> Connection:
+        made = kind("127.0.0.1", int(port))
+        made.open("root", "root", "UTC", V1_0)
+        return made
+
+    def run_with(kind: type[Connection]) -> bool:
+        said.clear()
+        options = Options(device="root.long")
+        screen = Screen(lambda *lines: said.extend(lines))
+        return import_files(lambda: connect(kind), [str(file)], options, screen, retry_s=0)
+
+    with pytest.raises(Unconfirmed):
+        run_with(Failing)
+    assert (tmp_path / ".long.csv.gz.import-state").exists()
+    connection.execute("delete from root.long")  # so that what is there shows where it went on
+    assert run_with(Connection)
+    assert any("resuming after" in line for line in said)
+    assert f"{count:,} rows: {2 * count:,} points" in said[-2]
+    assert said[-1] == str(Counts(read=2 * count, stored=2 * count))
+    found = rows(connection, "select count(n), sum(n) from root.long")
+    stored = int(found["count(root.long.n)"][0])
+    assert 0 < stored < count
+    assert float(found["sum(root.long.n)"][0]) == sum(range(count - stored, count))
+    assert [one.name for one in tmp_path.iterdir()] == ["long.csv.gz"]
+
+
+def test_what_the_server_refuses_is_counted_as_such(port: str, connection: Connection, tmp_path: Path) -> None:
+    connection.execute("create user robert 'secret12'")
+    file = tmp_path / "y.csv"
+    file.write_text("Time,root.refused.a\n1,1\n2,2\n")
+    code, said = run("import", port, str(file), "-u", "robert", "-pw", "secret12")
+    assert code == 1
+    assert "Line '2': 803: No permissions for this operation" in said
+    assert "0 of 2 rows were imported\n0 rows: 0 points, 0 series of 0 devices" in said
+    assert (tmp_path / "y.csv.failed").read_text() == file.read_text()

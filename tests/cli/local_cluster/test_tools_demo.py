@@ -1,0 +1,241 @@
+"""`iotdb demo`, the port hints next to its directory, and every SQL example of the README and the manual."""
+
+import re
+import shlex
+import socket
+import subprocess
+from collections.abc import Iterator
+from contextlib import closing
+from dataclasses import dataclass
+from pathlib import Path
+from types import ModuleType
+
+import pytest
+
+from iotdb_cluster.cli.client import port_hints
+from iotdb_cluster.cli.client.connection import Connection, Results
+from iotdb_cluster.cli.local_cluster import demo
+from iotdb_cluster.cli.local_cluster.loopback import Loopback, Member
+from iotdb_cluster.cli.main import main
+from iotdb_cluster.dialects import V1_0
+
+ROOT = Path(__file__).parents[3]
+PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]
+BLOCK = re.compile(r"^( *)```(\w*)\n(.*?)^\1```", re.MULTILINE | re.DOTALL)
+SQL_START = re.compile(r"\s*(SELECT|INSERT|CREATE|ALTER|DELETE|DROP|SHOW|COUNT|SET|UNSET|GRANT|REVOKE|LIST|EXPLAIN) ")
+SQL_COMMAND = re.compile(r"^\s*(?:sbin/)?iotdb sql ((?:.* )?-e [\"'].*)$", re.MULTILINE)
+
+
+@dataclass(frozen=True)
+class Demo:
+    """The README's command has run in `directory` and printed `output`."""
+
+    directory: Path
+    node: Member
+    output: str
+
+
+def run_demo(directory: Path, offset: int) -> str:
+    (command,) = re.findall(r"^(sbin/iotdb demo)\b", "\n".join(PAGES[0].read_text().splitlines()[:25]), re.MULTILINE)
+    script, *words = command.split()
+    done = subprocess.run(
+        [ROOT / script, *words, "--port-offset", str(offset)],
+        cwd=directory, capture_output=True, text=True, timeout=120, check=False,
+    )  # fmt: skip
+    assert (done.returncode, done.stderr) == (0, "")
+    return done.stdout
+
+
+@pytest.fixture(scope="module")
+def started(processes: ModuleType, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Demo]:
+    directory, offset = tmp_path_factory.mktemp("demo"), processes.free_offset()
+    try:
+        yield Demo(directory, Member(1, directory / "iotdb-demo" / "node1", offset), run_demo(directory, offset))
+    finally:
+        cluster = Loopback(directory / "iotdb-demo")
+        cluster.stop(cluster.members, quietly=True)
+
+
+def first_column(port: int, statement: str) -> list[object]:
+    with closing(Connection("127.0.0.1", port)) as connection:
+        connection.open("root", "root", "UTC", V1_0)
+        result = connection.execute(statement)
+        pages = result.pages() if isinstance(result, Results) else ()
+        values = [value for page in pages for value in page.columns[0].cells.tolist()]
+    return [value.decode() if isinstance(value, bytes) else value for value in values]
+
+
+def test_the_demo_loads_data_runs_a_query_and_says_how_to_go_on(started: Demo) -> None:
+    assert re.findall(r"^\|(root\.demo\.press\d)\| +(\d+)\|", started.output, re.MULTILINE) == [
+        (f"root.demo.press{number}", str(24 * 120)) for number in (1, 2, 3)
+    ]
+    assert f"http://127.0.0.1:{started.node.web_port} " in started.output
+    assert f"iotdb sql --port {started.node.client_port}\n" in started.output
+    assert "iotdb stop --data iotdb-demo\n" in started.output
+    assert [path.name for path in started.directory.iterdir()] == ["iotdb-demo"]
+
+
+def test_a_second_run_reuses_the_node_and_changes_no_value(started: Demo) -> None:
+    port, pid = started.node.client_port, started.node.pid
+    (last,) = first_column(port, "SELECT max_time(pressure) FROM root.demo.press1")
+    total = f"SELECT sum(temperature) FROM root.demo.press1 WHERE time <= {last}"
+    before = first_column(port, total)
+    assert "already running" in run_demo(started.directory, started.node.offset)
+    assert started.node.pid == pid
+    assert first_column(port, total) == pytest.approx(before, rel=1e-12)
+
+
+def test_the_demo_refuses_a_directory_with_other_content(tmp_path: Path, started: Demo) -> None:
+    (tmp_path / "cluster.json").write_text("{}")
+    command = [ROOT / "sbin/iotdb", "demo", "--data", tmp_path, "--port-offset", str(started.node.offset)]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert done.returncode == 1
+    assert "was not created by the demo" in done.stderr
+    assert [(path.name, path.read_text()) for path in tmp_path.iterdir()] == [("cluster.json", "{}")]
+
+
+def test_the_demo_avoids_taken_ports_and_those_of_a_stopped_cluster(
+    processes: ModuleType, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    distinct: set[int] = set()
+    while len(distinct) < 3:  # an offset that nothing listens on can be returned twice
+        distinct.add(processes.free_offset())
+    taken, reserved, free = offsets = list(distinct)
+    (tmp_path / "iotdb-data").mkdir()
+    (tmp_path / "iotdb-data/cluster.json").write_text(f'{{"nodes": 1, "replication": 1, "port_offset": {reserved}}}')
+    cluster = Loopback(tmp_path / "iotdb-demo")
+    with socket.create_server(("127.0.0.1", Member(1, tmp_path, taken).web_port)):
+        demo.choose_ports(cluster, offsets)
+    assert (cluster.nodes, cluster.offset) == (1, free)
+
+
+# --- port hints -------------------------------------------------------------------------------------------------------
+
+CLIENT_COMMANDS = {
+    "sql": ["-e", "SHOW VERSION"],
+    "cli": ["-e", "SHOW VERSION"],
+    "import": ["readings.csv"],
+    "export": ["root.demo"],
+}
+ADMIN_COMMANDS = {"nodetool": ["status"], "top": [], "doctor": []}
+
+
+@pytest.fixture
+def defaults(processes: ModuleType, monkeypatch: pytest.MonkeyPatch) -> Member:
+    """Make closed ports the default ones."""
+    member = Member(1, Path(), processes.free_offset())
+    monkeypatch.setitem(port_hints.DEFAULT_PORTS, "cluster_rpc_port", member.client_port)
+    monkeypatch.setitem(port_hints.DEFAULT_PORTS, "nodetool_port", member.nodetool_port)
+    monkeypatch.setattr("iotdb_cluster.cli.doctor.USUAL_PORTS", ())
+    return member
+
+
+def failure_of(capsys: pytest.CaptureFixture[str], command: str, port: int, *words: str) -> str:
+    try:
+        code = main([command, "-p", str(port), *words])
+    except SystemExit as stop:
+        code = int(stop.code or 0)
+    assert code != 0
+    return "".join(capsys.readouterr())
+
+
+@pytest.mark.parametrize("command", [*CLIENT_COMMANDS, *ADMIN_COMMANDS])
+def test_commands_suggest_the_port_of_the_node_in_the_current_directory(
+    started: Demo,
+    defaults: Member,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    command: str,
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "readings.csv").write_text("time,level\n2024-01-01 00:00,1\n")
+    attribute = "client_port" if command in CLIENT_COMMANDS else "nodetool_port"
+    default, actual = getattr(defaults, attribute), getattr(started.node, attribute)
+    words = (CLIENT_COMMANDS | ADMIN_COMMANDS)[command]
+    assert "the node in" not in failure_of(capsys, command, default, *words)
+    (tmp_path / "iotdb-data").symlink_to(started.directory / "iotdb-demo")
+    hint = f"the node in ./iotdb-data uses port {actual}: add -p {actual}"
+    assert hint in failure_of(capsys, command, default, *words)
+    assert "the node in" not in failure_of(capsys, command, default + 1, *words)
+
+
+def test_the_hint_says_how_to_start_a_stopped_node(
+    defaults: Member, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    conf = tmp_path / "iotdb-data" / "node1" / "conf"
+    conf.mkdir(parents=True)
+    (conf / "iotdb-cluster.properties").write_text("cluster_rpc_port=4711\n", encoding="utf-16")
+    text = failure_of(capsys, "sql", defaults.client_port, "-e", "SHOW VERSION")
+    assert "the node in ./iotdb-data is not running: run `iotdb start`, then add -p 4711" in text
+
+
+# --- the manual -------------------------------------------------------------------------------------------------------
+
+
+def examples_of(page: Path) -> list[tuple[list[str], str]]:
+    """Return the arguments of `iotdb sql` for each example, with the table that the page shows after it, if any.
+
+    An example is a block of SQL, or a line `iotdb sql ... -e "..."` in any other block.
+    """
+    blocks = [(language, text) for _, language, text in BLOCK.findall(page.read_text())]
+    examples = []
+    for (language, text), (_, following) in zip(blocks, [*blocks[1:], ("", "")], strict=False):
+        table = following if following.startswith("+-") else ""
+        if language == "sql" or (not language and SQL_START.match(text)):
+            examples.append((["-e", text], table))
+        else:
+            examples += [(shlex.split(words, comments=True), "") for words in SQL_COMMAND.findall(text)]
+    return examples
+
+
+def reset(port: int) -> None:
+    """Remove everything except the demo's data, so that each page starts as a reader of that page does."""
+    first_column(port, "SET SYSTEM TO RUNNING")
+    for listing, kind, kept in (
+        ("SHOW CQS", "CQ", ""),
+        ("SHOW DATABASES", "DATABASE", "root.demo"),
+        ("SHOW DEVICE TEMPLATES", "DEVICE TEMPLATE", ""),
+        ("LIST USER", "USER", "root"),
+        ("LIST ROLE", "ROLE", ""),
+    ):
+        for name in set(first_column(port, listing)) - {kept}:
+            first_column(port, f"DROP {kind} {name}")
+    for path in set(first_column(port, "SHOW ALL TTL")) - {"root.**"}:
+        first_column(port, f"UNSET TTL TO {path}")
+
+
+def test_the_examples_of_the_manual_are_found() -> None:
+    pages = {page.name for page in PAGES if examples_of(page)}
+    assert pages >= {"README.md", "sql-select.md", "sql-schema.md", "sql-inserts.md", "continuous-queries.md"}
+
+
+@pytest.mark.parametrize("page", [page for page in PAGES if examples_of(page)], ids=lambda page: page.name)
+def test_every_sql_example_runs_in_iotdb_sql(started: Demo, capsys: pytest.CaptureFixture[str], page: Path) -> None:
+    reset(started.node.client_port)
+    for words, table in examples_of(page):
+        address = ["--host", "127.0.0.1", "--port", str(started.node.client_port)]
+        code = main(["sql", *words, *address, "--zone", "UTC"])
+        out, errors = capsys.readouterr()
+        assert (code, errors) == (0, ""), words
+        assert table in out, words
+
+
+# --- last: this moves the node ----------------------------------------------------------------------------------------
+
+
+def test_stop_finds_the_demo_and_a_restart_moves_it_off_taken_ports(
+    started: Demo, processes: ModuleType, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(started.directory)
+    first_column(started.node.client_port, "INSERT INTO root.mine.d(time, v) VALUES (1, 2.5)")
+    offset = processes.free_offset()  # differs from the node's only while the node runs
+    assert main(["stop"]) == 0
+    assert started.node.pid is None
+    cluster = Loopback(Path("iotdb-demo"))
+    with socket.create_server(("127.0.0.1", started.node.client_port)):
+        demo.choose_ports(cluster, [offset])
+        assert "Started a node" in run_demo(started.directory, offset)
+    assert first_column(cluster.members[0].client_port, "SELECT sum(v) FROM root.mine.d") == [2.5]

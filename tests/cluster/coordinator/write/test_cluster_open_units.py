@@ -1,0 +1,78 @@
+"""New time partitions: many are opened by few calls, and one that has to wait holds up no other."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from iotdb_cluster.cluster.coordinator.write.open_units import TOGETHER_MAX
+from iotdb_cluster.cluster.coordinator.write.parts import Failure
+from iotdb_cluster.cluster.transport import Deadline, ProposedEntry
+from iotdb_cluster.common.errors import CallerError, Moved, Status
+from iotdb_cluster.common.request_ids import RequestId
+from iotdb_cluster.data import Kind, decode_header
+from tests.cluster.coordinator.write.test_cluster_writes import (
+    INTERVAL,
+    FakeCatalog,
+    FakeProposals,
+    tablet,
+    writer_with,
+)
+from tests.cluster.shell import run_virtual, world_of
+
+
+class Watched(FakeProposals):
+    """Counts entries that went alone; refuses to open some partitions together with others."""
+
+    def __init__(self, refused: dict[int, CallerError]) -> None:
+        super().__init__(lambda *_: None)
+        self.refused = refused
+        self.alone: list[tuple[Kind, int]] = []
+        self.calls = 0
+
+    async def propose_when_ready(self, group: Callable[[], int], entry: bytes, deadline: Deadline) -> Any:
+        kind, header = decode_header(entry)
+        self.alone.append((kind, header.partition))
+        return await super().propose_when_ready(group, entry, deadline)
+
+    async def propose_together(
+        self, group: Callable[[], int], wanted: Sequence[ProposedEntry], deadline: Deadline
+    ) -> list[Any]:
+        self.calls += 1
+        outcomes = []
+        for entry in wanted:
+            payload = entry.payload(RequestId(1, 1, 1, 1))
+            kind, header = decode_header(payload)
+            if kind not in (Kind.LIST_PARTITION, Kind.OPEN_UNIT):
+                return await super().propose_together(group, wanted, deadline)
+            refusal = self.refused.get(header.partition)
+            found = refusal or await super().propose_when_ready(group, payload, deadline)
+            outcomes.append(found)
+        return outcomes
+
+
+def insert(times: list[int], proposals: Watched) -> list[Failure]:
+    async def main() -> list[Failure]:
+        world = world_of(3)
+        return await writer_with(world, FakeCatalog(), proposals).insert([tablet(times)], 0, Deadline(world, 5_000))
+
+    return run_virtual(main)
+
+
+def test_many_new_partitions_are_opened_by_few_calls() -> None:
+    partitions = list(range(3 * TOGETHER_MAX))
+    proposals = Watched({})
+    assert not insert([at * INTERVAL for at in partitions], proposals)
+    assert not proposals.alone
+    assert sorted(proposals.opened) == partitions
+    assert proposals.calls == 3 + 3 + 1  # lists, opens, and the rows
+
+
+def test_a_partition_that_is_refused_among_others_is_opened_alone() -> None:
+    proposals = Watched({2: Moved("its schema slot"), 4: CallerError(Status.PARTITION_NOT_READY, "not yet")})
+    assert not insert([at * INTERVAL for at in range(6)], proposals)
+    assert sorted(proposals.alone) == sorted(
+        (kind, at) for kind in (Kind.LIST_PARTITION, Kind.OPEN_UNIT) for at in (2, 4)
+    )
+    assert sorted(proposals.opened) == list(range(6))
+    assert sorted(proposals.written) == [at * INTERVAL for at in range(6)]

@@ -1,0 +1,147 @@
+"""Inserts of several clients: they share entries, and each is told what became of its own rows."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any
+
+import pytest
+
+from iotdb_cluster.cluster.coordinator.write.lanes import WAIT_MS_MAX
+from iotdb_cluster.cluster.coordinator.write.parts import Failure
+from iotdb_cluster.cluster.coordinator.write.shared_entries import WAITING_BYTES_MAX
+from iotdb_cluster.cluster.coordinator.write.writer import Writer
+from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.common.errors import CallerError, InvariantViolation, OutcomeUnknown, StaleSchema, Status
+from iotdb_cluster.data import Kind
+from iotdb_cluster.runtime.world import World
+from tests.cluster.coordinator.write.test_cluster_writes import (
+    INTERVAL,
+    FakeCatalog,
+    FakeProposals,
+    Refuse,
+    tablet,
+    writer_with,
+)
+from tests.cluster.shell import run_virtual, world_of
+
+Inserts = Callable[[Writer, World], Awaitable[Any]]
+
+
+def run(work: Inserts, refuse: Refuse = lambda *_: None, level: int = 3) -> tuple[Any, FakeProposals]:
+    """What `work` returns; its writer has a unit open already, so that all its entries are inserts."""
+    proposals = FakeProposals(refuse)
+
+    async def main() -> Any:
+        world = world_of(3)
+        writer = writer_with(world, FakeCatalog(), proposals, level=level)
+        refusing, proposals.refuse = proposals.refuse, lambda *_: None
+        await writer.insert([tablet([0, 100, 200])], 0, Deadline(world, 1_000))
+        proposals.refuse, proposals.calls_together = refusing, 0
+        proposals.entries.clear()
+        proposals.written.clear()
+        return await work(writer, world)
+
+    return run_virtual(main), proposals
+
+
+def clients(*calls: Sequence[int]) -> Inserts:
+    """Each inserts rows at these times, all at the same moment; their failures."""
+
+    async def work(writer: Writer, world: World) -> list[list[Failure]]:
+        inserts = (writer.insert([tablet(list(times))], 0, Deadline(world, 1_000)) for times in calls)
+        return await asyncio.gather(*inserts)
+
+    return work
+
+
+def test_who_comes_while_an_entry_is_under_way_shares_the_next_one() -> None:
+    failures, proposals = run(clients([1], [2], [101], [3], [4, 202]))
+    assert failures == [[]] * 5
+    assert proposals.entries == [(Kind.INSERT, 1), (Kind.INSERT_UNITS, 3)]
+    assert sorted(proposals.written) == [1, 2, 3, 4, 101, 202]
+
+
+def test_rows_of_one_unit_are_an_ordinary_insert() -> None:
+    _, proposals = run(clients([1], [2], [3]))
+    assert proposals.entries == [(Kind.INSERT, 1)] * 2
+
+
+def test_before_all_nodes_know_such_entries_each_call_has_its_own() -> None:
+    failures, proposals = run(clients([1], [2], [103]), level=2)
+    assert failures == [[]] * 3
+    assert (proposals.entries, proposals.calls_together) == ([(Kind.INSERT, 1)] * 3, 2)
+
+
+@pytest.mark.parametrize("stale", [StaleSchema("s"), CallerError(Status.EXECUTE_STATEMENT_ERROR, "a broken text")])
+def test_what_one_call_has_done_wrong_is_not_told_to_the_others(stale: CallerError) -> None:
+    def refuse(_: object, times: list[int]) -> CallerError | None:
+        return stale if 3 in times else None
+
+    failures, proposals = run(clients([1], [2], [3], [4]), refuse)
+    assert [[one.error.code for one in some] for some in failures] == [[], [], [stale.code], []]
+    assert sorted(proposals.written) == [1, 2, 4]
+
+
+def test_whether_a_shared_entry_took_effect_can_be_unknown_to_all() -> None:
+    failures, proposals = run(clients([1], [2], [3]), lambda _, times: OutcomeUnknown("?") if 3 in times else None)
+    assert [[one.error.code for one in some] for some in failures] == [[], [Status.TIME_OUT], [Status.TIME_OUT]]
+    assert proposals.written == [1]
+
+
+def test_a_group_that_does_not_answer_holds_up_nobody_who_comes_later() -> None:
+    class Stuck(FakeProposals):
+        async def propose_together(self, group: Any, wanted: Any, deadline: Deadline) -> list[Any]:
+            if not self.calls_together:
+                self.calls_together += 1
+                await asyncio.sleep(0.5)
+            return await super().propose_together(group, wanted, deadline)
+
+    async def main() -> float:
+        world = world_of(3)
+        writer = writer_with(world, FakeCatalog(), Stuck(lambda *_: None))
+        stuck = asyncio.create_task(writer.insert([tablet([1])], 0, Deadline(world, 1_000)))
+        await asyncio.sleep(0.1)
+        began = world.clock.monotonic_ms()
+        assert not await writer.insert([tablet([2])], 0, Deadline(world, 1_000))
+        took = world.clock.monotonic_ms() - began
+        assert not stuck.done()
+        assert not await stuck
+        return took
+
+    assert run_virtual(main) == pytest.approx(WAIT_MS_MAX, abs=3)
+
+
+def test_a_call_with_many_rows_does_not_wait() -> None:
+    """One with fewer waits for the first entry; nobody waits for the long one."""
+    many = list(range(INTERVAL)) * (WAITING_BYTES_MAX // (16 * INTERVAL) + 1)
+    _, proposals = run(clients([1], many, [2]))
+    assert proposals.most > 16 * len(many)
+    assert proposals.entries == [(Kind.INSERT, 1)] * 3
+    assert proposals.written[-1] == 2
+
+
+def test_what_no_code_expects_reaches_each_caller() -> None:
+    def refuse(_: object, times: list[int]) -> CallerError | None:
+        if 2 in times:
+            raise InvariantViolation("a bug")
+        return None
+
+    class Raising(FakeProposals):
+        async def propose_together(self, group: Any, wanted: Any, deadline: Deadline) -> list[Any]:
+            found = await super().propose_together(group, wanted, deadline)
+            for one in found:
+                if isinstance(one, InvariantViolation):
+                    raise one
+            return found
+
+    async def main() -> list[Any]:
+        world = world_of(3)
+        writer = writer_with(world, FakeCatalog(), Raising(refuse))
+        inserts = [writer.insert([tablet([time])], 0, Deadline(world, 1_000)) for time in (1, 2, 3)]
+        return await asyncio.gather(*inserts, return_exceptions=True)
+
+    first, *others = run_virtual(main)
+    assert first == []
+    assert [type(one) for one in others] == [InvariantViolation] * 2

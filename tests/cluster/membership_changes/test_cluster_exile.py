@@ -1,0 +1,165 @@
+"""A node that was removed and is not told so finds it out."""
+
+from __future__ import annotations
+
+import dataclasses
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from iotdb_cluster.cluster.config import NodeAddress, Settings
+from iotdb_cluster.cluster.membership.admin_api import MembershipApi
+from iotdb_cluster.cluster.transport import Calls, Method, NodePeers, messages
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.meta import Node as NodeRecord
+from iotdb_cluster.meta import commands
+from iotdb_cluster.simulation.nodes import META_PORT, node_name
+from tests.cluster.membership_changes.test_cluster_forced_meta_recovery import Forced
+from tests.cluster.shell import context_of
+from tests.cluster.trial import Trial
+
+
+class Removing(Trial):
+    """Nobody writes."""
+
+    removes = True
+
+    def remove(self, number: int, dead: int) -> None:
+        self.decide(lambda request: commands.leave_node(request, number, dead))
+        self.until(lambda: self.state().node(number) is None)
+
+
+def test_who_was_removed_and_not_told_asks(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It knows a leader for ever, as nobody who is no voter any more looks for another."""
+    call = NodePeers.call_address
+
+    async def silent(self: NodePeers, address: NodeAddress, method: Method[Any, Any], *args: Any) -> Any:
+        if method is messages.DECOMMISSION:
+            raise NOBODY
+        return await call(self, address, method, *args)
+
+    monkeypatch.setattr(NodePeers, "call_address", silent)
+    with Removing(5, replication=2) as trial:
+        trial.remove(3, 0)
+        trial.until(lambda: 3 in trial.removed(), 20_000)
+        assert "node 3 was removed" in trial.removed()[3]
+
+
+def test_who_was_removed_while_it_was_down_asks_though_it_does_not_know_what_was_committed() -> None:
+    """A young cluster: after a restart the node knows nobody's decisions, and nobody leads it any more."""
+    with Removing(5, replication=2) as trial:
+        trial.crash(3)
+        trial.remove(3, 1)
+        trial.restart(3)
+        trial.until(lambda: 3 in trial.removed(), 30_000)
+        assert "node 3 was removed" in trial.removed()[3]
+
+
+SEEDS = tuple(NodeAddress("there", 9003 + 2 * place, 40010 + 2 * place, 55560 + place) for place in range(3))
+NOBODY = CallerError(Status.NO_CONNECTION, "connection refused")
+
+
+def member(answers: dict[NodeAddress, messages.Members], known: dict[int, NodeAddress]) -> MembershipApi:
+    """Node 3, which has `known` other addresses than meta's; what the seeds of its configuration answer."""
+
+    async def call(*_: Any) -> Any:
+        raise NOBODY
+
+    async def call_address(address: NodeAddress, *_: Any) -> messages.Members:
+        if address not in answers:
+            raise NOBODY
+        return answers[address]
+
+    nodes = [
+        NodeRecord(number, NodeAddress("old", 9003, 40010, 55560), incarnation=100 + number) for number in (1, 2, 3)
+    ]
+    state = SimpleNamespace(bootstrapped=True, nodes=nodes, node=lambda number: nodes[number - 1])
+    meta: Any = SimpleNamespace(state=state)
+    peers: Any = SimpleNamespace(call=call, call_address=call_address)
+    settings = Settings(address=SEEDS[2], seeds=SEEDS, directory="/d")
+    world: Any = SimpleNamespace(clock=SimpleNamespace(monotonic_ms=lambda: 0.0))
+    nothing: Any = None
+    node = context_of(world, settings=settings, meta=meta, calls=Calls(3, peers), addresses=known)
+    return MembershipApi(node, peers, nothing, nothing)
+
+
+async def test_seeds_are_asked_where_no_member_is_where_it_was(caplog: pytest.LogCaptureFixture) -> None:
+    nodes, known = [(2, 102, 5, *SEEDS[1])], dict[int, NodeAddress]()
+    removed = messages.Members(True, nodes)
+    assert await member({SEEDS[1]: removed}, {})._was_removed()
+    assert not await member({SEEDS[2]: removed}, {})._was_removed()  # that is itself
+    assert not await member({SEEDS[1]: messages.Members(False, nodes)}, known)._was_removed()
+    assert known == {2: SEEDS[1]}  # there it is by now
+    assert len(caplog.messages) == 1  # where nobody was there at all
+    caplog.clear()
+    known.clear()
+    strange = messages.Members(True, [(2, 7, 9, *SEEDS[1])])  # of another cluster that has the same name
+    other = member({SEEDS[0]: strange}, known)
+    for _ in range(2):
+        assert not await other._was_removed()
+    (text,) = caplog.messages
+    assert "name one of them in seed_nodes" in text
+    assert known == {}
+
+
+class Elsewhere(Forced):
+    """Some nodes are started again with other ports than they had; who starts then has these as seeds."""
+
+    def __init__(self, seed: int, nodes: int, replication: int) -> None:
+        self.elsewhere: set[int] = set()
+        super().__init__(seed, nodes, replication=replication)
+
+    def settings(self, number: int) -> Settings:
+        settings = super().settings(number)
+
+        def there(place: int, address: NodeAddress) -> NodeAddress:
+            moved = address._replace(meta_port=address.meta_port + 50, data_port=address.data_port + 50)
+            return moved if place in self.elsewhere else address
+
+        seeds = tuple(there(place, seed) for place, seed in enumerate(settings.seeds, 1))
+        return dataclasses.replace(settings, address=there(number, settings.address), seeds=seeds)
+
+    def move(self, number: int) -> None:
+        """One at a time: the others learn where it is."""
+        self.elsewhere.add(number)
+        self.crash_and_return(number, 100)
+        self.until(lambda: number in self.nodes and self.nodes[number].serving)
+
+
+def test_all_members_move_at_once() -> None:
+    """Also one that joined later, whom the seeds do not name."""
+    with Elsewhere(8, nodes=3, replication=3) as trial:
+        trial.add(4)
+        trial.numbers.append(4)
+        trial.until_serving()
+        trial.until(lambda: trial.state().change is None, 240_000)
+        trial.elsewhere |= set(trial.numbers)
+        trial.restart_all()
+        ports = {node.id: node.address.meta_port for node in trial.state().nodes}
+        assert ports == dict.fromkeys(trial.numbers, META_PORT + 50)
+        trial.writes_go_on()
+        trial.verify()
+
+
+def test_who_was_removed_asks_the_seeds_where_all_members_have_moved() -> None:
+    with Elsewhere(6, replication=3, nodes=4) as trial:
+        trial.stop = True  # no load
+        trial.execute("CREATE SNAPSHOT FOR SCHEMA")
+        trial.lose(4)
+        trial.remove(1, 4)
+        for number in (1, 2, 3):
+            trial.move(number)
+        trial.restart(4)
+        trial.until(lambda: 4 in trial.removed())
+
+
+def test_who_was_removed_while_it_was_down_asks_though_it_does_not_know_what_is_committed() -> None:
+    with Forced(7, replication=3, nodes=4) as trial:
+        trial.stop = True  # no load
+        trial.lose(4)
+        trial.remove(1, 4)
+        trial.simulation.network.block(node_name(4), node_name(1))  # of two seeds it hears nothing at its start
+        trial.simulation.network.block(node_name(4), node_name(2))
+        trial.restart(4)
+        trial.until(lambda: 4 in trial.removed())

@@ -1,0 +1,242 @@
+"""The console in a browser, on three real nodes: what people do with it, and that what they stored stays text."""
+
+from __future__ import annotations
+
+import csv
+import json
+import os
+import shutil
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+from urllib.parse import parse_qs
+
+import pytest
+
+from tests.server.http.http_calls import Caller
+
+IN_CI = os.environ.get("CI") == "true"
+CHROMIUM = next(filter(None, map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))), "")
+QUIET = ("gpu", "quic", "background-networking", "component-update", "sync")
+BAD = "<img src=x onerror=alert(1)>"
+START_MS, POINTS = 1_700_000_000_000, 6_000  # one per second
+LONG = "SELECT count(t) FROM root.plant.boiler1 GROUP BY ([0, 1800000000000), 1ms) HAVING count(t) > 5"
+
+if not IN_CI:
+    pytest.importorskip("playwright", reason="the packages of requirements/dev.lock are not installed")
+    if not CHROMIUM:
+        pytest.skip("there is no Chromium on this machine (apt install chromium)", allow_module_level=True)
+
+
+def value_at(second: int) -> float:
+    return second % 100 + 0.5
+
+
+@pytest.fixture(scope="module")
+def port(cluster: Any) -> int:
+    """The web port of a node with some data, and a user who may read them."""
+    found = int(cluster.member(1).web_port)
+    caller = Caller(found)
+    times = [START_MS + 1000 * second for second in range(POINTS)]
+    values = [[value_at(second) for second in range(POINTS)]]
+    tablet = {"measurements": ["t"], "data_types": ["DOUBLE"], "timestamps": times, "values": values}
+    caller.call(
+        "POST", "/rest/v2/insertTablet", json.dumps({"device": "root.plant.boiler1", "is_aligned": False, **tablet})
+    )
+    for sql in (
+        f"INSERT INTO root.plant.`{BAD}`(time, `{BAD}`, state) VALUES ({START_MS}, 1.5, '{BAD}')",
+        "CREATE USER `<i>ann</i>` 'secret12'",
+        "GRANT READ ON root.** TO USER `<i>ann</i>`",
+    ):
+        status, answer = caller.call("POST", "/rest/v2/nonQuery", json.dumps({"sql": sql}))
+        assert (status, answer["code"]) == (200, 200), answer
+    caller.close()
+    return found
+
+
+@pytest.fixture(scope="module")
+def browser() -> Iterator[Any]:
+    from playwright.sync_api import sync_playwright
+
+    with sync_playwright() as playwright:
+        arguments = ["--no-first-run", *(f"--disable-{what}" for what in QUIET)]
+        made = playwright.chromium.launch(executable_path=CHROMIUM or None, args=arguments)
+        yield made
+        made.close()
+
+
+@pytest.fixture(scope="module")
+def tab(browser: Any, port: int) -> Iterator[Any]:
+    """One tab, logged in as root."""
+    context = browser.new_context(viewport={"width": 1280, "height": 800}, timezone_id="UTC")
+    context.set_default_timeout(30_000)
+    made = context.new_page()
+    made.goto(f"http://127.0.0.1:{port}/")
+    log_in(made, "root", "root")
+    yield made
+    context.close()
+
+
+@pytest.fixture
+def page(tab: Any) -> Iterator[Any]:
+    """The tab at its first view. Fails where a script failed, or where stored text became one."""
+    wrong: list[str] = []
+    tab.on("pageerror", lambda error: wrong.append(str(error)))
+    tab.on("dialog", lambda dialog: (wrong.append(f"a dialog: {dialog.message}"), dialog.dismiss()))
+    tab.goto(tab.url.partition("#")[0])
+    tab.get_by_label("Search series").wait_for()
+    yield tab
+    assert not wrong
+
+
+def log_in(page: Any, user: str, password: str) -> None:
+    page.get_by_label("User").fill(user)
+    page.get_by_label("Password").fill(password)
+    page.get_by_role("button", name="Log in").click()
+    page.get_by_role("link", name="Explore", exact=True).wait_for()
+
+
+def choose(page: Any, words: str) -> None:
+    """Search for a series and draw it."""
+    page.get_by_label("Search series").fill(words)
+    page.locator(".tree .found").first.click()
+    page.locator(".legend tbody tr").first.wait_for()
+
+
+def zoom(page: Any, start: float, end: float) -> None:
+    """Drag over a part of the chart."""
+    box = page.locator(".u-over").bounding_box()
+    page.mouse.move(box["x"] + start * box["width"], box["y"] + 50)
+    page.mouse.down()
+    page.mouse.move(box["x"] + end * box["width"], box["y"] + 60, steps=3)
+    page.mouse.up()
+
+
+def range_of(page: Any) -> list[int]:
+    """The range in the page's address; empty where it names none."""
+    words = parse_qs(page.url.partition("?")[2])
+    return [int(words[name][0]) for name in ("from", "to") if name in words]
+
+
+def test_a_series_is_found_drawn_and_zoomed(page: Any, tmp_path: Path) -> None:
+    choose(page, "boiler1")
+    highest = page.locator(".legend tbody td").nth(4)
+    highest.get_by_text("99.5").wait_for()
+    zoom(page, 0.4, 0.41)
+    page.wait_for_url("**from=*")
+    first, last = range_of(page)
+    assert START_MS + 2_300_000 < first < last < START_MS + 2_600_000
+    page.locator(".stage:not(.busy)").wait_for()
+    with page.expect_download() as saved:
+        page.get_by_role("button", name="CSV").click()
+    saved.value.save_as(tmp_path / "chart.csv")
+    with (tmp_path / "chart.csv").open() as file:
+        rows = list(csv.reader(file))[1:]
+    wanted = [value_at(second) for second in range(POINTS) if first <= START_MS + 1000 * second < last]
+    assert [float(value) for _, value in rows] == wanted  # few points: as they are, not in windows
+    page.get_by_role("button", name="Back").click()
+    highest.get_by_text("99.5").wait_for()
+    assert range_of(page) == []
+    page.reload()  # the address has all, the login stays with the tab
+    highest.get_by_text("99.5").wait_for()
+
+
+def test_a_large_level_is_loaded_in_pages(page: Any, port: int) -> None:
+    devices = [f"root.fleet.d{number:03d}" for number in range(620)]
+    columns = {"measurements_list": ["s"], "data_types_list": ["DOUBLE"], "values_list": [1.5], "timestamps": 1}
+    records = {"devices": devices, "is_aligned": False, **{key: [cell] * 620 for key, cell in columns.items()}}
+    caller = Caller(port)
+    assert caller.call("POST", "/rest/v2/insertRecords", json.dumps(records))[1]["code"] == 200
+    try:
+        page.reload()
+        page.locator('.row[data-path="root.fleet"]').click()
+        page.get_by_role("button", name="More").click()
+        page.locator('.row[data-path="root.fleet.d619"]').wait_for()
+        assert page.locator('.row[data-path^="root.fleet."]').count() == len(devices)
+    finally:
+        caller.call("POST", "/rest/v2/nonQuery", json.dumps({"sql": "DELETE DATABASE root.fleet"}))
+        caller.close()
+
+
+def test_a_query_is_corrected_run_and_cancelled(page: Any, port: int) -> None:
+    page.get_by_role("link", name="Query").click()
+    field = page.get_by_label("SQL")
+    field.press_sequentially("select count(t) from root.pla")
+    page.get_by_role("option", name="plant").wait_for()
+    field.press("Tab")
+    field.press_sequentially(".boiler1 wher time > 0")
+    field.press("Escape")
+    field.press("Control+Enter")
+    page.get_by_role("alert").get_by_text("mismatched input").wait_for()
+    assert page.locator(".mistake").inner_text() == "wher"
+    field.fill("select count(t) from root.plant.boiler1 where time > 0")
+    field.press("Control+Enter")
+    page.locator(".rows").get_by_text(str(POINTS), exact=True).wait_for()
+
+    field.fill(LONG)
+    page.get_by_role("button", name="Run", exact=True).click()
+    wait_until(lambda: LONG in running(port))
+    page.get_by_role("button", name="Cancel").click()
+    page.get_by_text("Cancelled").wait_for()
+    wait_until(lambda: LONG not in running(port))
+
+
+def running(port: int) -> list[str]:
+    caller = Caller(port)
+    found = caller.query("SHOW QUERY PROCESSLIST")["values"][3]
+    caller.close()
+    return list(found)
+
+
+def wait_until(holds: Any, seconds: float = 20) -> None:
+    end = time.monotonic() + seconds
+    while not holds():
+        assert time.monotonic() < end
+        time.sleep(0.05)
+
+
+def test_a_node_dies_and_comes_back(page: Any, cluster: Any) -> None:
+    page.get_by_role("link", name="Cluster").click()
+    page.get_by_text("All is well").wait_for()
+    assert page.locator(".nodes tbody tr").count() == 3
+    cluster.kill(3)
+    page.locator('tr.off[data-node="3"]').wait_for()
+    page.get_by_text("node 3 does not answer").wait_for()
+    cluster.launch(3)
+    cluster.wait_for(3)
+    page.get_by_text("All is well").wait_for()
+
+
+def test_what_is_stored_is_text(page: Any) -> None:
+    """Names of devices and series, values, statements and users that would be markup."""
+    choose(page, "onerror")
+    for place in (".tree .name", ".legend .key"):
+        assert BAD in page.locator(place).first.inner_text()
+    page.get_by_label("Search series").fill("state")
+    page.locator(".tree .found[title$=state]").click()
+    page.locator(".legend").get_by_text(BAD, exact=True).first.wait_for()
+    page.get_by_role("link", name="Query").click()
+    page.get_by_label("SQL").fill(f"select * from root.plant.`{BAD}` where state = '{BAD}'")
+    page.get_by_role("button", name="Run", exact=True).click()
+    page.locator(".rows td").get_by_text(BAD, exact=True).wait_for()
+    page.get_by_role("button", name="Log out").click()
+    log_in(page, "<i>ann</i>", "secret12")
+    assert page.locator(".who").inner_text() == "<i>ann</i>"
+    page.get_by_role("link", name="Cluster").click()
+    page.get_by_text("GRANT MAINTAIN ON root.** TO USER <i>ann</i>").wait_for()
+    assert page.locator("img:not([src='icon.svg']), i:not(.key-line i)").count() == 0
+    page.get_by_role("button", name="Log out").click()
+    log_in(page, "root", "root")  # the tab is shared, and only root may list queries
+
+
+def test_a_hidden_page_asks_nothing(page: Any) -> None:
+    asked: list[str] = []
+    page.get_by_role("link", name="Cluster").click()
+    page.get_by_role("heading", name="Running queries").wait_for()
+    page.on("request", lambda request: asked.append(request.url))
+    page.evaluate("() => Object.defineProperty(document, 'hidden', { value: true, configurable: true })")
+    page.wait_for_timeout(6_000)  # longer than the view waits between two looks
+    assert len(asked) <= 2, "more than what was under way"
+    with page.expect_request("**/console/overview"):
+        page.evaluate("() => { delete document.hidden; document.dispatchEvent(new Event('visibilitychange')); }")

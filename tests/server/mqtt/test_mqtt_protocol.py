@@ -1,0 +1,407 @@
+"""MQTT packet by packet: the rules of the specifications, and what is acknowledged. Packets are built by hand."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import socket
+import struct
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, suppress
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.outcomes import Outcome, outcome_of
+from iotdb_cluster.rpc import Session
+from iotdb_cluster.rpc.tallies import PublishedMessages
+from iotdb_cluster.server.mqtt import Connection, Ingest, Server, packets
+from iotdb_cluster.server.mqtt.packets import Packet, ProtocolError, Version
+from tests.cluster.coordinator.write.conftest import target as target  # a fixture
+from tests.cluster.coordinator.write.interfaces import Point, Target, password_of, rows_of, unique, until
+
+TOO_WIDE = {"measurements": [f"m{number}" for number in range(66_000)], "values": [1] * 66_000}
+CLOSED = b""
+PINGREQ, PINGRESP, DISCONNECT = b"\xc0\x00", b"\xd0\x00", b"\xe0\x00"
+
+
+def packet(first: int, body: bytes = b"") -> bytes:
+    size, length = len(body), b""
+    while size > 127:
+        size, digit = divmod(size, 128)
+        length += bytes([digit + 128])
+    return bytes([first]) + length + bytes([size]) + body
+
+
+def string(text: str) -> bytes:
+    return struct.pack(">H", len(text.encode())) + text.encode()
+
+
+def connect(
+    level: int = 4,
+    user: str = "root",
+    client_id: str | None = None,
+    clean: bool = True,
+    keep_alive: int = 0,
+    **more: Any,
+) -> bytes:
+    head = string("MQIsdp" if level == 3 else "MQTT") + bytes([level, more.get("flags", 0xC0 | clean << 1)])
+    properties = more.get("properties", b"\0") if level == 5 else b""
+    login = string(user) + string(more.get("password", password_of(user)))
+    name = string(unique("client") if client_id is None else client_id)
+    return packet(0x10, head + struct.pack(">H", keep_alive) + properties + name + login)
+
+
+def message(device: str, time: Any, value: Any = 1.5, name: str = "v") -> bytes:
+    return json.dumps({"device": device, "timestamp": time, "measurements": [name], "values": [value]}).encode()
+
+
+def publish(packet_id: int, payload: bytes, qos: int = 1, topic: str = "t", properties: bytes = b"") -> bytes:
+    return packet(
+        0x30 | qos << 1, string(topic) + (struct.pack(">H", packet_id) if qos else b"") + properties + payload
+    )
+
+
+def ack(first: int, packet_id: int) -> bytes:
+    return packet(first, struct.pack(">H", packet_id))
+
+
+class Link:
+    def __init__(self, port: int, first: bytes) -> None:
+        self.socket = socket.create_connection(("127.0.0.1", port), 30)
+        self.file = self.socket.makefile("rb")
+        self.connack = self.exchange(first)
+
+    def receive(self) -> bytes:
+        """Return the next packet, or CLOSED."""
+        with suppress(ConnectionResetError):
+            head = self.file.read(2)
+            return head + self.file.read(head[1]) if head else CLOSED
+        return CLOSED
+
+    def exchange(self, data: bytes) -> bytes:
+        self.socket.sendall(data)
+        return self.receive()
+
+    def acknowledged(self, *payloads: bytes) -> list[int]:
+        """Send QoS 1 messages at once, and return the indexes of those that are acknowledged."""
+        self.socket.sendall(b"".join(publish(index + 1, payload) for index, payload in enumerate(payloads)))
+        indexes: list[int] = []
+        while len(indexes) < len(payloads) and (response := self.receive()):
+            indexes.append(int.from_bytes(response[2:4]) - 1)
+        return indexes
+
+    def close(self) -> None:
+        self.file.close()
+        self.socket.close()
+
+
+@pytest.fixture
+def link(target: Target) -> Iterator[Any]:
+    """Opens a connection and sends its first packet."""
+    with ExitStack() as stack:
+        yield lambda first=None: stack.enter_context(closing(Link(target.mqtt_port, first or connect())))
+
+
+def count(target: Target, device: str) -> int:
+    return len(rows_of(target.admin, f"SELECT v FROM {device}"))
+
+
+# --- outcomes ---------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("bad", "reason"),
+    [
+        (message("root.forbidden.d", 1), "permission"),
+        (message("root.m.x", 10**19), "payload"),
+        (message("root.m.x", 2**63), "payload"),
+        (b'{"device": "root.m.x", "timestamp": 1e999999999, "measurements": ["v"], "values": [1]}', "payload"),
+        (message("root.m..x", 1), "path"),
+        (message("root.m.`x", 1), "value"),
+        (message("root.m.x", 1, name=""), "value"),
+        (message("root.m." + "x." * 300 + "x", 1), "path"),
+        (message("root.m.typed", 1, "high"), "value"),
+        (message("root.m.x", 1, "\ud800"), "payload"),
+        (message("root.m.\ud800", 1), "payload"),
+        (message("root.m.typed", 1, 5, "day"), "value"),
+        (json.dumps({**json.loads(message("root.m.x", 1)), **TOO_WIDE}).encode(), "payload"),
+        (b"\xff\xfe\x00", "payload"),
+        (b"[" * 100_000, "payload"),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_a_bad_message_costs_only_itself(target: Target, link: Any, bad: bytes, reason: str) -> None:
+    if not rows_of(target.admin, "SHOW TIMESERIES root.m.typed.*"):
+        target.run("CREATE ALIGNED TIMESERIES root.m.typed(v DOUBLE, day DATE)")
+    device, gateway = f"root.m.{unique('d')}", link(connect(user=target.user("WRITE ON root.m.**")))
+    counter = f'iotdb_mqtt_rejections_total{{reason="{reason}"}}'
+    before, good = target.metric(counter), [message(device, time) for time in range(20)]
+    assert gateway.acknowledged(*good[:10], bad, *good[10:]) == list(range(21))
+    assert count(target, device) == 20
+    assert target.metric(counter) == before + 1
+
+
+def test_a_bad_row_costs_only_itself_within_a_message(target: Target, link: Any) -> None:
+    device = f"root.m.{unique('d')}"
+    rows = {
+        "device": device,
+        "timestamps": [1, "soon", 3],
+        "measurements": ["v", "w"],
+        "values": [[1, []], [2, 2], [3, 3]],
+    }
+    assert link().acknowledged(json.dumps([7, rows, json.loads(message(device, 4))]).encode()) == [0]
+    assert [row[0] for row in rows_of(target.admin, f"SELECT v FROM {device}")] == [1, 3, 4]
+
+
+def test_a_message_that_waits_for_a_grant_does_not_hold_up_its_neighbours(target: Target, link: Any) -> None:
+    device = f"root.m.{unique('d')}"
+    target.run(f"CREATE TIMESERIES {device}.v DOUBLE")
+    user, before = (
+        target.user("WRITE_DATA ON root.m.**"),
+        target.metric('iotdb_mqtt_messages_total{outcome="retryable"}'),
+    )
+    messages = message(device, 1), message(device, 2, name="fresh"), message(device, 3)
+    assert link(connect(user=user)).acknowledged(*messages) == [0, 2]
+    assert count(target, device) == 2
+    assert target.metric('iotdb_mqtt_messages_total{outcome="retryable"}') == before + 1
+    assert "not stored and not acknowledged" in target.cluster.log(1)
+    assert f"please add privilege WRITE_SCHEMA on [{device}.fresh]" in target.cluster.log(1)
+
+
+def test_a_message_that_no_grant_would_help_is_rejected(target: Target, link: Any) -> None:
+    path, template = f"root.{unique('tp')}", unique("template")
+    target.run(
+        f"CREATE DATABASE {path}", f"SET TTL TO {path}.old 1000", f"CREATE DEVICE TEMPLATE {template} (v DOUBLE)"
+    )
+    target.run(f"SET DEVICE TEMPLATE {template} TO {path}.t")
+    devices = ["root.bad name.d", "root.*.d", f"{path}.t.time", f"{path}.old"]
+    messages = [*(message(device, 1) for device in devices), message("root.absent.d", 1, name="time")]
+    assert link(connect(user=target.user("WRITE_DATA ON root.**"))).acknowledged(*messages) == list(range(5))
+    assert rows_of(target.admin, "SHOW DATABASES root.absent") == []
+
+
+def test_the_first_valid_message_decides_the_type_of_a_new_series(target: Target, link: Any) -> None:
+    path, template, now = f"root.{unique('tp')}", unique("template"), 4_000_000_000_000
+    target.run(f"CREATE DATABASE {path} WITH TTL=3600000", f"CREATE DEVICE TEMPLATE {template} (a DOUBLE)")
+    target.run(f"SET DEVICE TEMPLATE {template} TO {path}.t")
+    messages = [message(f"{path}.d", 1, True), message(f"{path}.d", now), message(f"{path}.t.d1", now)]
+    assert link().acknowledged(*messages, message(f"{path}.t.d2", now, True)) == list(range(4))
+    points = [Point(f"{path}.d", now, 1.5), Point(f"{path}.t.d1", now, 1.5)]
+    assert target.stored(points) == points
+
+
+def test_what_earlier_releases_stored_is_still_stored(target: Target, link: Any) -> None:
+    path = f"root.{unique('kept')}"
+    target.run(f"CREATE ALIGNED TIMESERIES {path}.aligned(v DOUBLE)", f"CREATE TIMESERIES {path}.d.day DATE")
+    messages = [
+        message(f"{path}.pump-1", 1, name="flow rate"),
+        message(f"{path}.aligned", 1, name="added"),
+        message(f"{path}.d", 1, 20240131, "day"),
+        message(f"{path}.d", 1, "null", "word"),
+        message(f"{path}.d", 1, float("inf"), "ratio"),
+        message(f"{path}.d.ratio", 1),
+        message(f"{path}.d", 1_700_000_000_000_000),
+        message(f"{path}.d", 1700000000000.0),
+    ]
+    assert link().acknowledged(*messages) == list(range(len(messages)))
+    points = [
+        Point(f"{path}.`pump-1`", 1, 1.5, "`flow rate`"),
+        Point(f"{path}.aligned", 1, 1.5, "added"),
+        Point(f"{path}.d", 1, 20240131, "day"),
+        Point(f"{path}.d", 1, "null", "word"),
+        Point(f"{path}.d", 1, float("inf"), "ratio"),
+        Point(f"{path}.d.ratio", 1, 1.5),
+        Point(f"{path}.d", 1_700_000_000_000_000, 1.5),
+        Point(f"{path}.d", 1_700_000_000_000, 1.5),
+    ]
+    assert target.stored(points) == points
+
+
+def test_a_value_stays_on_its_line_of_the_log(target: Target, link: Any) -> None:
+    device = f"root.m.{unique('d')}"
+    assert link().acknowledged(message(device, 1), message(device, 2, "x\nFORGED")) == [0, 1]
+    assert "x\\nFORGED" in target.cluster.log(1)
+
+
+def test_qos_0_messages_are_stored_after_the_client_has_gone(target: Target) -> None:
+    device = f"root.m.{unique('d')}"
+    for time in range(20):
+        with socket.create_connection(("127.0.0.1", target.mqtt_port)) as sender:
+            sender.sendall(connect(client_id="same") + publish(0, message(device, time), 0) + DISCONNECT * (time % 2))
+    assert until(lambda: count(target, device) == 20)
+
+
+async def test_an_unexpected_failure_is_not_acknowledged_and_spares_the_other_messages() -> None:
+    stored: list[int] = []
+
+    async def insert_published(_: Session, rows: list[Any]) -> None:
+        if any(row.time == 3 for row in rows):
+            raise ZeroDivisionError
+        stored.extend(row.time for row in rows)
+
+    clients = SimpleNamespace(
+        handler=SimpleNamespace(insert_published=insert_published),
+        counted=lambda _method, _session, work: work,
+        unexpected=lambda error, _: repr(error),
+        published=PublishedMessages(),
+    )
+    ingest = Ingest(SimpleNamespace(clients=clients), asyncio.ensure_future)
+    errors = await ingest.store(Session(1, "root", "Z", ""), "id", [message("root.a.d", time) for time in range(6)])
+    assert [outcome_of(error) for error in errors] == [
+        Outcome.UNKNOWN if time == 3 else Outcome.STORED for time in range(6)
+    ]
+    assert stored == [0, 1, 2, 4, 5]
+
+
+# --- connecting -------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("first", "response"),
+    [
+        (connect(password="wrong"), b"\x20\x02\x00\x05"),
+        (connect(3, password="wrong"), b"\x20\x02\x00\x05"),
+        (connect(5, password="wrong"), b"\x20\x03\x00\x86\x00"),
+        (connect(6), b"\x20\x02\x00\x01"),
+        (connect(client_id="", clean=False), b"\x20\x02\x00\x02"),
+        (connect(3, client_id=""), b"\x20\x02\x00\x02"),
+        (connect(5, properties=b"\x04\x15\x00\x01x"), b"\x20\x03\x00\x8c\x00"),
+        (connect(5, properties=b"\x02\x7f\x00"), b"\x20\x03\x00\x81\x00"),
+        (connect(flags=0xC3), CLOSED),
+        (connect(flags=0xE2), CLOSED),
+        (connect(client_id="a\0"), CLOSED),
+        (PINGREQ, CLOSED),
+        (b"GET / HTTP/1.1\r\n" * 9, CLOSED),
+    ],
+    ids=lambda _: "",
+)
+def test_a_refused_connection_gets_the_proper_connack(target: Target, link: Any, first: bytes, response: bytes) -> None:
+    device = f"root.m.{unique('d')}"
+    refused = link(first + publish(1, message(device, 1)))
+    assert (refused.connack, refused.receive()) == (response, CLOSED)
+    assert count(target, device) == 0
+
+
+async def test_a_login_without_a_quorum_is_unavailable_not_unauthorized() -> None:
+    async def login(*_: object) -> None:
+        raise CallerError(Status.CONSISTENCY_FAILURE, "no quorum")
+
+    server = Server(SimpleNamespace(login=login), 1_000)
+    async with await asyncio.get_running_loop().create_server(lambda: Connection(server), "127.0.0.1") as listener:
+        reader, writer = await asyncio.open_connection(*listener.sockets[0].getsockname())
+        writer.write(connect())
+        assert await reader.read() == b"\x20\x02\x00\x03"
+        writer.close()
+        await writer.wait_closed()
+
+
+def test_mqtt_5_assigns_a_client_id_and_announces_the_packet_size(link: Any) -> None:
+    connack = link(connect(5, client_id="")).connack
+    assert connack[2:4] == b"\0\0"
+    assert connack[5:10] == b"\x27" + struct.pack(">I", 1024 * 1024)
+    assert connack[10] == 0x12
+    assert connack[13:].startswith(b"iotdb-")
+
+
+@pytest.mark.parametrize(("level", "goodbye"), [(3, CLOSED), (4, CLOSED), (5, b"\xe0\x02\x8e\x00")])
+def test_a_client_id_replaces_its_older_connection(target: Target, link: Any, level: int, goodbye: bytes) -> None:
+    name = unique("client")
+    first = link(connect(level, client_id=name))
+    stranger, second = link(connect(user=target.user(), client_id=name)), link(connect(level, client_id=name))
+    assert first.receive() == goodbye
+    assert second.exchange(PINGREQ) == stranger.exchange(PINGREQ) == PINGRESP
+
+
+def test_keep_alive_ends_a_connection_that_stops_within_a_packet(link: Any) -> None:
+    idle, stalled = link(connect(keep_alive=1)), link(connect(keep_alive=1))
+    assert stalled.exchange(publish(1, message("root.m.d", 1))[:20]) == idle.receive() == CLOSED
+
+
+# --- publishing -------------------------------------------------------------------------------------------------------
+
+
+def test_qos_2_continues_after_a_reconnect(target: Target, link: Any) -> None:
+    name, device = unique("client"), f"root.m.{unique('d')}"
+    first = link(connect(client_id=name, clean=False))
+    assert (first.connack, first.exchange(publish(1, message(device, 1), 2))) == (b"\x20\x02\x00\x00", ack(0x50, 1))
+    target.run(f"DELETE FROM {device}.v")
+    second = link(connect(client_id=name, clean=False))
+    assert second.connack == b"\x20\x02\x01\x00"
+    assert second.exchange(publish(1, message(device, 1), 2)) == ack(0x50, 1)
+    assert count(target, device) == 0  # a duplicate is not delivered again
+    assert second.exchange(publish(1, message(device, 2), 2)) == ack(0x50, 1)
+    assert count(target, device) == 1  # another message under the same id is
+    assert [second.exchange(ack(0x62, packet_id)) for packet_id in (1, 9)] == [ack(0x70, 1), ack(0x70, 9)]
+    assert link(connect(client_id=name)).connack == b"\x20\x02\x00\x00"
+
+
+def test_pubcomp_does_not_overtake_the_write(target: Target, link: Any) -> None:
+    device, sender = f"root.m.{unique('d')}", link()
+    assert sender.exchange(publish(1, message(device, 1), 2) + ack(0x62, 1)) == ack(0x50, 1)
+    assert sender.receive() == ack(0x70, 1)
+    assert count(target, device) == 1
+
+
+def test_mqtt_5_reports_rejections(target: Target, link: Any) -> None:
+    sender, device = link(connect(5, target.user("WRITE ON root.m.**"))), f"root.m.{unique('d')}"
+    properties = b"\x09\x01\x01\x26\x00\x01k\x00\x01v"
+    payloads = [message(device, 1), b"not JSON", message("root.forbidden.d", 1)]
+    responses = [sender.exchange(publish(7, payload, properties=properties)) for payload in payloads]
+    assert responses == [ack(0x40, 7), b"\x40\x03\x00\x07\x99", b"\x40\x03\x00\x07\x87"]
+
+
+@pytest.mark.parametrize(
+    "invalid",
+    [
+        connect(),
+        publish(0, b"{}"),
+        publish(2, b"{}", topic="a/#"),
+        publish(2, b"{}", topic=""),
+        packet(0x36, string("t") + b"\0\2"),
+        packet(0x38, string("t")),
+        packet(0x30, b"\0\2\xff\xff"),
+        ack(0x60, 1),
+        ack(0x40, 1),
+        packet(0x82, b"\0\1"),
+        packet(0xC0, b"x"),
+        packet(0xF0),
+        b"\x30\xff\xff\xff\xff\x01",
+        b"\x30\xff\xff\xff\x7f",
+    ],
+    ids=lambda _: "",
+)
+def test_a_protocol_violation_closes_the_connection_after_the_earlier_messages(
+    target: Target, link: Any, invalid: bytes
+) -> None:
+    device, sender = f"root.m.{unique('d')}", link()
+    assert sender.exchange(publish(1, message(device, 1)) + invalid + publish(3, message(device, 3))) == ack(0x40, 1)
+    assert sender.receive() == CLOSED
+    assert count(target, device) == 1
+
+
+@pytest.mark.parametrize(
+    ("level", "suback", "unsuback"),
+    [(3, b"\0\0", b""), (4, b"\x80\x80", b""), (5, b"\0\x80\x80", b"\0\x11")],
+)
+def test_subscriptions_are_answered(link: Any, level: int, suback: bytes, unsuback: bytes) -> None:
+    sender, head = link(connect(level)), b"\0\5" + b"\0" * (level == 5)
+    assert sender.exchange(packet(0x82, head + string("a/#") + b"\1" + string("b") + b"\0")) == packet(
+        0x90, b"\0\5" + suback
+    )
+    assert sender.exchange(packet(0xA2, head + string("b"))) == packet(0xB0, b"\0\5" + unsuback)
+
+
+@settings(max_examples=300, derandomize=True, deadline=None)
+@given(st.sampled_from(list(Version)), st.integers(0, 15), st.integers(0, 40), st.binary(max_size=30))
+def test_any_packet_body_is_decoded_or_refused(version: Version, flags: int, kept: int, noise: bytes) -> None:
+    body = connect(version, client_id="x")[2:][:kept] + noise
+    for read in (packets.read_connect, packets.read_publish, packets.read_release, packets.refuse_subscription):
+        try:
+            assert read(Packet(8, flags, body), version) is not None
+        except ProtocolError as error:
+            assert packets.disconnect(Version.V5, error.reason)[2] >= 0x80  # noqa: PT017 - either result is right

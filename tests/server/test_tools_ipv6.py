@@ -1,0 +1,79 @@
+"""Nodes at IPv6 addresses, and at names that have no other; every command that takes a host takes them."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+from types import ModuleType
+from typing import Any
+
+import pytest
+
+from iotdb_cluster.runtime.world import real_world
+from iotdb_cluster.server.ports import HeldPorts
+from tests.server.by_hand import ByHand, script
+
+
+@pytest.fixture(autouse=True)
+def loopback() -> None:
+    try:
+        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
+    except OSError as error:
+        pytest.skip(f"this machine has no IPv6: {error}")
+
+
+@pytest.fixture
+def nodes(tmp_path: Path, processes: ModuleType) -> Iterator[ByHand]:
+    made = ByHand(tmp_path, processes.free_offset(), {"default_replica_num": 1}, host="[::1]")
+    yield made
+    made.close()
+
+
+def test_a_cluster_at_ipv6_addresses(nodes: ByHand) -> None:
+    for number in (1, 2):
+        nodes.write(number, seeds=2)
+        nodes.start(number)
+    nodes.until_serving(1, 2)
+    first, second = nodes.member(1), nodes.member(2)
+    ring = script("nodetool.sh", "-p", first.nodetool_port, "ring").stdout
+    assert f"[::1]:{first.meta_port}:{first.data_port}:{first.client_port}" in ring
+    for host in ("::1", "[::1]"):
+        said = script("start-cli.sh", "-h", host, "-p", second.client_port, "-e", "SHOW STORAGE GROUP")
+        assert said.returncode == 0, said
+    seeds = f"[0:0::1]:{first.meta_port}"
+    for target in (("::1", second.meta_port), (f"[::1]:{second.data_port}",)):
+        removed: subprocess.CompletedProcess[str] = script(
+            "remove-node.sh", *target, "-seed_nodes", seeds, "-c", first.conf
+        )
+        assert removed.returncode == 0 or "is not found in the cluster" in removed.stderr, removed
+    assert f"node 2 ([::1]:{second.meta_port}" in removed.stdout + removed.stderr or removed.returncode
+    assert nodes.ended(2)[0] == 3
+
+
+def test_a_name_with_nothing_but_an_ipv6_address(monkeypatch: pytest.MonkeyPatch, processes: ModuleType) -> None:
+    resolve = socket.getaddrinfo
+
+    def only(host: Any, port: Any, family: int = 0, *rest: Any, **more: Any) -> Any:
+        if host == "six.example":
+            if family == socket.AF_INET:
+                raise socket.gaierror(socket.EAI_NONAME, "no address of this family")
+            host = "::1"
+        return resolve(host, port, family, *rest, **more)
+
+    monkeypatch.setattr(socket, "getaddrinfo", only)
+    port = 55_560 + processes.free_offset()
+
+    async def main() -> None:
+        network = real_world().network
+        server = await network.listen("six.example", port, asyncio.Protocol)
+        transport, _ = await network.connect("six.example", port, asyncio.Protocol, 5_000)
+        transport.close()
+        await server.close()
+
+    held = HeldPorts([("six.example", port)])
+    assert list(held.wait()) == []
+    asyncio.run(main())
+    held.close()

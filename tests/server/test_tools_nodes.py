@@ -1,0 +1,300 @@
+"""start-node.sh and stop-node.sh: exit codes, messages, and clusters formed by hand out of conf directories."""
+
+import json
+import os
+import shutil
+import signal
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from types import ModuleType
+
+import pytest
+
+from iotdb_cluster.cli.client.admin_client import ask
+from tests.server.by_hand import ByHand, script
+
+
+@pytest.fixture
+def nodes(tmp_path: Path, processes: ModuleType) -> Iterator[ByHand]:
+    made = ByHand(tmp_path, processes.free_offset(), processes.KEYS, "localhost")
+    yield made
+    made.close()
+
+
+# --- arguments and configuration: exit code 1 -------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("words", "text"),
+    [
+        (["-nonsense"], "-nonsense is not an option"),
+        (["-internal_meta_port"], "-internal_meta_port needs a value"),
+        (["-cluster_rpc_port", "many"], "cluster_rpc_port=many: expected a port from 1 to 65535"),
+        (["-internal_data_port", "70000"], "internal_data_port=70000: expected a port from 1 to 65535"),
+        (["-seed_nodes", "127.0.0.1"], "seed node '127.0.0.1': expected host:meta_port:data_port:client_port"),
+    ],
+    ids=lambda value: " ".join(value) if isinstance(value, list) else "",
+)
+def test_a_bad_word_on_the_command_line(nodes: ByHand, words: list[str], text: str) -> None:
+    run = script("start-node.sh", "-c", nodes.write(1).conf, *words)
+    assert (run.returncode, run.stdout) == (1, "")
+    assert text in run.stderr
+    assert "Traceback" not in run.stderr
+
+
+def test_a_bad_value_is_named_with_file_and_line(nodes: ByHand) -> None:
+    conf = nodes.write(1, default_replica_num="three").conf
+    lines = (conf / "iotdb-cluster.properties").read_text().splitlines()
+    line = lines.index("default_replica_num=three") + 1
+    run = script("start-node.sh", "-c", conf)
+    assert run.returncode == 1
+    assert f"iotdb-cluster.properties:{line}: default_replica_num=three" in run.stderr
+
+
+def test_a_key_that_breaks_a_promise_is_refused(nodes: ByHand) -> None:
+    run = script("start-node.sh", "-c", nodes.write(1, is_enable_raft_log_persistence="false").conf)
+    assert run.returncode == 1
+    assert "is_enable_raft_log_persistence=false is not supported" in run.stderr
+
+
+def test_a_conf_directory_that_is_not_there(tmp_path: Path) -> None:
+    for directory in (tmp_path, tmp_path / "nowhere"):
+        run = script("start-node.sh", "-c", directory)
+        assert run.returncode == 1
+        assert f"{directory} holds neither" in run.stderr
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_a_node_that_is_no_seed_is_refused_with_3(nodes: ByHand) -> None:
+    nodes.write(1, seed_nodes="localhost:1:2:3,localhost:4:5:6")
+    code, said = nodes.fails(1)
+    assert code == 3
+    assert "is not among the seed nodes" in said
+
+
+# --- one node ---------------------------------------------------------------------------------------------------------
+
+
+def test_one_node_started_used_twice_and_stopped(nodes: ByHand) -> None:
+    one = nodes.write(1, seeds=1, default_replica_num=1)
+    first = nodes.start(1)
+    nodes.until_serving(1)
+    assert one.pid == first.pid
+
+    code, said = nodes.fails(1)  # the same directory again
+    assert code == 4
+    assert f"is used by the node that runs with pid {first.pid}" in said
+    assert nodes.serves(1)
+
+    other = nodes.write(2, seeds=1, cluster_rpc_port=one.client_port, internal_meta_port=one.meta_port)
+    run = script("start-node.sh", "-c", other.conf)  # its ports are taken
+    assert run.returncode == 1
+    assert "Traceback" not in run.stdout
+    assert str(one.meta_port) in run.stdout
+
+    stopped = script("stop-node.sh", one.conf)
+    assert (stopped.returncode, stopped.stdout) == (0, f"the node (pid {first.pid}) has ended\n")
+    assert first.wait(5) == 0
+    assert not (one.directory / "node.pid").exists()
+    again = script("stop-node.sh", one.conf)
+    assert (again.returncode, again.stdout) == (1, "No IoTDB server to stop\n")
+
+
+def test_a_node_is_stopped_by_its_nodetool_port(nodes: ByHand) -> None:
+    port = nodes.write(1, seeds=1).nodetool_port
+    nodes.start(1, "-default_replica_num", "1")
+    nodes.until_serving(1)
+    stopped = script("stop-node.sh", "-p", port)
+    assert (stopped.returncode, stopped.stderr) == (0, "")
+    assert nodes.ended(1)[0] == 0
+    assert script("stop-node.sh", "-p", port).returncode == 1
+
+
+def test_sigterm_ends_a_node_that_waits_for_its_seeds(nodes: ByHand) -> None:
+    nodes.write(1)
+    process = nodes.start(1)
+    nodes.until_said(1, "waiting for a quorum of the seed nodes (1 of 3 are up); missing:")
+    process.terminate()
+    assert process.wait(5) == 0
+    assert "Traceback" not in nodes.said(1)
+
+
+def test_nodetool_says_whom_a_node_waits_for(nodes: ByHand) -> None:
+    member = nodes.write(1)
+    nodes.write(2)
+    nodes.start(1)
+    nodes.until_said(1, "missing")
+    run = script("nodetool.sh", "-p", member.nodetool_port, "status")
+    missing = ", ".join(f"{nodes.host}:{nodes.member(number).meta_port}" for number in (2, 3))
+    assert (run.returncode, run.stdout) == (
+        0,
+        "The cluster is being created.\n"
+        f"This node waits for a quorum of the seed nodes (1 of 3 are up); missing: {missing}.\n",
+    )
+    assert not nodes.serves(1)
+    nodes.start(2)
+    nodes.until_serving(1, 2)
+
+
+def test_a_pid_file_left_behind_is_nobody(nodes: ByHand) -> None:
+    one = nodes.write(1, seeds=1, default_replica_num=1)
+    (one.directory / "node.pid").write_text(f"{os.getpid()}\n")  # ours: a program that must not be ended
+    assert script("stop-node.sh", one.conf).returncode == 1
+    nodes.start(1)
+    nodes.until_serving(1)
+    assert one.pid == nodes.running[1].pid
+
+
+# --- three nodes, by hand ---------------------------------------------------------------------------------------------
+
+
+def insert(replay: ModuleType, port: int, time_ms: int) -> list[str]:
+    peer = replay.Peer("127.0.0.1", port, {})
+    answer: list[str] = peer.answer(f"INSERT INTO root.hand.d1(timestamp, s1) VALUES ({time_ms}, {time_ms})")
+    peer.close()
+    return answer
+
+
+def rows(replay: ModuleType, port: int) -> list[str]:
+    peer = replay.Peer("127.0.0.1", port, {})
+    answer: list[str] = peer.answer("SELECT s1 FROM root.hand.d1")
+    peer.close()
+    return answer[1:]
+
+
+def test_a_quorum_forms_by_host_names_the_third_comes_later_and_an_empty_disk_is_refused(
+    nodes: ByHand, replay: ModuleType
+) -> None:
+    for number in (1, 2, 3):
+        nodes.write(number)
+    nodes.start(3)
+    time.sleep(1.5)  # alone it waits
+    assert nodes.running[3].poll() is None
+    assert not nodes.serves(3)
+    nodes.start(1)
+    nodes.until_serving(3, 1)
+    assert insert(replay, nodes.member(3).client_port, 1) == ["ok"]
+
+    nodes.start(2)
+    nodes.until_serving(2)
+    assert insert(replay, nodes.member(2).client_port, 2) == ["ok"]
+    assert rows(replay, nodes.member(2).client_port) == ["1 | 1.0", "2 | 2.0"]
+
+    began = time.monotonic()
+    nodes.running[2].send_signal(signal.SIGTERM)
+    assert nodes.running[2].wait(5) == 0
+    print(f"SIGTERM to the end: {time.monotonic() - began:.2f} s")
+    shutil.rmtree(nodes.directory / "node2" / "data")
+    code, said = nodes.fails(2)
+    assert code == 3
+    assert "knows this node as a member that had data; its disks are empty now" in said
+    assert insert(replay, nodes.member(1).client_port, 3) == ["ok"]  # the rest goes on
+
+
+def test_seeds_that_disagree_name_the_key_with_both_values(nodes: ByHand) -> None:
+    nodes.write(1, default_replica_num=2)
+    nodes.write(2, default_replica_num=3)
+    nodes.start(1)
+    nodes.start(2)
+    for number in nodes.until_one_ends():  # whoever asks first is refused, the other waits for a quorum
+        code, said = nodes.ended(number)
+        assert code == 3
+        mine, theirs = (2, 3) if number == 1 else (3, 2)
+        assert f"default_replica_num is {mine} here and {theirs} there" in said
+
+
+def test_another_cluster_name_is_refused(nodes: ByHand) -> None:
+    nodes.write(1, cluster_name="one")
+    nodes.write(2, cluster_name="two")
+    nodes.start(1)
+    nodes.start(2)
+    for number in nodes.until_one_ends():
+        code, said = nodes.ended(number)
+        assert code == 3
+        assert "'one'" in said
+        assert "'two'" in said
+
+
+# --- a damaged log ----------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(("flushed", "left"), [(False, 3), (True, 6)], ids=["in the log alone", "in files too"])
+def test_a_damaged_log_is_refused_until_the_loss_is_accepted(
+    nodes: ByHand, replay: ModuleType, flushed: bool, left: int
+) -> None:
+    nodes.write(1, seeds=1, default_replica_num=1)
+    nodes.start(1)
+    nodes.until_serving(1)
+    peer = replay.Peer("127.0.0.1", nodes.member(1).client_port, {})
+    for time_ms in range(1, 7):
+        assert peer.answer(f"INSERT INTO root.loss.d(timestamp, s) VALUES ({time_ms}, {time_ms})") == ["ok"]
+    if flushed:
+        assert peer.answer("FLUSH") == ["ok"]
+    peer.close()
+    nodes.running[1].kill()
+    nodes.running[1].wait()
+    log = nodes.directory / "node1" / "data" / "wal"
+    told = script("iotdb", "raft-log", "--json", "-d", log)
+    facts = [json.loads(line) for line in told.stdout.splitlines()]
+    inserts = [fact["index"] for fact in facts if fact["what"] == "entry" and "insert of" in fact["text"]]
+    appends = {fact["first"]: fact["batch"] for fact in facts if fact["what"] == "record" and fact["kind"] == "append"}
+    batch = next(f for f in facts if f["what"] == "batch" and f["sequence"] == appends[inserts[3]])
+    with Path(batch["path"]).open("r+b") as segment:
+        segment.seek(batch["offset"] + batch["bytes"] - 1)
+        last = segment.read(1)[0]
+        segment.seek(-1, 1)
+        segment.write(bytes([last ^ 1]))
+    assert script("iotdb", "raft-log", log).returncode == 4
+    code, said = nodes.fails(1)
+    assert code == 4
+    assert f"{batch['path']} offset {batch['offset']}" in said
+    assert "--accept-loss" in said
+    for words in (["--accept-loss"], []):
+        nodes.start(1, *words)
+        nodes.until_serving(1)
+        peer = replay.Peer("127.0.0.1", nodes.member(1).client_port, {})
+        assert peer.answer("SELECT count(s) FROM root.loss.d")[1] == str(left)
+        assert peer.answer(f"INSERT INTO root.loss.d(timestamp, s) VALUES ({left + 1}, 0)") == ["ok"]
+        left += 1
+        peer.close()
+        nodes.running[1].kill()
+        nodes.running[1].wait()
+
+
+@pytest.mark.parametrize("there", [(4, 5, 6), (2, 3, 1)], ids=["new ports", "ports of each other"])
+def test_all_nodes_change_their_addresses_at_once(nodes: ByHand, there: tuple[int, ...]) -> None:
+    """As machines do that get their addresses in the order in which they start."""
+    for number in (1, 2, 3):
+        nodes.write(number)
+        nodes.start(number)
+    nodes.until_serving(1, 2, 3)
+    client = nodes.member(1).client_port
+    insert = "INSERT INTO root.moved.d(timestamp, s) VALUES (1, 2.5)"
+    assert script("start-cli.sh", "-p", client, "-e", insert).returncode == 0
+    places = [nodes.member(place) for place in there]
+    seeds = ",".join(place.seed.replace("127.0.0.1", nodes.host) for place in places)
+    for number in (1, 2, 3):
+        assert nodes.end(number) == 0
+    for number, place in enumerate(places, 1):
+        ports = {
+            "internal_meta_port": place.meta_port,
+            "internal_data_port": place.data_port,
+            "cluster_rpc_port": place.client_port,
+        }
+        nodes.write(number, seed_nodes=seeds, **ports)
+        nodes.start(number)
+    nodes.until_serving(1, 2, 3)
+    for place in places:
+        said = script("start-cli.sh", "-p", place.client_port, "-e", "SELECT s FROM root.moved.d")
+        assert "2.5" in said.stdout, said
+
+    def told() -> list[str]:
+        """Where the ring says that nodes 1 to 3 are."""
+        answer = ask("127.0.0.1", nodes.member(1).nodetool_port, {"command": "ring"})
+        return [text.rsplit(":", 2)[0] for _, text, _ in answer["nodes"]]
+
+    deadline = time.monotonic() + 30
+    while told() != [f"{nodes.host}:{place.meta_port}" for place in places]:
+        assert time.monotonic() < deadline, told()
+        time.sleep(0.1)
