@@ -175,11 +175,12 @@ async def cost(
 
 
 def export(commit: str, directory: str) -> Path:
-    """The tree of a commit, in the directory."""
+    """Export a commit into a subdirectory."""
+    tree = Path(directory, commit)
     packed = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True, check=True).stdout
     with tarfile.open(fileobj=io.BytesIO(packed)) as archive:
-        archive.extractall(directory, filter="data")
-    return Path(directory)
+        archive.extractall(tree, filter="data")
+    return tree
 
 
 async def measure(
@@ -219,7 +220,7 @@ async def measure_thin(clusters: dict[str, dict[str, list[int]]], rounds: int) -
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--base", default="d08a80a", help="the commit to compare with; empty: none")
+    parser.add_argument("--base", nargs="*", default=["d08a80a"], help="the commits to compare with")
     parser.add_argument("--nodes", type=int, nargs="+", default=[1, 3])
     parser.add_argument("--rows", type=int, default=40_000, help="of each device, in thousands")
     parser.add_argument("--rounds", type=int, default=5, help="measured ones, after one to warm up")
@@ -230,7 +231,8 @@ def main() -> None:
     began = time.monotonic()
     figures: dict[str, Any] = {}
     with tempfile.TemporaryDirectory() as directory:
-        trees = {"now": ROOT} | ({asked.base: export(asked.base, directory)} if asked.base else {})
+        bases = [base for base in asked.base if base]
+        trees = {"now": ROOT} | {base: export(base, directory) for base in bases}
         for nodes in asked.nodes:
             with ExitStack() as stack:
                 clusters = {name: stack.enter_context(cluster(tree, nodes)) for name, tree in trees.items()}
@@ -243,7 +245,7 @@ def main() -> None:
             )
             for kind, by in found.items():
                 aim = THIN_AIMS[kind] if kind in THIN_AIMS else AIMS[kind.removesuffix(ASKED_AGAIN)][nodes > 1]
-                ratio = f"{by['now'] / by[asked.base]:10.2f} x" if asked.base else ""
+                ratio = "".join(f"{by['now'] / by[base]:10.2f} x" for base in bases)
                 print(f"{kind:32} {aim:8.2f}" + "".join(f"{by[name]:10.3f}" for name in trees) + ratio, flush=True)
     print(json.dumps({"target": "bench", "ok": True, **figures, "seconds": round(time.monotonic() - began)}))
 

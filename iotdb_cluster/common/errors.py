@@ -105,21 +105,23 @@ class CorruptData(SystemFault):
 
 
 class CallerError(Exception):
-    """The caller asked for what cannot be done; `code` and `message` are the answer.
+    """A request that cannot be carried out; `code` and `message` form the response.
 
-    `parts`, where the call had several, holds one entry a part in the caller's order: None where the part succeeded.
-    `later`: the number for clients of 1.0 and later, where these tell failures apart that have one code here; 0 where
-    the dialect maps `code`.
+    If the request had several parts, `parts` holds one entry per part in the caller's order, None for a success.
+    `detailed_code` is the status code for 1.0+ clients if they distinguish failures that share `code`; 0 if the
+    dialect maps `code`.
     """
 
     code: Status
 
-    def __init__(self, code: Status, message: str, parts: Sequence[CallerError | None] = (), *, later: int = 0) -> None:
+    def __init__(
+        self, code: Status, message: str, parts: Sequence[CallerError | None] = (), *, detailed_code: int = 0
+    ) -> None:
         super().__init__(message)
         self.code = code
         self.message = message
         self.parts = tuple(parts)
-        self.later = later
+        self.detailed_code = detailed_code
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self.code.name}={int(self.code)}, {self.message!r})"

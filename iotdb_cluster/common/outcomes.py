@@ -74,7 +74,7 @@ def outcome_of(error: CallerError | None) -> Outcome:
     if is_transient(error) or isinstance(error, CreationDenied) or error.message == READ_ONLY_MESSAGE:
         return Outcome.RETRYABLE
     if error.code in _REJECTIONS or (
-        error.code is Status.EXECUTE_STATEMENT_ERROR and error.later in _CURRENT_REJECTIONS
+        error.code is Status.EXECUTE_STATEMENT_ERROR and error.detailed_code in _CURRENT_REJECTIONS
     ):
         return Outcome.REJECTED
     return Outcome.UNKNOWN

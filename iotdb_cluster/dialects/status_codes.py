@@ -13,7 +13,7 @@ class StatusCodes:
     """The defaults pass `errors.Status` through unchanged."""
 
     mapped: Mapping[Status, int] = field(default_factory=dict)
-    fallback: int | None = None  # for codes that are not mapped; if set, `CallerError.later` takes precedence
+    fallback: int | None = None  # for codes that are not mapped; if set, `CallerError.detailed_code` takes precedence
     redirect: int = Status.NEED_REDIRECTION  # a success that recommends another node
     reports_retry: bool = False  # a failure says in `needRetry` whether it is transient
     terms: tuple[tuple[str, str], ...] = ()  # replacements in messages, applied in order
@@ -21,7 +21,7 @@ class StatusCodes:
     def code(self, error: CallerError) -> int:
         if self.fallback is None:
             return int(self.mapped.get(error.code, error.code))
-        return error.later or self.mapped.get(error.code, self.fallback)
+        return error.detailed_code or self.mapped.get(error.code, self.fallback)
 
     def message(self, error: CallerError) -> str:
         message = error.message

@@ -17,7 +17,7 @@ from typing import Any, Protocol, TypeVar
 from iotdb_cluster.common.columns import Array, Column, RowBatch, TextColumn
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import KIB, MIB, QUERY_MEMORY_BYTES, SMALL_QUERY_BYTES, SMALL_QUERY_PART
-from iotdb_cluster.runtime.cancellation import Abandoned, counter_lock, is_brief
+from iotdb_cluster.runtime.cancellation import Abandoned, counter_lock, is_inline
 
 T = TypeVar("T")
 
@@ -114,7 +114,7 @@ class Account:
             )
         else:
             return
-        if is_brief():
+        if is_inline():
             raise Abandoned  # the distributed path repeats the query, and counts the refusal
         self._node.refusals[key] += 1
         raise CallerError(status, text)

@@ -21,7 +21,7 @@ from iotdb_cluster.query.device_rows import device_batches
 from iotdb_cluster.query.operators.joining import Source, concat_rows, next_rows, row_sizes
 from iotdb_cluster.query.partials import Partials
 from iotdb_cluster.query.requests import Needs, Point, SeriesInfo
-from iotdb_cluster.runtime.cancellation import interruptible, is_brief
+from iotdb_cluster.runtime.cancellation import interruptible, is_inline
 from iotdb_cluster.storage import ReadInterface, Statistics, round_values, statistics_of
 
 DEVICE_ROWS_MIN = 256  # rows of one device that are read ahead at least, where a batch has so many
@@ -77,7 +77,7 @@ def _scan_unit(
             wanted = [(series[at].measurement, series[at].type) for at in where]
             sources.append(Source(tuple(where)))
             read = partial(_read, reader, device, wanted, ascending, rows_each)
-            if len(devices) == 1 and is_brief():  # a query on the event loop holds its one page only briefly
+            if len(devices) == 1 and is_inline():  # a query on the event loop holds its one page only briefly
                 readers.append(read(max(low, visible), high))
             else:
                 readers.append(device_batches(read, max(low, visible), high, ascending, rows_each, len(devices)))

@@ -16,7 +16,7 @@ from iotdb_cluster.common.columns import BoolArray, TextColumn
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.errors import refuse
 from iotdb_cluster.query.regex_size import compiled_nodes
-from iotdb_cluster.runtime.cancellation import Abandoned, interruption_point, is_brief, thread_seconds
+from iotdb_cluster.runtime.cancellation import Abandoned, interruption_point, is_inline, thread_seconds
 
 REGEX_SECONDS_MAX = 1.0  # of one text, in CPU time of its thread; what is usual takes microseconds
 REGEX_LONGER_MAX = 4.0  # times as much time as before, where other threads used that up
@@ -74,7 +74,7 @@ class TextPattern:
         try:
             return match(text, timeout=REGEX_INLINE_SECONDS) is not None
         except TimeoutError:
-            if is_brief():
+            if is_inline():
                 raise Abandoned from None
         groups = self.compiled.groups + 2 if _REPEATED_GROUP.search(self.text) else 0
         with Reservation("a regular expression with a repeated group", BACKTRACK_BYTES * groups * len(text)):
@@ -114,7 +114,7 @@ def compile_regex(pattern: str) -> TextPattern:
         )
     if nodes <= CACHED_NODES_MAX:
         return _cached(pattern)
-    if is_brief():
+    if is_inline():
         raise Abandoned
     Reservation("regular expressions", NODE_BYTES * nodes)  # until the query ends
     return _compiled(pattern)

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager
 from typing import Any, TypeVar
 
-from iotdb_cluster.common.limits import BRIEF_WAIT_MS_MAX
+from iotdb_cluster.common.limits import INLINE_WAIT_MS_MAX
 
 T = TypeVar("T")
 
@@ -36,9 +36,9 @@ def interruption_point() -> None:
         work.pause()
 
 
-def is_brief() -> bool:
+def is_inline() -> bool:
     """Whether this is small work on the event loop, which leaves to other threads what takes milliseconds."""
-    return isinstance(_thread.work, BriefWork)
+    return isinstance(_thread.work, InlineWork)
 
 
 def counter_lock() -> AbstractContextManager[Any]:
@@ -56,7 +56,7 @@ class OrderlyLock:
         self._lock = threading.Lock()
 
     def __enter__(self) -> None:
-        if not self._lock.acquire(timeout=BRIEF_WAIT_MS_MAX / 1_000 if is_brief() else -1):
+        if not self._lock.acquire(timeout=INLINE_WAIT_MS_MAX / 1_000 if is_inline() else -1):
             raise Abandoned
 
     def __exit__(self, *_: object) -> None:
@@ -98,7 +98,7 @@ class Work:
             raise Abandoned
 
 
-class BriefWork(Work):
+class InlineWork(Work):
     """Work on the event loop: it is given up at the first interruption point after `limit_ms` of CPU time.
 
     The CPU time costs a system call, so it is looked at only once half of the limit has passed on the clock: the other

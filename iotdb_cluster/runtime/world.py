@@ -28,8 +28,8 @@ from typing import Any, Protocol, TypeVar
 from crc32c import crc32c
 
 from iotdb_cluster.common.limits import (
-    BRIEF_MS_MAX,
     CLIENT_DESCRIPTORS_PART,
+    INLINE_MS_MAX,
     LONG_THREADS_FIRST,
     LONG_THREADS_MAX,
     LONG_THREADS_TURNS,
@@ -39,7 +39,7 @@ from iotdb_cluster.common.limits import (
     SHORT_THREADS,
     UPKEEP_THREADS,
 )
-from iotdb_cluster.runtime.cancellation import BriefWork, Lane, SharedWork
+from iotdb_cluster.runtime.cancellation import InlineWork, Lane, SharedWork
 from iotdb_cluster.runtime.threads import Threads
 from iotdb_cluster.runtime.tls import Tls, TlsServer
 
@@ -143,7 +143,7 @@ class Workers(Protocol):
         """
         ...
 
-    def brief(self, work: Callable[[], T]) -> T:
+    def inline(self, work: Callable[[], T]) -> T:
         """The result of work that is thought to be small, at once. Raises Abandoned where it takes too long."""
         ...
 
@@ -438,8 +438,8 @@ class RealWorkers:
     def open_tasks(self) -> Mapping[str, int]:
         return {pool.value: threads.open for pool, threads in self._pools.items()}
 
-    def brief(self, work: Callable[[], T]) -> T:
-        return BriefWork(BRIEF_MS_MAX).run(work)
+    def inline(self, work: Callable[[], T]) -> T:
+        return InlineWork(INLINE_MS_MAX).run(work)
 
     def close(self) -> None:
         for threads in self._pools.values():

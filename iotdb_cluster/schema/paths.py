@@ -38,7 +38,7 @@ def illegal_path(path: str, reason: str = "") -> CallerError:
 
 def _malformed_path(path: str) -> CallerError:
     """400: what a real server answers to text in a typed call that is no path at all (`root..x`)."""
-    return CallerError(Status.EXECUTE_STATEMENT_ERROR, f"{path} is not a legal path", later=509)
+    return CallerError(Status.EXECUTE_STATEMENT_ERROR, f"{path} is not a legal path", detailed_code=509)
 
 
 def path_does_not_exist(*paths: str) -> CallerError:

@@ -17,7 +17,7 @@ DAYS_KEPT = 7
 AUDIT_BYTES, AUDIT_FILES_KEPT = 32 * MIB, 10
 SLOW_QUERIES, AUDIT = "iotdb_cluster.slow_sql", "iotdb_cluster.audit"
 _TEXT = "%(asctime)s [%(threadName)s] %(levelname)s %(name)s:%(lineno)d - %(message)s"
-_BRIEF = "%(asctime)s %(message)s"
+_SHORT_FORMAT = "%(asctime)s %(message)s"
 FORMATS = ("text", "json")
 MESSAGE_CHARS_MAX = STATEMENT_SHOWN_CHARS_MAX + KIB  # of one record, and of its traceback
 _CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]")
@@ -83,12 +83,12 @@ def start_logging(directory: Path, environment: Mapping[str, str]) -> None:
         handler.setFormatter(formatter(_TEXT))
     logging.basicConfig(level=environment.get("IOTDB_LOG_LEVEL", "INFO").upper(), handlers=everything, force=True)
     slow = daily("log_slow_sql.log")
-    slow.setFormatter(formatter(_BRIEF))
+    slow.setFormatter(formatter(_SHORT_FORMAT))
     logging.getLogger(SLOW_QUERIES).addHandler(slow)
     audit = RotatingFileHandler(
         directory / "log_audit.log", maxBytes=AUDIT_BYTES, backupCount=AUDIT_FILES_KEPT, encoding="utf-8", delay=True
     )
-    audit.setFormatter(formatter(_BRIEF))
+    audit.setFormatter(formatter(_SHORT_FORMAT))
     logger = logging.getLogger(AUDIT)
     logger.addHandler(audit)
     logger.setLevel(logging.INFO)

@@ -22,7 +22,7 @@ from typing import Literal
 
 from iotdb_cluster.common.errors import check
 from iotdb_cluster.runtime.world import File
-from iotdb_cluster.simulation.pages import MANNERS, PAGE_BYTES, Inode
+from iotdb_cluster.simulation.pages import PAGE_BYTES, PERSISTED, Inode
 
 Operation = Literal[
     "read", "write", "sync", "truncate", "open", "rename", "remove", "make_directories", "sync_directory", "lock"
@@ -241,12 +241,12 @@ class SimulatedDisk:
         rng = self.random if random is None else random
         self._say("power cut")
         self._cut_names(rng)
-        manner = rng.choice(MANNERS)
+        persisted = rng.choice(PERSISTED)
         until = (
             rng.randint(max(0, self._writes - 20), self._writes) if rng.random() < 0.5 else rng.randint(0, self._writes)
         )
         for inode in self._inodes(self._root):
-            inode.cut(rng, manner, until, self._writes)
+            inode.cut(rng, persisted, until, self._writes)
         self._used_pages = sum(len(inode.live) for inode in self._inodes(self._root))
         self._forget_handles()
 

@@ -12,8 +12,8 @@ PIECES_PER_PAGE_MAX: Final = 64  # a page written more often since its sync forg
 _ZERO: Final = bytes(PAGE_BYTES)
 
 # What a power cut keeps of what is not synced: nothing; all; everything up to some write; any state of each page.
-Manner = Literal["none", "all", "until", "any"]
-MANNERS: Final[Sequence[Manner]] = ("none", "none", "all", "until", "until", "any", "any", "any")
+Persisted = Literal["none", "all", "until", "any"]
+PERSISTED: Final[Sequence[Persisted]] = ("none", "none", "all", "until", "until", "any", "any", "any")
 
 
 @dataclass(slots=True)
@@ -111,19 +111,23 @@ class Inode:
         self.pieces.clear()
         self.sizes.clear()
 
-    def cut(self, rng: random.Random, manner: Manner, until: int, newest: int) -> None:
+    def cut(self, rng: random.Random, persisted: Persisted, until: int, newest: int) -> None:
         """What is here after a power cut; `newest` is the number of the disk's last write, which may be torn."""
         size = self.durable_size
         for number, grown in self.sizes:
-            if manner == "all" or (manner == "until" and number <= until) or (manner == "any" and rng.random() < 0.6):
+            if (
+                persisted == "all"
+                or (persisted == "until" and number <= until)
+                or (persisted == "any" and rng.random() < 0.6)
+            ):
                 size = grown
         for page in sorted(self.pieces):
             pieces = self.pieces[page]
-            kept = _kept(pieces, rng, manner, until)
+            kept = _kept(pieces, rng, persisted, until)
             content = self.durable.get(page, _ZERO)
             for piece in pieces[:kept]:
                 content = _patched(content, piece.start, piece.data)
-            torn = pieces[kept] if kept < len(pieces) and manner != "none" else None
+            torn = pieces[kept] if kept < len(pieces) and persisted != "none" else None
             if torn is not None and torn.data is not None and torn.number in (until + 1, newest):
                 content = _patched(content, torn.start, torn.data[: rng.randint(0, len(torn.data))])
             self.durable[page] = content
@@ -144,12 +148,12 @@ class Inode:
             pages[number] = bytes(page)
 
 
-def _kept(pieces: list[_Piece], rng: random.Random, manner: Manner, until: int) -> int:
+def _kept(pieces: list[_Piece], rng: random.Random, persisted: Persisted, until: int) -> int:
     """How many of a page's pieces survive."""
-    if manner == "none":
+    if persisted == "none":
         return 0
-    if manner == "all":
+    if persisted == "all":
         return len(pieces)
-    if manner == "until":
+    if persisted == "until":
         return sum(piece.number <= until for piece in pieces)
     return rng.choice((0, len(pieces), rng.randint(0, len(pieces))))

@@ -27,7 +27,7 @@ WALL_START_MS: Final = 1_700_000_000_000
 BURIAL_TURNS: Final = 100  # a crashed node's tasks get so many loop turns to end
 WORK_MS: Final = (0.05, 3.0)  # until a worker begins, and until its end is noticed
 TRACE_LINES_MAX: Final = 2_000
-BRIEF_GIVEN_UP: Final = 0.2  # the part of the brief works that take too long
+INLINE_ABANDONED: Final = 0.2  # the share of inline work that exceeds its time limit
 CANCELS_MAX: Final = 3  # who is cancelled more often is of a node that crashed: nothing of it goes on
 
 
@@ -96,9 +96,9 @@ class SimulatedWorkers:
                 running.exception()
             raise
 
-    def brief(self, work: Callable[[], T]) -> T:
+    def inline(self, work: Callable[[], T]) -> T:
         """Now and then it takes too long, as if the machine were busy."""
-        if self._random.random() < BRIEF_GIVEN_UP:
+        if self._random.random() < INLINE_ABANDONED:
             raise Abandoned
         return Work().run(work)
 

@@ -52,7 +52,7 @@ def semantic_error(text: str) -> CallerError:
     """An error of meaning in a statement whose syntax is right (303)."""
     if len(text) > _MESSAGE_CHARS_MAX:
         text = text[:_MESSAGE_CHARS_MAX] + "..."
-    return CallerError(Status.METADATA_ERROR, f"Check metadata error: {text}", later=SEMANTIC_ERROR)
+    return CallerError(Status.METADATA_ERROR, f"Check metadata error: {text}", detailed_code=SEMANTIC_ERROR)
 
 
 def too_deep() -> CallerError:

@@ -8,8 +8,8 @@ from array import array
 import numpy as np
 
 from iotdb_cluster.common.columns import Int64Array, Rows, Shape, Tablet
-from iotdb_cluster.common.limits import BRIEF_SORTED_MAX, MIB
-from iotdb_cluster.runtime.cancellation import Abandoned, is_brief
+from iotdb_cluster.common.limits import INLINE_SORTED_MAX, MIB
+from iotdb_cluster.runtime.cancellation import Abandoned, is_inline
 from iotdb_cluster.storage.device_names import GrowingNames
 from iotdb_cluster.storage.runs import Run, Written
 
@@ -127,8 +127,8 @@ class Buffer:
         if not self.unsorted:
             return self.runs
         rows_max = JOINED_ROWS_MAX
-        if is_brief():
-            rows_max = BRIEF_SORTED_MAX // (len(self.keys) + (0 if self.device is not None else 8))
+        if is_inline():
+            rows_max = INLINE_SORTED_MAX // (len(self.keys) + (0 if self.device is not None else 8))
             if self.unsorted > rows_max:
                 raise Abandoned
         with gate:

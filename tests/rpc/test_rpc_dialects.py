@@ -44,8 +44,8 @@ def test_no_failure_is_a_success_to_any_client() -> None:
         for dialect in (V0_13, V1_0):
             assert dialect.status.code(CallerError(code, "why")) not in (200, REDIRECTION_RECOMMEND), code
         assert V0_12.status.code(CallerError(code, "why")) == code
-    assert V1_0.status.code(CallerError(Status.METADATA_ERROR, "why", later=501)) == 501
-    assert V0_13.status.code(CallerError(Status.METADATA_ERROR, "why", later=501)) == 303
+    assert V1_0.status.code(CallerError(Status.METADATA_ERROR, "why", detailed_code=501)) == 501
+    assert V0_13.status.code(CallerError(Status.METADATA_ERROR, "why", detailed_code=501)) == 303
 
 
 @pytest.mark.parametrize(

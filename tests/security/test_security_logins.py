@@ -120,7 +120,7 @@ async def test_nobody_waits_for_ever_behind_guesses(checked: Logins, monkeypatch
 
 
 async def test_what_is_remembered_of_failures_has_a_limit(checked: Logins, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(logins, "FAILED_LOGINS_REMEMBERED_MAX", 10)
+    monkeypatch.setattr(logins, "FAILED_LOGINS_TRACKED_MAX", 10)
     await checked.check("root", "right", "10.0.0.1:5000")
     assert checked.remembered == 0
     for number in range(30):

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.cluster.coordinator.read import local_queries
-from iotdb_cluster.cluster.coordinator.read.local_reads import ReadsHere
+from iotdb_cluster.cluster.coordinator.read.local_reads import LocalReads
 from iotdb_cluster.cluster.coordinator.read.reads import StatementReads
 from iotdb_cluster.cluster.serving import points, schema
 from iotdb_cluster.common.errors import OutcomeUnknown
@@ -17,7 +17,7 @@ from iotdb_cluster.query.requests import AggregateDevices, MatchSets, ScanDevice
 from iotdb_cluster.simulation.client import Record, SimulatedClient
 from iotdb_cluster.simulation.nodes import CLIENT_PORT, node_name
 from tests.cluster.trial import Trial
-from tests.simulation.test_simulation_brief import brief
+from tests.simulation.test_simulation_fast_path import set_fast_path
 
 PARTITION_MS = 1_000_000
 PASSWORD = "secret12"
@@ -91,11 +91,11 @@ def recording(answer: Any, requests: list[type]) -> Any:
 @pytest.fixture(params=["fast path", "distributed"])
 def fleet(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Fleet]:
     fast = request.param == "fast path"
-    brief(monkeypatch, works=fast)
-    monkeypatch.setattr(local_queries, "BRIEF_LONG_SKIPS_FIRST", 0)
+    set_fast_path(monkeypatch, works=fast)
+    monkeypatch.setattr(local_queries, "INLINE_SKIPS_FIRST", 0)
     monkeypatch.setattr(schema, "NODES_INLINE_MAX", 0)  # the schema's leader caches every match
     with Trial(1, nodes=1 if fast else 3, replication=1 if fast else 3, partition_interval_ms=PARTITION_MS) as trial:
-        cluster, reads = Fleet(trial), ReadsHere if fast else StatementReads
+        cluster, reads = Fleet(trial), LocalReads if fast else StatementReads
         monkeypatch.setattr(reads, "answer", recording(reads.answer, cluster.requests))
         yield cluster
         assert {MatchSets, ScanDevices, AggregateDevices} <= set(cluster.requests)
@@ -154,7 +154,7 @@ def test_cached_results_follow_every_change(fleet: Fleet) -> None:
 
 
 def test_a_waiting_query_is_killed_or_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    brief(monkeypatch, works=False)
+    set_fast_path(monkeypatch, works=False)
     read_points, stalled = points.PointServing.points, [True]
 
     async def slow(*arguments: Any) -> Any:

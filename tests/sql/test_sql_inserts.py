@@ -58,7 +58,7 @@ def outcome(text: str, *, fast: bool) -> Statement | tuple[int, int]:
     try:
         return parse(text, CONTEXT, CURRENT_DIALECT) if fast else parse_by_grammar(text, CONTEXT, CURRENT_DIALECT)
     except CallerError as error:
-        return error.code, error.later
+        return error.code, error.detailed_code
 
 
 @settings(max_examples=1_500)
@@ -132,7 +132,7 @@ def test_other_forms(text: str, expected: Insert) -> None:
 def test_errors(text: str, code: int) -> None:
     with pytest.raises(CallerError) as caught:
         parse(f"INSERT INTO root.d{text}", CONTEXT, CURRENT_DIALECT)
-    assert caught.value.later == code
+    assert caught.value.detailed_code == code
 
 
 @pytest.mark.parametrize(
@@ -147,7 +147,7 @@ def test_errors(text: str, code: int) -> None:
 def test_a_cell_is_a_constant(text: str) -> None:
     with pytest.raises(CallerError) as caught:
         parse(f"INSERT INTO root.d{text}", CONTEXT, CURRENT_DIALECT)
-    assert caught.value.later == 0
+    assert caught.value.detailed_code == 0
 
 
 def test_bytes_and_names_that_are_words() -> None:

@@ -45,7 +45,7 @@ TINY_LIMITS = {
     "device_names.NAMES_PER_STEP": 2,
     "device_names.SAMPLES_PER_STEP": 2,
     "buffers.PACKED_BYTES_MAX": 100,
-    "chunk.index.BRIEF_DEVICES_MAX": 3,
+    "chunk.index.INLINE_DEVICES_MAX": 3,
     "device_table.SORTED_RUNS_MAX": 2,
     "memtable.OWN_BUFFER_ROWS_MIN": 10,
     "memtable.OWN_BUFFERS_MAX": 3,

@@ -14,8 +14,8 @@ import numpy as np
 import pytest
 
 from iotdb_cluster.common.columns import Column, DataType, Devices, Rows, Tablet, shape_of
-from iotdb_cluster.common.limits import BRIEF_SORTED_MAX
-from iotdb_cluster.runtime.cancellation import Abandoned, BriefWork, OrderlyLock, Work
+from iotdb_cluster.common.limits import INLINE_SORTED_MAX
+from iotdb_cluster.runtime.cancellation import Abandoned, InlineWork, OrderlyLock, Work
 from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import Store, StoreOptions, UnitId, UnitReader
@@ -137,9 +137,9 @@ def test_small_work_on_the_loop_sorts_little() -> None:
         return found[0]
 
     def briefly(device: str) -> int:
-        return BriefWork(1_000.0).run(last, device)
+        return InlineWork(1_000.0).run(last, device)
 
-    half = BRIEF_SORTED_MAX // 2
+    half = INLINE_SORTED_MAX // 2
     for begin in range(0, 6 * half, half):
         write("large", begin, half)
         write("small", begin, 5)
@@ -159,12 +159,12 @@ def test_small_work_on_the_loop_waits_for_no_other_thread() -> None:
         with lock:
             return True
 
-    assert BriefWork(1_000.0).run(held)
+    assert InlineWork(1_000.0).run(held)
     with ThreadPoolExecutor(1) as other:
         with lock:
             waiting = other.submit(Work().run, held)
             with pytest.raises(Abandoned):
-                BriefWork(1_000.0).run(held)
+                InlineWork(1_000.0).run(held)
             assert not waiting.done()
         assert waiting.result()
 

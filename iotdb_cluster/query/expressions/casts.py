@@ -18,6 +18,7 @@ from iotdb_cluster.query.expressions.values import (
     DOUBLE,
     EXECUTE_ERROR,
     FLOAT,
+    SEMANTIC_ERROR,
     TEXT,
     TIMESTAMP,
     Kind,
@@ -166,9 +167,9 @@ def _from_texts(column: Column, target: Kind, precision: str, *, strict: bool = 
                 cells.append(0)
                 valid[at] = False
                 continue
-            later = {"later": EXECUTE_ERROR} if target == TIMESTAMP else {}
+            code = EXECUTE_ERROR if target == TIMESTAMP else SEMANTIC_ERROR
             shown = text.decode("utf-8", "replace")
-            raise refuse(f"Cannot cast {shown} to {target.name} type", **later) from None
+            raise refuse(f"Cannot cast {shown} to {target.name} type", code) from None
     try:
         with np.errstate(over="ignore"):
             return Column(target.type, np.array(cells, target.type.dtype), valid)

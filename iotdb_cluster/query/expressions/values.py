@@ -90,9 +90,9 @@ def compute_all(computations: Sequence[Callable[[Frame], Column]], frame: Frame)
     return columns
 
 
-def refuse(message: str, later: int = SEMANTIC_ERROR) -> CallerError:
+def refuse(message: str, detailed_code: int = SEMANTIC_ERROR) -> CallerError:
     """Return a semantic error: 701 for current clients, 411 for older ones."""
-    return CallerError(Status.QUERY_PROCESS_ERROR, message, later=later)
+    return CallerError(Status.QUERY_PROCESS_ERROR, message, detailed_code=detailed_code)
 
 
 def wrong_type(value: Value, *expected: str) -> CallerError:

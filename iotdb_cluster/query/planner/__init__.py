@@ -50,7 +50,7 @@ def prepare_query(query: Query, context: QueryContext) -> Steps[Plan]:
         else:
             plan = yield from prepare_by_time(query, context)
     except CallerError as error:
-        if error.later != SEMANTIC_ERROR or error.message.startswith(options.error_prefix):
+        if error.detailed_code != SEMANTIC_ERROR or error.message.startswith(options.error_prefix):
             raise
         raise _reworded(error, options) from None
     if options.detailed_header:

@@ -8,7 +8,7 @@ from operator import is_
 from typing import Any
 
 from iotdb_cluster.common.cache import Cache
-from iotdb_cluster.common.limits import MATCHED_REMEMBERED_MAX, SELECT_LISTS_CACHED_MAX
+from iotdb_cluster.common.limits import MATCHED_SERIES_CACHED_MAX, SELECT_LISTS_CACHED_MAX
 from iotdb_cluster.query.expressions.compiler import aggregates_in
 from iotdb_cluster.query.functions.registry import aggregate_of
 from iotdb_cluster.query.requests import SeriesInfo
@@ -54,9 +54,9 @@ def plain_of(query: Query) -> Plain | None:
     plain = _select_lists.get(key)
     if plain is None:
         plain = _read(query)
-        if plain is not None and len(query.items) <= MATCHED_REMEMBERED_MAX:
+        if plain is not None and len(query.items) <= MATCHED_SERIES_CACHED_MAX:
             _select_lists.put(key, plain)
-    if len(query.items) <= MATCHED_REMEMBERED_MAX:
+    if len(query.items) <= MATCHED_SERIES_CACHED_MAX:
         _previous[0] = query, plain
     return plain
 

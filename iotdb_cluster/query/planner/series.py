@@ -10,7 +10,7 @@ from msgspec import structs
 
 from iotdb_cluster.common.columns import Column, DataType, RowBatch
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MATCHED_REMEMBERED_MAX
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MATCHED_SERIES_CACHED_MAX
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.expressions.compiler import (
     LONG_NAME_CHARS,
@@ -389,7 +389,7 @@ def _selected(
     header = result_header(query, columns, ignore_time=aggregation and query.grouping is None)
     found = header, physical(columns)
     _check_width(found[1], context)
-    if plain is not None and len(columns) <= MATCHED_REMEMBERED_MAX:
+    if plain is not None and len(columns) <= MATCHED_SERIES_CACHED_MAX:
         plain.keep(key, series, found)
     return found
 

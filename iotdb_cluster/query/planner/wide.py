@@ -60,7 +60,7 @@ class _Source:
 
 def plan_wide(query: Query, context: QueryContext, matched: Matched) -> Plan:
     """Plan a plain aggregation. Raises CallerError."""
-    fleet, later = matched.fleet, context.dialect.backquoted_names
+    fleet, backquoted = matched.fleet, context.dialect.backquoted_names
     sets, sources, endings, kinds = list(fleet.by_set()), [], [], []
     calls = aggregate_calls(query)
     for item, call in enumerate(calls):
@@ -73,7 +73,7 @@ def plan_wide(query: Query, context: QueryContext, matched: Matched) -> Plan:
                 (value,) = compiler_for(lambda _: [(series, name)], context).values(call)  # noqa: B023
                 (function,) = (leaf.function for leaf in value.leaves if isinstance(leaf, AggregateCall))
                 sources.append(_Source(item, function, number, position, positions))
-                endings.append(f".{shown_node(name) if later else name})")
+                endings.append(f".{shown_node(name) if backquoted else name})")
                 kinds.append(value.kind)
     sizes = [len(source.positions) for source in sources]
     stop = None if query.slimit is None else query.soffset + query.slimit
@@ -86,7 +86,7 @@ def plan_wide(query: Query, context: QueryContext, matched: Matched) -> Plan:
     devices = np.concatenate([source.positions for source in sources])
     items = np.array([source.item for source in sources])[owners]
     chosen = np.lexsort((_path_ranks(fleet, sources, devices), fleet.origins[devices], items))[query.soffset : stop]
-    shown = [name.decode() for name in shown_devices(fleet.devices).tolist()] if later else fleet.devices
+    shown = [name.decode() for name in shown_devices(fleet.devices).tolist()] if backquoted else fleet.devices
     named: list[tuple[str, Kind]] = [
         (f"{calls[sources[owner].item].name}({shown[device]}{endings[owner]}", kinds[owner])
         for owner, device in zip(owners[chosen].tolist(), devices[chosen].tolist(), strict=True)

@@ -132,5 +132,5 @@ def delete_range(condition: Expression | None) -> tuple[int, int]:
         raise semantic_error(_DELETE_ATOMS)
     if low > high:
         message = semantic_error(f"Invalid delete range: [{low}, {high}]").message
-        raise CallerError(Status.METADATA_ERROR, message, later=305)
+        raise CallerError(Status.METADATA_ERROR, message, detailed_code=305)
     return low, high

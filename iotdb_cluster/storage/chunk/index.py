@@ -16,7 +16,7 @@ from crc32c import crc32c
 
 from iotdb_cluster.common.columns import Array, DataType, Int64Array, offsets_of
 from iotdb_cluster.common.errors import CorruptData
-from iotdb_cluster.runtime.cancellation import Abandoned, is_brief
+from iotdb_cluster.runtime.cancellation import Abandoned, is_inline
 from iotdb_cluster.runtime.world import FileSystem
 from iotdb_cluster.storage.caches import Cache
 from iotdb_cluster.storage.chunk import layout
@@ -28,7 +28,7 @@ from iotdb_cluster.storage.device_names import NAMES_PER_STEP, DeviceNames
 from iotdb_cluster.storage.durable import open_file
 from iotdb_cluster.storage.types import FileInfo
 
-BRIEF_DEVICES_MAX = 20_000  # a larger directory is not loaded on the event loop
+INLINE_DEVICES_MAX = 20_000  # a larger directory is not loaded on the event loop
 LOOKED_UP_DEVICES_MAX = 64  # the table groups of more devices are found by the range of their names
 DEVICE_BYTES = 24  # memory of a directory for each device of each table group; the names are shared between files
 LOOKUP_BYTES = 24  # in addition, if the file has several table groups
@@ -134,7 +134,7 @@ def encode_directory(names: Sequence[str], devices: Int64Array, counts: Int64Arr
 def load_directory(index: FileIndex, pages: PageReader) -> tuple[Directory, int]:
     """Return the directory of a file that has table groups, and its size in memory. Raises CorruptData."""
     sizes = [record.devices for record in index.tables]
-    if sum(sizes) > BRIEF_DEVICES_MAX and is_brief():
+    if sum(sizes) > INLINE_DEVICES_MAX and is_inline():
         raise Abandoned
     offset, length, crc = index.directory
     return _decode_directory(pages.read(offset, length, crc, "the device directory"), sizes, pages.path)
@@ -142,7 +142,7 @@ def load_directory(index: FileIndex, pages: PageReader) -> tuple[Directory, int]
 
 def cache_directory(cache: Cache, path: str, data: bytes, sizes: Sequence[int]) -> None:
     """Cache the directory of a new file if it is so large that the first query would wait for it."""
-    if sum(sizes) > BRIEF_DEVICES_MAX:
+    if sum(sizes) > INLINE_DEVICES_MAX:
         cache.get((path, "directory"), lambda: _decode_directory(data, sizes, path))
 
 

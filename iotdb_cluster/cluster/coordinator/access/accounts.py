@@ -55,7 +55,7 @@ class Accounts:
             await self._node.meta.propose_at(level, command, deadline)
         except CallerError as error:
             if type(error) is CallerError and error.code == Status.QUERY_PROCESS_ERROR:
-                raise CallerError(error.code, error.message, later=detailed_code(error.message)) from None
+                raise CallerError(error.code, error.message, detailed_code=detailed_code(error.message)) from None
             raise
         await self._node.meta.settle(deadline)
 

@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 
 from iotdb_cluster.auth import AuthState, detailed_code, no_grouped_permission
-from iotdb_cluster.cluster.coordinator.read.buffered_result import ReadyResult
+from iotdb_cluster.cluster.coordinator.read.buffered_result import BufferedResult
 from iotdb_cluster.common.columns import Column, DataType, RowBatch
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.dialects import Dialect
@@ -24,7 +24,7 @@ from iotdb_cluster.sql.ast.statements import (
 )
 
 
-class TableResult(ReadyResult):
+class TableResult(BufferedResult):
     """A result from cells."""
 
     def __init__(
@@ -97,5 +97,5 @@ def _grouped_result(auth: AuthState, user: str, statement: Statement) -> TableRe
             names = auth.roles() if isinstance(statement, ListRoles) else auth.roles_of(statement.user)
             return TableResult(["Role"], [[name] for name in names], operation)
     except CallerError as error:
-        raise CallerError(error.code, error.message, later=detailed_code(error.message)) from None
+        raise CallerError(error.code, error.message, detailed_code=detailed_code(error.message)) from None
     raise CallerError(Status.UNSUPPORTED_OPERATION, f"{operation} is not supported by this server")

@@ -19,7 +19,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import (
     FAILED_LOGINS_FORGOTTEN_MS,
     FAILED_LOGINS_FREE,
-    FAILED_LOGINS_REMEMBERED_MAX,
+    FAILED_LOGINS_TRACKED_MAX,
     LOGIN_PAUSE_MS_FIRST,
     LOGIN_PAUSE_MS_MAX,
     LOGIN_WAIT_MS_MAX,
@@ -117,7 +117,7 @@ class Logins:
         while self._attempts:
             oldest, attempts = next(iter(self._attempts.items()))
             forgotten = not attempts.open and now_ms - attempts.failed_ms > FAILED_LOGINS_FORGOTTEN_MS
-            if not forgotten and len(self._attempts) < FAILED_LOGINS_REMEMBERED_MAX:
+            if not forgotten and len(self._attempts) < FAILED_LOGINS_TRACKED_MAX:
                 break
             del self._attempts[oldest]
         made = self._attempts[who] = _Attempts()

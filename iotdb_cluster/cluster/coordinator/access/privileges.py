@@ -195,7 +195,7 @@ class Privileges:
                 Status.NO_PERMISSION,
                 f"Has no permission to execute {'GRANT' if change.grant else 'REVOKE'}, please ensure you have these "
                 "privileges and the grant option is TRUE when granted",
-                later=817,
+                detailed_code=817,
             )
 
     @property

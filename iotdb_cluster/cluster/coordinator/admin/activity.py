@@ -26,7 +26,7 @@ def first_query_id(node: int) -> int:
 def no_such_query(query_id: int | str) -> CallerError:
     """411 with the message of IoTDB 0.12."""
     return CallerError(
-        Status.QUERY_PROCESS_ERROR, f"Query Id {query_id} is not exist, please check it.", later=NO_SUCH_QUERY
+        Status.QUERY_PROCESS_ERROR, f"Query Id {query_id} is not exist, please check it.", detailed_code=NO_SUCH_QUERY
     )
 
 

@@ -23,7 +23,7 @@ def present(times: Int64Array, column: Column) -> tuple[Int64Array, Column]:
     return times[where], Column(column.type, column.values[where])
 
 
-class ReadyResult:
+class BufferedResult:
     """A result set in memory (`rpc.ResultSet`)."""
 
     def __init__(self, header: ResultHeader, rows: RowBatch) -> None:

@@ -91,7 +91,7 @@ class Continuous:
         known = meta.state.continuous
         if known.get(statement.name) is not None:
             text = f"CQ {statement.name} has already been created."
-            raise CallerError(Status.CONTINUOUS_QUERY_ERROR, text, later=_EXISTS)
+            raise CallerError(Status.CONTINUOUS_QUERY_ERROR, text, detailed_code=_EXISTS)
         if len(known) >= CONTINUOUS_QUERIES_MAX:
             text = f"there are {CONTINUOUS_QUERIES_MAX} continuous queries already: drop some"
             raise CallerError(Status.CONTINUOUS_QUERY_ERROR, text)
@@ -114,7 +114,7 @@ class Continuous:
         await self._node.meta.barrier(deadline)
         if self._node.meta.state.continuous.get(statement.name) is None:
             text = f"CQ {statement.name} doesn't exist."
-            raise CallerError(Status.CONTINUOUS_QUERY_ERROR, text, later=_MISSING)
+            raise CallerError(Status.CONTINUOUS_QUERY_ERROR, text, detailed_code=_MISSING)
         await self._node.meta.propose(lambda request: commands.drop_continuous_query(request, statement.name), deadline)
 
     async def show(self, dialect: Dialect, deadline: Deadline) -> TableResult:

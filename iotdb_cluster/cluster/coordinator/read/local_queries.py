@@ -10,15 +10,15 @@ import re
 from collections.abc import Hashable
 
 from iotdb_cluster.cluster.coordinator.access.query_privileges import QueryPrivileges
-from iotdb_cluster.cluster.coordinator.read.buffered_result import ReadyResult, result_header
+from iotdb_cluster.cluster.coordinator.read.buffered_result import BufferedResult, result_header
 from iotdb_cluster.cluster.coordinator.read.dependencies import Dependencies
-from iotdb_cluster.cluster.coordinator.read.local_reads import Matches, NotHere, ReadsHere, Unconfirmed
+from iotdb_cluster.cluster.coordinator.read.local_reads import LocalReads, Matches, NotHere, Unconfirmed
 from iotdb_cluster.cluster.coordinator.read.result_cache import CachedResult, ResultCache
 from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog
 from iotdb_cluster.cluster.replicas import NodeContext, current_here, is_current
 from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.errors import CallerError, CorruptData
-from iotdb_cluster.common.limits import BRIEF_LONG_MAX, BRIEF_LONG_SKIPS_FIRST, BRIEF_LONG_SKIPS_MAX
+from iotdb_cluster.common.limits import INLINE_SKIPS_FIRST, INLINE_SKIPS_MAX, INLINE_SLOW_SHAPES_MAX
 from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.query import Plan, QueryContext, Steps, prepare
 from iotdb_cluster.query.budget import Account
@@ -56,15 +56,15 @@ class _SlowShapes:
             return
         shape = _NUMBER.sub("#", text)
         _, before = self._skips.pop(shape, (0, 0))
-        if before > BRIEF_LONG_SKIPS_FIRST:
+        if before > INLINE_SKIPS_FIRST:
             self._skips[shape] = 0, before // 2
 
     def add(self, text: str) -> None:
         shape = _NUMBER.sub("#", text)
         _, before = self._skips.pop(shape, (0, 0))
-        if len(self._skips) >= BRIEF_LONG_MAX:
+        if len(self._skips) >= INLINE_SLOW_SHAPES_MAX:
             self._skips.pop(next(iter(self._skips)))
-        skips = min(2 * before or BRIEF_LONG_SKIPS_FIRST, BRIEF_LONG_SKIPS_MAX)
+        skips = min(2 * before or INLINE_SKIPS_FIRST, INLINE_SKIPS_MAX)
         self._skips[shape] = skips, skips
 
 
@@ -78,7 +78,7 @@ def _all_rows(statement: Statement, context: QueryContext, rows: int) -> Steps[t
 class _Run:
     """One attempt at a statement."""
 
-    def __init__(self, steps: Steps[tuple[Plan, RowBatch]], reads: ReadsHere, privileges: QueryPrivileges) -> None:
+    def __init__(self, steps: Steps[tuple[Plan, RowBatch]], reads: LocalReads, privileges: QueryPrivileges) -> None:
         self._steps = steps
         self._reads = reads
         self._privileges = privileges
@@ -129,7 +129,7 @@ class LocalQueries:
         self._results = ResultCache()
         self._slow = _SlowShapes()
 
-    async def answer(self, text: str, statement: Statement, context: QueryContext, rows: int) -> ReadyResult | None:
+    async def answer(self, text: str, statement: Statement, context: QueryContext, rows: int) -> BufferedResult | None:
         """Return the whole result if it has at most `rows` rows, or None if the query needs the distributed path."""
         if not only_reads_points(statement):
             return None
@@ -138,7 +138,7 @@ class LocalQueries:
             cached = self._results.get(key)
             if cached is not None and (cached.statement is statement or cached.statement == statement):
                 if await self._is_valid(cached):
-                    return ReadyResult(cached.header, cached.rows)
+                    return BufferedResult(cached.header, cached.rows)
                 self._results.pop(key)
             if self._slow.skips(text):
                 return None
@@ -181,17 +181,17 @@ class LocalQueries:
 
     async def _attempt(
         self, key: Hashable, statement: Statement, context: QueryContext, rows: int
-    ) -> ReadyResult | None:
+    ) -> BufferedResult | None:
         """Return None if a schema changed meanwhile. Raises Abandoned if it takes too long or has too many rows."""
         node = self._node
         reader = context.user if context.dialect.exact_patterns else ""
         privileges = QueryPrivileges(node.meta.state.auth, context.user, context.dialect, statement)
-        reads = ReadsHere(node, self._catalog, self._matches, context.now_ms, reader)
+        reads = LocalReads(node, self._catalog, self._matches, context.now_ms, reader)
         steps = _all_rows(statement, context, rows)
         run = _Run(steps, reads, privileges)
         account = Account(node.query_budget, node.settings)
         try:
-            while not node.world.workers.brief(lambda: account.run(run.advance)):
+            while not node.world.workers.inline(lambda: account.run(run.advance)):
                 await current_here(node.driver, reads.unconfirmed, node.deadline(CONFIRM_MS_MAX))
                 reads.confirm()
                 if not reads.stands:
@@ -202,7 +202,7 @@ class LocalQueries:
             header, dependencies = result_header(plan.header), reads.dependencies()
             if dependencies is not None:
                 self._results.add(key, statement, dependencies, header, first)
-            return ReadyResult(header, first)
+            return BufferedResult(header, first)
         finally:
             account.close()
             steps.close()

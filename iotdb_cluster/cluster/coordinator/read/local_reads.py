@@ -22,13 +22,13 @@ from iotdb_cluster.cluster.replicas import NodeContext, is_current
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.limits import (
-    BRIEF_CELLS_MAX,
-    BRIEF_PIECES_MAX,
-    BRIEF_SERIES_MAX,
+    INLINE_CELLS_MAX,
+    INLINE_PIECES_MAX,
+    INLINE_SERIES_MAX,
     INT64_MAX,
     INT64_MIN,
-    MATCHED_REMEMBERED_MAX,
-    MATCHES_REMEMBERED,
+    MATCHED_SERIES_CACHED_MAX,
+    MATCHES_CACHED_MAX,
 )
 from iotdb_cluster.data import NotReady, StorageGroupState
 from iotdb_cluster.meta import META_GROUP
@@ -90,7 +90,7 @@ class Matches:
     """Answers to `MatchSeries` that are remembered while nothing they rest on changes."""
 
     def __init__(self) -> None:
-        self._known = Cache[tuple[MatchSeries, str], _Match]("matched_series", entries_max=MATCHES_REMEMBERED)
+        self._known = Cache[tuple[MatchSeries, str], _Match]("matched_series", entries_max=MATCHES_CACHED_MAX)
 
     def find(self, request: MatchSeries, reader: str, index: int) -> _Match | None:
         found = self._known.get((request, reader))
@@ -99,12 +99,12 @@ class Matches:
     def keep(self, request: MatchSeries, reader: str, found: _Match) -> None:
         """Unless it is long, or a TTL makes it depend on the moment."""
         series = [one for some in found.series for one in some]
-        if len(series) > MATCHED_REMEMBERED_MAX or any(one.visible_from != INT64_MIN for one in series):
+        if len(series) > MATCHED_SERIES_CACHED_MAX or any(one.visible_from != INT64_MIN for one in series):
             return
         self._known.put((request, reader), found)
 
 
-class ReadsHere:
+class LocalReads:
     """See the module. `close` must be called in any case."""
 
     def __init__(self, node: NodeContext, catalog: Catalog, matches: Matches, now_ms: int, reader: str) -> None:
@@ -168,7 +168,7 @@ class ReadsHere:
 
     def answer(self, request: Request) -> Any:
         """Raises NotHere, Unconfirmed, or as the replicas do (CallerError, CorruptData)."""
-        handler: Callable[[ReadsHere, Any], Any] | None = _HANDLERS.get(type(request))
+        handler: Callable[[LocalReads, Any], Any] | None = _HANDLERS.get(type(request))
         if handler is None:
             raise NotHere
         return handler(self, request)
@@ -182,7 +182,7 @@ class ReadsHere:
             return known.series
         named = self._named(request.patterns) if request.exact else None
         schemas, found = self._search(request) if named is None else self._look_up(named)
-        if sum(map(len, found)) > BRIEF_SERIES_MAX:
+        if sum(map(len, found)) > INLINE_SERIES_MAX:
             raise NotHere
         found = found if request.limit is None else [some[: request.limit] for some in found]
         self._lasting &= all(one.visible_from == INT64_MIN for some in found for one in some)
@@ -206,7 +206,7 @@ class ReadsHere:
 
     def _named(self, patterns: Sequence[str]) -> list[_Named] | None:
         """Locate paths that name one series each; None if any of them is a pattern or is outside of all databases."""
-        if len(patterns) > BRIEF_SERIES_MAX or not are_plain_paths(patterns):
+        if len(patterns) > INLINE_SERIES_MAX or not are_plain_paths(patterns):
             return None
         by_database: dict[int, SchemaRead] = {}
         named: list[_Named] = []
@@ -240,7 +240,7 @@ class ReadsHere:
         )
 
     def _match_sets(self, request: MatchSets) -> Fleet:
-        if len(request.patterns) > BRIEF_SERIES_MAX:
+        if len(request.patterns) > INLINE_SERIES_MAX:
             raise NotHere
         patterns = request.patterns
         named = self._named([pattern.replace(".**", "", 1) for pattern in patterns])
@@ -302,7 +302,7 @@ class ReadsHere:
             self._partitions.setdefault(identifier, (schema, frozenset(schema.state.directory)))
             partitions = sorted(one for one in schema.state.directory if first <= one <= until)
             pieces += len(partitions) * len(places) * weight
-            if pieces > BRIEF_PIECES_MAX:
+            if pieces > INLINE_PIECES_MAX:
                 raise NotHere
             units = [(partition, self._catalog.place(schema.group, partition)) for partition in partitions]
             for _, place in units:
@@ -336,7 +336,7 @@ class ReadsHere:
         streams = []
         for places, units in self._shares(request.series, request.low, request.high):
             series = [request.series[at] for at in places]
-            rows = min(request.batch_rows, BRIEF_CELLS_MAX // len(series))
+            rows = min(request.batch_rows, INLINE_CELLS_MAX // len(series))
             self._streams.append(scan(units, series, request.low, request.high, request.ascending, rows))
             streams.append(Stream(len(self._streams) - 1, tuple(places)))
         return streams
@@ -376,7 +376,7 @@ class ReadsHere:
             yield indexes, structs.replace(request, parts=tuple(request.parts[index] for index in indexes)), units
 
     def _scan_devices(self, request: ScanDevices) -> list[Page]:
-        request = structs.replace(request, bytes_max=min(request.bytes_max, 8 * BRIEF_CELLS_MAX))
+        request = structs.replace(request, bytes_max=min(request.bytes_max, 8 * INLINE_CELLS_MAX))
         shares = self._device_shares(request)
         return merge_scans(request, [(indexes, scan_pages(units, own)) for indexes, own, units in shares])
 
@@ -394,15 +394,15 @@ def _path(series: SeriesInfo) -> str:
     return series.path
 
 
-_HANDLERS: dict[type, Callable[[ReadsHere, Any], Any]] = {
-    MatchSeries: ReadsHere._match,
-    MatchSets: ReadsHere._match_sets,
-    ScanDevices: ReadsHere._scan_devices,
-    AggregateDevices: ReadsHere._aggregate_devices,
-    OpenScan: ReadsHere._open_scan,
-    Pull: ReadsHere._pull,
-    CloseScan: ReadsHere._close_scan,
-    Aggregate: ReadsHere._aggregate,
-    Last: ReadsHere._last,
-    Nearest: ReadsHere._nearest,
+_HANDLERS: dict[type, Callable[[LocalReads, Any], Any]] = {
+    MatchSeries: LocalReads._match,
+    MatchSets: LocalReads._match_sets,
+    ScanDevices: LocalReads._scan_devices,
+    AggregateDevices: LocalReads._aggregate_devices,
+    OpenScan: LocalReads._open_scan,
+    Pull: LocalReads._pull,
+    CloseScan: LocalReads._close_scan,
+    Aggregate: LocalReads._aggregate,
+    Last: LocalReads._last,
+    Nearest: LocalReads._nearest,
 }

@@ -286,7 +286,7 @@ class AutoCreation:
         if new and options.dialect.strict_writes and not options.is_lenient:
             for device in filter(known.series_paths.__contains__, members):
                 text = f"Path [{device}] already exist"
-                refusals[device] = CallerError(Status.PATH_ALREADY_EXIST, text, later=WRITE_FAILED)
+                refusals[device] = CallerError(Status.PATH_ALREADY_EXIST, text, detailed_code=WRITE_FAILED)
         return refusals
 
     def _may_change_all(self, user: str | None, operation: str, group: StorageGroupRef) -> bool:
@@ -436,7 +436,7 @@ class _Outcomes:
         resolved = known.resolve(group, device, self._shape, self._options)
         error = resolved.error
         if error is not None:
-            same = replace(resolved, error=None), type(error), error.code, error.message, error.later
+            same = replace(resolved, error=None), type(error), error.code, error.message, error.detailed_code
             return self._distinct.setdefault(same, resolved)
         resolved = self._by_schema[key] = self._distinct.setdefault(resolved, resolved)
         return resolved
@@ -498,7 +498,7 @@ def _illegal(device: str, names: Iterable[str]) -> dict[str, CallerError]:
     if is_plain_device(device):
         names = [name for name in names if not is_plain_measurement(name)]
     errors = _errors(partial(_check_series, device), names)
-    return {name: CallerError(error.code, error.message, later=WRITE_FAILED) for name, error in errors.items()}
+    return {name: CallerError(error.code, error.message, detailed_code=WRITE_FAILED) for name, error in errors.items()}
 
 
 @cache

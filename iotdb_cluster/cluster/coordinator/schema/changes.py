@@ -75,8 +75,8 @@ class SchemaChanges:
             await self._node.meta.barrier(deadline)
             above = self._node.meta.state.storage_group_of(path)
             missing = DATABASE_BELOW if error.code == Status.PATH_ALREADY_EXIST else 0
-            later = missing if above is None else DATABASE_EXISTS
-            raise CallerError(error.code, error.message, later=later) from None
+            detailed_code = missing if above is None else DATABASE_EXISTS
+            raise CallerError(error.code, error.message, detailed_code=detailed_code) from None
 
     async def delete_storage_groups(self, paths: Sequence[str], exact: bool, deadline: Deadline) -> None:
         """Start dropping storage groups and wait for the end; after the deadline the drops continue."""
@@ -109,7 +109,9 @@ class SchemaChanges:
         for option in options:
             if not option.endswith("region_group_num"):
                 raise CallerError(
-                    Status.METADATA_ERROR, f"ALTER DATABASE cannot change {option.upper()}: use SET TTL", later=525
+                    Status.METADATA_ERROR,
+                    f"ALTER DATABASE cannot change {option.upper()}: use SET TTL",
+                    detailed_code=525,
                 )
 
     async def set_ttl(self, path: str, ttl_ms: int | None, deadline: Deadline) -> None:
@@ -183,7 +185,7 @@ class SchemaChanges:
         for pattern in (*above, *below):
             if pattern in taken:
                 text = f"Path [{below.get(pattern, taken[pattern])}] already exist"
-                raise CallerError(Status.PATH_ALREADY_EXIST, text, later=SERIES_IN_THE_WAY)
+                raise CallerError(Status.PATH_ALREADY_EXIST, text, detailed_code=SERIES_IN_THE_WAY)
         for spec in await self.aligned_alike(specs, deadline):
             if isinstance(spec, CallerError):
                 raise spec
@@ -199,7 +201,7 @@ class SchemaChanges:
                 Status.METADATA_ERROR,
                 f"Cannot create timeseries [{path}] since device template [{templates.paths[templated]}] already set "
                 f"on path [{templated}].",
-                later=TEMPLATE_SET,
+                detailed_code=TEMPLATE_SET,
             )
 
     async def aligned_alike(
@@ -264,7 +266,7 @@ class SchemaChanges:
             raise path_does_not_exist(path)
         if self._node.meta.state.templates.path_of(path) and await self.select(path, Choice(template="*"), deadline):
             text = f"{path} comes from a device template, so it cannot have tags, attributes or an alias"
-            raise CallerError(Status.METADATA_ERROR, text, later=TEMPLATE_SET)
+            raise CallerError(Status.METADATA_ERROR, text, detailed_code=TEMPLATE_SET)
         await self._catalog.at_schema_slot(reference(found), AlterSeries(path, change), deadline)
 
     async def delete_series(self, paths: Sequence[str], deadline: Deadline) -> list[CallerError | None]:

@@ -111,7 +111,7 @@ def known_after(lookup: SetLookup, entry: Sequence[Creation]) -> Known:
 
 def _vanished(device: str, name: str) -> CallerError:
     error = path_does_not_exist(f"{device}.{name}")
-    return CallerError(error.code, error.message, later=WRITE_FAILED)
+    return CallerError(error.code, error.message, detailed_code=WRITE_FAILED)
 
 
 # --- below the fleet level --------------------------------------------------------------------------------------------

@@ -79,7 +79,7 @@ class Templates:
             columns = self._columns(name, statement.series)
         except CallerError as error:
             text = f"create template error -{error.message}"
-            raise CallerError(error.code, text, later=_ILLEGAL) from None
+            raise CallerError(error.code, text, detailed_code=_ILLEGAL) from None
         await self._node.meta.propose_at(
             2, lambda request: commands.create_template(request, name, aligned, columns), deadline
         )
@@ -91,7 +91,7 @@ class Templates:
         taken = next((name for name, *_ in columns if name in known), None)
         if taken is not None:
             text = f"Measurement [{taken}] already exist in schemaengine template {statement.name}"
-            raise CallerError(Status.METADATA_ERROR, text, later=_TAKEN)
+            raise CallerError(Status.METADATA_ERROR, text, detailed_code=_TAKEN)
         await self._node.meta.propose_at(
             2, lambda request: commands.extend_template(request, statement.name, columns), deadline
         )
@@ -109,11 +109,11 @@ class Templates:
             if await self._changes.select(pattern, EVERYTHING, deadline, limit=1):
                 text = f"Cannot set device template [{name}] to path [{path}]"
                 text += f" since there's timeseries under path [{path}]."
-                raise CallerError(Status.METADATA_ERROR, text, later=TEMPLATE_SET)
+                raise CallerError(Status.METADATA_ERROR, text, detailed_code=TEMPLATE_SET)
         below = (group.path.startswith(f"{path}.") for group in self._node.meta.state.storage_groups())
         if self._node.meta.state.storage_group_of(path) is None and not any(below):
             text = f"Storage group is not set for current seriesPath: [{path}]"
-            raise CallerError(Status.METADATA_ERROR, text, later=_NO_DATABASE)
+            raise CallerError(Status.METADATA_ERROR, text, detailed_code=_NO_DATABASE)
         await self._node.meta.propose_at(
             2, lambda request: commands.place_template(request, name, path, True), deadline
         )
@@ -124,7 +124,7 @@ class Templates:
         await self._node.meta.barrier(deadline)
         self._node.meta.state.templates.get(name)
         if self._node.meta.state.templates.paths.get(path) != name:
-            raise CallerError(Status.METADATA_ERROR, f"No template on {path}", later=_NOT_SET)
+            raise CallerError(Status.METADATA_ERROR, f"No template on {path}", detailed_code=_NOT_SET)
         using = [*await self._using(name, path, deadline), *await self._using(name, f"{path}.**", deadline)]
         if using:
             raise CallerError(Status.TEMPLATE_IN_USE, f"Template is in use on {using[0]}")
@@ -169,10 +169,10 @@ class Templates:
             below = [split_path(path) for path, name in places if statement.name in (None, name)]
             if not any(map(Glob.parse(pattern).touches, below)):
                 text = f"Device Template {statement.name or '*'} is not set on any prefix path of [{pattern}]"
-                raise CallerError(Status.METADATA_ERROR, text, later=_NOT_SET)
+                raise CallerError(Status.METADATA_ERROR, text, detailed_code=_NOT_SET)
             if not await self._using(statement.name, pattern, deadline):
                 text = "Target Device Template is not activated on any path matched by given path pattern"
-                raise CallerError(Status.METADATA_ERROR, text, later=_NOT_ACTIVE)
+                raise CallerError(Status.METADATA_ERROR, text, detailed_code=_NOT_ACTIVE)
             await self._changes.delete_chosen(f"{pattern}.*", choice, deadline)
 
     # --- tables -------------------------------------------------------------------------------------------------------

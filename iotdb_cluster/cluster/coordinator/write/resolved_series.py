@@ -180,7 +180,7 @@ def misaligned(device: str, aligned: bool | None, options: WriteOptions, complet
     if complete:
         return None
     text = f"Timeseries under this device is {word}aligned, please use createTimeseries or change device. "
-    return CallerError(Status.METADATA_ERROR, f"{text}(Path: {device})", later=OTHER_ALIGNMENT)
+    return CallerError(Status.METADATA_ERROR, f"{text}(Path: {device})", detailed_code=OTHER_ALIGNMENT)
 
 
 def merged(left: Mapping[str, Mapping[str, T]], right: Mapping[str, Mapping[str, T]]) -> dict[str, Mapping[str, T]]:

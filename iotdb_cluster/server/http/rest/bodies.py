@@ -34,8 +34,8 @@ class Form(Enum):
 class Refused(CallerError):
     """A call that is not carried out, with the status of HTTP that says so; all others are answered with 200."""
 
-    def __init__(self, http: int, status: Status, message: str, later: int = 0) -> None:
-        super().__init__(status, message, later=later)
+    def __init__(self, http: int, status: Status, message: str, detailed_code: int = 0) -> None:
+        super().__init__(status, message, detailed_code=detailed_code)
         self.http = http
 
 
@@ -52,7 +52,7 @@ def read_json(body: bytes | msgspec.Raw, kind: type[T], what: str) -> T:
     try:
         return msgspec.json.decode(body, type=kind)
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
-        raise CallerError(Status.ILLEGAL_PARAMETER, f"{what}: {error}", later=NO_VALUE) from None
+        raise CallerError(Status.ILLEGAL_PARAMETER, f"{what}: {error}", detailed_code=NO_VALUE) from None
 
 
 class Body:
@@ -77,7 +77,7 @@ class Body:
         found = self.optional(field, kind)
         if found is None:
             text = f"{self._form.wire_name(field)} should not be null"
-            raise CallerError(Status.ILLEGAL_PARAMETER, text, later=NO_VALUE)
+            raise CallerError(Status.ILLEGAL_PARAMETER, text, detailed_code=NO_VALUE)
         return found
 
     def need_all(self, **kinds: Any) -> list[Any]:

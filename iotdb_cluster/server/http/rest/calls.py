@@ -91,7 +91,7 @@ def read_query(form: Form, data: bytes) -> Asked:
     sql, rows = body.need("sql", str), body.optional("row_limit", int)
     if rows is not None and rows <= 0:
         text = f"{form.wire_name('row_limit')} should be positive"
-        raise CallerError(Status.ILLEGAL_PARAMETER, text, later=NO_VALUE)
+        raise CallerError(Status.ILLEGAL_PARAMETER, text, detailed_code=NO_VALUE)
     return Asked(sql, WEB_ROWS_DEFAULT if rows is None else rows)
 
 
@@ -139,10 +139,10 @@ async def _rows(result: ResultSet, fetched: int, asked: Asked) -> tuple[list[Row
             if asked.cut:
                 return [*batches, batch[: len(batch) - (count - asked.rows_max)]], True
             text = f"Dataset row size exceeded the given max row size ({asked.rows_max})"
-            raise CallerError(Status.QUERY_PROCESS_ERROR, text, later=_TOO_MANY_ROWS)
+            raise CallerError(Status.QUERY_PROCESS_ERROR, text, detailed_code=_TOO_MANY_ROWS)
         if size > WEB_ANSWER_BYTES_MAX:
             text = f"the answer exceeds {WEB_ANSWER_BYTES_MAX // MIB} MiB: ask for fewer rows or columns"
-            raise CallerError(Status.QUERY_PROCESS_ERROR, text, later=_TOO_MANY_ROWS)
+            raise CallerError(Status.QUERY_PROCESS_ERROR, text, detailed_code=_TOO_MANY_ROWS)
         if len(batch):
             result.retain(batch.nbytes)
             batches.append(batch)
@@ -160,6 +160,6 @@ async def update(clients: Clients, session: Session, sql: str) -> Done | None:
 
 async def insert(clients: Clients, session: Session, rows: Rows) -> None:
     if not rows.blocks:
-        raise CallerError(Status.ILLEGAL_PARAMETER, "nothing to insert: timestamps is empty", later=NO_VALUE)
+        raise CallerError(Status.ILLEGAL_PARAMETER, "nothing to insert: timestamps is empty", detailed_code=NO_VALUE)
     kind = InsertKind.TABLET if len(rows.blocks) == 1 else InsertKind.RECORDS
     await clients.handler.insert(session, rows.blocks, kind, aligned=rows.aligned)

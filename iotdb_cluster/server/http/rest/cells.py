@@ -68,7 +68,7 @@ def read_column(named: ClientType, cells: Sequence[Any], what: str) -> Column:
 
 
 def _refused(text: str) -> CallerError:
-    return CallerError(Status.ILLEGAL_PARAMETER, text, later=_REFUSED)
+    return CallerError(Status.ILLEGAL_PARAMETER, text, detailed_code=_REFUSED)
 
 
 def _with_words(cells: Sequence[Any]) -> list[Any]:

@@ -28,7 +28,7 @@ class Rows:
 
 
 def _refused(text: str) -> CallerError:
-    return CallerError(Status.ILLEGAL_PARAMETER, text, later=NO_VALUE)
+    return CallerError(Status.ILLEGAL_PARAMETER, text, detailed_code=NO_VALUE)
 
 
 def read_tablet(form: Form, data: bytes) -> Rows:

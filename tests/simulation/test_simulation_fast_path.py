@@ -47,7 +47,7 @@ OF_1_0 = [
 ]
 
 
-def brief(monkeypatch: pytest.MonkeyPatch, *, works: bool) -> None:
+def set_fast_path(monkeypatch: pytest.MonkeyPatch, *, works: bool) -> None:
     """Whether small work on the event loop always has the time that it needs, or never."""
 
     def run(_: SimulatedWorkers, work: Any) -> Any:
@@ -55,7 +55,7 @@ def brief(monkeypatch: pytest.MonkeyPatch, *, works: bool) -> None:
             raise Abandoned
         return Work().run(work)
 
-    monkeypatch.setattr(SimulatedWorkers, "brief", run)
+    monkeypatch.setattr(SimulatedWorkers, "inline", run)
 
 
 def cluster(simulation: Simulation, leader_lease: bool = False) -> list[SimulatedClient]:
@@ -84,7 +84,7 @@ def test_both_ways_give_the_same_answers(monkeypatch: pytest.MonkeyPatch) -> Non
         return found
 
     monkeypatch.setattr(LocalQueries, "answer", watched)
-    monkeypatch.setattr(local_queries, "BRIEF_LONG_SKIPS_FIRST", 0)  # what took too long is tried again at once
+    monkeypatch.setattr(local_queries, "INLINE_SKIPS_FIRST", 0)  # what took too long is tried again at once
     with Simulation(11) as simulation:
         clients = cluster(simulation)
         world = simulation.world("client")
@@ -94,9 +94,9 @@ def test_both_ways_give_the_same_answers(monkeypatch: pytest.MonkeyPatch) -> Non
         for clients_of, statements in ((clients, QUERIES), (later, plain + OF_1_0)):
             for sql in statements:
                 for client in clients_of:
-                    brief(monkeypatch, works=False)
+                    set_fast_path(monkeypatch, works=False)
                     long_way = simulation.run(client.query(sql))
-                    brief(monkeypatch, works=True)
+                    set_fast_path(monkeypatch, works=True)
                     short.clear()
                     assert simulation.run(client.query(f"{sql} ")) == long_way, sql  # a text that is not remembered
                     assert short == [True], sql
@@ -118,7 +118,7 @@ async def insert(client: SimulatedClient, value: float) -> None:
 def test_a_member_that_is_cut_off_gives_no_old_answer(
     monkeypatch: pytest.MonkeyPatch, away: int, leader_lease: bool
 ) -> None:
-    brief(monkeypatch, works=True)
+    set_fast_path(monkeypatch, works=True)
     with Simulation(5) as simulation:
         clients = cluster(simulation, leader_lease)
         simulation.run(insert(clients[away], 1.0))
@@ -146,24 +146,24 @@ CHANGES = [
 def watch(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """The ways in which queries are computed from then on."""
     found: list[str] = []
-    brief_work, begin = SimulatedWorkers.brief, StatementReads.begin
+    run_inline, begin = SimulatedWorkers.inline, StatementReads.begin
 
     def short_way(self: SimulatedWorkers, work: Any) -> Any:
         found.append("short")
-        return brief_work(self, work)
+        return run_inline(self, work)
 
     async def long_way(self: StatementReads) -> None:
         found.append("long")
         await begin(self)
 
-    monkeypatch.setattr(SimulatedWorkers, "brief", short_way)
+    monkeypatch.setattr(SimulatedWorkers, "inline", short_way)
     monkeypatch.setattr(StatementReads, "begin", long_way)
     return found
 
 
 @pytest.mark.parametrize("short", [True, False])
 def test_a_result_is_remembered_until_something_changes_it(monkeypatch: pytest.MonkeyPatch, short: bool) -> None:
-    brief(monkeypatch, works=short)
+    set_fast_path(monkeypatch, works=short)
     computed = watch(monkeypatch)
     with Simulation(12) as simulation:
         clients = cluster(simulation)
@@ -193,7 +193,7 @@ def test_a_result_is_remembered_until_something_changes_it(monkeypatch: pytest.M
 
 
 def test_one_text_with_another_meaning_is_computed_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    brief(monkeypatch, works=True)
+    set_fast_path(monkeypatch, works=True)
     with Simulation(13) as simulation:
         client = cluster(simulation)[0]
         simulation.run(client.execute("INSERT INTO root.a.d(time, s) VALUES (now(), 1.5)"))
