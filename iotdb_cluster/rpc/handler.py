@@ -30,6 +30,8 @@ class Session:
     dialect: Dialect = DEFAULT_DIALECT  # a call that only newer clients make upgrades it
     opened_ms: int = 0
     sent_version: bool = True  # False for 0.12 clients and for Go 1.x clients, which cannot be told apart
+    tables: bool = False  # statements are those of the table model
+    database: str | None = None  # of tables that are named without one
 
 
 class InsertKind(Enum):

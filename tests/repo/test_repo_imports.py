@@ -24,10 +24,16 @@ LAYERS: dict[str, set[str]] = {
     "sql": {"schema"},
     "storage": {WORLD},
     "query": {"storage", "schema", "sql"},
-    "meta": {"partition", "schema", "auth"},
+    "tables.catalog": set(),
+    "tables.errors": set(),
+    "tables": {"tables.catalog", "tables.errors", "storage", "schema", "sql", "query", "auth"},
+    "meta": {"partition", "schema", "auth", "tables.catalog", "tables.errors"},
     "data": {"storage", "schema", "query", WORLD},
     "rpc": {WORLD},
-    "cluster": {"rpc", "raft", "meta", "data", "partition", "schema", "sql", "query", "auth", "storage", WORLD},
+    "cluster": {
+        *("rpc", "raft", "meta", "data", "partition", "schema", "sql", "query", "auth", "storage", WORLD),
+        *("tables", "tables.catalog", "tables.errors"),
+    },
     "server.http.rest": {"rpc", "schema"},
     "server.http.console": {"server.http.rest", "rpc", "schema"},
     "server.mqtt": {"rpc"},
@@ -54,7 +60,7 @@ CLUSTER_LAYERS: dict[str, set[str]] = {
         *("coordinator", "membership", "migration"),
     },
 }
-SYNCHRONOUS = ("raft", "sql", "query", "schema", "partition", "auth", "meta", "data")
+SYNCHRONOUS = ("raft", "sql", "query", "schema", "partition", "auth", "meta", "data", "tables")
 USE_THE_SYSTEM = {"common", "runtime", WORLD, "server", "cli", "cli.import_export.files", "tools"}
 # All other layers reach time, randomness, files, sockets and threads only through `world`.
 WORLDLY = {

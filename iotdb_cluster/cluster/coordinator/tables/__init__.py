@@ -1,0 +1,1 @@
+"""Table sessions at the coordinator: statements, writes and queries of the table model."""

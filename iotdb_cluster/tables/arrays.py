@@ -1,0 +1,90 @@
+"""Converts between storage columns and Arrow arrays.
+
+TIMESTAMP is int64 in the cluster's precision, DATE is date32, BLOB is large_binary, TEXT and STRING are large_string.
+"""
+
+from __future__ import annotations
+
+import numpy as np
+import pyarrow as pa
+
+from iotdb_cluster.common.columns import (
+    Array,
+    BoolArray,
+    ClientType,
+    Column,
+    TextColumn,
+    bytes_of_text,
+    native,
+    text_of_bytes,
+)
+
+ARROW_TYPES: dict[ClientType, pa.DataType] = {
+    ClientType.BOOLEAN: pa.bool_(),
+    ClientType.INT32: pa.int32(),
+    ClientType.INT64: pa.int64(),
+    ClientType.FLOAT: pa.float32(),
+    ClientType.DOUBLE: pa.float64(),
+    ClientType.TEXT: pa.large_string(),
+    ClientType.STRING: pa.large_string(),
+    ClientType.BLOB: pa.large_binary(),
+    ClientType.TIMESTAMP: pa.int64(),
+    ClientType.DATE: pa.date32(),
+}
+LABEL_TYPE = pa.dictionary(pa.int32(), pa.large_string())  # of tags and attributes in row batches
+
+
+def to_arrow(column: Column, kind: ClientType) -> pa.Array:
+    """Return a stored column as an array of `ARROW_TYPES[kind]`, sharing its memory if possible."""
+    values, validity = native(column.values), None if column.valid is None else _bits(column.valid)
+    if isinstance(values, TextColumn):
+        values = bytes_of_text(values) if kind is ClientType.BLOB else values
+        buffers = [pa.py_buffer(np.ascontiguousarray(values.offsets, np.int64)), pa.py_buffer(values.data)]
+    elif kind is ClientType.BOOLEAN:
+        buffers = [_bits(values)]
+    else:
+        buffers = [pa.py_buffer(days_of_dates(values) if kind is ClientType.DATE else values)]
+    return pa.Array.from_buffers(ARROW_TYPES[kind], len(column), [validity, *buffers])
+
+
+def from_arrow(array: pa.Array | pa.ChunkedArray, kind: ClientType) -> Column:
+    """Return an array that can be cast to `ARROW_TYPES[kind]` as a stored column."""
+    if isinstance(array, pa.ChunkedArray):
+        array = array.combine_chunks()
+    if array.type != ARROW_TYPES[kind]:
+        array = array.cast(ARROW_TYPES[kind])
+    count, first, buffers = len(array), array.offset, array.buffers()
+    if not count:
+        return Column.of(kind.kept, [])
+    valid = _unpacked(buffers[0], first, count) if array.null_count else None
+    if kind is ClientType.BOOLEAN:
+        return Column(kind.kept, _unpacked(buffers[1], first, count), valid)
+    if kind.kept.width:
+        values = np.frombuffer(buffers[1], kind.kept.dtype, first + count)[first:]
+        return Column(kind.kept, dates_of_days(values) if kind is ClientType.DATE else values, valid)
+    offsets = np.frombuffer(buffers[1], np.int64, first + count + 1)[first:]
+    texts = TextColumn(offsets, b"" if buffers[2] is None else memoryview(buffers[2]).cast("B"))
+    return Column(kind.kept, text_of_bytes(texts) if kind is ClientType.BLOB else texts, valid)
+
+
+def days_of_dates(dates: Array) -> Array:
+    """Convert yyyymmdd numbers to days since 1970."""
+    months = ((dates // 10_000 - 1970) * 12 + dates // 100 % 100 - 1).astype("datetime64[M]")
+    days: Array = (months.astype("datetime64[D]").astype(np.int64) + dates % 100 - 1).astype(np.int32)
+    return days
+
+
+def dates_of_days(days: Array) -> Array:
+    """Convert days since 1970 to yyyymmdd numbers."""
+    starts = days.astype("datetime64[D]").astype("datetime64[M]")
+    months, day = starts.astype(np.int64), days - starts.astype("datetime64[D]").astype(np.int64) + 1
+    dates: Array = ((months // 12 + 1970) * 10_000 + (months % 12 + 1) * 100 + day).astype(np.int32)
+    return dates
+
+
+def _bits(flags: BoolArray) -> pa.Buffer:
+    return pa.py_buffer(np.packbits(flags, bitorder="little"))
+
+
+def _unpacked(bits: pa.Buffer, first: int, count: int) -> BoolArray:
+    return np.unpackbits(np.frombuffer(bits, np.uint8), count=first + count, bitorder="little")[first:].view(np.bool_)

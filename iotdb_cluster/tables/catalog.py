@@ -1,0 +1,95 @@
+"""Immutable definitions of databases, tables, views and columns. All names are in lower case."""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from functools import cached_property
+
+import msgspec
+
+from iotdb_cluster.common.columns import ClientType
+
+INFORMATION_SCHEMA = "information_schema"
+TIME_COLUMN = "time"
+
+
+class Category(IntEnum):
+    """The role of a column. The first three numbers are those of the client protocol."""
+
+    TAG = 0
+    FIELD = 1
+    ATTRIBUTE = 2
+    TIME = 3
+
+
+class TableColumn(msgspec.Struct, frozen=True, array_like=True):
+    """`id` is never reused within a table. `source` is the measurement that a field of a view reads."""
+
+    name: str
+    type: ClientType
+    category: Category
+    id: int = 0
+    comment: str | None = None
+    source: str | None = None
+
+
+class TreeSource(msgspec.Struct, frozen=True, array_like=True):
+    """The devices of a view: the levels below `prefix` are its tags. `restrict` leaves out shallower devices."""
+
+    prefix: str
+    restrict: bool = False
+
+
+class Table(msgspec.Struct, frozen=True, array_like=True, dict=True):
+    """A table, a view over the tree (`view` is set), or a table of information_schema.
+
+    `id` is never reused; a table's rows are in the hidden storage group with that id. `ttl_ms` None means no limit.
+    """
+
+    database: str
+    name: str
+    columns: tuple[TableColumn, ...]
+    id: int = 0
+    ttl_ms: int | None = None
+    comment: str | None = None
+    view: TreeSource | None = None
+    next_column_id: int = 0
+
+    @property
+    def full_name(self) -> str:
+        return f"{self.database}.{self.name}"
+
+    @property
+    def is_system(self) -> bool:
+        return self.database == INFORMATION_SCHEMA
+
+    @cached_property
+    def by_name(self) -> dict[str, TableColumn]:
+        return {column.name: column for column in self.columns}
+
+    @cached_property
+    def time(self) -> TableColumn:
+        """The TIME column, which can have any name. Tables of information_schema have none."""
+        return self._of(Category.TIME)[0]
+
+    @cached_property
+    def tags(self) -> tuple[TableColumn, ...]:
+        return self._of(Category.TAG)
+
+    @cached_property
+    def attributes(self) -> tuple[TableColumn, ...]:
+        return self._of(Category.ATTRIBUTE)
+
+    @cached_property
+    def fields(self) -> tuple[TableColumn, ...]:
+        return self._of(Category.FIELD)
+
+    def _of(self, category: Category) -> tuple[TableColumn, ...]:
+        return tuple(column for column in self.columns if column.category is category)
+
+
+class Database(msgspec.Struct, frozen=True, array_like=True):
+    """`ttl_ms` is the TTL that new tables inherit; None means no limit."""
+
+    name: str
+    ttl_ms: int | None = None

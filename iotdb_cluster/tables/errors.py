@@ -1,0 +1,54 @@
+"""Status codes of the table model, and the errors that several modules raise."""
+
+from __future__ import annotations
+
+from enum import IntEnum
+
+from iotdb_cluster.common.errors import CallerError, Status
+
+
+class TableStatus(IntEnum):
+    """Status codes as 2.0 clients receive them."""
+
+    DATABASE_NOT_EXIST = 500
+    DATABASE_ALREADY_EXISTS = 501
+    TYPE_MISMATCH = 507
+    ILLEGAL_NAME = 509
+    TABLE_NOT_EXIST = 550
+    TABLE_ALREADY_EXISTS = 551
+    COLUMN_ALREADY_EXISTS = 552
+    CATEGORY_MISMATCH = 615
+    COLUMN_NOT_EXIST = 616
+    SYNTAX_ERROR = 700
+    SEMANTIC_ERROR = 701
+    NUMERIC_OVERFLOW = 750
+    DIVISION_BY_ZERO = 751
+
+
+def table_error(code: TableStatus, message: str) -> CallerError:
+    """Return an error that is final: the same request fails again."""
+    return CallerError(Status.QUERY_PROCESS_ERROR, message, detailed_code=code)
+
+
+def semantic_error(message: str) -> CallerError:
+    return table_error(TableStatus.SEMANTIC_ERROR, message)
+
+
+def syntax_error(message: str) -> CallerError:
+    return CallerError(Status.SQL_PARSE_ERROR, message)
+
+
+def no_database_selected() -> CallerError:
+    return semantic_error("no database is selected: run USE, or write the table as database.table")
+
+
+def unknown_database(name: str) -> CallerError:
+    return table_error(TableStatus.DATABASE_NOT_EXIST, f"database '{name}' does not exist")
+
+
+def unknown_table(database: str, name: str) -> CallerError:
+    return table_error(TableStatus.TABLE_NOT_EXIST, f"table '{database}.{name}' does not exist")
+
+
+def unknown_column(name: str) -> CallerError:
+    return table_error(TableStatus.COLUMN_NOT_EXIST, f"column '{name}' does not exist")

@@ -1,0 +1,116 @@
+"""The interface through which a query reads tables, views and information_schema.
+
+Reads are `query.requests.Steps`: generators whose requests the coordinator sends to the data groups. Arrow types are
+those of `tables.arrays`. Time bounds are inclusive, and TTLs are applied.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+from typing import Protocol
+
+import pyarrow as pa
+
+from iotdb_cluster.common.columns import Array, Int64Array
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.query.device_sets import Fleet
+from iotdb_cluster.query.requests import Needs, Steps
+from iotdb_cluster.tables.catalog import Table
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class DeviceList:
+    """Devices of a table. `labels` has one row per device, and one large_string column per tag and attribute.
+
+    Without tags and attributes `labels` has no columns: use `len()` of the list. Only the reader uses `fleet`.
+    """
+
+    table: Table
+    labels: Mapping[str, pa.Array]
+    fleet: Fleet
+
+    def __len__(self) -> int:
+        return len(self.fleet)
+
+    def take(self, positions: Array) -> DeviceList:
+        """Return the devices at these distinct, ascending positions."""
+        labels = {name: values.take(positions) for name, values in self.labels.items()}
+        return DeviceList(self.table, labels, self.fleet.take(positions))
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class RowScan:
+    """Batches with `columns`, in that order, for every row of `devices` in [low, high], even if all fields are null.
+
+    Tags and attributes are `arrays.LABEL_TYPE`. Name at least one column. The rows of each device ascend in time, but
+    devices are in no particular order. `rows_each`, unless it is 0: only that many first rows of each device are
+    needed, or last rows if it is negative; more may be returned.
+    """
+
+    devices: DeviceList
+    columns: tuple[str, ...]
+    low: int = INT64_MIN
+    high: int = INT64_MAX
+    rows_each: int = 0
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class AggregateScan:
+    """Batches with exactly one row for each (device, window) that has rows.
+
+    Window i is starts[i] <= time <= ends[i]; windows ascend and do not overlap. The columns are:
+
+    * `device`: int32, the position in `devices`; `window`: int32;
+    * `rows`: int64, the number of table rows; `first_time`, `last_time`: int64, of the first and last row;
+    * for `fields[i]`, over its non-null values: `count_i` (int64, may be 0); with `Needs.SUM`, `sum_i` (float64); with
+      `Needs.EXTREMES`, `min_i` and `max_i`; with `Needs.ENDS`, `first_i`, `last_i`, `first_time_i` and `last_time_i`.
+      These are null if the count is 0. SUM and EXTREMES need a type stored as a number. NaN is the greatest value.
+    """
+
+    devices: DeviceList
+    fields: tuple[tuple[str, Needs], ...]
+    starts: Int64Array
+    ends: Int64Array
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class LatestScan:
+    """Batches with one row for each device that has a row at or after `low`; cheaper than an `AggregateScan`.
+
+    The columns are `device` and `last_time`, and for `fields[i]` `last_i` and `last_time_i`, as in `AggregateScan`. The
+    last row of a device has the value `last_i` if `last_time_i = last_time`, and null otherwise.
+    """
+
+    devices: DeviceList
+    fields: tuple[str, ...]
+    low: int = INT64_MIN
+
+
+class BatchCursor(Protocol):
+    """Reads batches of a bounded size. It holds nothing on other nodes, so it need not be closed."""
+
+    @property
+    def schema(self) -> pa.Schema: ...
+
+    def next(self) -> Steps[pa.RecordBatch | None]:
+        """Return the next non-empty batch, or None at the end."""
+        ...
+
+
+class TableReader(Protocol):
+    """What one statement of one user can read."""
+
+    def table(self, database: str | None, name: str) -> Table:
+        """Return a table that the user may SELECT from; None is the session's database. Raises CallerError."""
+        ...
+
+    def devices(self, table: Table, tags: Mapping[str, Collection[str]]) -> Steps[DeviceList]:
+        """Return the devices of a table or view. Those whose tag has none of its values in `tags` may be left out."""
+        ...
+
+    def scan(self, request: RowScan | AggregateScan | LatestScan) -> BatchCursor: ...
+
+    def system_rows(self, table: Table) -> Steps[pa.Table]:
+        """Return all rows of a table of information_schema that the user may see."""
+        ...
