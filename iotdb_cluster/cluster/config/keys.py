@@ -118,6 +118,21 @@ _CLUSTER: list[Key] = [
         common=True,
     ),
     _c(
+        "node_host",
+        "",
+        "node_host",
+        "label",
+        "name of the machine that runs this node; replicas are spread over machines. Default: cluster_rpc_ip. Set it "
+        "if nodes on one machine have different addresses, as containers do",
+    ),
+    _c(
+        "node_zone",
+        "",
+        "node_zone",
+        "label",
+        "name of this node's zone, such as a rack or an availability zone; replicas are spread over zones first",
+    ),
+    _c(
         "max_concurrent_client_num",
         "10000",
         "connections_max",

@@ -33,6 +33,7 @@ _BYTE_ORDER_MARKS = {  # UTF-32 comes first: its little-endian mark begins with 
     "UTF-32": (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE),
     "UTF-16": (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE),
 }
+_LABEL = re.compile(r"[A-Za-z0-9._:-]{0,253}")  # any host name or IP address fits
 _LINE_END = re.compile(r"\r\n|\r|\n")  # str.splitlines also splits at characters that a comment may contain
 
 
@@ -143,7 +144,7 @@ def _unescape(text: str) -> str:
 def shared_keys(files: list[PropertyFile], home: str) -> dict[str, str]:
     """What a further node of the same cluster on this machine needs as this one has it, by key name.
 
-    That is what must be equal on all nodes, and who may talk to whom. `home`: as of `load`.
+    That is what must be equal on all nodes, the security settings, and the host and zone. `home`: as of `load`.
     """
     found: dict[str, str] = {}
     for file in files:
@@ -151,7 +152,7 @@ def shared_keys(files: list[PropertyFile], home: str) -> dict[str, str]:
             for key in KEYS.get(name, [])[:1]:
                 if key.kind == "file" and value:
                     found[name] = posixpath.join(home, value)
-                elif key.common or key.setting in _OPTIONAL:
+                elif key.common or key.setting in _OPTIONAL or key.kind == "label":
                     found[name] = value
     return found
 
@@ -270,6 +271,12 @@ def _user(text: str) -> str:
     return text
 
 
+def _label(text: str) -> str:
+    if not _LABEL.fullmatch(text):
+        raise ValueError("expected a name of at most 253 ASCII letters, digits and the characters . _ - :")
+    return text
+
+
 def _seeds(text: str) -> tuple[NodeAddress, ...]:
     seeds = tuple(parse_seed(item) for item in text.split(",") if item.strip())
     if not seeds:
@@ -311,6 +318,7 @@ _KINDS: dict[str, Callable[[str], Any]] = {
     "seeds": _seeds,
     "addresses": _addresses,
     "user": _user,
+    "label": _label,
     "host": plain_host,
     "listen": lambda text: "" if plain_host(text) in ("0.0.0.0", "::") else plain_host(text),
     "directory": str,

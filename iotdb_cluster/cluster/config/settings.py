@@ -60,6 +60,8 @@ class Settings:
     data_directories: tuple[str, ...] = ()
     cluster_name: str = "default"
     replication: int = 3
+    node_host: str = ""  # empty: the host of `address`
+    node_zone: str = ""
     cluster_secret_file: str = ""
     internal_security_optional: bool = False
     internal_tls_certificate: str = ""

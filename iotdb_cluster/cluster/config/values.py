@@ -15,7 +15,9 @@ _PLACES: dict[str, Callable[[Settings], Any]] = {
     "client_port": lambda settings: settings.address.client_port,
 }
 # What is a node's own: addresses, places, names and secrets; and memory, which follows from the machine's.
-_OWN_KINDS = frozenset({"text", "host", "port", "listen", "directory", "directories", "file", "seeds", "addresses"})
+_OWN_KINDS = frozenset(
+    {"text", "host", "port", "listen", "directory", "directories", "file", "seeds", "addresses", "label"}
+)
 _OWN = "memtable_bytes_max"
 
 

@@ -50,6 +50,12 @@ def test_renamed_keys_count_where_the_first_name_is_absent() -> None:
     assert (both.address.host, both.address.client_port) == ("10.0.0.2", 1)
 
 
+def test_host_and_zone_are_optional() -> None:
+    unset, named = of("node_host=").settings, of("node_host=db-1.plant\nnode_zone=eu_west:1a").settings
+    assert (unset.node_host, unset.node_zone) == ("", "")
+    assert (named.node_host, named.node_zone) == ("db-1.plant", "eu_west:1a")
+
+
 def test_values_with_units() -> None:
     settings = of("", "partition_interval=60\nmemtable_memory_mb=7\ninteger_string_infer_type=int64\n").settings
     assert settings.partition_interval_ms == 60_000
@@ -65,6 +71,7 @@ def test_values_with_units() -> None:
         ("consistency_level=eventual", "", "one of strong, mid, weak"),
         ("is_enable_raft_log_persistence=false", "", "acknowledged writes could be lost"),
         ("multi_raft_factor=2", "", "multi_raft_factor=2 is not supported"),
+        ("node_zone=rack 1", "", "node_zone=rack 1: expected a name of at most 253"),
         ("seed_nodes=a:b", "", "host:meta_port"),
         ("seed_nodes=h:1,h:1", "", "twice"),
         ("client_addresses=node1=db1:6667x", "", "node1:6667=db1.example.com:16667"),
