@@ -22,7 +22,8 @@ USER iotdb
 WORKDIR /var/lib/iotdb
 VOLUME /var/lib/iotdb
 ENV IOTDB_HOME=/var/lib/iotdb
-# Clients, web, MQTT (if enabled); between nodes: the meta and data ports, each with its heartbeat port
+# Clients, web, MQTT (if enabled); between nodes: the meta and data ports, each with its heartbeat port.
+# With --processes, each further process uses the next two ports of both kinds.
 EXPOSE 55560 18080 1883 9003 9004 40010 40011
 
 HEALTHCHECK --start-period=60s --interval=10s --timeout=5s \

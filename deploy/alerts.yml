@@ -36,7 +36,7 @@ groups:
             otherwise compare its disk and its processor with those of the others: `iotdb doctor`.
 
       - alert: IotdbDiskFull
-        expr: iotdb_disk_free_bytes < on (instance) group_left () (2 * iotdb_disk_reserve_bytes)
+        expr: iotdb_disk_free_bytes < on (instance, process) group_left () (2 * iotdb_disk_reserve_bytes)
         for: 1m
         labels: {severity: critical}
         annotations:

@@ -1,4 +1,4 @@
-# Three nodes, each with its own volume; see docs/deployment.md.
+# Three containers, each with its own volume; see docs/deployment.md.
 #   docker compose -f deploy/compose.yaml up -d --build
 #   docker compose -f deploy/compose.yaml exec node1 iotdb nodetool status
 # All ports are published on the host's loopback interface only. Read docs/security.md before you change that.
@@ -11,30 +11,33 @@ x-node: &node
     dockerfile: deploy/Dockerfile
   restart: unless-stopped
   stop_grace_period: 1m
-  mem_limit: 2g
+  mem_limit: ${IOTDB_MEMORY:-2g}
   ulimits:
     nofile: 65535
 
 # Each node uses its service name as its address. All nodes have the same seed list.
 x-seeds: &seeds node1:9003:40010:55560,node2:9003:40010:55560,node3:9003:40010:55560
 
+# Nodes per container, a number or auto. They share its published ports and its memory; allow 1 GiB for each.
+x-processes: &processes ${IOTDB_PROCESSES:-1}
+
 services:
   node1:
     <<: *node
     hostname: node1
-    command: [node, -cluster_rpc_ip, node1, -default_replica_num, "3", -seed_nodes, *seeds]
+    command: [node, -cluster_rpc_ip, node1, -default_replica_num, "3", -seed_nodes, *seeds, --processes, *processes]
     ports: ["127.0.0.1:55560:55560", "127.0.0.1:18080:18080", "127.0.0.1:11883:1883"]
     volumes: ["node1:/var/lib/iotdb"]
   node2:
     <<: *node
     hostname: node2
-    command: [node, -cluster_rpc_ip, node2, -default_replica_num, "3", -seed_nodes, *seeds]
+    command: [node, -cluster_rpc_ip, node2, -default_replica_num, "3", -seed_nodes, *seeds, --processes, *processes]
     ports: ["127.0.0.1:55561:55560", "127.0.0.1:18081:18080", "127.0.0.1:11884:1883"]
     volumes: ["node2:/var/lib/iotdb"]
   node3:
     <<: *node
     hostname: node3
-    command: [node, -cluster_rpc_ip, node3, -default_replica_num, "3", -seed_nodes, *seeds]
+    command: [node, -cluster_rpc_ip, node3, -default_replica_num, "3", -seed_nodes, *seeds, --processes, *processes]
     ports: ["127.0.0.1:55562:55560", "127.0.0.1:18082:18080", "127.0.0.1:11885:1883"]
     volumes: ["node3:/var/lib/iotdb"]
 

@@ -6,18 +6,20 @@ import contextlib
 import ctypes
 import gc
 import os
+import sys
 from collections.abc import Sequence
 
 from iotdb_cluster.server import stop_signals
 from iotdb_cluster.server.command_names import name_of, own_name, wants_help
-from iotdb_cluster.server.exit_codes import DONE
+from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE
 
 M_ARENA_MAX = -8  # a parameter of glibc's mallopt
 ADD_USAGE = """usage: {add} [--data DIR]
        {add} -c CONF_DIR | -seed_nodes LIST [OPTIONS OF {node}]
 
 The first form adds one more node to the cluster that `{start}` runs on this machine (in DIR), and returns when the node
-has its data. The second runs a node that joins a cluster of several machines, in the foreground."""
+has its data. The second runs a node that joins a cluster of several machines, in the foreground; with
+--processes it adds a whole machine."""
 
 
 def usage() -> str:
@@ -32,9 +34,7 @@ def node(words: Sequence[str]) -> int:
     if "-r" in words:  # the same as `iotdb remove`
         from iotdb_cluster.cli.nodetool.remove import main as remove_node
 
-        arguments = list(words)
-        arguments.remove("-r")
-        return remove_node(arguments)
+        return remove_node([word for word in words if word != "-r"])
     if wants_help(words):
         print(usage())
         return DONE
@@ -43,11 +43,24 @@ def node(words: Sequence[str]) -> int:
         with contextlib.suppress(AttributeError):  # another library than glibc
             ctypes.CDLL(None).mallopt(M_ARENA_MAX, 2)  # threads use what others have freed
     gc.disable()  # imports create little garbage, and each collection would scan all earlier modules
-    from iotdb_cluster.server.node import main
+    from iotdb_cluster.cluster.config import BadConfiguration
+    from iotdb_cluster.server.arguments import parse_arguments, read_settings
+    from iotdb_cluster.server.processes.protocol import ASSIGNMENT_VARIABLE
 
-    gc.freeze()
-    gc.enable()
-    return main(words)
+    try:
+        arguments = parse_arguments(words)
+        loaded = read_settings(arguments)
+        if loaded.settings.processes == 1 or ASSIGNMENT_VARIABLE in os.environ:
+            from iotdb_cluster.server.node import main
+        else:
+            from iotdb_cluster.server.processes.command import main
+        gc.freeze()
+    except (BadConfiguration, OSError) as error:
+        print(error, file=sys.stderr)
+        return BAD_ARGUMENTS
+    finally:
+        gc.enable()
+    return main(arguments, loaded)
 
 
 def add(words: Sequence[str]) -> int:

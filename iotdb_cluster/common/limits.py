@@ -159,6 +159,7 @@ START_ROOM_PART = 4  # this part of a segment's size is kept on the disk for the
 LOG_SPARE_SEGMENTS = 2  # always pre-allocated, so that a full disk does not stop elections and deletes
 
 # --- schema and partition ---------------------------------------------------------------------------------------------
+PROCESSES_MAX = 64  # nodes that one supervisor runs
 SLOTS = 10_000  # fixed by the original; the table is 10,000 owners and epochs
 SLOT_SALT = 2333  # seed of the slot hash
 PARTITIONS_PER_STORAGE_GROUP_MAX = 10_000  # a client that sends ns for ms would open one a row

@@ -76,7 +76,9 @@ class TlsServer:
         listener: socket.socket,
         factory: Callable[[], asyncio.BaseProtocol],
         tls: Tls,
+        port: int,
     ) -> None:
+        self.port = port
         self._listener = listener
         self._factory = factory
         self._tls = tls
@@ -84,10 +86,6 @@ class TlsServer:
         self._beginning: dict[asyncio.Task[None], None] = {}  # the oldest first
         self._failure_logged_s = -FAILURE_LOGGED_S
         self._listen()
-
-    @property
-    def port(self) -> int:
-        return int(self._listener.getsockname()[1])
 
     async def close(self) -> None:
         self._loop.remove_reader(self._listener)

@@ -363,7 +363,7 @@ def place_to_listen(host: str, port: int) -> tuple[socket.AddressFamily, Any]:
     return family, address
 
 
-def _listener(host: str, port: int) -> socket.socket:
+def listening_socket(host: str, port: int) -> socket.socket:
     """A listening socket; "" is every address. Accepted connections inherit the probing of silent ends."""
     if not host and socket.has_dualstack_ipv6():
         listener = socket.create_server(("", port), family=socket.AF_INET6, backlog=BACKLOG, dualstack_ipv6=True)
@@ -386,10 +386,10 @@ class _RealNetwork:
         self, host: str, port: int, factory: Callable[[], asyncio.BaseProtocol], tls: Tls | None = None
     ) -> Server:
         loop = asyncio.get_running_loop()
-        listener = _listener(host, port)
+        listener = listening_socket(host, port)
         try:
             if tls is not None:
-                return TlsServer(listener, factory, tls)
+                return TlsServer(listener, factory, tls, listener.getsockname()[1])
             return _RealServer(await loop.create_server(factory, sock=listener, backlog=BACKLOG))
         except BaseException:
             listener.close()

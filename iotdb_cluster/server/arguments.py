@@ -15,12 +15,14 @@ from iotdb_cluster.server.memory import default_memtable_mb
 USAGE = """usage: {name} [-s | -a [--replace NODE]] [printgc] [-c CONF_DIR] [-home DIR]
            [-cluster_rpc_ip HOST] [-internal_meta_port N] [-internal_data_port N] [-cluster_rpc_port N]
            [-seed_nodes LIST] [-default_replica_num N] [-nodetool_port N] [-web_port N] [--accept-loss]
+           [--processes N|auto]
        {name} -r IP META_PORT [-c CONF_DIR] [-seed_nodes LIST]
 
-One node in the foreground, until Ctrl-C or SIGTERM.
+One node in the foreground, or one per core with --processes, until Ctrl-C or SIGTERM.
 
   -c CONF_DIR        directory of iotdb-cluster.properties and iotdb-engine.properties
   -home DIR          where data/, logs/ and node.pid go; else the parent of CONF_DIR, or {home}
+  --processes N      run N nodes behind one client port and restart those that die; auto: one per core
   -a                 join a running cluster: ask the seed nodes
   --replace NODE     join in the place of this member, which is dead (its identifier)
   --accept-loss      start without the damaged part of the log; join without what only NODE had
@@ -36,6 +38,8 @@ OVERRIDES = {
     "-nodetool_port",
     "-web_port",
     "-default_replica_num",
+    "-processes",
+    "--processes",
 }
 
 
@@ -43,6 +47,7 @@ OVERRIDES = {
 class Arguments:
     """The command line: where the property files are, and what it overrides."""
 
+    words: tuple[str, ...] = ()
     conf: Path | None = None
     given_home: Path | None = None
     overrides: dict[str, str] = field(default_factory=dict)
@@ -68,7 +73,7 @@ def _synopsis() -> str:
 
 def parse_arguments(words: Sequence[str]) -> Arguments:
     """Raises BadConfiguration for an unknown word or a missing value."""
-    found = Arguments()
+    found = Arguments(tuple(words))
     rest = list(words)
     while rest:
         word = rest.pop(0)
@@ -96,7 +101,7 @@ def parse_arguments(words: Sequence[str]) -> Arguments:
             elif word == "-home":
                 found.given_home = Path(value)
             else:
-                found.overrides[word[1:]] = value
+                found.overrides[word.lstrip("-")] = value
         elif not word.startswith("-") and found.conf is None:
             found.conf = Path(word)
         else:
@@ -133,7 +138,12 @@ def read_settings(arguments: Arguments) -> Loaded:
         replaces=arguments.replaces,
         credentials=read_credentials(loaded.settings),
     )
-    if settings.joins and all(seed.name == settings.address.name for seed in settings.seeds):
+    # A supervisor checks this itself: its processes can also ask each other.
+    if (
+        settings.joins
+        and settings.processes == 1
+        and all(seed.name == settings.address.name for seed in settings.seeds)
+    ):
         raise BadConfiguration(
             f"seed_nodes names only this node, {settings.address.name}: a node that joins needs a member to ask"
         )

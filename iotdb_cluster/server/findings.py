@@ -31,6 +31,8 @@ def findings(checkup: Mapping[str, Any], groups: Mapping[str, Any]) -> list[Find
     nodes = checkup["nodes"]
     up = {row["id"]: row["node"] for row in nodes if "report" in row}
     found = [finding for row in nodes for finding in _of_node(row, up)]
+    for members in _by_machine([row for row in nodes if "report" in row]):
+        found += _of_machine([row["node"] for row in members], [row["report"]["machine"] for row in members])
     found += group_findings(groups["groups"])
     found += _of_differences([row for row in nodes if "report" in row])
     found += map(_of_creation_gap, checkup.get("creation_gaps", ()))
@@ -56,7 +58,6 @@ def _of_node(row: Mapping[str, Any], up: Mapping[int, str]) -> Iterator[Finding]
         what, _, do = warning.partition(": ")
         yield Finding(True, node, what, do)
     yield from _of_disk(node, report)
-    yield from _of_machine(node, report["machine"])
 
 
 def _of_disk(node: str, report: Mapping[str, Any]) -> Iterator[Finding]:
@@ -71,7 +72,18 @@ def _of_disk(node: str, report: Mapping[str, Any]) -> Iterator[Finding]:
         yield Finding(sync_ms > SYNC_MS_MAX, node, what, "put wal_dir on a local SSD that nothing else keeps busy")
 
 
-def _of_machine(node: str, machine: Mapping[str, float]) -> Iterator[Finding]:
+def _by_machine(rows: Sequence[Mapping[str, Any]]) -> list[list[Mapping[str, Any]]]:
+    """Group the processes of each supervisor, which share a host and a client port."""
+    machines: dict[tuple[str, int], list[Mapping[str, Any]]] = {}
+    for row in rows:
+        host, ports = read_place(row["node"])
+        machines.setdefault((host, ports[-1]), []).append(row)
+    return list(machines.values())
+
+
+def _of_machine(nodes: Sequence[str], figures: Sequence[Mapping[str, float]]) -> Iterator[Finding]:
+    """Report once for all processes of a machine, under the address of the first."""
+    node, machine = nodes[0], figures[0]
     files = machine.get("open_files_max", -1)
     if 0 <= files < OPEN_FILES_WANTED:
         what = f"it may open {files:.0f} files; each client takes one"
@@ -85,11 +97,11 @@ def _of_machine(node: str, machine: Mapping[str, float]) -> Iterator[Finding]:
     if machine.get("backlog_max", BACKLOG_WANTED) < BACKLOG_WANTED:
         what = "bursts of connections may be refused"
         yield Finding(False, node, what, f"sysctl -w net.core.somaxconn={BACKLOG_WANTED}")
-    if machine.get("ports_at_risk"):
-        _, (meta, data, client) = read_place(node)
-        ports = f"{meta},{meta + 1},{data},{data + 1},{client}"
+    if any(each.get("ports_at_risk") for each in figures):
+        metas, datas, clients = zip(*(read_place(each)[1] for each in nodes), strict=True)
+        ports = f"{min(metas)}-{max(metas) + 1},{min(datas)}-{max(datas) + 1},{clients[0]}"
         what = "another program's outgoing connection may hold one of its ports when it restarts"
-        yield Finding(False, node, what, f"sysctl -w net.ipv4.ip_local_reserved_ports={ports} and the nodetool port")
+        yield Finding(False, node, what, f"sysctl -w net.ipv4.ip_local_reserved_ports={ports} and the nodetool ports")
 
 
 def group_findings(rows: Sequence[Mapping[str, Any]]) -> Iterator[Finding]:

@@ -37,9 +37,19 @@ def home_of(conf: Path | None) -> Path:
     return directory.parent if directory.name == "conf" else directory
 
 
-def take_pid_file(home: Path) -> IO[str]:
+def pid_path(home: Path, process: int = 0) -> Path:
+    """Return the pid file of a supervised process, or for 0 that of the supervisor or of a node without one."""
+    return home / (f"process{process}.pid" if process else PID_FILE)
+
+
+def log_directory(home: Path, process: int = 0) -> Path:
+    """Return the directory for log files; `process` is as in `pid_path`."""
+    return home / "logs" / (f"process{process}" if process else "")
+
+
+def take_pid_file(home: Path, process: int = 0) -> IO[str]:
     """Write the process id and hold the file locked; raises BlockingIOError where another node holds it."""
-    file = (home / PID_FILE).open("a+")
+    file = pid_path(home, process).open("a+")
     for left in reversed(range(LOCK_TRIES)):  # whoever looks holds a shared lock for a moment
         try:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -55,14 +65,14 @@ def take_pid_file(home: Path) -> IO[str]:
     return file
 
 
-def running_node(home: Path) -> int | None:
+def running_node(home: Path, process: int = 0) -> int | None:
     """The process id of the node that runs in this directory, or None.
 
     The file is locked while the node lives: the number in one that was left behind may be another program's by now.
     Raises CommandFailed where the directory is another user's.
     """
     try:
-        with (home / PID_FILE).open() as file:
+        with pid_path(home, process).open() as file:
             try:
                 fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
             except BlockingIOError:

@@ -48,6 +48,10 @@ class TextLines(logging.Formatter):
 class JsonLines(logging.Formatter):
     """An object a line. What the program says in figures (`extra={"facts": ...}`) gets keys of its own."""
 
+    def __init__(self, process: int = 0) -> None:
+        super().__init__()
+        self._process = {"process": process} if process else {}
+
     def format(self, record: logging.LogRecord) -> str:
         line = {
             "time": datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds"),
@@ -55,6 +59,7 @@ class JsonLines(logging.Formatter):
             "logger": record.name,
             "line": record.lineno,
             "thread": record.threadName,
+            **self._process,
             "message": _shortened(record.getMessage()),
             **getattr(record, "facts", {}),
         }
@@ -63,15 +68,18 @@ class JsonLines(logging.Formatter):
         return json.dumps(line, ensure_ascii=False, default=str)
 
 
-def start_logging(directory: Path, environment: Mapping[str, str]) -> None:
-    """IOTDB_LOG_LEVEL and IOTDB_LOG_FORMAT (text or json) say how. Raises OSError, and ValueError for other formats."""
+def start_logging(directory: Path, environment: Mapping[str, str], process: int = 0) -> None:
+    """IOTDB_LOG_LEVEL and IOTDB_LOG_FORMAT (text or json) say how. Raises OSError, and ValueError for other formats.
+
+    Supervised processes share a console, so their records carry the number `process`.
+    """
     form = environment.get("IOTDB_LOG_FORMAT", "text").lower()
     if form not in FORMATS:
         raise ValueError(f"IOTDB_LOG_FORMAT={form}: expected {' or '.join(FORMATS)}")
     directory.mkdir(parents=True, exist_ok=True)
 
     def formatter(text: str) -> logging.Formatter:
-        return JsonLines() if form == "json" else TextLines(text)
+        return JsonLines(process) if form == "json" else TextLines(text)
 
     def daily(name: str) -> logging.Handler:
         return TimedRotatingFileHandler(
@@ -80,7 +88,7 @@ def start_logging(directory: Path, environment: Mapping[str, str]) -> None:
 
     everything: list[logging.Handler] = [logging.StreamHandler(sys.stdout), daily("log_all.log")]
     for handler in everything:
-        handler.setFormatter(formatter(_TEXT))
+        handler.setFormatter(formatter(_TEXT.replace("[", f"[process {process}, ") if process else _TEXT))
     logging.basicConfig(level=environment.get("IOTDB_LOG_LEVEL", "INFO").upper(), handlers=everything, force=True)
     slow = daily("log_slow_sql.log")
     slow.setFormatter(formatter(_SHORT_FORMAT))

@@ -1,4 +1,4 @@
-"""How much memory this process may use, and what follows from it for a node's configuration."""
+"""How much memory and CPU this process may use, and what follows from it for a node's configuration."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from iotdb_cluster.common.limits import MIB
 CGROUPS = "sys/fs/cgroup"
 LIMITS = ("memory.max", "memory.high")  # of control groups of version 2: above the latter a process hardly runs
 LIMIT_V1 = "memory.limit_in_bytes"
+QUOTA, QUOTA_V1 = ("cpu.max",), ("cpu.cfs_quota_us", "cpu.cfs_period_us")
 MEMTABLE_PART = 4  # the memtables get this part of it
 MEMTABLE_MB_MIN = 64
 
@@ -25,22 +26,39 @@ def usable_bytes(root: Path = Path("/")) -> int:
     return found
 
 
+def usable_cores(root: Path = Path("/")) -> int:
+    """Return the number of cores that this process may run on, within the CPU quota of its container or service."""
+    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    for group, is_v1 in _control_groups(root, "cpu"):
+        paths = [group / name for name in (QUOTA_V1 if is_v1 else QUOTA)]
+        words = [word for path in paths if path.exists() for word in path.read_text().split()]
+        if len(words) == 2 and all(map(str.isdigit, words)):  # microseconds per period, and the period
+            cores = min(cores, max(1, int(words[0]) // int(words[1])))
+    return cores
+
+
 def _limits(root: Path) -> Iterator[Path]:
-    """Files that may have a limit: of this process's control group and of all around it, which count as well.
+    """Files that may have a memory limit."""
+    for group, is_v1 in _control_groups(root, "memory"):
+        yield from (group / name for name in ((LIMIT_V1,) if is_v1 else LIMITS))
+
+
+def _control_groups(root: Path, controller: str) -> Iterator[tuple[Path, bool]]:
+    """Yield (directory, whether it is of version 1) for this process's control group and all that contain it.
 
     `/proc/self/cgroup` has a line for each hierarchy, `number:controllers:path`; that of version 2 names no controller.
     In a namespace the path begins at the container's group, which is the root of what is mounted there.
     """
     listed = root / "proc/self/cgroup"
     lines = listed.read_text().splitlines() if listed.exists() else []
-    for line in ["0::/", "0:memory:/", *lines]:
+    for line in ["0::/", f"0:{controller}:/", *lines]:
         _, controllers, path = line.split(":", 2)
-        if controllers and "memory" not in controllers.split(","):
+        if controllers and controller not in controllers.split(","):
             continue
-        top = root / CGROUPS / ("memory" if controllers else "")
+        top = root / CGROUPS / (controller if controllers else "")
         below = PurePosixPath(path.lstrip("/"))
         for group in (below, *below.parents) if ".." not in below.parts else ():
-            yield from (top / group / name for name in ((LIMIT_V1,) if controllers else LIMITS))
+            yield top / group, bool(controllers)
 
 
 def default_memtable_mb(nodes: int = 1) -> int:

@@ -6,8 +6,10 @@ another program has one, nobody can listen there, also for a minute after the co
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import itertools
+import logging
 import socket
 import struct
 import time
@@ -16,6 +18,8 @@ from pathlib import Path
 
 from iotdb_cluster.common.addresses import place_text
 from iotdb_cluster.runtime.world import place_to_listen
+
+logger = logging.getLogger(__name__)
 
 WAIT_S = 60  # so long Linux keeps the port of a connection that was closed
 PAUSE_S = 0.25
@@ -38,6 +42,17 @@ class HeldPorts:
         end = time.monotonic() + WAIT_S
         while (lines := self._hold()) and time.monotonic() < end:
             yield lines
+
+    async def wait_until_free(self, stop: asyncio.Future[str]) -> None:
+        """Run `wait` and log what it reports; return early when `stop` is done."""
+        logged: list[str] = []
+        for lines in self.wait():
+            if lines != logged:
+                logger.warning("waiting up to %d s: %s", WAIT_S, "; ".join(lines))
+                logged = lines
+            await asyncio.wait([stop], timeout=PAUSE_S)
+            if stop.done():
+                return
 
     def close(self) -> None:
         while self._sockets:

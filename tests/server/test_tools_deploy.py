@@ -15,7 +15,8 @@ from iotdb_cluster.server.arguments import parse_arguments, read_settings
 
 ROOT = Path(__file__).parents[2]
 DOCKERFILE = (ROOT / "deploy/Dockerfile").read_text().replace("\\\n", "")
-SERVICES = yaml.safe_load((ROOT / "deploy/compose.yaml").read_text())["services"]
+COMPOSE = re.sub(r"\$\{\w+:-(\w+)}", r"\1", (ROOT / "deploy/compose.yaml").read_text())  # variables at their defaults
+SERVICES = yaml.safe_load(COMPOSE)["services"]
 
 
 def instructions(name: str) -> list[str]:
@@ -70,7 +71,8 @@ def test_the_exposed_ports_of_the_image_are_reachable(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("name", SERVICES)
 def test_compose_publishes_those_ports_on_loopback(tmp_path: Path, name: str) -> None:
-    settings = container_settings(SERVICES[name]["command"], tmp_path)
+    settings = container_settings([str(word) for word in SERVICES[name]["command"]], tmp_path)
+    assert settings.processes == 1  # more would add members to an existing deployment
     assert settings.address.host == name
     published = [mapping.split(":") for mapping in SERVICES[name]["ports"]]
     assert {(host, int(port)) for host, _, port in published} == {

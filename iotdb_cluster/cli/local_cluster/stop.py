@@ -28,9 +28,10 @@ def stop(conf: Path | None, port: int | None, seconds: float) -> int:
 
 
 def node_on_port(port: int) -> int | None:
-    """The process of the node that has this nodetool port."""
+    """The process of the node that has this nodetool port, or its supervisor, which would restart it."""
     try:
-        return int(ask("127.0.0.1", port, {"command": "health"})["pid"])
+        health = ask("127.0.0.1", port, {"command": "health"})
+        return int(health.get("supervisor_pid") or health["pid"])
     except (AdminUnreachable, KeyError):
         return None
 

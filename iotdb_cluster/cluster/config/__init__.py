@@ -5,6 +5,7 @@ from __future__ import annotations
 from iotdb_cluster.cluster.config.credentials import Credentials
 from iotdb_cluster.cluster.config.keys import CLUSTER_FILE, ENGINE_FILE, KEYS, RELOADED, Key
 from iotdb_cluster.cluster.config.property_files import (
+    DEFAULT_SEEDS,
     FILES,
     BadConfiguration,
     Loaded,
@@ -13,12 +14,14 @@ from iotdb_cluster.cluster.config.property_files import (
     parse_properties,
     shared_keys,
 )
-from iotdb_cluster.cluster.config.settings import Settings, identifiers, is_loopback, seed_addresses
+from iotdb_cluster.cluster.config.settings import AUTO_PROCESSES, Settings, identifiers, is_loopback, seed_addresses
 from iotdb_cluster.cluster.config.values import comparable_values, honoured_keys, value_of
 from iotdb_cluster.meta import NodeAddress
 
 __all__ = [
+    "AUTO_PROCESSES",
     "CLUSTER_FILE",
+    "DEFAULT_SEEDS",
     "ENGINE_FILE",
     "FILES",
     "KEYS",

@@ -118,6 +118,13 @@ _CLUSTER: list[Key] = [
         common=True,
     ),
     _c(
+        "processes",
+        "1",
+        "processes",
+        "processes",
+        "number of nodes to run on this machine, each in its own process, or auto for one per core: docs/deployment.md",
+    ),
+    _c(
         "node_host",
         "",
         "node_host",

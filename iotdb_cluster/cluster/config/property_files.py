@@ -13,10 +13,10 @@ from typing import Any
 
 from iotdb_cluster.auth import NAME_CHARS_MIN
 from iotdb_cluster.cluster.config.keys import CLUSTER_FILE, ENGINE_FILE, KEYS, Key
-from iotdb_cluster.cluster.config.settings import Settings, parse_seed
+from iotdb_cluster.cluster.config.settings import AUTO_PROCESSES, Settings, parse_seed
 from iotdb_cluster.common.addresses import place_text, plain_host, read_place
 from iotdb_cluster.common.columns import DataType
-from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.limits import MIB, PROCESSES_MAX
 from iotdb_cluster.meta import NodeAddress
 from iotdb_cluster.schema.inference import InferenceRules
 
@@ -201,7 +201,7 @@ def _settings(reader: _Reader, home: str) -> Settings:
     address = NodeAddress(host, take("meta_port", 9003), take("data_port", 40010), take("client_port", 55560))
     directory = f"{home}/data"
     own = Settings(address, (), directory)
-    seeds = take("seeds", _seeds(next(key.default for key in KEYS["seed_nodes"])))
+    seeds = take("seeds", DEFAULT_SEEDS)
     special = {"address", "seeds", "directory", "client_listen_host", "inference"} | _PATHS | _FILES
     simple = {
         item.name: take(item.name, getattr(own, item.name)) for item in fields(Settings) if item.name not in special
@@ -300,6 +300,7 @@ def _addresses(text: str) -> dict[str, tuple[str, int]]:
 
 
 _POSITIVE = _integer(1, (1 << 63) - 1, "an integer above 0")
+_PROCESSES = _integer(1, PROCESSES_MAX, f"auto or a number from 1 to {PROCESSES_MAX}")
 _KINDS: dict[str, Callable[[str], Any]] = {
     "text": str,
     "bool": _bool,
@@ -309,6 +310,7 @@ _KINDS: dict[str, Callable[[str], Any]] = {
     "seconds": lambda text: _POSITIVE(text) * 1000,
     "megabytes": lambda text: _POSITIVE(text) * MIB,
     "proportion": _proportion,
+    "processes": lambda text: AUTO_PROCESSES if text.lower() == "auto" else _PROCESSES(text),
     "segment": lambda text: min(max(_POSITIVE(text), SEGMENT_BYTES_MIN), SEGMENT_BYTES_MAX),
     "consistency": _choice("strong", "mid", "weak"),
     "dialect": _choice("0.12", "0.13", "1.0"),
@@ -326,3 +328,4 @@ _KINDS: dict[str, Callable[[str], Any]] = {
     "directories": lambda text: tuple(item.strip() for item in text.split(",") if item.strip()),
 }
 FILES = (CLUSTER_FILE, ENGINE_FILE)
+DEFAULT_SEEDS = _seeds(KEYS["seed_nodes"][0].default)

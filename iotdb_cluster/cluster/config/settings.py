@@ -17,6 +17,8 @@ from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.meta import UNIT_KEY, NodeAddress
 from iotdb_cluster.schema.inference import InferenceRules
 
+AUTO_PROCESSES = 0
+
 
 def parse_seed(text: str) -> NodeAddress:
     """Parse `host:meta:data:client`, or `host:meta` as in later releases, which leaves the other ports 0 (unknown).
@@ -60,6 +62,7 @@ class Settings:
     data_directories: tuple[str, ...] = ()
     cluster_name: str = "default"
     replication: int = 3
+    processes: int = 1  # of the machine, or AUTO_PROCESSES
     node_host: str = ""  # empty: the host of `address`
     node_zone: str = ""
     cluster_secret_file: str = ""

@@ -18,7 +18,7 @@ _PLACES: dict[str, Callable[[Settings], Any]] = {
 _OWN_KINDS = frozenset(
     {"text", "host", "port", "listen", "directory", "directories", "file", "seeds", "addresses", "label"}
 )
-_OWN = "memtable_bytes_max"
+_OWN = ("memtable_bytes_max", "processes")
 
 
 def value_of(settings: Settings, setting: str) -> Any:
@@ -40,5 +40,5 @@ def comparable_values(settings: Settings) -> dict[str, str]:
     return {
         key.name: str(value_of(settings, setting))
         for setting, key in honoured_keys().items()
-        if key.kind not in _OWN_KINDS and setting != _OWN
+        if key.kind not in _OWN_KINDS and setting not in _OWN
     }

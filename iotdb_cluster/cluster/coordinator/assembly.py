@@ -62,7 +62,7 @@ class Coordinator:
             self.port.reconfigure()
             reconfigured()
 
-        reloading = Reloading(node, read_configuration, changed)
+        self.reloading = reloading = Reloading(node, read_configuration, changed)
         administration = Administration(node, queries, activity, reloading, checkpointer.snapshot_schema)
         self.changes = changes = SchemaChanges(node, catalog)
 

@@ -161,6 +161,8 @@ class ClientCalls:
         if address is None:
             return None
         inside = (address.host, address.client_port)
+        if inside == (settings.address.host, settings.address.client_port):  # another process behind the same port
+            return None
         return Redirect(*settings.client_addresses.get(place_text(*inside), inside))
 
     # --- schema -------------------------------------------------------------------------------------------------------

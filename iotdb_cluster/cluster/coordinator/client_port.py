@@ -52,7 +52,6 @@ class ClientPort:
         await self.service.start(settings.client_listen_host, settings.address.client_port, tls)
         while self._lacking(start):
             await self._pause(start)
-        logger.info("serves clients on port %d", settings.address.client_port)  # start-cluster.sh waits for this text
 
     async def _pause(self, start: int) -> None:
         now = self._node.world.clock.monotonic_ms()

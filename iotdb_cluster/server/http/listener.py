@@ -35,6 +35,7 @@ from iotdb_cluster.rpc import Session
 from iotdb_cluster.runtime.tls import Tls, is_encrypted
 from iotdb_cluster.runtime.world import Network
 from iotdb_cluster.server.http.console_routes import Watched, add_console
+from iotdb_cluster.server.http.machine_metrics import MachineMetrics
 from iotdb_cluster.server.http.metrics import MetricsPage
 from iotdb_cluster.server.http.request_bodies import BodyReader
 from iotdb_cluster.server.http.rest import CALLS, LOGINS, PING, SUCCESS, Call, Clients, Refused, failure, login
@@ -73,8 +74,9 @@ class Served(Watched, Protocol):
 class _Site:
     """The answers to all paths."""
 
-    def __init__(self, node: Served, node_loop: NodeLoop) -> None:
+    def __init__(self, node: Served, node_loop: NodeLoop, machine: MachineMetrics | None) -> None:
         self._node = node
+        self._machine = machine
         self._node_loop = node_loop
         self._metrics = MetricsPage()
         self._zone = machine_zone()
@@ -102,6 +104,9 @@ class _Site:
         return web.Response(status=200 if up else 503, body=body, headers={"Content-Type": _JSON})
 
     async def _answer_metrics(self, request: web.Request) -> web.Response:
+        if self._machine is not None and request.get_extra_info("sockname", ("", 0))[1] == self._machine.port:
+            return await self._machine.answer(request)
+
         async def tell() -> list[Metric]:
             return self._node.metrics()
 
@@ -259,15 +264,18 @@ class _Ended(asyncio.Protocol):
 class WebPort(PortThread):
     """The thread of the port."""
 
-    def __init__(self, network: Network, place: tuple[str, int], node: Served, tls: Tls | None) -> None:
+    def __init__(
+        self, network: Network, place: tuple[str, int], node: Served, tls: Tls | None, machine: MachineMetrics | None
+    ) -> None:
         super().__init__("web")
+        self._machine = machine
         self._network = network
         self._place = place
         self._node = node
         self._tls = tls
 
     async def serve(self, listens: Callable[[], None], ended: asyncio.Event) -> None:
-        site = _Site(self._node, self.node_loop)
+        site = _Site(self._node, self.node_loop, self._machine)
         runner = web.AppRunner(
             site.application,
             access_log=None,
@@ -283,17 +291,29 @@ class WebPort(PortThread):
                 http = runner.server
                 return _Ended() if http is None or len(http.connections) >= WEB_CONNECTIONS_MAX else http()
 
-            server = await self._network.listen(*self._place, connected, self._tls)
+            servers = [await self._network.listen(*self._place, connected, self._tls)]
+            if self._machine is not None:
+                servers.append(await self._network.listen(self._place[0], self._machine.port, connected, self._tls))
             listens()
             await ended.wait()
-            await server.close()
+            for server in servers:
+                await server.close()
         finally:
             await runner.cleanup()
             site.close()
 
 
-def start_web(network: Network, place: tuple[str, int], node: Served, tls: Tls | None = None) -> WebPort:
-    """Serve at (host, port) until `close`; OSError where the port is taken. The running loop is the node's."""
-    port = WebPort(network, place, node, tls)
+def start_web(
+    network: Network,
+    place: tuple[str, int],
+    node: Served,
+    tls: Tls | None = None,
+    machine: MachineMetrics | None = None,
+) -> WebPort:
+    """Serve at (host, port) until `close`; OSError where the port is taken. The running loop is the node's.
+
+    A supervised process also serves the shared web port of its `machine`.
+    """
+    port = WebPort(network, place, node, tls, machine)
     port.start()
     return port

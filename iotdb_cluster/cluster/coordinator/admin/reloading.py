@@ -48,17 +48,21 @@ class Reloading:
             raise CallerError(Status.QUERY_PROCESS_ERROR, f"The configuration is not loaded: {error}") from None
         for notice in loaded.notices:
             logger.warning(notice)
-        new, values = loaded.settings, {setting: value_of(loaded.settings, setting) for setting in sorted(RELOADED)}
-        stays = [name for name, setting in _differing(self._node.settings, new) if setting not in RELOADED]
-        self._node.settings.credentials.renew_certificates(new.credentials)
-        parts = [f"changed: {', '.join(self._take(values)) or 'nothing'}"]
-        if stays:
-            parts.append(f"need a restart: {', '.join(stays)}")
+        parts = self.apply(loaded.settings)
         if cluster_wide:
-            parts += await self._tell_others(values, deadline)
+            parts += await self._tell_others(_reloadable(loaded.settings), deadline)
         text = "; ".join(parts)
         logger.info("configuration loaded; %s", text)
         return text
+
+    def apply(self, new: Settings) -> list[str]:
+        """Apply settings that were read from the files; return the parts of a message for the user."""
+        stays = [name for name, setting in _differing(self._node.settings, new) if setting not in RELOADED]
+        self._node.settings.credentials.renew_certificates(new.credentials)
+        parts = [f"changed: {', '.join(self._take(_reloadable(new))) or 'nothing'}"]
+        if stays:
+            parts.append(f"need a restart: {', '.join(stays)}")
+        return parts
 
     def _take(self, values: Mapping[str, Any]) -> list[str]:
         """Apply values that differ from the current ones; the names of their keys."""
@@ -92,6 +96,10 @@ class Reloading:
         changed = self._take(values)
         logger.info("configuration received from another node; changed: %s", ", ".join(changed) or "nothing")
         return changed
+
+
+def _reloadable(settings: Settings) -> dict[str, Any]:
+    return {setting: value_of(settings, setting) for setting in sorted(RELOADED)}
 
 
 def _differing(old: Settings, new: Settings) -> list[tuple[str, str]]:

@@ -1,0 +1,75 @@
+"""What a node and a supervisor do before they run: lock the home directory, start logging, raise limits."""
+
+from __future__ import annotations
+
+import logging
+import os
+import platform
+import resource
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+import iotdb_cluster
+from iotdb_cluster.cluster.config import Loaded
+from iotdb_cluster.cluster.log import give_up_room
+from iotdb_cluster.runtime.world import RealFileSystem
+from iotdb_cluster.server.arguments import Arguments
+from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DATA_UNUSABLE
+from iotdb_cluster.server.homes import log_directory, pid_path, running_node, take_pid_file
+from iotdb_cluster.server.logs import start_logging
+
+logger = logging.getLogger("iotdb_cluster.node")
+
+OPEN_FILES_WANTED = 65_535
+BACKLOG_WANTED = 1_024
+
+
+def run_in_home(arguments: Arguments, loaded: Loaded, run: Callable[[], int], process: int = 0) -> int:
+    """Call `run` while holding the pid file; return the exit code. `process` is the number of a supervised process."""
+    home = arguments.home
+    os.umask(0o077)  # what a node writes is for its user alone
+    try:
+        home.mkdir(parents=True, exist_ok=True)
+        if running_node(home, process) is None:
+            give_up_room(RealFileSystem(), loaded.settings.wal_path, loaded.settings.start_room_bytes)
+        pid_file = take_pid_file(home, process)
+        start_logging(log_directory(home, process), os.environ, process)
+    except BlockingIOError:
+        print(f"{home} is used by the node that runs with pid {running_node(home, process)}", file=sys.stderr)
+        return DATA_UNUSABLE
+    except OSError as error:
+        print(f"the node does not start: {error}", file=sys.stderr)
+        return DATA_UNUSABLE
+    except ValueError as error:
+        print(error, file=sys.stderr)
+        return BAD_ARGUMENTS
+    logger.info(
+        "iotdb-cluster %s, Python %s, process %d, in %s",
+        iotdb_cluster.__version__,
+        platform.python_version(),
+        os.getpid(),
+        home.resolve(),
+    )
+    if not process:  # a supervised process inherits the limits, and its supervisor has logged the notices
+        for notice in loaded.notices:
+            logger.warning(notice)
+        if arguments.print_gc:
+            logger.info("printgc has no effect: there is no JVM whose collections could be logged")
+        _raise_limits()
+    with pid_file:
+        code = run()
+        pid_path(home, process).unlink(missing_ok=True)
+    return code
+
+
+def _raise_limits() -> None:
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    wanted = min(OPEN_FILES_WANTED, hard) if hard != resource.RLIM_INFINITY else OPEN_FILES_WANTED
+    if soft != resource.RLIM_INFINITY and soft < wanted:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+    if wanted < OPEN_FILES_WANTED:
+        logger.warning("the limit of open files is %d; %d is recommended (ulimit -n)", wanted, OPEN_FILES_WANTED)
+    backlog = Path("/proc/sys/net/core/somaxconn")
+    if backlog.exists() and int(backlog.read_text()) < BACKLOG_WANTED:
+        logger.warning("net.core.somaxconn is below %d: bursts of connections may be refused", BACKLOG_WANTED)

@@ -1,0 +1,124 @@
+"""`iotdb node --processes N`: checks the machine, then runs the supervisor until SIGTERM or SIGINT."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Sequence
+from contextlib import closing, suppress
+from pathlib import Path
+
+from iotdb_cluster.cluster.config import AUTO_PROCESSES, BadConfiguration, Loaded, Settings
+from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.runtime.world import listening_socket
+from iotdb_cluster.server import stop_signals
+from iotdb_cluster.server.arguments import Arguments
+from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DATA_UNUSABLE, DONE, REFUSED
+from iotdb_cluster.server.homes import running_node
+from iotdb_cluster.server.launch import run_in_home
+from iotdb_cluster.server.memory import usable_bytes, usable_cores
+from iotdb_cluster.server.ports import PAUSE_S, HeldPorts
+from iotdb_cluster.server.processes import layout
+from iotdb_cluster.server.processes.inventory import NUMBERS, Inventory, StrandedData
+from iotdb_cluster.server.processes.protocol import STOP_S_MAX
+from iotdb_cluster.server.processes.supervisor import Supervisor, logger
+
+
+def main(arguments: Arguments, loaded: Loaded) -> int:
+    """Return the exit code."""
+    return run_in_home(arguments, loaded, lambda: _run(arguments, loaded.settings))
+
+
+def _run(arguments: Arguments, machine: Settings) -> int:
+    try:
+        return asyncio.run(_supervise(arguments, machine))
+    except BadConfiguration as error:
+        logger.error("the processes do not start: %s", error)
+        return BAD_ARGUMENTS
+    except (StrandedData, OSError) as error:
+        logger.error("the data directory cannot be used: %s", error)
+        return DATA_UNUSABLE
+
+
+async def _supervise(arguments: Arguments, machine: Settings) -> int:
+    loop = asyncio.get_running_loop()
+    asked: asyncio.Future[str] = loop.create_future()
+
+    def tell(who: str) -> None:
+        logger.info("stopping: %s", who)
+        with suppress(RuntimeError):  # the loop is closed: the supervisor has ended by itself
+            loop.call_soon_threadsafe(asked.set_result, who)
+
+    stop_signals.watch(tell)
+    await _wait_for_orphans(arguments.home, asked)
+    inventory = Inventory(machine)
+    count = _process_count(inventory)
+    numbers = [number for number in range(1, count + 1) if not inventory.is_removed(number)]
+    if not numbers:
+        logger.error("this machine was removed from the cluster; to join again, delete its data and use iotdb add")
+        return REFUSED
+    places = _required_places(machine, numbers, count)
+    with closing(HeldPorts(places)) as held:  # also keeps outgoing connections off the ports of a restarting process
+        await held.wait_until_free(asked)
+        if asked.done():
+            return DONE
+        _check_free(places)
+        inventory.choose_founders(count)
+        _log_advice(machine, count, inventory)
+        supervisor = Supervisor(machine, numbers, count, arguments.words)
+        asked.add_done_callback(lambda _: supervisor.stop())
+        code = await supervisor.run()
+    if code == DONE:
+        logger.info("all processes have stopped")
+    return code
+
+
+async def _wait_for_orphans(home: Path, asked: asyncio.Future[str]) -> None:
+    """Wait for the processes of a supervisor that was killed, which stop by themselves."""
+    deadline = time.monotonic() + STOP_S_MAX + 1
+    for number in NUMBERS:
+        while (pid := running_node(home, number)) is not None and not asked.done():
+            if time.monotonic() > deadline:
+                raise BlockingIOError(f"process {number} of an earlier supervisor still runs with pid {pid}: end it")
+            await asyncio.wait([asked], timeout=PAUSE_S)
+
+
+def _process_count(inventory: Inventory) -> int:
+    """Return the number of processes to run. Raises BadConfiguration, StrandedData."""
+    machine = inventory.machine
+    count = machine.processes
+    if count == AUTO_PROCESSES:
+        count = max(layout.auto_count(usable_cores(), usable_bytes()), inventory.required_count())
+    inventory.check_count(count)
+    layout.check_port_ranges(machine, count)
+    if machine.joins and inventory.is_new() and layout.is_whole_cluster(machine, count):
+        raise BadConfiguration("seed_nodes names only this machine: to join a cluster, name one of its members")
+    return count
+
+
+def _required_places(machine: Settings, numbers: Sequence[int], count: int) -> list[tuple[str, int]]:
+    own = [place for number in numbers for place in layout.own_ports(layout.process_settings(machine, number, count))]
+    return [(machine.client_listen_host, machine.address.client_port), *((host, port) for _, host, port in own)]
+
+
+def _check_free(places: Sequence[tuple[str, int]]) -> None:
+    for host, port in places:
+        try:
+            listening_socket(host, port).close()
+        except OSError as error:
+            raise BadConfiguration(
+                f"cannot listen on port {port}: {error.strerror}; see docs/tools.md, Ports"
+            ) from None
+
+
+def _log_advice(machine: Settings, count: int, inventory: Inventory) -> None:
+    memtable_mib = layout.process_settings(machine, 1, count).memtable_bytes_max // MIB
+    logger.info("supervising %d processes, each with %d MiB for memtables", count, memtable_mib)
+    if (memory_bytes := usable_bytes() // count) < layout.PROCESS_MEMORY_BYTES:
+        logger.warning("only %d MiB of memory per process; 1 GiB is recommended: run fewer", memory_bytes // MIB)
+    if inventory.is_new() and inventory.local_founders() > 1 and machine.replication > 1:
+        logger.warning(
+            "default_replica_num=%d keeps all replicas on this machine: that multiplies CPU and disk use, and does not "
+            "protect against losing the machine. For the highest throughput, run: iotdb nodetool set-replication 1",
+            machine.replication,
+        )

@@ -1,0 +1,229 @@
+"""Runs the processes of a machine: starts and restarts them, tracks which ones serve, and stops them."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import signal
+import socket
+import sys
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+
+import msgspec
+
+from iotdb_cluster.cluster.config import Settings
+from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE, REFUSED, UNREACHABLE
+from iotdb_cluster.server.homes import CHECKOUT
+from iotdb_cluster.server.processes.admission import direct_start, sponsored_join
+from iotdb_cluster.server.processes.inventory import Inventory
+from iotdb_cluster.server.processes.layout import shared_ports
+from iotdb_cluster.server.processes.protocol import (
+    ASSIGNMENT_VARIABLE,
+    MESSAGE_BYTES_MAX,
+    STOP_S_MAX,
+    Assignment,
+    Listening,
+    Message,
+    Serving,
+    decode,
+    encode,
+)
+from iotdb_cluster.server.processes.restarts import Exit, next_delay_s, should_restart
+from iotdb_cluster.server.processes.shared_port import SharedPort
+
+logger = logging.getLogger("iotdb_cluster.supervisor")
+
+STRAGGLERS_S_MAX = 20.0  # once a process serves, the machine is announced after this time even if others do not
+
+
+class Supervisor:
+    """Runs the processes `numbers` out of `count`, each as `iotdb node` with the command line `words`."""
+
+    def __init__(self, machine: Settings, numbers: Sequence[int], count: int, words: Sequence[str]) -> None:
+        self._machine = machine
+        self._count = count
+        self._words = words
+        self._inventory = Inventory(machine)
+        self._local_founders = self._inventory.local_founders()
+        newcomers = [number for number in numbers if self._inventory.needs_admission(number)]
+        # If all are new, the first one asks the configured seeds and the others then join through it.
+        self._pioneer = numbers[0] if len(newcomers) == len(numbers) else 0
+        self._first_newcomer = min(newcomers, default=0)
+        self._active = set(numbers)  # not stopped for good
+        self._awaiting_sponsor: set[int] = set()
+        self._serving: dict[int, Serving] = {}
+        self._has_served = False
+        self._children: dict[int, asyncio.subprocess.Process] = {}
+        self._controls: dict[int, asyncio.StreamWriter] = {}
+        self._changed = asyncio.Event()
+        self._stop_code: int | None = None
+        self._ports = {
+            place[1]: SharedPort(place, count, self._serving, sticky=key == "mqtt_port")  # MQTT sessions are per node
+            for key, place in shared_ports(machine).items()
+        }
+
+    async def run(self) -> int:
+        """Return the exit code once `stop` was called or no process is left."""
+        announcer = asyncio.create_task(self._announce())
+        try:
+            codes = await asyncio.gather(*map(self._keep_running, sorted(self._active)))
+        finally:
+            announcer.cancel()
+            for port in self._ports.values():
+                port.close()
+        if self._stop_code is not None:
+            return self._stop_code
+        logger.warning("no process is left; the supervisor stops")
+        return next((code for code in codes if code not in (DONE, REFUSED)), REFUSED)
+
+    def stop(self, code: int = DONE) -> None:
+        if self._stop_code is None:
+            self._stop_code = code
+            self._signal_all(signal.SIGTERM)
+            asyncio.get_running_loop().call_later(STOP_S_MAX, self._kill_remaining)
+            self._notify()
+
+    def _kill_remaining(self) -> None:
+        logger.warning("killing processes %s, which did not stop within %d s", sorted(self._children), STOP_S_MAX)
+        self._signal_all(signal.SIGKILL)
+
+    def _signal_all(self, what: signal.Signals) -> None:
+        for child in self._children.values():
+            if child.returncode is None:
+                with suppress(ProcessLookupError):
+                    os.kill(child.pid, what)  # `send_signal` would race with the child watcher for the exit status
+
+    def _notify(self) -> None:
+        self._changed.set()
+        self._changed.clear()
+
+    async def _until(self, condition: Callable[[], object], timeout_s: float | None = None) -> bool:
+        """Wait for the condition or the timeout. Return False if the supervisor is stopping."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                while self._stop_code is None and not condition():
+                    await self._changed.wait()
+        return self._stop_code is None
+
+    async def _announce(self) -> None:
+        def all_serve() -> bool:
+            return self._active <= self._serving.keys()
+
+        expected = len(self._active)
+        while not self._serving:
+            if not (await self._until(lambda: self._serving) and await self._until(all_serve, STRAGGLERS_S_MAX)):
+                return
+        port = self._machine.address.client_port
+        logger.info("serves clients on port %d with %d of %d processes", port, len(self._serving), expected)
+
+    # --- one process --------------------------------------------------------------------------------------------------
+
+    async def _keep_running(self, number: int) -> int:
+        """Run a process until it cannot be restarted; return its last exit code."""
+        code, delay_s = DONE, 0.0
+        while (assignment := await self._assign(number, restart=delay_s > 0)) is not None:
+            ended = await self._run_once(assignment)
+            code = ended.code
+            if self._stop_code is not None:
+                break
+            if not should_restart(ended):
+                if self._inventory.is_removed(number):
+                    logger.warning("process %d was removed from the cluster and is not restarted", number)
+                else:
+                    logger.error("process %d %s and is not restarted: see its error above", number, _describe(code))
+                break
+            delay_s = next_delay_s(delay_s, ended)
+            logger.warning("process %d %s; restarting it in %.1f s", number, _describe(code), delay_s)
+            if not await self._until(lambda: False, delay_s):
+                break
+        self._active.discard(number)
+        self._notify()
+        return code
+
+    async def _assign(self, number: int, *, restart: bool) -> Assignment | None:
+        """Wait until the process can start. Return None if it never can."""
+        if number == self._pioneer or not self._inventory.needs_admission(number):
+            return direct_start(self._machine, number, self._count, self._local_founders, restart=restart)
+        self._awaiting_sponsor.add(number)
+        self._notify()
+        running = await self._until(lambda: self._serving or self._active <= self._awaiting_sponsor)
+        if not running or not self._serving:
+            return None
+        self._awaiting_sponsor.remove(number)
+        return sponsored_join(self._machine, number, self._count, self._serving, first=number == self._first_newcomer)
+
+    async def _run_once(self, assignment: Assignment) -> Exit:
+        number, began = assignment.number, time.monotonic()
+        ours, theirs = socket.socketpair()
+        reader, writer = await asyncio.open_unix_connection(sock=ours, limit=MESSAGE_BYTES_MAX)
+        try:
+            with theirs:
+                child = await self._spawn(assignment, theirs.fileno())
+        except OSError as error:
+            logger.error("cannot start process %d: %s", number, error)
+            writer.close()
+            return Exit(UNREACHABLE, 0)
+        self._children[number], self._controls[number] = child, writer
+        logger.info("started process %d with pid %d", number, child.pid)
+        if self._stop_code is not None:
+            self._signal_all(signal.SIGTERM)
+        with suppress(ConnectionError):
+            while (line := await reader.readline()).endswith(b"\n"):
+                self._receive(number, decode(line))
+        served = self._serving.pop(number, None) is not None
+        del self._controls[number]
+        for port in self._ports.values():
+            port.remove(number)
+        writer.close()
+        code = await child.wait()
+        del self._children[number]
+        seconds, is_new = time.monotonic() - began, not self._inventory.has_identifier(number)
+        timed_out = is_new and number != self._pioneer and 1000 * seconds >= self._machine.start_timeout_ms
+        return Exit(code, seconds, served, assignment.joins and timed_out, is_new and not self._has_served)
+
+    async def _spawn(self, assignment: Assignment, control: int) -> asyncio.subprocess.Process:
+        channels = {port: shared.channel_of(assignment.number) for port, shared in self._ports.items()}
+        assignment = msgspec.structs.replace(assignment, control=control, channels=channels)
+        environment = {
+            **os.environ,
+            **({"PYTHONPATH": str(CHECKOUT)} if CHECKOUT else {}),
+            ASSIGNMENT_VARIABLE: msgspec.json.encode(assignment).decode(),
+        }
+        return await asyncio.create_subprocess_exec(
+            *(sys.executable, "-P", "-m", "iotdb_cluster", "node", *self._words),
+            env=environment,
+            stdin=asyncio.subprocess.DEVNULL,
+            pass_fds=(control, *channels.values()),
+        )
+
+    def _receive(self, number: int, message: Message) -> None:
+        if isinstance(message, Serving):
+            self._serving[number], self._has_served = message, True
+            self._notify()
+        elif isinstance(message, Listening):
+            self._set_listening(number, message)
+        else:
+            for other, control in self._controls.items():
+                if other != number:
+                    control.write(encode(message))
+
+    def _set_listening(self, number: int, message: Listening) -> None:
+        port = self._ports[message.port]
+        if not message.accepts:
+            port.remove(number)
+            return
+        try:
+            port.add(number)
+        except OSError as error:
+            if message.port == self._machine.address.client_port:
+                logger.error("cannot open the client port %d: %s", message.port, error)
+                self.stop(BAD_ARGUMENTS)
+            else:
+                logger.warning("cannot open port %d: %s; running without it", message.port, error)
+
+
+def _describe(code: int) -> str:
+    return f"was killed by signal {-code}" if code < 0 else f"exited with code {code}"
