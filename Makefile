@@ -16,7 +16,7 @@ PRECISION ?= ms
 export PYTHONPATH := $(CURDIR)
 unexport PYTHONDONTWRITEBYTECODE  # tests start hundreds of processes: none is to compile the program anew
 
-.PHONY: help env test test-slow test-times package test-clients lint check ci format docs sim sim-membership soak soak-fleet soak-membership raft-oracle failover mutants catch-up bench bench-fleet bench-peers bench-restart curves bench-storage storage-model powercut bitflips fuzz fuzz-sql agree conformance
+.PHONY: help env test test-slow test-times package test-clients lint check ci format docs sim sim-membership sim-zones soak soak-fleet soak-membership raft-oracle failover mutants catch-up bench bench-fleet bench-peers bench-restart curves bench-storage storage-model powercut bitflips fuzz fuzz-sql agree conformance
 
 help:            ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*##/\t/' | expand -t 18
@@ -71,11 +71,14 @@ sim: env         ## whole nodes, clients and faults in the simulated world: SEED
 sim-membership: env ## random sequences of joins and leaves with crashes, simulated: SEED=n for one; SEEDS=m START=n JOBS=2; PRECISION=us, ns
 	$(PY) -m iotdb_cluster.simulation --growth --jobs $(JOBS) --precision $(PRECISION) $(if $(SEEDS),--seeds $(SEEDS) --seed $(START),--seed $(SEED))
 
+sim-zones: env   ## NODES=48 simulated nodes in three zones form a cluster, grow, and lose a zone; SEED=n
+	$(PY) -m iotdb_cluster.simulation --zones $(or $(NODES),48) --precision $(PRECISION) --seeds 1 --seed $(SEED)
+
 soak-membership: env ## nodes join, leave and die under load: MINUTES=1 at random, SCRIPT=1 the release's script
 	$(PY) tests/cluster/membership.py --minutes $(or $(MINUTES),1) --seed $(SEED) $(if $(SCRIPT),--script)
 
-failover: env    ## how long writes wait when a node is killed or stands still: TRIALS=100 kills, PAUSE=60 seconds away
-	$(PY) tests/cluster/failover.py --trials $(TRIALS) --pause-s $(PAUSE) --seed $(SEED)
+failover: env    ## how long writes wait when a node is killed or stands still: TRIALS=100 kills, PAUSE=60 seconds away; HOSTS=1: whole hosts
+	$(PY) tests/cluster/failover.py --trials $(TRIALS) --pause-s $(PAUSE) --seed $(SEED) $(if $(HOSTS),--hosts)
 
 mutants: env     ## planted bugs: each must turn the suite that its patch names red; ONLY="name ..." for some of them
 	$(PY) tests/mutants/run.py $(if $(ONLY),--only $(ONLY))

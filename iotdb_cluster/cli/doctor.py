@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterable, Mapping
 from dataclasses import asdict
+from typing import Any
 
 import click
 
@@ -23,6 +25,14 @@ def _nobody_answers(reason: str) -> CommandFailed:
     ports = f"; in use on this machine: ports {', '.join(taken)}" if taken else ""
     text = f"no node answers: {reason}. Start one, or name the nodetool port of one that runs (-p){ports}"
     return CommandFailed(text, BAD_ARGUMENTS)
+
+
+def _hosts(nodes: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
+    """Group the node rows of `placement` by zone and host."""
+    members: dict[tuple[str, str], list[int]] = {}
+    for row in nodes:
+        members.setdefault((row["zone"], row["host"]), []).append(row["id"])
+    return [{"host": host, "zone": zone, "nodes": ids} for (zone, host), ids in sorted(members.items())]
 
 
 @click.command(context_settings={"help_option_names": ["--help"]})
@@ -48,9 +58,13 @@ def doctor(host: str, port: int, as_json: bool) -> int:
             raise CommandFailed(f"the cluster is being created; the node waits for {answer['waits_for']}", UNREACHABLE)
     found = findings(*answers)
     wrong = any(one.wrong for one in found)
+    hosts = _hosts(answers[0].get("placement", {}).get("nodes", ()))
     if as_json:
-        click.echo(json.dumps({"ok": not wrong, "findings": [asdict(one) for one in found]}))
+        click.echo(json.dumps({"ok": not wrong, "findings": [asdict(one) for one in found], "hosts": hosts}))
     else:
+        for row in hosts:
+            zone = f", zone {row['zone']}" if row["zone"] else ""
+            click.echo(f"host {row['host']}{zone}: nodes {', '.join(map(str, row['nodes']))}")
         for one in found:
             click.echo(f"{'WRONG ' if one.wrong else 'advice'}  {one.node + ' ' if one.node else ''}{one.what}")
             click.echo(f"        -> {one.do}")

@@ -13,6 +13,7 @@ from iotdb_cluster.meta.fields import Fields, move_of
 from iotdb_cluster.meta.records import META_GROUP, Change, ChangeKind, NodeState, WantedMove
 
 UNDER_WAY = "the previous membership change has not finished"
+_GROWING = (ChangeKind.JOIN, ChangeKind.REPLACE)
 _TEXTS = {
     ChangeKind.JOIN: "node {} joins",
     ChangeKind.LEAVE: "node {} leaves",
@@ -22,13 +23,14 @@ _TEXTS = {
 }
 
 
-def may_begin(cluster: Cluster, newcomer: int | None = None) -> None:
+def may_begin(cluster: Cluster, newcomer: int | None = None, *, merges: bool = False) -> None:
     """Raise if a change is under way, or if the members' programs, or the `newcomer`'s, know different levels.
 
-    An older program may not know the log entries that a membership change brings.
+    An older program may not know the log entries that a membership change brings. With `merges`, a running join or
+    replacement is no obstacle: the nodes of a new machine share one change, so that data moves once.
     """
     change = cluster.change
-    if change is not None:
+    if change is not None and not (merges and change.spread and change.kind in _GROWING and not change.paused):
         raise refused(
             f"{UNDER_WAY} ({_TEXTS[change.kind].format(change.node)}): try again "
             "when it has; nodetool migration shows its progress, and a dead node that it waits for can be removed"
@@ -53,24 +55,26 @@ def require_change(cluster: Cluster, *, step: bool = False) -> Change:
     return cluster.change
 
 
-def begin_or_alter(cluster: Cluster, index: int, kind: ChangeKind, node: int) -> None:
-    """Begin a change, or add the removal of a dead node to the one under way.
+def begin_or_alter(cluster: Cluster, index: int, kind: ChangeKind, node: int = 0) -> None:
+    """Begin a change, or add a join or the removal of a dead node to the one under way.
 
     A rebalance under way loses its remaining moves: they were planned for the previous members.
     """
     if cluster.change is None:
-        cluster.change = Change(index, kind, node)
+        cluster.change = Change(index, kind, node, spread=cluster.knows_domains)
     else:
         cluster.change = replace(cluster.change, wanted=())
 
 
 def _is_complete(cluster: Cluster) -> bool:
-    """Whether each group has the members that the ring prescribes; after a forced recovery some may be missing."""
-    ring, groups = cluster.ring, [group for number, group in cluster.groups.items() if number != META_GROUP]
+    """Whether each group has all its replicas on staying nodes; after a forced recovery some may be missing."""
+    staying = set(cluster.ring.nodes)
     return all(
-        set(group.nodes) == set(ring.members(group.id, cluster.replication))
-        for group in groups
-        if group.id in ring.nodes
+        len(group.nodes) == min(cluster.replication, len(staying))
+        and number in group.nodes
+        and staying >= {*group.nodes}
+        for number, group in cluster.groups.items()
+        if number in staying
     )
 
 
@@ -82,7 +86,7 @@ def _set_replication(cluster: Cluster, index: int, fields: Fields) -> Any:
     if replication == cluster.replication and _is_complete(cluster):
         return {"change": 0}
     cluster.settings = {**cluster.settings, "replication": replication}
-    cluster.change = Change(index, ChangeKind.REPLICATION)
+    begin_or_alter(cluster, index, ChangeKind.REPLICATION)
     cluster.changed = index
     return {"change": index}
 
@@ -105,9 +109,9 @@ def _wanted(cluster: Cluster, items: list[Any]) -> tuple[WantedMove, ...]:
 def _rebalance(cluster: Cluster, index: int, fields: Fields) -> Any:
     may_begin(cluster)
     wanted = _wanted(cluster, fields.items("moves"))
-    if not wanted:
+    if not wanted and not fields.optional_number("replicas"):
         return {"change": 0}
-    cluster.change = Change(index, ChangeKind.REBALANCE, wanted=wanted)
+    cluster.change = Change(index, ChangeKind.REBALANCE, wanted=wanted, spread=cluster.knows_domains)
     cluster.changed = index
     return {"change": index}
 

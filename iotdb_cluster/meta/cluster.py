@@ -7,7 +7,7 @@ and `changes`, each a table of handlers. A handler that raises has changed nothi
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from iotdb_cluster.common.errors import CallerError, Status, check
@@ -25,9 +25,10 @@ from iotdb_cluster.meta.records import (
     Role,
     WantedMove,
 )
-from iotdb_cluster.partition import PartitionTable, Ring, SlotMap, SlotStrategy
+from iotdb_cluster.partition import Domain, PartitionTable, Ring, SlotMap, SlotStrategy
 
 META_VOTERS_MAX = 7  # further members of the meta group are learners: a larger quorum slows every decision
+DOMAINS_LEVEL = 5  # the cluster level from which meta stores hosts and zones, and replicas are placed by them
 
 
 def refused(message: str) -> CallerError:
@@ -57,6 +58,7 @@ class Cluster:
     change: Change | None = None
     slot_map: SlotMap = field(default_factory=SlotMap)
     losses: tuple[Loss, ...] = ()  # accepted by operators, the latest last
+    mislabelled: bool = False  # an initial member has turned out to be elsewhere than the bootstrap assumed
     changed: int = 0  # the log index of the last change to any of this
 
     @property
@@ -67,6 +69,10 @@ class Cluster:
     def ring(self) -> Ring:
         """The members that are neither leaving nor dead."""
         return Ring(number for number, node in self.nodes.items() if node.stays and not node.dead)
+
+    @property
+    def knows_domains(self) -> bool:
+        return self.level >= DOMAINS_LEVEL
 
     @property
     def owners(self) -> PartitionTable:
@@ -115,7 +121,10 @@ class Cluster:
     def dump(self) -> dict[str, Any]:
         """For JSON; equal for equal states."""
         change = self.change
+        labels = [[node.id, *node.labels] for _, node in sorted(self.nodes.items()) if any(node.labels)]
+        domains = {"labels": labels, "spread": change is not None and change.spread, "mislabelled": self.mislabelled}
         return {
+            **{name: value for name, value in domains.items() if value},  # older releases dump the same without these
             "level": self.level,
             "settings": self.settings,
             "nodes": [
@@ -151,6 +160,9 @@ class Cluster:
             cluster.nodes[identifier] = Node(
                 identifier, NodeAddress(*address), incarnation, start, level, NodeState(state), dead
             )
+        for identifier, *labels in head.get("labels", ()):
+            cluster.nodes[identifier] = replace(cluster.nodes[identifier], labels=Domain(*labels))
+        cluster.mislabelled = head.get("mislabelled", False)
         for number, generation, replicas, *later in head["groups"]:
             if version == 1:
                 replicas = [[item, node, Role.VOTER if voter else Role.LEARNER] for item, node, voter in replicas]
@@ -167,7 +179,7 @@ class Cluster:
         if head.get("change") is not None:
             number, kind, node, paused, wanted = head["change"]
             moves = tuple(WantedMove(source, target, tuple(slots)) for source, target, slots in wanted)
-            cluster.change = Change(number, ChangeKind(kind), node, paused, moves)
+            cluster.change = Change(number, ChangeKind(kind), node, paused, moves, head.get("spread", False))
         cluster.losses = tuple(Loss(at, node, tuple(gone), slots) for at, node, gone, slots in head.get("losses", ()))
         if cluster.table is not None:
             cluster.map_slots()

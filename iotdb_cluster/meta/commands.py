@@ -7,15 +7,24 @@ Only the functions here write these names; `state.py` and the handler tables rea
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from iotdb_cluster.auth import GroupedPrivilege, Privilege
 from iotdb_cluster.common import packing
 from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
 from iotdb_cluster.meta.records import NodeAddress
+from iotdb_cluster.partition import Domain
 
 COMMAND_VERSION = 1
 DATA_REPLICAS_FROM = 100_001  # the first replica id of data groups; the numbers below are for nodes
+
+
+class Layout(NamedTuple):
+    """The placement of a new cluster: labels by node, the members of each data group, the meta group's voters."""
+
+    labels: Mapping[int, Domain]
+    groups: Mapping[int, Sequence[int]]
+    voters: Sequence[int]
 
 
 def _command(kind: str, request: RequestId, **fields: Any) -> bytes:
@@ -29,6 +38,7 @@ def bootstrap(
     *,
     administrator: str = "root",
     level: int = 1,
+    layout: Layout | None = None,
 ) -> bytes:
     """The first entry, which founds the cluster. Repeating it with equal settings and nodes changes nothing.
 
@@ -36,9 +46,17 @@ def bootstrap(
     `partition_interval_ms` (integers above 0; the latter counts in the unit of the timestamps, whatever that is).
     `nodes`: identifiers from 1, with addresses. They are also the replica ids of the meta group; those of data groups
     count from `DATA_REPLICAS_FROM`. `administrator_password` is hashed.
+
+    Without a `layout` (since level 5) replicas follow the ring. With one the command has another kind, so that an older
+    release stops instead of placing them differently.
     """
+    placed: dict[str, Any] = {}
+    if layout is not None:
+        placed["labels"] = [[node, *labels] for node, labels in sorted(layout.labels.items())]
+        placed["groups"] = [[header, list(members)] for header, members in sorted(layout.groups.items())]
+        placed["voters"] = list(layout.voters)
     return _command(
-        "bootstrap",
+        "bootstrap_placed" if placed else "bootstrap",
         NO_REQUEST,
         settings=dict(settings),
         nodes=[[node, *address] for node, address in nodes],
@@ -46,13 +64,23 @@ def bootstrap(
         administrator=administrator,
         level=level,
         first_replica=DATA_REPLICAS_FROM,
+        **placed,
     )
 
 
 def register_node(
-    request: RequestId, node: int, incarnation: int, start_number: int, address: NodeAddress, level: int
+    request: RequestId,
+    node: int,
+    incarnation: int,
+    start_number: int,
+    address: NodeAddress,
+    level: int,
+    labels: Domain | None = None,
 ) -> bytes:
-    """A node has started: its start number, its address, and the cluster level that its program knows."""
+    """A node has started: its start number, its address, and the cluster level that its program knows.
+
+    `labels` (since level 5): its configured host and zone.
+    """
     return _command(
         "register_node",
         request,
@@ -61,6 +89,7 @@ def register_node(
         start=start_number,
         address=list(address),
         level=level,
+        **(labels._asdict() if labels else {}),
     )
 
 
@@ -73,13 +102,14 @@ def join_node(
     settings: Mapping[str, Any],
     replaces: int = 0,
     accept_loss: bool = False,
+    labels: Domain | None = None,
 ) -> bytes:
     """Add a member. `settings` are those that it must share, by configuration key (`Settings.agreement`).
 
     `replaces`: the dead member that it replaces, or 0. Value: {"node": its identifier, "founders": the first replica
     ids of the meta group, "nodes": [[id, host, meta port, data port, client port], ...]}, and after an accepted loss
     also "lost" and "dropped", as `leave_node` has them. A repetition with the same address and incarnation gives the
-    same value without these two.
+    same value without these two. `labels`: as in `register_node`.
     """
     return _command(
         "join_node",
@@ -91,6 +121,7 @@ def join_node(
         settings=dict(settings),
         replaces=replaces,
         accept_loss=int(accept_loss),
+        **(labels._asdict() if labels else {}),
     )
 
 
@@ -103,6 +134,11 @@ def leave_node(request: RequestId, node: int, dead: bool, accept_loss: bool = Fa
     return _command("leave_node", request, node=node, dead=int(dead), accept_loss=int(accept_loss))
 
 
+def leave_nodes(request: RequestId, nodes: Iterable[int], dead: Iterable[int], accept_loss: bool = False) -> bytes:
+    """Begin to remove all of these members or none, like `leave_node`; `dead` is a subset. Since level 5."""
+    return _command("leave_nodes", request, nodes=sorted(nodes), dead=sorted(dead), accept_loss=int(accept_loss))
+
+
 def remove_node(request: RequestId, node: int) -> bytes:
     """Remove a member that has finished leaving; does nothing if it is removed already."""
     return _command("remove_node", request, node=node)
@@ -113,10 +149,13 @@ def set_replication(request: RequestId, replication: int) -> bytes:
     return _command("set_replication", request, replication=replication)
 
 
-def rebalance(request: RequestId, moves: Iterable[tuple[int, int, Sequence[int]]]) -> bytes:
-    """Begin a rebalance by these moves: (source, target, slots). Value: {"change": the change, or 0 without moves}."""
+def rebalance(request: RequestId, moves: Iterable[tuple[int, int, Sequence[int]]], replicas: bool = False) -> bytes:
+    """Begin a rebalance by these moves: (source, target, slots). Value: {"change": the change, or 0 without moves}.
+
+    `replicas` (since level 5): replicas are misplaced, so a change begins even without moves.
+    """
     wanted = [[source, target, list(slots)] for source, target, slots in moves]
-    return _command("rebalance", request, moves=wanted)
+    return _command("rebalance", request, moves=wanted, **({"replicas": 1} if replicas else {}))
 
 
 def pause_change(request: RequestId) -> bytes:
@@ -134,9 +173,9 @@ def finish_change(request: RequestId, change: int) -> bytes:
     return _command("finish_change", request, change=change)
 
 
-def create_group(request: RequestId, header: int) -> bytes:
-    """Create the group that a member heads, with the members that the ring prescribes; nothing if it exists."""
-    return _command("create_group", request, header=header)
+def create_group(request: RequestId, header: int, members: Sequence[int] = ()) -> bytes:
+    """Create the group that a member heads, unless it exists: on `members` (since level 5), else by the ring."""
+    return _command("create_group", request, header=header, **({"members": list(members)} if members else {}))
 
 
 def shift_group(request: RequestId, group: int, add: Iterable[int], remove: Iterable[int]) -> bytes:

@@ -8,6 +8,7 @@ from typing import Any
 from iotdb_cluster.auth import GroupedPrivilege, Privilege
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta.records import NodeAddress
+from iotdb_cluster.partition import Domain
 
 
 class Fields:
@@ -48,6 +49,13 @@ class Fields:
 
     def optional_text(self, name: str, default: str) -> str:
         return default if self._head.get(name) is None else self.text(name)
+
+    def has(self, name: str) -> bool:
+        return name in self._head
+
+    def labels(self, default: Domain) -> Domain:
+        """The configured host and zone of a node, if the command has them."""
+        return Domain(self.text("host"), self.text("zone")) if self.has("host") else default
 
     def address(self) -> NodeAddress:
         return address_of(self.items("address"))

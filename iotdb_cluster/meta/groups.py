@@ -28,6 +28,11 @@ def _create(cluster: Cluster, index: int, fields: Fields) -> Any:
     if header not in cluster.ring.nodes:
         raise refused(f"node {header} is leaving or no member, so it cannot head a group")
     members = cluster.ring.members(header, cluster.replication)
+    if fields.has("members"):
+        placed = tuple(fields.numbers("members"))
+        if header not in placed or len(set(placed) & set(cluster.ring.nodes)) != len(placed):
+            raise refused(f"group {header} cannot be created on nodes {list(placed)}: the members have changed")
+        members = placed
     replicas = tuple(Replica(cluster.take_replica(), member) for member in members)
     cluster.groups[header] = Group(header, 1, replicas, tuple(replica.id for replica in replicas))
     cluster.changed = index

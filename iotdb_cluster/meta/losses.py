@@ -6,10 +6,10 @@ one of them is dropped entirely: without the schema, its points in other slots c
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 from iotdb_cluster.meta.cluster import Cluster, refused
-from iotdb_cluster.meta.records import META_GROUP, Group, Loss, Node, Role
+from iotdb_cluster.meta.records import META_GROUP, Group, Loss, Role
 
 RUNS_SHOWN_MAX = 20
 LOSSES_KEPT_MAX = 16
@@ -29,15 +29,15 @@ def slots_text(slots: Iterable[int]) -> str:
     return f"{count} slots ({shown}{', ...' if len(runs) > RUNS_SHOWN_MAX else ''})"
 
 
-def only_copies(cluster: Cluster, node: Node) -> list[Group]:
-    """The node's groups that lose their last copy with it. Replicas that are still joining do not count as copies."""
-    found = []
-    mine = [group for _, group in sorted(cluster.groups.items()) if group.replica_of(node.id) is not None]
-    for group in [group for group in mine if group.id != META_GROUP]:
-        alive = [r for r in group.replicas if r.node != node.id and not cluster.nodes[r.node].dead]
-        if not any(r.role is not Role.JOINING for r in alive):
-            found.append(group)
-    return found
+def only_copies(cluster: Cluster, nodes: Collection[int]) -> list[Group]:
+    """The groups that lose their last copy with these nodes. Replicas that are still joining do not count as copies."""
+    lost = []
+    for number, group in sorted(cluster.groups.items()):
+        alive = [r for r in group.replicas if r.node not in nodes and not cluster.nodes[r.node].dead]
+        affected = number != META_GROUP and any(node in nodes for node in group.nodes)
+        if affected and not any(r.role is not Role.JOINING for r in alive):
+            lost.append(group)
+    return lost
 
 
 def end_moves(cluster: Cluster, number: int) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, TypeAlias
 
@@ -13,7 +13,7 @@ from iotdb_cluster.meta.cluster import META_VOTERS_MAX, Cluster, refused
 from iotdb_cluster.meta.fields import Fields, address_of
 from iotdb_cluster.meta.losses import give_up, only_copies, slots_text
 from iotdb_cluster.meta.records import META_GROUP, ChangeKind, Group, Node, NodeState, Replica, Role
-from iotdb_cluster.partition import PartitionTable, Ring, SlotStrategy
+from iotdb_cluster.partition import Domain, PartitionTable, Ring, SlotStrategy
 
 PATHS_SHOWN_MAX = 20
 # Given slots, returns the paths of the storage groups whose schema is in them.
@@ -45,13 +45,17 @@ def bootstrap(cluster: Cluster, index: int, fields: Fields) -> bool:
     cluster.first_replica = cluster.next_replica = first
     cluster.highest_node = max(nodes)
     ring = Ring(nodes)
-    meta = [
-        Replica(node, node, Role.VOTER if at < META_VOTERS_MAX else Role.LEARNER) for at, node in enumerate(ring.nodes)
-    ]
+    placement = {header: ring.members(header, replication) for header in ring.nodes}
+    voters: Sequence[int] = ring.nodes[:META_VOTERS_MAX]
+    if fields.has("groups"):
+        placement, voters = dict(fields.items("groups")), fields.numbers("voters")
+        for identifier, *labels in fields.items("labels"):
+            nodes[identifier] = replace(nodes[identifier], labels=Domain(*labels))
+    meta = [Replica(node, node, Role.VOTER if node in voters else Role.LEARNER) for node in ring.nodes]
     # Every founder's log begins with all of them as voters; a later entry makes learners of the surplus.
     cluster.groups[META_GROUP] = Group(META_GROUP, 1, tuple(meta), ring.nodes)
     for header in ring.nodes:
-        replicas = tuple(Replica(cluster.take_replica(), member) for member in ring.members(header, replication))
+        replicas = tuple(Replica(cluster.take_replica(), member) for member in placement[header])
         cluster.groups[header] = Group(header, 1, replicas, tuple(replica.id for replica in replicas))
     cluster.table = PartitionTable.initial(ring.nodes)
     cluster.map_slots()
@@ -78,10 +82,27 @@ def _register(cluster: Cluster, index: int, fields: Fields) -> Any:
     other = cluster.node_at(address)
     if other is not None and other.id != identifier:
         raise refused(f"node {other.id} has the address {address.name} already")
-    cluster.nodes[identifier] = replace(node, incarnation=incarnation, start=start, address=address, level=level)
+    labels = fields.labels(node.labels)
+    cluster.nodes[identifier] = replace(
+        node, incarnation=incarnation, start=start, address=address, level=level, labels=labels
+    )
+    if not node.registered and cluster.knows_domains:
+        _correct_bootstrap(cluster, index, node)
     cluster.level = max(cluster.level, min(known.level for known in cluster.nodes.values()))
     cluster.changed = index
     return {"level": cluster.level}
+
+
+def _correct_bootstrap(cluster: Cluster, index: int, assumed: Node) -> None:
+    """Place the replicas again once all initial members have started, if the bootstrap had a wrong domain for any.
+
+    A quorum of the seeds forms the cluster, and cannot know the labels of the others.
+    """
+    cluster.mislabelled |= cluster.nodes[assumed.id].domain != assumed.domain
+    if cluster.mislabelled and all(node.registered for node in cluster.nodes.values()):
+        cluster.mislabelled = False
+        if cluster.change is None:
+            begin_or_alter(cluster, index, ChangeKind.REBALANCE)
 
 
 def _agreed(cluster: Cluster) -> dict[str, Any]:
@@ -101,7 +122,7 @@ def join(cluster: Cluster, index: int, fields: Fields, schemas_in: SchemasIn) ->
     """A new member, possibly as a replacement for a dead one. The value includes that one's losses, as `leave` has."""
     address, incarnation, replaces = fields.address(), fields.number("incarnation"), fields.number("replaces")
     start, level, settings = fields.number("start"), fields.number("level"), fields.mapping("settings")
-    name = address.name
+    name, labels = address.name, fields.labels(Domain())
     at = cluster.node_at(address)
     if at is not None and at.incarnation == incarnation and at.stays:
         return _joined(cluster, at.id)
@@ -128,14 +149,14 @@ def join(cluster: Cluster, index: int, fields: Fields, schemas_in: SchemasIn) ->
         )
     replaced, lost = cluster.nodes.get(replaces), list[Group]()
     if replaced is not None:
-        lost = _accepted_loss(cluster, replaced, fields, schemas_in)
+        lost = _accepted_loss(cluster, [replaces], fields, schemas_in)
     elif replaces:
         raise refused(f"node {replaces} is not found in the cluster, so it cannot be replaced")
     if replaced is None or not replaced.stays:
-        may_begin(cluster, level)
-    loss = {} if replaced is None else _start_leaving(cluster, index, replaced, True, lost, schemas_in)
+        may_begin(cluster, level, merges=not replaces)
+    loss = {} if replaced is None else _start_leaving(cluster, index, {replaces: True}, lost, schemas_in)
     identifier = cluster.take_node()
-    cluster.nodes[identifier] = Node(identifier, address, incarnation, start, level, NodeState.JOINING)
+    cluster.nodes[identifier] = Node(identifier, address, incarnation, start, level, NodeState.JOINING, labels=labels)
     meta = cluster.groups[META_GROUP]
     cluster.groups[META_GROUP] = replace(meta, replicas=(*meta.replicas, Replica(identifier, identifier, Role.JOINING)))
     begin_or_alter(cluster, index, ChangeKind.REPLACE if replaces else ChangeKind.JOIN, identifier)
@@ -151,14 +172,15 @@ def _joined(cluster: Cluster, identifier: int) -> Any:
     }
 
 
-def _accepted_loss(cluster: Cluster, node: Node, fields: Fields, schemas_in: SchemasIn) -> list[Group]:
-    """The groups whose last copy goes with a dead node. Raises if they own slots and the loss was not accepted."""
-    lost = only_copies(cluster, node)
+def _accepted_loss(cluster: Cluster, dead: Sequence[int], fields: Fields, schemas_in: SchemasIn) -> list[Group]:
+    """The groups whose last copy goes with dead nodes. Raises if they own slots and the loss was not accepted."""
+    lost = only_copies(cluster, dead)
     held = _only_copies_text(cluster, lost)
     if held and not fields.optional_number("accept_loss"):
         paths = schemas_in({slot for group in lost for slot in cluster.owners.slots_of(group.id)})
+        holders = f"node {dead[0]} holds {held}: bring it" if len(dead) == 1 else f"nodes {dead} hold {held}: bring one"
         raise refused(
-            f"node {node.id} holds {held}: bring it back, or accept the loss with --accept-loss: then these slots "
+            f"{holders} back, or accept the loss with --accept-loss: then these slots "
             f"start over empty, and the storage groups whose schema is in them are dropped entirely ({_shown(paths)})"
         )
     return lost
@@ -172,52 +194,68 @@ def _only_copies_text(cluster: Cluster, lost: list[Group]) -> str:
 
 
 def _start_leaving(
-    cluster: Cluster, index: int, node: Node, dead: bool, lost: list[Group], schemas_in: SchemasIn
+    cluster: Cluster, index: int, leaving: Mapping[int, bool], lost: list[Group], schemas_in: SchemasIn
 ) -> dict[str, Any]:
-    """Mark the member as leaving and give up the `lost` groups. Returns {"lost", "dropped"} if they had slots.
+    """Mark members as leaving and give up the `lost` groups. Returns {"lost", "dropped"} if they had slots.
 
-    Raises, without any change, if no group is left to take over the slots.
+    `leaving` says for each member whether it is dead. Raises, without any change, if no group is left for the slots.
     """
-    cluster.nodes[node.id] = replace(node, state=NodeState.LEAVING, dead=dead or node.dead)
+    before = {identifier: cluster.nodes[identifier] for identifier in leaving}
+    for identifier, node in before.items():
+        cluster.nodes[identifier] = replace(node, state=NodeState.LEAVING, dead=leaving[identifier] or node.dead)
     if not lost:
         return {}
     try:
-        slots = give_up(cluster, index, node.id, lost)
+        slots = give_up(cluster, index, min(node for node, dead in leaving.items() if dead), lost)
     except CallerError:
-        cluster.nodes[node.id] = node
+        cluster.nodes.update(before)
         raise
     return {"lost": len(slots), "dropped": schemas_in(set(slots))} if slots else {}
 
 
 def leave(cluster: Cluster, index: int, fields: Fields, schemas_in: SchemasIn) -> Any:
-    """Begin to remove a member.
+    """Begin to remove one member, or several in one change.
 
     Value: {"change"}, and after an accepted loss also {"lost": how many slots, "dropped": paths of the storage groups
     dropped with them}.
     """
-    identifier, dead = fields.number("node"), bool(fields.number("dead"))
-    node = cluster.nodes.get(identifier)
-    if node is None:
-        raise refused(f"node {identifier} is not found in the cluster")
-    # A node that was leaving may have died with the meta group's majority: then its only copies are not given up yet.
-    if not node.stays and (not dead or (node.dead and not only_copies(cluster, node))):
+    if fields.has("nodes"):
+        asked = {node: node in fields.numbers("dead") for node in fields.numbers("nodes")}
+    else:
+        asked = {fields.number("node"): bool(fields.number("dead"))}
+    leaving = {}
+    for identifier, dead in asked.items():
+        node = cluster.nodes.get(identifier)
+        if node is None:
+            raise refused(f"node {identifier} is not found in the cluster")
+        # A leaving node may have died with the meta group's majority: then its only copies are not given up yet.
+        if node.stays or (dead and (not node.dead or only_copies(cluster, [identifier]))):
+            leaving[identifier] = dead
+    if not leaving:
         return {"change": require_change(cluster).id}
-    if node.stays:
-        staying = len({identifier, *cluster.ring.nodes})
-        if staying == 1:
-            raise refused(f"node {identifier} is the last node of the cluster: stop it instead of removing it")
-        if staying <= cluster.replication and not cluster.left_out(identifier):
-            raise refused(
-                f"the cluster size is too small, no node can be removed: {staying} nodes for {cluster.replication} "
-                "replicas; add a node or lower the replication number first"
-            )
-    lost = _accepted_loss(cluster, node, fields, schemas_in) if dead else []
-    if not dead:
+    _check_remaining(cluster, [identifier for identifier in leaving if cluster.nodes[identifier].stays])
+    lost = _accepted_loss(cluster, [identifier for identifier, dead in leaving.items() if dead], fields, schemas_in)
+    if not all(leaving.values()):
         may_begin(cluster)
-    loss = _start_leaving(cluster, index, node, dead, lost, schemas_in)
-    begin_or_alter(cluster, index, ChangeKind.LEAVE, identifier)
+    loss = _start_leaving(cluster, index, leaving, lost, schemas_in)
+    begin_or_alter(cluster, index, ChangeKind.LEAVE, min(leaving))
     cluster.changed = index
     return {"change": require_change(cluster).id, **loss}
+
+
+def _check_remaining(cluster: Cluster, leaving: Sequence[int]) -> None:
+    """Raise if too few nodes would remain without these."""
+    remaining = len(set(cluster.ring.nodes) - set(leaving))
+    if leaving and not remaining:
+        if len(leaving) > 1:
+            raise refused(f"nodes {leaving} are the last nodes of the cluster: stop them instead of removing them")
+        raise refused(f"node {leaving[0]} is the last node of the cluster: stop it instead of removing it")
+    if remaining < cluster.replication and not all(map(cluster.left_out, leaving)):
+        which = "no node can" if len(leaving) == 1 else f"{len(leaving)} nodes cannot"
+        raise refused(
+            f"the cluster size is too small, {which} be removed: {remaining + len(leaving)} nodes for "
+            f"{cluster.replication} replicas; add a node or lower the replication number first"
+        )
 
 
 def _shown(paths: list[str]) -> str:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, NamedTuple
 
 from iotdb_cluster.common.addresses import place_text
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.partition import Domain
 
 META_GROUP = 0  # its group id; a data group's is the identifier of its header
 
@@ -45,7 +46,8 @@ class Node:
     """A member of the cluster. `incarnation` and `start` are 0 until it has registered.
 
     `level` is the cluster level that its program knows. `dead`: it is being removed without its own help, or a forced
-    recovery of the meta group left it out and it has to be removed.
+    recovery of the meta group left it out and it has to be removed. `labels`: its `node_host` and `node_zone`, each
+    empty if it is not configured.
     """
 
     id: int
@@ -55,6 +57,13 @@ class Node:
     level: int = 0
     state: NodeState = NodeState.NORMAL
     dead: bool = False
+    labels: Domain = field(default_factory=Domain)
+
+    @property
+    def domain(self) -> Domain:
+        """Its failure domain. The host defaults to that of its address."""
+        host = self.address.host.lower()
+        return Domain(self.labels.host or ("127.0.0.1" if host == "localhost" else host), self.labels.zone)
 
     @property
     def registered(self) -> bool:
@@ -180,6 +189,7 @@ class Change:
     """The membership change under way; `id` is the meta index at which it began.
 
     `node`: the one that joins or leaves. `wanted`: the moves of a rebalance. No new step begins while it is paused.
+    `spread`: it places replicas by failure domain. A change that began before an upgrade keeps to the ring.
     """
 
     id: int
@@ -187,6 +197,7 @@ class Change:
     node: int = 0
     paused: bool = False
     wanted: tuple[WantedMove, ...] = ()
+    spread: bool = False
 
 
 class Loss(NamedTuple):

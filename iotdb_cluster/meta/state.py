@@ -445,8 +445,10 @@ class MetaState:
 
 _HANDLERS: dict[str, Callable[[MetaState, int, Fields], Any]] = {
     "bootstrap": MetaState._bootstrap,
+    "bootstrap_placed": MetaState._bootstrap,
     "join_node": MetaState._join_node,
     "leave_node": MetaState._leave_node,
+    "leave_nodes": MetaState._leave_node,
     "create_storage_group": MetaState._create_storage_group,
     "drop_storage_groups": MetaState._drop_storage_groups,
     "finish_drop": MetaState._finish_drop,

@@ -31,7 +31,8 @@ def cluster_view(state: MetaState) -> ClusterView:
     change = state.change
     return ClusterView(
         nodes=tuple(
-            MemberView(node.id, node.state is NodeState.JOINING, node.stays, node.dead) for node in state.nodes
+            MemberView(node.id, node.state is NodeState.JOINING, node.stays, node.dead, node.domain)
+            for node in state.nodes
         ),
         replication=state.replication,
         groups=tuple(_group(group) for group in state.groups),
@@ -46,4 +47,5 @@ def cluster_view(state: MetaState) -> ClusterView:
         wanted=() if change is None else tuple((one.source, one.target, one.slots) for one in change.wanted),
         change=0 if change is None else change.id,
         paused=change is not None and change.paused,
+        spread=state.cluster.knows_domains if change is None else change.spread,
     )

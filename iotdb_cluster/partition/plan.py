@@ -12,6 +12,8 @@ from dataclasses import dataclass, replace
 
 from iotdb_cluster.common.errors import check
 from iotdb_cluster.partition.balance import even_moves, load_moves
+from iotdb_cluster.partition.domains import pick_voters, tolerance
+from iotdb_cluster.partition.placement import Placement, place
 from iotdb_cluster.partition.view import ClusterView, GroupView, ReplicaView, Slots
 
 _ROUNDS_MAX = 100  # of `complete_plan`: a change has about ten stages
@@ -19,7 +21,7 @@ _ROUNDS_MAX = 100  # of `complete_plan`: a change has about ten stages
 
 @dataclass(frozen=True, slots=True)
 class AddMetaMember:
-    """Add a node to the meta group's Raft configuration, or promote a learner there."""
+    """Add a node to the meta group's Raft configuration, or change whether it votes there."""
 
     node: int
     voter: bool = True
@@ -32,7 +34,10 @@ class RemoveMetaMember:
 
 @dataclass(frozen=True, slots=True)
 class CreateGroup:
+    """Create the group that a node heads, on the nodes `members`."""
+
     header: int
+    members: tuple[int, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,12 +120,14 @@ def next_steps(cluster: ClusterView) -> list[Step]:
     steps: list[Step] = []
     steps += [EndMove(move.id) for move in cluster.moves if not cluster.members[move.target].stays]
     steps += _meta_members(cluster)
-    if not steps:
-        steps += [CreateGroup(node) for node in cluster.staying if node not in cluster.by_id]
+    if steps:
+        return steps
+    placement = _placement(cluster)
+    steps += [CreateGroup(node, placement[node]) for node in cluster.staying if node not in cluster.by_id]
     if steps:
         return steps
     used = [group for group in cluster.groups if _used(cluster, group)]
-    shifts = _shifts(cluster)
+    shifts = _shifts(cluster, placement)
     steps += _forced(cluster)
     for shift in shifts:
         if shift.group not in cluster.moving and cluster.serves(cluster.by_id[shift.group]):
@@ -133,20 +140,27 @@ def next_steps(cluster: ClusterView) -> list[Step]:
     return _endings(cluster)
 
 
+def wanted_meta_voters(cluster: ClusterView) -> frozenset[int]:
+    """The nodes that should vote in the meta group; all others are learners.
+
+    Voters are chosen again only during a change, and after a forced recovery has left dead nodes out. A leaving node
+    keeps its vote until it is removed, unless that exceeds the limit or makes a zone or host critical.
+    """
+    if not cluster.change and not cluster.dead:
+        return frozenset(cluster.meta_voters)
+    chosen = frozenset(pick_voters(cluster.staying_domains, cluster.meta_voters_max, cluster.meta_voters))
+    with_leaving = chosen | (set(cluster.meta_voters) - set(cluster.staying) - cluster.dead)
+    as_safe = tolerance(cluster.domains, with_leaving) >= tolerance(cluster.domains, chosen)
+    return with_leaving if as_safe and len(with_leaving) <= cluster.meta_voters_max else chosen
+
+
 def _meta_members(cluster: ClusterView) -> list[Step]:
-    """Remove dead nodes from the meta group first, as they only enlarge its quorum; then add the missing ones."""
-    voters = set(cluster.meta_voters)
-    members = voters | set(cluster.meta_learners)
+    """Remove dead nodes from the meta group first, as they only enlarge its quorum; then add voters, then learners."""
+    wanted, voters = wanted_meta_voters(cluster), set(cluster.meta_voters)
+    learners = (voters | set(cluster.staying)) - wanted - set(cluster.meta_learners)
     steps: list[Step] = [RemoveMetaMember(node) for node in sorted(cluster.meta_members & cluster.dead)]
-    if steps:
-        return steps
-    free = cluster.meta_voters_max - len(voters & set(cluster.staying))
-    for node in cluster.staying:
-        if node not in voters:
-            if free > 0 or node not in members:
-                steps.append(AddMetaMember(node, free > 0))
-            free -= 1
-    return steps
+    steps = steps or [AddMetaMember(node) for node in sorted(wanted - voters)]
+    return steps or [AddMetaMember(node, voter=False) for node in sorted(learners)]
 
 
 def _used(cluster: ClusterView, group: GroupView) -> bool:
@@ -173,8 +187,12 @@ def _forced(cluster: ClusterView) -> list[Step]:
     ]
 
 
-def _shifts(cluster: ClusterView) -> list[ShiftGroup]:
-    """Groups whose target members differ from what the ring prescribes.
+def _placement(cluster: ClusterView) -> Placement:
+    return place(cluster.staying_domains, cluster.replication, cluster.groups, set(cluster.owners))
+
+
+def _shifts(cluster: ClusterView, placement: Placement) -> list[ShiftGroup]:
+    """Groups whose target members differ from the placement.
 
     The group of a leaving or dead node keeps its members until it is empty; only joining replicas on leaving or dead
     nodes are dropped from its target.
@@ -183,7 +201,7 @@ def _shifts(cluster: ClusterView) -> list[ShiftGroup]:
     for group in (group for group in cluster.groups if _used(cluster, group)):
         now = {replica.node: replica for replica in group.replicas if replica.wanted}
         if group.id in cluster.staying:
-            target = set(cluster.ring.members(group.id, cluster.replication))
+            target = set(placement[group.id])
         else:
             target = {node for node, replica in now.items() if replica.settled or node in cluster.staying}
         add = tuple(sorted(target - set(now)))
@@ -229,6 +247,14 @@ def rebalance(cluster: ClusterView, weights: Sequence[int] | None = None) -> lis
     groups = [group.id for group in cluster.groups]
     moves = even_moves(cluster.owners, groups) if weights is None else load_moves(cluster.owners, groups, weights)
     return [MoveSlots(source, target, slots) for (source, target), slots in moves.items()]
+
+
+def placement_repairs(cluster: ClusterView) -> list[Step]:
+    """The changes of members that a rebalance would make now; none if all nodes share one failure domain."""
+    if cluster.change or len(set(cluster.staying_domains.values())) <= 1:
+        return []
+    steps = complete_plan(replace(cluster, change=1))
+    return [step for step in steps if isinstance(step, AddMetaMember | ShiftGroup)]
 
 
 def waiting_for(cluster: ClusterView) -> list[str]:
@@ -298,9 +324,8 @@ def _after(view: ClusterView, step: Step) -> ClusterView:
             return view.with_meta(node, voter=voter)
         case RemoveMetaMember(node):
             return view.with_meta(node, voter=None)
-        case CreateGroup(header):
-            members = view.ring.members(header, view.replication)
-            replicas = tuple(ReplicaView(fresh + place, node) for place, node in enumerate(members))
+        case CreateGroup(header, members):
+            replicas = tuple(ReplicaView(fresh + offset, node) for offset, node in enumerate(members))
             made = GroupView(header, 1, replicas)
             return replace(view, groups=tuple(sorted((*view.groups, made), key=lambda group: group.id)))
         case ForceGroup(group, generation, dead):
@@ -310,7 +335,7 @@ def _after(view: ClusterView, step: Step) -> ClusterView:
         case ShiftGroup(group, add, remove):
             old = view.by_id[group]
             kept = tuple(replica for replica in old.replicas if replica.id not in remove)
-            new = tuple(ReplicaView(fresh + place, node) for place, node in enumerate(add))
+            new = tuple(ReplicaView(fresh + offset, node) for offset, node in enumerate(add))
             return _with_group(view, replace(old, replicas=(*kept, *new)))
         case MoveSlots(_, target, slots):
             owners = list(view.owners)

@@ -1,4 +1,4 @@
-"""The ring of nodes, which prescribes the members of each data group."""
+"""The ring of nodes, which gives the members of each data group if all nodes share one failure domain."""
 
 from __future__ import annotations
 

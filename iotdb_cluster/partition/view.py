@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 
-from iotdb_cluster.partition.ring import Ring
+from iotdb_cluster.partition.domains import Domain
 
 Slots = tuple[int, ...]
 
@@ -18,6 +18,7 @@ class MemberView:
     joining: bool = False
     stays: bool = True
     dead: bool = False
+    domain: Domain = field(default_factory=Domain)
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +65,7 @@ class ClusterView:
     """Nodes and groups are sorted by id; `owners[slot]` is a group's id; `change` is 0 if there is none.
 
     `meta_voters`, `meta_learners` and `meta_joining` are nodes; Raft may have those joining already, or not yet.
-    `wanted`: the moves of a rebalance, as (source, target, slots).
+    `wanted`: the moves of a rebalance, as (source, target, slots). `spread`: placement respects failure domains.
     """
 
     nodes: tuple[MemberView, ...]
@@ -79,6 +80,7 @@ class ClusterView:
     wanted: tuple[tuple[int, int, Slots], ...] = ()
     change: int = 0
     paused: bool = False
+    spread: bool = False
 
     @cached_property
     def members(self) -> dict[int, MemberView]:
@@ -94,8 +96,13 @@ class ClusterView:
         return tuple(sorted(node.id for node in self.nodes if node.stays and not node.dead))
 
     @cached_property
-    def ring(self) -> Ring:
-        return Ring(self.staying)
+    def domains(self) -> dict[int, Domain]:
+        """The failure domain of each node, as placement sees it: the same for all without `spread`."""
+        return {node.id: node.domain if self.spread else Domain() for node in self.nodes}
+
+    @cached_property
+    def staying_domains(self) -> dict[int, Domain]:
+        return {node: self.domains[node] for node in self.staying}
 
     @cached_property
     def meta_members(self) -> frozenset[int]:

@@ -14,6 +14,8 @@ BACKLOG_WANTED = 1_024
 CLOCK_MS_MAX = 1_000
 SYNC_MS_GOOD, SYNC_MS_MAX = 10, 50
 MEMORY_PART_MIN = 0.05
+NAMES_SHOWN_MAX = 8
+QUORUM_DOMAINS_MIN = 3  # replicas, and hosts or zones, that it takes to survive the loss of any one
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,6 +36,7 @@ def findings(checkup: Mapping[str, Any], groups: Mapping[str, Any]) -> list[Find
     for members in _by_machine([row for row in nodes if "report" in row]):
         found += _of_machine([row["node"] for row in members], [row["report"]["machine"] for row in members])
     found += group_findings(groups["groups"])
+    found += placement_findings(checkup.get("placement", {}))
     found += _of_differences([row for row in nodes if "report" in row])
     found += map(_of_creation_gap, checkup.get("creation_gaps", ()))
     return sorted(found, key=lambda one: not one.wrong)
@@ -115,6 +118,39 @@ def group_findings(rows: Sequence[Mapping[str, Any]]) -> Iterator[Finding]:
         for text in row.get("damaged", ()):
             do = "it is repaired from other replicas within minutes; if not, replace the node: its disk fails"
             yield Finding(True, row["node"], f"damaged data, group {row['group']}: {text}", do)
+
+
+def placement_findings(placement: Mapping[str, Any]) -> Iterator[Finding]:
+    """Report the quorum risks in the response to `placement`. A risk is only advice if no rebalance can remove it."""
+    by_kind: dict[tuple[str, bool], list[Mapping[str, Any]]] = {}
+    for risk in placement.get("risks", ()):
+        by_kind.setdefault((risk["scope"], risk["avoidable"]), []).append(risk)
+    for (scope, avoidable), risks in by_kind.items():
+        names = _listed([risk["name"] for risk in risks])
+        groups = sorted({group for risk in risks for group in risk["groups"]})
+        stopped = ["the meta group"] * (0 in groups) + [f"group {group}" for group in groups if group]
+        lost = f"{scope} {names}" if len(risks) == 1 else f"one of the {scope}s {names}"
+        what = f"losing {lost} would lose a quorum ({_listed(stopped)})"
+        yield Finding(avoidable and not placement["changing"], "", what, _remedy(placement, scope, avoidable))
+    unzoned = [str(row["id"]) for row in placement.get("nodes", ()) if not row["zone"]]
+    if 0 < len(unzoned) < len(placement.get("nodes", ())):
+        what = f"some nodes have no zone, and count as one zone together ({_listed(unzoned)})"
+        yield Finding(False, "", what, "set node_zone on them, restart them, then run nodetool rebalance")
+
+
+def _remedy(placement: Mapping[str, Any], scope: str, avoidable: bool) -> str:
+    if not avoidable:
+        if placement["replication"] < QUORUM_DOMAINS_MIN:
+            return f"run nodetool set-replication {QUORUM_DOMAINS_MIN}, with at least {QUORUM_DOMAINS_MIN} {scope}s"
+        return "add nodes on another host" if scope == "host" else "add nodes in another zone"
+    if placement["changing"]:
+        return "wait for the running membership change, which repairs this"
+    return "run nodetool rebalance" if placement["upgraded"] else "upgrade all nodes, then run nodetool rebalance"
+
+
+def _listed(names: Sequence[str]) -> str:
+    more = f" and {len(names) - NAMES_SHOWN_MAX} more" if len(names) > NAMES_SHOWN_MAX else ""
+    return ", ".join(names[:NAMES_SHOWN_MAX]) + more
 
 
 def _of_creation_gap(gap: Mapping[str, Any]) -> Finding:

@@ -21,6 +21,7 @@ from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.simulation.growth import run_sequence
 from iotdb_cluster.simulation.runs import Run, runs
 from iotdb_cluster.simulation.swarm import run_seed
+from iotdb_cluster.simulation.zone_loss import run_zone_loss
 
 MINUTES_MAX = 30.0
 JOBS_MAX = 64
@@ -47,6 +48,7 @@ def _commit() -> str:
 @click.option("--minutes", type=float, default=MINUTES_MAX, show_default=True, help="Begin no seed after that.")
 @click.option("--keep-going", is_flag=True, help="Go on after a seed that fails.")
 @click.option("--growth", is_flag=True, help="Sequences of joins and leaves instead of the swarm.")
+@click.option("--zones", type=click.IntRange(6), help="Instead, so many nodes form, grow and lose a zone.")
 @click.option("--precision", type=click.Choice(list(PER_MS)), default="ms", show_default=True, help="Of timestamps.")
 @click.option("--log", "level", default="", help="Level of the nodes' own log lines; without it there are none.")
 def main(
@@ -56,6 +58,7 @@ def main(
     minutes: float,
     keep_going: bool,
     growth: bool,
+    zones: int | None,
     precision: str,
     level: str,
 ) -> None:
@@ -69,6 +72,8 @@ def main(
     began = time.monotonic()
     ran: list[Run] = []
     one = partial(run_sequence if growth else run_seed, precision=precision)
+    if zones:
+        one = partial(run_zone_loss, precision=precision, nodes=zones)
     for run in runs(_seeds(seed, seeds, began + minutes * 60), jobs, one):
         ran.append(run)
         print(run.line, flush=True)
@@ -81,7 +86,7 @@ def main(
     costs = [run.cpu_s for run in ran] or [0.0]
     three = [run.cpu_s for run in ran if run.result is not None and run.result.nodes == 3] or [0.0]
     summary = {
-        "target": "sim-membership" if growth else "sim",
+        "target": "sim-zones" if zones else "sim-membership" if growth else "sim",
         "ok": bool(ran) and not failures,
         "seed": seed,
         "precision": precision,

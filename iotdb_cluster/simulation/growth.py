@@ -1,16 +1,19 @@
 """One random sequence of joins and leaves in the simulated world, with crashes at any moment of them.
 
 Three nodes begin; clients write, delete and read a few series all the while. Nodes join, leave alive, die and are
-removed dead; meanwhile any node may lose power, one at a time, so that every group keeps a majority. Each change comes
+removed dead; meanwhile any node may lose power, one host at a time, and start again soon afterwards. Each change comes
 to its end in bounded time. What every client saw is linearizable; in the end slots are even, every group has its
 replicas, and they are equal.
+
+In half of the seeds nodes share hosts, and in some of those hosts share zones. Then whole hosts also join, leave, die
+and lose power. The placement is checked after every change.
 """
 
 from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import dataclass, field
 from itertools import repeat, takewhile
 from typing import Any, Final
@@ -41,10 +44,12 @@ from iotdb_cluster.simulation.nodes import (
     until_serving,
 )
 from iotdb_cluster.simulation.swarm import SwarmFailure, SwarmResult, cheap_passwords, command
+from iotdb_cluster.simulation.topology import Topology, check_placement, newest_state
 from iotdb_cluster.simulation.workloads import Clients, Workload, registers
 from iotdb_cluster.simulation.world import Simulation
 
 NODES_MAX: Final = 6
+HOSTS_MAX: Final = 4
 CLIENTS: Final = 3
 FLEET_PAUSE_S: Final = 0.7
 FLEET_BURSTS_MAX: Final = 25
@@ -79,14 +84,29 @@ class Growth:
         self._tasks: list[asyncio.Task[Any]] = []
         self._stop = self._quiet = False  # no more crashes, no more wishes
         self._made = NODES
+        self.topology = Topology()
+        self._locations = random.Random(f"domains:{self.seed}")
+        self._shares_hosts = self._locations.random() < 0.5
+        self._zones = self._locations.choice((0, 0, 2, 3))
+        for number, name in enumerate(self.members):
+            self._locate(name, number)
 
     # --- nodes --------------------------------------------------------------------------------------------------------
+
+    def _locate(self, name: str, host: int) -> None:
+        if self._shares_hosts:
+            self.topology.hosts[name] = f"host{host}"
+            self.topology.zones[name] = f"zone{host % self._zones}" if self._zones else ""
+
+    def _on_host_of(self, name: str, names: Iterable[str]) -> list[str]:
+        return [other for other in names if self.topology.host(other) == self.topology.host(name)]
 
     def _settings(self, name: str, joins: bool) -> Settings:
         return node_settings(
             name,
             [*self.members, name] if joins else NAMES,
             joins=joins,
+            **self.topology.settings(name),
             log_bytes_max=self.random.choice((512 * KIB, 4 * MIB)),
             memtable_flush_bytes=self.flush_bytes,
             partition_interval_ms=self.partition_ms,
@@ -151,6 +171,9 @@ class Growth:
         nemesis = simulation.spawn(self._crash(simulation))
         for _ in range(self.changes):
             simulation.run(self._change(simulation, world), CHANGE_MS)
+            state = newest_state(self.running[name] for name in self.members)
+            if state.change is None:  # all nodes that know of its end may just have restarted
+                check_placement(state, self.topology)
         self._stop = True
         simulation.run_until(nemesis.done, CHANGE_MS)
         nemesis.result()
@@ -184,20 +207,21 @@ class Growth:
             await asyncio.sleep(rng.uniform(0.0, 0.4))
 
     async def _crash(self, simulation: Simulation) -> None:
-        """One node at a time loses power and is started again; none while one is dead for good."""
+        """One host at a time loses power and is started again; none while a node is dead for good."""
         rng = random.Random(f"crash:{self.seed}")
         while not self._stop:
             await asyncio.sleep(rng.uniform(0.3, 6.0))
             if rng.random() >= self.crashing or self.dead:
                 continue
-            victim = rng.choice([name for name in simulation.nodes if name not in self.left])
-            if not simulation.is_running(victim):
-                continue
-            self._say(simulation, f"{victim} crashes")
-            self.crashes += 1
-            simulation.crash(victim, power_cut=rng.random() < 0.7)
+            present = [name for name in simulation.nodes if name not in self.left]
+            victims = list(filter(simulation.is_running, self._on_host_of(rng.choice(present), present)))
+            for victim in victims:
+                self._say(simulation, f"{victim} crashes")
+                self.crashes += 1
+                simulation.crash(victim, power_cut=rng.random() < 0.7)
             await asyncio.sleep(rng.uniform(0.05, 3.0))
-            simulation.restart(victim)
+            for victim in victims:
+                simulation.restart(victim)
 
     # --- changes ------------------------------------------------------------------------------------------------------
 
@@ -213,36 +237,49 @@ class Growth:
             await self._join(simulation, world)
             return
         victim = rng.choice(self.members)
-        self._say(simulation, f"{victim} is to leave, {what}")
+        victims, target = self._on_host_of(victim, self.members), f"host={self.topology.host(victim)}"
+        hosts = set(map(self.topology.host, self.members))
+        if not self._shares_hosts or len(hosts) < NODES or len(self.members) - len(victims) < NODES:
+            victims, target = [victim], f"{victim}:{META_PORT}"
+        self._say(simulation, f"{target} is to leave, {what}")
         if what == "dead":
             while self._down(simulation):  # noqa: ASYNC110
                 await asyncio.sleep(0.1)
-            self.dead.add(victim)
-            simulation.crash(victim)
-        self.left.add(victim)
-        await self._leave(world, victim)
-        self.members.remove(victim)
-        self.dead.discard(victim)
-        self._say(simulation, f"{victim} has left")
+            self.dead.update(victims)
+            for name in victims:
+                simulation.crash(name)
+        self.left.update(victims)
+        await self._leave(world, victims, target)
+        for name in victims:
+            self.members.remove(name)
+        self.dead.clear()
+        self._say(simulation, f"{target} has left")
 
     def _down(self, simulation: Simulation) -> list[str]:
         return [name for name in self.members if not simulation.is_running(name)]
 
     async def _join(self, simulation: Simulation, world: World) -> None:
-        self._made += 1
-        name = node_name(self._made)
-        self._say(simulation, f"{name} joins")
-        simulation.add_node(name, self._main(name, True))
-        await self._finished(world, name)
-        self.members.append(name)
-        self._say(simulation, f"{name} has joined")
+        """One node joins, or two of one host at once."""
+        count = min(self._locations.randint(1, 2) if self._shares_hosts else 1, NODES_MAX - len(self.members))
+        names, host = (
+            [node_name(self._made + 1 + number) for number in range(count)],
+            self._locations.randrange(HOSTS_MAX),
+        )
+        self._made += count
+        for name in names:
+            self._locate(name, host)
+            self._say(simulation, f"{name} joins on {self.topology.host(name)}")
+            simulation.add_node(name, self._main(name, True))
+        await self._finished(world, names)
+        self.members += names
+        self._say(simulation, f"{', '.join(names)} joined")
 
-    async def _leave(self, world: World, victim: str) -> None:
+    async def _leave(self, world: World, victims: list[str], target: str) -> None:
         """Ask through any member until it is said to be done."""
         while True:
-            through = self.random.choice([name for name in self.serving if name != victim])
+            through = self.random.choice([name for name in self.serving if name not in victims])
             try:
-                answer = await ask_node(world, through, "remove-node", target=f"{victim}:{META_PORT}")
+                answer = await ask_node(world, through, "remove-node", target=target)
             except CallerError:
                 answer = {"error": "no answer"}
             if "change" in answer:
@@ -252,14 +289,14 @@ class Growth:
             await asyncio.sleep(0.3)
         await self._finished(world)
 
-    async def _finished(self, world: World, joined: str = "") -> None:
-        """Until no change is under way, by what a member says; with `joined` also until that node is one."""
+    async def _finished(self, world: World, joined: Iterable[str] = ()) -> None:
+        """Until a member says that no change is under way, and that the nodes in `joined` are members."""
         while True:
             try:
                 through = self.random.choice(self.serving)
                 answer = await ask_node(world, through, "migration")
                 there = {text.partition(":")[0] for _, text, *_ in answer.get("nodes", ())}
-                if answer.get("change", 0) is None and (not joined or joined in there):
+                if answer.get("change", 0) is None and there.issuperset(joined):
                     return
             except CallerError:
                 pass

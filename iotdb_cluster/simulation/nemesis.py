@@ -16,6 +16,7 @@ from iotdb_cluster.cluster.node import Node
 from iotdb_cluster.common.errors import CorruptData, SystemFault
 from iotdb_cluster.simulation.damage import flip_a_bit
 from iotdb_cluster.simulation.plan import FAILING, STALE, Plan
+from iotdb_cluster.simulation.topology import Topology
 from iotdb_cluster.simulation.transport import NetworkFaults
 from iotdb_cluster.simulation.world import Simulation
 
@@ -42,8 +43,10 @@ class Nemesis:
         plan: Plan,
         chase: Callable[[str, float], None],
         ports: Mapping[str, Sequence[int]],
+        topology: Topology | None = None,
     ) -> None:
         """`chase(node, ms)` sets clients on a node and others on the rest; `ports`: those between nodes, by traffic."""
+        self._topology = topology or Topology()
         self._simulation = simulation
         self._random = rng
         self._names = list(names)
@@ -55,7 +58,7 @@ class Nemesis:
         self._undoing: list[tuple[float, Callable[[], None]]] = []
         self._failed: set[str] = set()  # nodes whose disks have failed at some time
         self.damaged = ""  # the node whose files have a flipped bit: it may refuse to serve
-        self._left_out = ""
+        self._left_out: Sequence[str] = ()
         self._majority_until = 0.0  # when the last power cut of a majority is over
         self.crashes = 0
         self.said: list[str] = []
@@ -138,7 +141,9 @@ class Nemesis:
         return {
             "crash": lambda victim, _: self._crash(victim),
             "crash at a disk call": lambda victim, _: self._crash_at_a_call(victim),
-            "all crash": lambda _, __: self._crash_all(),
+            "all crash": lambda _, __: self._crash_all(self._names),
+            "domain crash": lambda victim, _: self._crash_all(self._topology.failing_with(victim, self._names)),
+            "domain partition": lambda victim, _: self._cut_domain(victim),
             "pause": lambda victim, _: self._pause(victim),
             "stutter": lambda victim, _: self._stutters(victim),
             "one way": self._cut_one_way,
@@ -159,10 +164,15 @@ class Nemesis:
             "power cut of a majority": self._cut_a_majority,
         }
 
-    def _crash_all(self) -> None:
-        for name in self._names:
+    def _crash_all(self, names: Sequence[str]) -> None:
+        for name in names:
             if self._simulation.is_running(name):
                 self._crash(name)
+
+    def _cut_domain(self, victim: str) -> None:
+        inside = self._topology.failing_with(victim, self._names)
+        outside = [name for name in self._names if name not in inside]
+        self._cut([way for name in inside for way in _ways(name, outside)])
 
     def _pause(self, victim: str) -> None:
         self._say(victim, "pauses")
@@ -365,11 +375,11 @@ class Nemesis:
         while True:
             await asyncio.sleep(ROUND_MS / 1000)
             for name in self._names:
-                if name != self._left_out and not self._simulation.is_running(name):
+                if name not in self._left_out and not self._simulation.is_running(name):
                     self._start(name)
 
-    def mend(self, but: str = "") -> None:
-        """Everything is well again, and every node runs; but one that is left out."""
+    def mend(self, but: Sequence[str] = ()) -> None:
+        """Undo all faults and start every node, except those that are left out."""
         self._left_out = but
         self._undoing.clear()
         self._simulation.network.faults = NetworkFaults()
@@ -377,16 +387,20 @@ class Nemesis:
         for name in self._names:
             self._mend_disk(name)
             self._simulation.set_pace(name, None)
-            if name == but:
+            if name in but:
                 continue
             self._simulation.resume(name)
             if not self._simulation.is_running(name):
                 self._start(name)
 
-    def leave_out(self, name: str, manner: str) -> None:
-        """Heal all nodes but one, which stays away in one of the manners `LEFT_OUT`."""
-        self.mend(but=name)
-        simulation, others = self._simulation, [other for other in self._names if other != name]
+    def leave_out(self, names: Sequence[str], manner: str) -> None:
+        """Heal all nodes except these, which stay away in one of the manners `LEFT_OUT`."""
+        self.mend(but=names)
+        for name in names:
+            self._keep_away(name, manner)
+
+    def _keep_away(self, name: str, manner: str) -> None:
+        simulation, others = self._simulation, [other for other in self._names if other not in self._left_out]
         self._say(name, "is left out:", manner)
         running = simulation.is_running(name)
         if manner == "down" and running:

@@ -16,6 +16,7 @@ KINDS: Final = (
     "transfer", "clock", "disk error", "full disk", "slow disk", "flip", "stale leader",
     "power cut of a majority", "leader all but heartbeats",
 )  # fmt: skip
+DOMAIN_KINDS: Final = ("domain crash", "domain partition")  # in all runs whose nodes share hosts or zones
 LEFT_OUT: Final = ("down", "cut off", "deaf", "mute", "paused")
 STALE: Final = ("cut off", "deaf", "data ports", "paused", "stutter")  # how a leader is kept from hearing of another
 OPERATIONS, OPERATIONS_OF_FIVE = 200, 120  # five nodes cost twice as much a second and an operation

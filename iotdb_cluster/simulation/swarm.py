@@ -2,8 +2,8 @@
 
 Safety first: while faults strike, and after them, what every client saw of every series must be linearizable, no
 group may have two leaders in a term, and in the end the replicas are equal. Then liveness: when the faults stop and a
-majority is healed (the last node stays away in one of several manners), writes and reads through each healed node
-succeed within a bounded time; and when that node is back, through each node.
+majority is healed (one node, host or zone stays away in one of several manners), writes and reads through each healed
+node succeed within a bounded time; and when the rest is back, through each node.
 """
 
 from __future__ import annotations
@@ -41,7 +41,8 @@ from iotdb_cluster.simulation.nodes import (
     small_groups,
     until_serving,
 )
-from iotdb_cluster.simulation.plan import LEFT_OUT, Plan, Shape
+from iotdb_cluster.simulation.plan import DOMAIN_KINDS, LEFT_OUT, Plan, Shape
+from iotdb_cluster.simulation.topology import Topology, check_placement, newest_state
 from iotdb_cluster.simulation.workloads import Clients, Register, Workload, registers
 from iotdb_cluster.simulation.world import Simulation, SimulationTimeout
 
@@ -53,6 +54,7 @@ ELECTIONS_MAX = 10  # election time-outs until a healed majority has leaders
 STARTED_MS = 1_000  # a node that starts reads its log first
 SETTLED_MS = 3_000  # until what clients left behind is gone
 LINES_SHOWN = 30
+DOMAINS = 3
 FLEET_SHARE = 0.5  # of the seeds also have fleet clients
 FLEET_CLIENTS, FLEET_BURSTS = 2, 7  # bursts of each
 PORTS = {
@@ -127,6 +129,7 @@ class Swarm:
         self.plan = Plan.draw(rng)
         self.workload = Workload.draw(rng)
         self.names = [node_name(number) for number in range(1, self.shape.nodes + 1)]
+        self.topology = self._draw_topology()
         self.running: dict[str, Node] = {}
         self.partition = from_ms(self.shape.partition_ms, self.precision)
         self.clients = Clients(registers(self.partition), self.workload)
@@ -137,6 +140,16 @@ class Swarm:
         self.faulty = False  # while the nemesis is at work
 
     # --- nodes --------------------------------------------------------------------------------------------------------
+
+    def _draw_topology(self) -> Topology:
+        """Put more than three nodes on three hosts or in three zones, and let those fail as a whole."""
+        if len(self.names) <= DOMAINS:
+            return Topology()
+        rng = random.Random(f"domains:{self.seed}")
+        shuffled = rng.sample(self.names, len(self.names))
+        labels = {name: f"domain{number % DOMAINS}" for number, name in enumerate(shuffled)}
+        self.plan.kinds += DOMAIN_KINDS
+        return Topology(hosts=labels) if rng.random() < 0.5 else Topology(zones=labels)
 
     def _settings(self, name: str) -> Settings:
         shape = self.shape
@@ -150,6 +163,7 @@ class Swarm:
             timestamp_precision=self.precision,
             write_timeout_ms=shape.timeout_ms,
             read_timeout_ms=shape.timeout_ms,
+            **self.topology.settings(name),
             leader_lease=shape.leader_lease,
             inference=InferenceRules(floating=DataType.DOUBLE),
         )
@@ -219,11 +233,12 @@ class Swarm:
             simulation.add_node(name, self._main(name))
         world = simulation.world("client")
         simulation.run(until_serving(world, self.names), FORMED_MS)
+        check_placement(newest_state(self.running.values()), self.topology)
         invariants = Invariants(simulation, self.running)
         simulation.check_turn = invariants.turn
         nemesis = self.nemesis = Nemesis(
             simulation, rng, self.names, self.running, self.plan,
-            lambda victim, lasting_ms: self._chase(simulation, victim, lasting_ms), PORTS,
+            lambda victim, lasting_ms: self._chase(simulation, victim, lasting_ms), PORTS, self.topology,
         )  # fmt: skip
         self._start_clients(simulation)
         serving = self.names
@@ -231,12 +246,12 @@ class Swarm:
             self.faulty = True
             simulation.run(nemesis.run(), self.plan.faults_ms * 2)
             self.faulty = False
-            left_out, manner = rng.choice(self.names), rng.choice(LEFT_OUT)
+            left_out, manner = self.topology.failing_with(rng.choice(self.names), self.names), rng.choice(LEFT_OUT)
             if nemesis.damaged:  # it may refuse to serve, and is not mended: what it had is on the others
-                left_out, manner = nemesis.damaged, "down"
+                left_out, manner = [nemesis.damaged], "down"
             nemesis.leave_out(left_out, manner)
             simulation.spawn(nemesis.supervise())
-            healed = [name for name in self.names if name != left_out]
+            healed = [name for name in self.names if name not in left_out]
             self._leaders_within(simulation, healed)
             simulation.run(self._lives(world, healed), LIVE_MS + 1_000)
             simulation.run_until(rng.choice((0.0, 1_000.0, 5_000.0, 15_000.0)))

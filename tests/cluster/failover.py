@@ -12,6 +12,9 @@ starts three nodes on ports and data of their own, with writers for every data g
 
 At the end every acknowledged point is asked for through every port, and the replicas' digests are compared. Prints one
 JSON object as its last line; exit 0 only if every limit below holds and nothing is missing.
+
+With `--hosts` there are three hosts of two nodes, each host on its own loopback address. Each trial kills both nodes of
+the next host, and measures the time until every writer on the other hosts has a write acknowledged again.
 """
 
 import argparse
@@ -24,13 +27,16 @@ import struct
 import sys
 import tempfile
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
+from itertools import groupby
 from pathlib import Path
 from types import ModuleType
 from typing import Any
 
 import numpy as np
+
+from iotdb_cluster.cli.local_cluster.loopback import Loopback, Member
 
 RESUMED_S_MAX, RESUMED_P95_S_MAX = 4.0, 2.0
 ELSEWHERE_P999_MS_MAX = 300.0
@@ -46,6 +52,10 @@ DOUBLE = 4
 PROBLEMS_SHOWN = 12
 SLOW_S = 2.0  # a call that takes longer is shown, whenever it was
 SLOW_SHOWN = 12
+HOSTS, NODES_PER_HOST, REPLICAS = 3, 2, 3
+HOST_RESUMED_S_MAX = 3.0
+HOST_PAUSE_S = 12.0  # between two trials, so that a restarted host leads groups again
+IN_FLIGHT_S = 0.2  # a response within this time of a kill may have been decided before it
 
 
 @dataclass(frozen=True, slots=True)
@@ -337,6 +347,104 @@ async def run(cluster: Any, load: ModuleType, trials: int, pause_s: float, seed:
     return {**figures, "calls": calls, **shown, "ok": ok}
 
 
+# --- whole hosts ------------------------------------------------------------------------------------------------------
+
+
+def address_of(member: Member) -> str:
+    host = f"127.0.0.{(member.number - 1) // NODES_PER_HOST + 1}"
+    return f"{host}:{member.meta_port}:{member.data_port}:{member.client_port}"
+
+
+class _SeveralAddresses(Loopback):
+    def launch(self, member: Member, joins: Sequence[str] = ()) -> None:
+        self.keys["cluster_rpc_ip"] = address_of(member).partition(":")[0]
+        self.keys["seed_nodes"] = ",".join(map(address_of, self.members))
+        super().launch(member, joins)
+
+
+def three_hosts(processes: ModuleType, directory: Path) -> Any:
+    """Return the cluster, not started yet. Clients reach all nodes at 127.0.0.1."""
+    cluster = processes.Processes(directory, HOSTS * NODES_PER_HOST)
+    offset, cluster.loopback = cluster.loopback.offset, _SeveralAddresses(directory, processes.KEYS)
+    cluster.loopback.settle(HOSTS * NODES_PER_HOST, REPLICAS, offset)
+    return cluster
+
+
+class HostTrial(Trial):
+    def __init__(self, cluster: Any, load: ModuleType, seed: int) -> None:
+        super().__init__(cluster, load, seed)
+        self._texts = {address_of(member): member.number for member in cluster.members}
+
+    def _make_writers(self, path: str, group: int) -> None:
+        for host in range(HOSTS):
+            node = host * NODES_PER_HOST + self.random.randint(1, NODES_PER_HOST)
+            self.writers.append(Writer(f"{path}.h{host}", group, node, self.cluster.ports[node - 1], self.load))
+
+    async def kill_host(self, host: int) -> None:
+        victims = range(host * NODES_PER_HOST + 1, (host + 1) * NODES_PER_HOST + 1)
+        await self.leaders()
+        await self._until_written(self.writers, time.monotonic())
+        pids, killed = [self.cluster.pid(node) for node in victims], time.monotonic()
+        for pid in pids:
+            os.kill(pid, signal.SIGKILL)
+        survivors = [writer for writer in self.writers if writer.node not in victims]
+        self.resumed.append(await self._until_written(survivors, killed + IN_FLIGHT_S) - killed)
+        failed = [call for writer in survivors for call in writer.calls if call.error and call.began > killed]
+        self.problems += [f"a write of group {call.group} through node {call.node}: {call.error}" for call in failed]
+        for node in victims:
+            await asyncio.to_thread(self.cluster.kill, node)
+        self.cluster.launch(*victims)
+        await asyncio.to_thread(self.cluster.wait)
+
+    async def _until_written(self, writers: Sequence[Writer], since: float) -> float:
+        """Return the time by which each of these writers had a write acknowledged after `since`."""
+        async with asyncio.timeout(2 * CALL_S_MAX):
+            while True:
+                ends = [[c.ended for c in writer.calls if c.ended > since and not c.error] for writer in writers]
+                if all(ends):
+                    return max(map(min, ends))
+                await asyncio.sleep(0.1)
+
+    async def verify(self) -> None:
+        for port in self.cluster.ports[::NODES_PER_HOST]:
+            connection = await self.load.Connection.open(port)
+            for writer in self.writers:
+                for _, run in groupby(enumerate(writer.acknowledged), lambda item: item[1] - item[0]):
+                    rows = [row for _, row in run]
+                    where = f"{writer.device} WHERE time >= {rows[0]} AND time <= {rows[-1]}"
+                    result = (await connection.query(f"SELECT count(v) FROM {where}")).queryDataSet
+                    count = int.from_bytes(result.valueList[0], "big") if result else 0
+                    if count != len(rows):
+                        self.problems.append(f"port {port}: {count} of {len(rows)} acknowledged points in {where}")
+            connection.writer.close()
+        for row in json.loads(self._tool("--json", "digest"))["groups"]:
+            if not row["equal"] or len(row["digests"]) != REPLICAS:
+                self.problems.append(f"group {row['group']}: digests {row['digests']}")
+        self.problems += self.cluster.complaints()
+
+
+async def run_hosts(cluster: Any, load: ModuleType, trials: int, seed: int, pause_s: float = 0) -> dict[str, Any]:
+    """Kill hosts in turn, `pause_s` apart, and return the results."""
+    trial, stopped = HostTrial(cluster, load, seed), asyncio.Event()
+    await trial.prepare()
+    async with asyncio.TaskGroup() as tasks:
+        for writer in trial.writers:
+            tasks.create_task(writer.run(stopped))
+        try:
+            for number in range(trials):
+                await asyncio.sleep(pause_s)
+                await trial.kill_host(number % HOSTS)
+        finally:
+            stopped.set()
+    await trial.verify()
+    return {
+        "resumed_s": [round(seconds, 3) for seconds in trial.resumed],
+        "acknowledged": sum(len(writer.acknowledged) for writer in trial.writers),
+        "problems": trial.problems[:PROBLEMS_SHOWN],
+        "ok": not trial.problems and max(trial.resumed) <= HOST_RESUMED_S_MAX,
+    }
+
+
 def main() -> int:
     root = Path(__file__).parents[2]
     sys.path[:0] = [str(Path(__file__).parent), str(root / "bench")]
@@ -348,15 +456,19 @@ def main() -> int:
     parser.add_argument("--pause-s", type=float, default=60)
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--keep", action="store_true", help="leave the data and logs where they are")
+    parser.add_argument("--hosts", action="store_true", help="kill whole hosts of a cluster of six nodes")
     options = parser.parse_args()
+    began, directory = time.monotonic(), Path(tempfile.mkdtemp(prefix="failover-"))
+    if options.hosts:
+        with three_hosts(processes, directory) as cluster:
+            figures = asyncio.run(run_hosts(cluster, load, options.trials, options.seed, HOST_PAUSE_S))
+        return processes.concluded("failover", directory, figures, seed=options.seed, began=began, keep=options.keep)
     minutes = (options.trials * (WINDOW_S + SETTLE_S + 4) + options.pause_s * 4 + 30) / 60
     print(
         f"three nodes; {options.trials} times the leader of a group is killed, then a node is away for "
         f"{options.pause_s:g} s, twice; about {minutes:.0f} minutes",
         file=sys.stderr,
     )
-    began = time.monotonic()
-    directory = Path(tempfile.mkdtemp(prefix="failover-"))
     with processes.Processes(directory) as cluster:
         figures = asyncio.run(run(cluster, load, options.trials, options.pause_s, options.seed))
         if not figures["ok"]:

@@ -11,8 +11,8 @@ from random import Random
 from typing import Any
 
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.meta import META_GROUP, Group, MetaState, Role, cluster_view, commands
-from iotdb_cluster.partition import plan
+from iotdb_cluster.meta import LEVEL, META_GROUP, Group, MetaState, Role, cluster_view, commands
+from iotdb_cluster.partition import Domain, plan
 from iotdb_cluster.partition.view import ClusterView
 from tests.meta.model import AGREED, Meta, address
 
@@ -151,6 +151,9 @@ class History:
         counts = {group: owners.count(group) for group in {*owners, *staying}}
         self.bound, self.moved, self.before = fewest_moves(counts, staying), 0, {move.id for move in self.state.moves}
 
+    def labels(self) -> Domain | None:
+        return None
+
     def join(self, replaces: int = 0) -> None:
         at = self.places + 1
         if replaces:
@@ -159,7 +162,7 @@ class History:
             at = next(place for place in range(1, self.places + 1) if address(place) == node.address)
         settings = {**AGREED, "default_replica_num": self.state.replication}
         incarnation = 1_000 + self.state.applied
-        fields = (address(at), incarnation, 1, 1, settings, replaces)
+        fields = (address(at), incarnation, 1, self.state.level, settings, replaces, False, self.labels())
         if self.tried(commands.join_node, *fields):
             self.places = max(self.places, at)
             self.decided()
@@ -240,7 +243,8 @@ class History:
     def refuses_another(self) -> None:
         before = self.state.cluster.dump()
         settings = {**AGREED, "default_replica_num": self.state.replication}
-        self.meta.refuses("has not finished", commands.join_node, address(99), 99, 1, 1, settings, 0)
+        if self.state.level < LEVEL:  # since then, joins may share a change
+            self.meta.refuses("has not finished", commands.join_node, address(99), 99, 1, 1, settings, 0)
         self.meta.refuses("has not finished", commands.set_replication, 5)
         self.meta.refuses("has not finished", commands.rebalance, [])
         assert self.state.cluster.dump() == before
@@ -271,8 +275,8 @@ class History:
             case plan.RemoveMetaMember(node):
                 voters, learners = set(view.meta_voters) - {node}, set(view.meta_learners) - {node}
                 return (commands.group_shaped, META_GROUP, 1, sorted(voters), sorted(learners))
-            case plan.CreateGroup(header):
-                return (commands.create_group, header)
+            case plan.CreateGroup(header, members):
+                return (commands.create_group, header, members)
             case plan.ForceGroup(group, generation, dead):
                 return (commands.force_group, group, generation, dead)
             case plan.ShiftGroup(group, add, remove):
@@ -392,17 +396,43 @@ class History:
         self.changes += 1
         staying = [node.id for node in state.nodes]
         assert [group.id for group in state.groups] == staying
-        for group in state.groups:
-            at = staying.index(group.id)
-            members = {staying[(at + step) % len(staying)] for step in range(min(state.replication, len(staying)))}
-            assert group.settled
-            assert set(group.nodes) == members
+        assert all(group.settled for group in state.groups)
         assert state.meta_group is not None
         assert set(state.meta_group.nodes) == set(staying)
-        assert len(state.meta_group.voters) == min(7, len(staying))
+        self.check_members(staying)
         assert state.moves == []
         if self.bound is not None:
             counts = [self.owners.count(node) for node in staying]
             assert max(counts) - min(counts) <= 1
             assert self.moved == self.bound, f"{self.moved} slots moved, {self.bound} were needed"
         self.bound = None
+
+    def check_members(self, staying: list[int]) -> None:
+        state = self.state
+        for group in state.groups:
+            at = staying.index(group.id)
+            members = {staying[(at + step) % len(staying)] for step in range(min(state.replication, len(staying)))}
+            assert set(group.nodes) == members
+        assert len(state.meta_group.voters) == min(7, len(staying))
+
+
+class SpreadHistory(History):
+    """A history whose nodes share hosts, after an upgrade to the level that knows them."""
+
+    def __init__(self, seed: int, slots: int) -> None:
+        super().__init__(seed, slots)
+        for node in self.state.nodes:
+            self.do(commands.register_node, node.id, node.incarnation, 1, node.address, LEVEL, self.labels())
+
+    def labels(self) -> Domain:
+        return Domain(f"host{self.random.randrange(4)}")
+
+    def check_members(self, staying: list[int]) -> None:
+        state = self.state
+        hosts = {node.id: node.domain.host for node in state.nodes}
+        size, host_count = min(state.replication, len(staying)), len(set(hosts.values()))
+        for group in state.groups:
+            assert (len(group.nodes), len({hosts[node] for node in group.nodes})) == (size, min(size, host_count))
+        voters = [hosts[replica.node] for replica in state.meta_group.voters]
+        assert host_count < 3 or 2 * max(map(voters.count, voters)) < len(voters)
+        assert plan.placement_repairs(self.view()) == []

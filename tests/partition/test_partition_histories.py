@@ -6,7 +6,7 @@ import pytest
 
 from iotdb_cluster.meta import changes, moves
 from iotdb_cluster.partition import table
-from tests.partition.histories import History
+from tests.partition.histories import History, SpreadHistory
 
 SLOTS = 47  # few, so that a history is quick: nothing in plans depends on their number
 PER_TEST = 25
@@ -22,7 +22,7 @@ def test_random_histories(request: pytest.FixtureRequest) -> None:
     count, first = request.config.getoption("histories"), request.config.getoption("histories_from")
     changes_seen = 0
     for seed in range(first, first + count):
-        history = History(seed, SLOTS)
+        history = (History if seed % 3 else SpreadHistory)(seed, SLOTS)
         try:
             history.run()
         except AssertionError as error:

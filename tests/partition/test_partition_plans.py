@@ -81,7 +81,7 @@ def test_nothing_is_to_come_of_no_change() -> None:
 
 def test_a_node_joins() -> None:
     plan = complete_plan(joining(formed(3, 3), 4))
-    assert plan[:2] == [AddMetaMember(4), CreateGroup(4)]
+    assert plan[:2] == [AddMetaMember(4), CreateGroup(4, (4, 1, 2))]
     assert plan[2:4] == [ShiftGroup(2, (4,), (201,)), ShiftGroup(3, (4,), (302,))]
     assert plan[4:] == [
         MoveSlots(1, 4, tuple(range(15, 20))),
@@ -94,7 +94,7 @@ def test_a_node_joins() -> None:
 def test_the_first_steps_wait_for_each_other() -> None:
     view = joining(formed(3, 3), 4)
     assert next_steps(view) == [AddMetaMember(4)]
-    assert next_steps(view.with_meta(4, voter=True)) == [CreateGroup(4)]
+    assert next_steps(view.with_meta(4, voter=True)) == [CreateGroup(4, (4, 1, 2))]
     assert next_steps(replace(view, paused=True)) == []
     assert waiting_for(replace(view, paused=True)) == ["the change is paused"]
     assert complete_plan(replace(view, paused=True)) == complete_plan(view)
@@ -102,7 +102,7 @@ def test_the_first_steps_wait_for_each_other() -> None:
 
 def test_groups_grow_while_there_are_fewer_nodes_than_replicas() -> None:
     plan = complete_plan(joining(formed(1, 3), 2))
-    assert plan[:3] == [AddMetaMember(2), CreateGroup(2), ShiftGroup(1, (2,), ())]
+    assert plan[:3] == [AddMetaMember(2), CreateGroup(2, (2, 1)), ShiftGroup(1, (2,), ())]
     assert plan[3:] == [MoveSlots(1, 2, tuple(range(30, 60))), Finish(1)]
 
 
@@ -149,7 +149,7 @@ def test_a_dead_node_of_three_copies_needs_no_force() -> None:
 def test_a_machine_is_replaced() -> None:
     view = joining(leaving(formed(3, 3), 2, dead=True), 4)
     plan = complete_plan(view)
-    assert plan[:3] == [RemoveMetaMember(2), AddMetaMember(4), CreateGroup(4)]
+    assert plan[:3] == [RemoveMetaMember(2), AddMetaMember(4), CreateGroup(4, (4, 1, 3))]
     assert {(step.group, step.add, step.remove) for step in plan if isinstance(step, ShiftGroup)} == {
         (1, (4,), (102,)), (3, (4,), (302,)),
     }  # fmt: skip
@@ -354,7 +354,7 @@ def test_a_whole_plan_ends_as_the_ring_says(nodes: int, replication: int, data: 
         view = replace(
             formed(1, replication),
             nodes=tuple(map(MemberView, changed.staying)),
-            groups=groups_of(changed.ring, replication),
+            groups=groups_of(Ring(changed.staying), replication),
             owners=tuple(owners),
             meta_voters=changed.staying[:7],
             meta_learners=changed.staying[7:],

@@ -15,7 +15,7 @@ import pytest
 
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.simulation.nemesis import Nemesis
-from iotdb_cluster.simulation.plan import KINDS, Plan
+from iotdb_cluster.simulation.plan import DOMAIN_KINDS, KINDS, Plan
 from iotdb_cluster.simulation.swarm import Swarm, SwarmFailure, run_seed
 from iotdb_cluster.simulation.world import Simulation
 
@@ -70,7 +70,7 @@ def test_an_acknowledgement_before_the_sync_is_found(monkeypatch: pytest.MonkeyP
 def test_every_kind_of_fault_does_something() -> None:
     with Simulation(1) as simulation:
         nemesis = Nemesis(simulation, random.Random(1), (), {}, Swarm(1).plan, lambda *_: None, {})
-    assert set(nemesis.kinds) == {kind.removeprefix("leader ") for kind in KINDS}
+    assert set(nemesis.kinds) == {kind.removeprefix("leader ") for kind in (*KINDS, *DOMAIN_KINDS)}
 
 
 def test_every_kind_of_fault_is_drawn() -> None:

@@ -13,6 +13,7 @@ from iotdb_cluster.cli.client.admin_client import Asker
 from iotdb_cluster.cli.client.tls_options import tls_options, wanted_tls
 from iotdb_cluster.cli.nodetool import backup
 from iotdb_cluster.cli.nodetool import members as nodetool_members
+from iotdb_cluster.cli.nodetool.placement import placement
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.server.command_names import own_name
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, UNREACHABLE
@@ -176,7 +177,7 @@ def log(asker: Asker, path: str, detail: bool) -> None:
     sys.exit(show_log(path, detail, asker.as_json))
 
 
-for _command in (*backup.COMMANDS, *nodetool_members.COMMANDS):
+for _command in (*backup.COMMANDS, *nodetool_members.COMMANDS, placement):
     main.add_command(_command)
 
 

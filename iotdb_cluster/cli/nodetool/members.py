@@ -119,7 +119,7 @@ def set_replication(asker: Asker, number: int) -> None:
 @click.option("--by", type=click.Choice(["slots", "bytes", "points"]), default="slots", show_default=True)
 @click.pass_obj
 def rebalance(asker: Asker, dry_run: bool, by: str) -> None:
-    """Even out the slots, by number or by load"""
+    """Even out the slots, and spread replicas over zones and hosts"""
     answer = asker("rebalance", timeout_s=LONG_S, by=by, dry_run=dry_run)
     if asker.as_json or answer.get("forming"):
         asker.show(answer, [])
@@ -130,6 +130,8 @@ def rebalance(asker: Asker, dry_run: bool, by: str) -> None:
         for step in answer["steps"] or ["nothing is to be done"]:
             click.echo(f"to do: {step}")
         return
+    for repair in answer.get("repairs", ()):
+        click.echo(repair)
     _begun(asker, answer)
 
 

@@ -20,10 +20,11 @@ from iotdb_cluster.server.command_names import own_name, wants_help
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE, REFUSED, UNREACHABLE
 
 USAGE = """usage: {name} IP META_PORT [--accept-loss] [-c CONF_DIR] [-seed_nodes LIST] [-t SECONDS]
-       IP META_PORT may also be IP:META_PORT, IP with the data or client port, or the identifier of the node"""
+       IP META_PORT may also be IP:META_PORT, IP with the data or client port, or the identifier of the node;
+       host=NAME, zone=NAME or a comma-separated list removes several nodes at once"""
 HELP = """
 
-Removes a member, dead or alive, from a running cluster, and waits until it is gone.
+Removes members, dead or alive, from a running cluster, and waits until they are gone.
 
   -c CONF_DIR        directory of the property files, whose seed_nodes are asked first
   -seed_nodes LIST   these instead; a node is host:meta_port:data_port:client_port, with commas between them
@@ -166,19 +167,21 @@ async def _remove(settings: Settings, arguments: _Arguments) -> int:
                 return REFUSED
             print(f"no member of the cluster could begin it: {error.message}", file=sys.stderr)
             return UNREACHABLE
-        how = "nobody reaches it: it is removed as dead" if left["dead"] else "it hands over what it has first"
-        print(f"node {left['node']} ({left['name']}) is to be removed; {how}", flush=True)
+        removed = left.get("removed", [left])  # older releases remove one node
+        for row in removed:
+            how = "nobody reaches it: it is removed as dead" if row["dead"] else "it hands over what it has first"
+            print(f"node {row['node']} ({row['name']}) is to be removed; {how}", flush=True)
         if left.get("lost"):
             print(f"{left['lost']} slots of which it had the only copy begin anew, empty", flush=True)
             print(f"storage groups that are dropped: {', '.join(left['dropped']) or 'none'}", flush=True)
-        return await _follow(cluster, left, arguments.limit_s)
+        return await _follow(cluster, removed, arguments.limit_s)
     finally:
         await cluster.close()
         world.workers.close()
 
 
-async def _follow(cluster: _Cluster, left: dict[str, Any], limit_s: float) -> int:
-    """Print what changes until the node is no member any more."""
+async def _follow(cluster: _Cluster, removed: Sequence[dict[str, Any]], limit_s: float) -> int:
+    """Print what changes until none of the nodes is a member."""
     began = heard = time.monotonic()
     said = ""
     while True:
@@ -186,8 +189,9 @@ async def _follow(cluster: _Cluster, left: dict[str, Any], limit_s: float) -> in
         try:
             told = await cluster.ask(messages.CHANGE, None, ASK_MS)
             heard = now
-            if left["node"] not in [node for node, *_ in told["nodes"]]:
-                print(f"node {left['node']} ({left['name']}) is successfully removed ({1000 * (now - began):.0f} ms)")
+            if {row["node"] for row in removed}.isdisjoint(node for node, *_ in told["nodes"]):
+                for row in removed:
+                    print(f"node {row['node']} ({row['name']}) is successfully removed ({1000 * (now - began):.0f} ms)")
                 return DONE
             line = _line(told)
             if line != said:

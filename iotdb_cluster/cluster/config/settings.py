@@ -15,6 +15,7 @@ from iotdb_cluster.common import limits
 from iotdb_cluster.common.addresses import plain_host, read_place
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.meta import UNIT_KEY, NodeAddress
+from iotdb_cluster.partition import Domain
 from iotdb_cluster.schema.inference import InferenceRules
 
 AUTO_PROCESSES = 0
@@ -132,6 +133,11 @@ class Settings:
     audit_log: bool = True
     admin_name: str = "root"
     admin_password: str = "root"
+
+    @property
+    def labels(self) -> Domain:
+        """The configured host and zone, each possibly empty."""
+        return Domain(self.node_host, self.node_zone)
 
     @property
     def log_cache_bytes(self) -> int:

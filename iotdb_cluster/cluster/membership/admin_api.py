@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
 from typing import Any
 
 from msgspec import to_builtins
@@ -17,14 +17,17 @@ from msgspec import to_builtins
 from iotdb_cluster.cluster.membership.bootstrap import Removed
 from iotdb_cluster.cluster.membership.controller import MembershipController, described
 from iotdb_cluster.cluster.membership.join import warn_of_loss
+from iotdb_cluster.cluster.membership.targets import members_named
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, NodePeers, messages
-from iotdb_cluster.common.addresses import place_text, read_place
+from iotdb_cluster.common.addresses import read_place
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import SLOTS
+from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.data import runs_of
 from iotdb_cluster.meta import META_GROUP, UNDER_WAY, Node, NodeAddress, cluster_view, commands, refused
-from iotdb_cluster.partition.plan import MoveSlots, complete_plan, rebalance
+from iotdb_cluster.partition.plan import MoveSlots, complete_plan, placement_repairs, rebalance
+from iotdb_cluster.partition.risks import quorum_risks
 from iotdb_cluster.partition.view import ClusterView
 
 logger = logging.getLogger(__name__)
@@ -56,6 +59,7 @@ class MembershipApi:
         self._warned_unreachable = False  # the warning that no member answers is logged once
         self.commands: Mapping[str, Callable[[dict[str, Any]], Awaitable[dict[str, Any]]]] = {
             "migration": self._migration,
+            "placement": self._placement,
             "remove-node": self._remove_node,
             "rebalance": self._rebalance,
             "set-replication": self._set_replication,
@@ -105,6 +109,7 @@ class MembershipApi:
                     asked.settings,
                     asked.replaces,
                     asked.accept_loss,
+                    asked.labels if self._node.meta.state.cluster.knows_domains else None,
                 ),
                 deadline,
             )
@@ -154,36 +159,31 @@ class MembershipApi:
         return await self._leave(target, accept_loss, self._deadline(2 * PROPOSE_MS))
 
     async def _leave(self, target: str, accept_loss: bool, deadline: Deadline) -> dict[str, Any]:
-        """Start the removal of a member; it counts as dead if no other member reaches it."""
+        """Start the removal of the members that `target` names; each counts as dead if no other member reaches it.
+
+        `removed` lists them all; `node`, `name` and `dead` describe the first.
+        """
         self._require_formed()
         await self._node.meta.barrier(deadline.within(BARRIER_MS))  # shorter than the call, so the caller gets a reason
-        node = self._find(target)
-        dead = node.dead or not await self._is_reached(node.id)
-        value = await self._node.meta.propose(
-            lambda request: commands.leave_node(request, node.id, dead, accept_loss), deadline.within(PROPOSE_MS / 2)
-        )
-        warn_of_loss(node.id, value)
-        lost, dropped = int(value.get("lost", 0)), list(value.get("dropped", ()))
-        removed = {"node": node.id, "name": node.address.text, "dead": dead, "change": value["change"]}
-        return {**removed, "lost": lost, "dropped": dropped}
+        nodes = members_named(self._node.meta.state.nodes, target)
+        if len(nodes) > 1 and not self._node.meta.state.cluster.knows_domains:
+            raise refused("some nodes run an older release: upgrade them first, or remove one node at a time")
+        verdicts = await asyncio.gather(*map(self._is_dead, nodes))
+        dead = [node.id for node, is_dead in zip(nodes, verdicts, strict=True) if is_dead]
 
-    def _find(self, target: str) -> Node:
-        """A member by identifier, by `host:port` with any of its ports, or by `host:meta:data:client`."""
-        found = []
-        with suppress(ValueError):  # an identifier is no place
-            host, ports = read_place(target)
-            target = place_text(host, *ports)
-        for node in self._node.meta.state.nodes:
-            host, *numbers = node.address
-            names = {str(node.id), node.address.text, *(place_text(host, number) for number in numbers)}
-            if target in names:
-                found.append(node)
-        if not found:
-            raise refused(f"node {target} is not found in the cluster")
-        if len(found) > 1:
-            texts = ", ".join(f"{node.id} ({node.address.text})" for node in found)
-            raise refused(f"{target} matches several members: {texts}; use the identifier")
-        return found[0]
+        def command(request: RequestId) -> bytes:
+            if len(nodes) == 1:
+                return commands.leave_node(request, nodes[0].id, bool(dead), accept_loss)
+            return commands.leave_nodes(request, [node.id for node in nodes], dead, accept_loss)
+
+        value = await self._node.meta.propose(command, deadline.within(PROPOSE_MS / 2))
+        warn_of_loss(min(dead, default=0), value)
+        lost, dropped = int(value.get("lost", 0)), list(value.get("dropped", ()))
+        removed = [{"node": node.id, "name": node.address.text, "dead": node.id in dead} for node in nodes]
+        return {**removed[0], "removed": removed, "change": value["change"], "lost": lost, "dropped": dropped}
+
+    async def _is_dead(self, node: Node) -> bool:
+        return node.dead or not await self._is_reached(node.id)
 
     async def _is_reached(self, node: int) -> bool:
         """Whether any other member gets an answer from the node; a single one may be partitioned from it."""
@@ -375,6 +375,30 @@ class MembershipApi:
             for move in self._node.meta.state.moves
         ]
 
+    async def _placement(self, request: dict[str, Any]) -> dict[str, Any]:
+        """Each node's host, zone and replicas, and the hosts and zones that a quorum depends on."""
+        del request
+        state = self._node.meta.state
+        view, members = cluster_view(state), state.nodes
+        replicas = Counter(replica.node for group in view.groups for replica in group.replicas if replica.wanted)
+        nodes = [
+            {
+                "id": node.id,
+                "node": node.address.text,
+                **node.domain._asdict(),
+                "replicas": replicas[node.id],
+                "meta_voter": node.id in view.meta_voters,
+            }
+            for node in members
+        ]
+        return {
+            "nodes": nodes,
+            "replication": view.replication,
+            "upgraded": state.cluster.knows_domains,
+            "changing": bool(view.change) and view.spread,
+            "risks": to_builtins(await self._node.world.workers.run(quorum_risks, view)),
+        }
+
     # --- other changes ------------------------------------------------------------------------------------------------
 
     async def _set_replication(self, request: dict[str, Any]) -> dict[str, Any]:
@@ -427,11 +451,13 @@ class MembershipApi:
         wanted = await self._wanted(view, by)
         moves = [(step.source, step.target, step.slots) for step in wanted]
         shown = [{"giver": source, "receiver": target, "slots": len(slots)} for source, target, slots in moves]
+        repairs = await self._node.world.workers.run(placement_repairs, view)
+        summary = {"moves": shown, "repairs": [described(step) for step in repairs]}
         if request.get("dry_run"):
             pending = await self._node.world.workers.run(complete_plan, view)  # the change under way comes first
-            return {"moves": shown, "steps": [described(step) for step in [*pending, *wanted]], "change": 0}
-        value = await self._propose(lambda request: commands.rebalance(request, moves))
-        return {"moves": shown, **value}
+            return {**summary, "steps": [described(step) for step in [*pending, *repairs, *wanted]], "change": 0}
+        value = await self._propose(lambda request: commands.rebalance(request, moves, bool(repairs)))
+        return {**summary, **value}
 
     async def _wanted(self, view: ClusterView, by: str) -> list[MoveSlots]:
         if by == "slots":

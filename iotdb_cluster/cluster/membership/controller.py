@@ -151,8 +151,9 @@ class MembershipController:
         match step:
             case AddMetaMember() | RemoveMetaMember():
                 return "waiting for the meta group's leader to change its members"  # `Reconfiguration` does that
-            case CreateGroup(header):
-                await self._propose(lambda request: commands.create_group(request, header))
+            case CreateGroup(header, members):
+                placed = members if self._node.meta.state.cluster.knows_domains else ()  # older nodes follow the ring
+                await self._propose(lambda request: commands.create_group(request, header, placed))
             case ForceGroup(group, generation, dead):
                 await self._propose(lambda request: commands.force_group(request, group, generation, dead))
             case ShiftGroup(group, add, remove):

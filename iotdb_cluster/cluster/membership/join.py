@@ -179,6 +179,7 @@ async def ask_to_join(
         settings.agreement(),
         settings.replaces,
         settings.accept_loss,
+        settings.labels,
     )
     began_ms = reported_ms = world.clock.monotonic_ms()
     while True:

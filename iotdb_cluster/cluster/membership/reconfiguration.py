@@ -13,9 +13,8 @@ A step depends on the two configurations alone, so the next leader can continue 
 members' disks because the removed replicas are deleted after it: a member that restarted in the joint configuration
 would need votes of the old half for ever.
 
-The meta group has no target but the list of nodes. A node that joins becomes a learner, then a voter while there are
-fewer than `META_VOTERS_MAX`; a node that leaves is removed once no other group has a replica on it. The meta group
-changes one member at a time.
+Every node is a member of the meta group: a voter if `wanted_meta_voters` names it, otherwise a learner. A node that
+leaves is removed once no other group has a replica on it. The meta group changes one member at a time.
 """
 
 from __future__ import annotations
@@ -33,8 +32,9 @@ from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import ACTIVITY, CONFIGURED, DAMAGED_UNITS, Configured, OfGroup
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import LEAVING_QUERIES_MS_MAX
-from iotdb_cluster.meta import META_GROUP, META_VOTERS_MAX, MetaState, Role, commands
+from iotdb_cluster.meta import META_GROUP, META_VOTERS_MAX, MetaState, Role, cluster_view, commands
 from iotdb_cluster.meta import Group as GroupRecord
+from iotdb_cluster.partition.plan import wanted_meta_voters
 from iotdb_cluster.raft import ConfChange, ConfChangeSingle, ConfChangeTransition, ConfChangeType, ProgressState
 
 logger = logging.getLogger(__name__)
@@ -89,6 +89,7 @@ class Reconfiguration:
         self._node = node
         self._waiting: dict[int, str] = {}
         self._leaving: dict[int, float] = {}  # by node that has handed over its data: since when
+        self._meta_voters = (-1, frozenset[int]())  # the wanted ones, cached by `members_changed`
         node.calls.serve(CONFIGURED, self._configured)
 
     def waiting(self, group: int) -> str:
@@ -174,10 +175,8 @@ class Reconfiguration:
         gone = [member for member in sorted(members) if _may_leave_meta(state, member)]
         for node in [node.id for node in state.nodes if node.stays and not node.dead and node.id not in members]:
             return _Change(_simple(ConfChangeType.ADD_LEARNER, node))
-        if len(voters) > META_VOTERS_MAX:  # there were more founders than that
-            return _Change(_simple(ConfChangeType.ADD_LEARNER, max(voters - {group.replica})))
-        waits = ""
-        for member in [member for member in conf.learners if member not in gone and len(voters) < META_VOTERS_MAX]:
+        wanted, waits = self._wanted_meta_voters(), ""
+        for member in [member for member in conf.learners if member in wanted and len(voters) <= META_VOTERS_MAX]:
             waits = self._lag(group, {member})
             if not waits:
                 return _Change(_simple(ConfChangeType.ADD_NODE, member))
@@ -189,9 +188,25 @@ class Reconfiguration:
             return _Wait(silent) if silent else _Change(_simple(ConfChangeType.REMOVE_NODE, member))
         if waits:
             return _Wait(waits)
+        if voters - wanted:
+            return self._demotion(group, voters, wanted)
         known = {replica.node: replica.role for replica in record.replicas} if record is not None else {}
         found = dict.fromkeys(conf.incoming, Role.VOTER) | dict.fromkeys(conf.learners, Role.LEARNER)
         return None if known == found else _Report(conf.incoming, conf.learners)
+
+    def _wanted_meta_voters(self) -> frozenset[int]:
+        state = self._node.meta.state
+        if self._meta_voters[0] != state.members_changed:
+            self._meta_voters = state.members_changed, wanted_meta_voters(cluster_view(state))
+        return self._meta_voters[1]
+
+    def _demotion(self, group: Group, voters: set[int], wanted: frozenset[int]) -> _Step:
+        """Make a learner of one surplus voter of the meta group: unreachable ones first, the leader last."""
+        member = max(voters - wanted, key=lambda voter: (not self._hears(group, voter), voter != group.replica, voter))
+        if member == group.replica:
+            return _HandOver(tuple(sorted(voters & wanted)))
+        silent = self._silent(group, voters - {member})
+        return _Wait(silent) if silent else _Change(_simple(ConfChangeType.ADD_LEARNER, member))
 
     def _next_of_forced(self, group: Group, record: GroupRecord) -> _Step:
         """After a forced recovery: promote a survivor, so that decisions are on two disks, then report to meta."""

@@ -9,16 +9,20 @@ from iotdb_cluster.cluster.config import NodeAddress, Settings, identifiers
 from iotdb_cluster.cluster.log import Identity
 from iotdb_cluster.cluster.membership.bootstrap import Refused, Removed
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport.messages import NodeInfo
+from iotdb_cluster.cluster.transport.messages import NODE_INFO, NodeInfo
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import PARTITIONS_PER_STORAGE_GROUP_MAX
 from iotdb_cluster.common.precision import PER_SECOND
-from iotdb_cluster.meta import LEVEL, MetaState, commands
+from iotdb_cluster.meta import LEVEL, META_VOTERS_MAX, MetaState, Node, commands
+from iotdb_cluster.partition import Domain, Ring
+from iotdb_cluster.partition.domains import pick_voters
+from iotdb_cluster.partition.placement import place
 from iotdb_cluster.runtime.world import Pool
 
 logger = logging.getLogger(__name__)
 
 STEP_TIMEOUT_MS = 5_000  # of one proposal
+LABELS_TIMEOUT_MS = 1_000  # initial members that take longer report their labels when they register
 PORT_MAX = 65_535
 
 
@@ -36,8 +40,27 @@ class Registration:
         salt = self._node.world.random.randbytes(SALT_BYTES)
         hashed = await self._node.world.workers.run(hash_password, settings.admin_password, salt, pool=Pool.PASSWORD)
         nodes = [(number, self._node.addresses[number]) for number in sorted(identifiers(settings.seeds).values())]
-        command = commands.bootstrap(settings.fixed(), nodes, hashed, administrator=settings.admin_name, level=LEVEL)
+        layout = await self._layout(dict(nodes))
+        command = commands.bootstrap(
+            settings.fixed(), nodes, hashed, administrator=settings.admin_name, level=LEVEL, layout=layout
+        )
         await self._node.meta.propose(lambda _: command, self._node.deadline(STEP_TIMEOUT_MS))
+
+    async def _layout(self, addresses: dict[int, NodeAddress]) -> commands.Layout | None:
+        """Place the replicas of a new cluster; None if no node has labels and the ring gives the same result."""
+        node, replication = self._node, self._node.settings.replication
+        answers = await node.calls.ask_each(addresses, NODE_INFO, None, node.deadline(LABELS_TIMEOUT_MS))
+        labels = {number: info.labels for number, info in answers.items() if any(info.labels)}
+        domains = {
+            number: Node(number, address, labels=labels.get(number, Domain())).domain
+            for number, address in addresses.items()
+        }
+        groups = await node.world.workers.run(place, domains, replication)
+        voters, ring = pick_voters(domains, META_VOTERS_MAX), Ring(addresses)
+        as_ring = all(members == ring.members(header, replication) for header, members in groups.items())
+        if as_ring and not labels and tuple(voters) == ring.nodes[:META_VOTERS_MAX]:
+            return None
+        return commands.Layout(labels, groups, voters)
 
     async def register(self) -> None:
         """Report this start to the cluster, once. Raises Refused with the cluster's reason if it rejects the node.
@@ -48,10 +71,13 @@ class Registration:
         identity = self._identity
         address = self._free_address()
         known = self._node.meta.state.node(identity.identifier)
-        if known is not None and (known.incarnation, known.start, known.address) == (
-            identity.incarnation,
-            identity.start_number,
-            address,
+        # Older releases would ignore labels, so the node registers again when the last of them has been upgraded.
+        labels = self._node.settings.labels if self._node.meta.state.cluster.knows_domains else None
+        if (
+            known is not None
+            and (known.incarnation, known.start, known.address)
+            == (identity.incarnation, identity.start_number, address)
+            and labels in (None, known.labels)
         ):
             if address != self._node.settings.address:
                 raise CallerError(Status.PARTITION_NOT_READY, "this node's address is still another member's")
@@ -59,7 +85,7 @@ class Registration:
         try:
             await self._node.meta.propose(
                 lambda request: commands.register_node(
-                    request, identity.identifier, identity.incarnation, identity.start_number, address, LEVEL
+                    request, identity.identifier, identity.incarnation, identity.start_number, address, LEVEL, labels
                 ),
                 self._node.deadline(STEP_TIMEOUT_MS),
             )
@@ -127,4 +153,4 @@ def info_of(settings: Settings, incarnation: int, state: MetaState | None) -> No
     agreement = settings.agreement()
     if state is not None and formed:
         agreement["partition_interval"] = state.partition_interval // 1000
-    return NodeInfo(name, settings.address, incarnation, agreement, formed, incarnations)
+    return NodeInfo(name, settings.address, incarnation, agreement, formed, incarnations, settings.labels)

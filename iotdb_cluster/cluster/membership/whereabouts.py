@@ -2,6 +2,9 @@
 
 The meta group has the old addresses, and cannot learn the new ones while no majority of it meets. So a node that hears
 of no leader tells the configured seeds, and whomever it knows, where it is and where others are, and hears the same.
+
+A node may also hear from a leader that joined while it was away. It cannot respond, and so cannot catch up, until it
+has asked the other members for that leader's address.
 """
 
 from __future__ import annotations
@@ -15,6 +18,7 @@ from iotdb_cluster.cluster.membership.known_nodes import KnownNodes, Whereabouts
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, NodePeers, messages
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.meta import META_GROUP
 
 logger = logging.getLogger(__name__)
 
@@ -43,6 +47,17 @@ class Moved:
                 own = self._node.settings.address
                 places = {place.name: place for place in (*self._node.settings.seeds, *self._known.addresses.values())}
                 await asyncio.gather(*(self._tell(place) for name, place in places.items() if name != own.name))
+            leader = self._node.driver.leader_node(META_GROUP)
+            if leader and leader not in self._known.addresses:
+                await self._look_up(leader)
+
+    async def _look_up(self, node: int) -> None:
+        known, deadline = self._known.addresses, self._node.deadline(ASK_MS)
+        answers = await self._node.calls.ask_each(known, messages.IS_MEMBER, messages.IsMember(0), deadline)
+        for answer in answers.values():
+            for number, _, _, host, meta_port, data_port, client_port in answer.nodes:
+                if number == node:
+                    known.setdefault(node, NodeAddress(host, meta_port, data_port, client_port))
 
     async def _tell(self, place: NodeAddress) -> None:
         try:

@@ -64,7 +64,9 @@ class Operations:
         )
         self.metrics = Metrics(node, maintenance, coordinator, peers, facts)
         load = Load(node, coordinator, usage)
-        checkup = Checkup(node, peers, str(facts.get("version", "")), machine, warnings)
+        checkup = Checkup(
+            node, peers, str(facts.get("version", "")), machine, warnings, membership.commands["placement"]
+        )
         commands.extend({**membership.commands, **archive.commands, **load.commands, **checkup.commands})
         port.answer = commands.answer
         self.overview = Overview(node, coordinator, commands.answer)

@@ -33,7 +33,9 @@ class Checkup:
         version: str,
         machine: Callable[[], Mapping[str, float]],
         warnings: Callable[[], Awaitable[list[str]]],
+        placement: Callable[[dict[str, Any]], Awaitable[dict[str, Any]]],
     ) -> None:
+        self._placement = placement
         self._node = node
         self._peers = peers
         self._version = version
@@ -46,9 +48,9 @@ class Checkup:
 
     async def _answer(self, request: dict[str, Any]) -> dict[str, Any]:
         """A row for each member; `report` is missing where it does not answer, or runs a release without checkups."""
-        del request
         nodes = list(await asyncio.gather(*map(self._ask, self._node.meta.state.nodes)))
-        return {"nodes": nodes, "creation_gaps": creation_gaps(self._node.meta.state)}
+        placement = await self._placement(request)
+        return {"nodes": nodes, "creation_gaps": creation_gaps(self._node.meta.state), "placement": placement}
 
     async def _ask(self, member: Node) -> dict[str, Any]:
         row: dict[str, Any] = {"id": member.id, "node": member.address.text, "state": str(member.state)}

@@ -11,7 +11,7 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, check
 from iotdb_cluster.rpc import Session
 
-ALLOWED = frozenset(("checkup", "groups", "host", "hottest", "load", "migration", "snapshots", "status"))
+ALLOWED = frozenset(("checkup", "groups", "host", "hottest", "load", "migration", "placement", "snapshots", "status"))
 PERMIT_MS = 1_000
 
 

@@ -16,6 +16,7 @@ import msgspec
 from iotdb_cluster.cluster.transport.methods import Message, Method, WithBuffers
 from iotdb_cluster.data import SetLookup
 from iotdb_cluster.meta import FLEET_LEVEL, NodeAddress
+from iotdb_cluster.partition import Domain
 from iotdb_cluster.schema import EVERYTHING, Choice
 
 Run: TypeAlias = tuple[int, int, int]  # a range of slots that have one epoch: first, last, epoch
@@ -479,7 +480,7 @@ META_APPLIED = Method("meta applied", MetaIndex, NoneType)  # answered once the 
 # --- membership -------------------------------------------------------------------------------------------------------
 
 
-class NodeInfo(Message, frozen=True):
+class NodeInfo(Message, frozen=True, omit_defaults=True):
     """A node's description of itself, for the first start and for peers that do not know it."""
 
     name: str
@@ -488,9 +489,10 @@ class NodeInfo(Message, frozen=True):
     agreement: dict[str, Any]  # settings that must be equal on all nodes
     formed: bool  # it belongs to a formed cluster; used by nodes that do not know `IsMember.current`
     incarnations: dict[str, int]  # by node name: the incarnations that the cluster has registered
+    labels: Domain = Domain()
 
 
-class Join(Message, frozen=True):
+class Join(Message, frozen=True, omit_defaults=True):
     address: NodeAddress
     incarnation: int
     start: int
@@ -498,6 +500,7 @@ class Join(Message, frozen=True):
     settings: dict[str, Any]
     replaces: int
     accept_loss: bool = False
+    labels: Domain = Domain()
 
 
 class Leave(Message, frozen=True):
@@ -513,8 +516,7 @@ class IsMember(Message, frozen=True):
 
 
 class Members(Message, frozen=True):
-    """`nodes`: identifier, incarnation, start and the four parts of the address of each. `generation`, `elected`: as in
-    `Exile`."""
+    """`nodes`: identifier, incarnation, start and address of each. `generation`, `elected`: as in `Exile`."""
 
     removed: bool
     nodes: list[tuple[int, int, int, str, int, int, int]]

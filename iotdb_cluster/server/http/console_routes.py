@@ -13,14 +13,14 @@ from aiohttp import web
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.histogram import BOUNDS_MS
 from iotdb_cluster.rpc import Session
-from iotdb_cluster.server.findings import findings, group_findings
+from iotdb_cluster.server.findings import findings, group_findings, placement_findings
 from iotdb_cluster.server.http.console import CONSOLE_CALLS, FRONT, HEADERS, Page, pages
 from iotdb_cluster.server.http.rest import Call, Clients
 from iotdb_cluster.sql.lexer import KEYWORDS as LATER_KEYWORDS
 from iotdb_cluster.sql.v012.lexer import KEYWORDS
 
 CONSOLE = "/console/"
-LOOKED_AT = ("load", "hottest", "status", "groups", "host", "migration", "snapshots")
+LOOKED_AT = ("load", "hottest", "status", "groups", "host", "migration", "placement", "snapshots")
 Handler: TypeAlias = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
@@ -41,7 +41,7 @@ def add_console(router: web.UrlDispatcher, node: Watched, answering: Callable[[C
 
     async def overview(_: Clients, session: Session, __: None) -> dict[str, Any]:
         told = await node.overview(session, LOOKED_AT)
-        wrong = group_findings(told["groups"].get("groups", ()))
+        wrong = [*group_findings(told["groups"].get("groups", ())), *placement_findings(told["placement"])]
         return {**told, "findings": [asdict(one) for one in wrong], "bounds_ms": BOUNDS_MS}
 
     async def checkup(_: Clients, session: Session, __: None) -> dict[str, Any]:

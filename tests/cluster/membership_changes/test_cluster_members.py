@@ -190,7 +190,7 @@ def test_empty_slots_go_together_and_full_ones_a_few_at_a_time() -> None:
 
 def test_steps_in_words() -> None:
     assert described(MoveSlots(1, 4, (3, 5))) == "move 2 slots from group 1 to group 4"
-    assert described(CreateGroup(4)) == "create the group of node 4"
+    assert described(CreateGroup(4, (4, 1))) == "create the group of node 4"
     assert described(RemoveNode(4)) == "remove node 4"
     assert described(Finish(9)) == "finish change 9"
 

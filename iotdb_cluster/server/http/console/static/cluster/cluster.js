@@ -30,7 +30,8 @@ function nameAll(nodes) {
 function clusterOf(told, queries, rates) {
   const listed =
     told.load.nodes ?? (told.migration.nodes ?? []).map(([id, node, state]) => ({ id, node, state, figures: {} }));
-  const nodes = listed.map((node) => ({ ...node, figures: node.figures ?? {} }));
+  const placed = new Map((told.placement.nodes ?? []).map(({ id, host, zone }) => [id, { host, zone }]));
+  const nodes = listed.map((node) => ({ ...node, ...placed.get(node.id), figures: node.figures ?? {} }));
   nameAll(nodes);
   const groups = new Map();
   for (const row of told.groups.groups ?? []) {

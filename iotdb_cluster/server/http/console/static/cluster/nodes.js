@@ -26,7 +26,9 @@ function disk({ figures, node }, lasting) {
 const MANY = 8; // more nodes have a single line each
 
 export function showNodes(parent, { nodes, lasting }) {
-  const heads = ["Node", "Points/s", "Queries/s", "CPU", "Memory", "Disk", "Clients", "Up for"];
+  const located = nodes.some((node) => node.zone || node.host !== nodes[0].host); // one host needs no column
+  const location = located ? ["Host"] : [];
+  const heads = ["Node", ...location, "Points/s", "Queries/s", "CPU", "Memory", "Disk", "Clients", "Up for"];
   const rows = nodes.map((one) => {
     const { figures, rates } = one;
     const cells = [
@@ -39,6 +41,7 @@ export function showNodes(parent, { nodes, lasting }) {
           make("small", {}, one.state === "on" ? one.address : `${one.address}, ${one.state}`),
         ),
       ],
+      ...(located ? [[one.host ?? "–", Boolean(one.zone) && make("small", {}, ` zone ${one.zone}`)]] : []),
       perSecond(rates.writes),
       perSecond(rates.queries),
       rates.cpu === null ? "–" : `${Math.round(rates.cpu * 100)} %`,

@@ -1,0 +1,140 @@
+"""Failure domains in simulated nodes: upgrades, late initial members, and machines that join and leave."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from iotdb_cluster.cluster.config import Settings
+from iotdb_cluster.cluster.membership import registration
+from iotdb_cluster.meta import LEVEL, META_GROUP
+from iotdb_cluster.server.findings import placement_findings
+from iotdb_cluster.simulation.nodes import node_name, until_serving
+from iotdb_cluster.simulation.topology import Topology, check_placement
+from tests.cluster.trial import Trial
+
+
+class Machines(Trial):
+    """Node i runs on host `hosts[i - 1]`. The initial members in `late` do not start with the others."""
+
+    removes = True
+
+    def __init__(self, hosts: str, nodes: int, late: tuple[int, ...] = ()) -> None:
+        self.topology = Topology({node_name(number): host for number, host in enumerate(hosts, 1)})
+        self.late = late
+        super().__init__(1, nodes)
+
+    def settings(self, number: int) -> Settings:
+        return replace(super().settings(number), **self.topology.settings(node_name(number)))
+
+    def add(self, number: int) -> None:
+        if number not in self.late:
+            super().add(number)
+
+    def until_serving(self) -> None:
+        self.run(until_serving(self.world, [node_name(number) for number in self.numbers if number not in self.late]))
+
+    def write(self) -> None:
+        for number in range(self.written.count(), self.written.count() + 8):
+            self.run(self.written.insert(self.client(self.numbers[0]), "root.db.d.s", 1_000 * number, 1.5))
+
+    def settle(self) -> None:
+        """Wait for the running change, then check the placement and the meta group's Raft configuration."""
+        self.until(lambda: self.state().change is None, 120_000)
+        check_placement(self.state(), self.topology)
+        voters = self.groups(META_GROUP)[self.leader(META_GROUP)].raw.configuration.incoming
+        assert set(voters) == {replica.node for replica in self.record(META_GROUP).voters}
+
+    def layout(self) -> Any:
+        return self.state().groups, self.record(META_GROUP), self.state().table.dump()
+
+    def findings(self) -> list[tuple[bool, str, str]]:
+        return [(item.wrong, item.what, item.do) for item in placement_findings(self.ask(1, "placement"))]
+
+
+def test_an_upgrade_moves_nothing_until_rebalance(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def ring_layout(*_: object) -> None:
+        return None
+
+    with monkeypatch.context() as release:
+        release.setattr(registration, "LEVEL", LEVEL - 1)
+        release.setattr(registration.Registration, "_layout", ring_layout)
+        trial = Machines("aaabc", 5)
+    with trial:
+        trial.write()
+        before = trial.layout()
+        assert not any(any(node.labels) for node in trial.state().nodes)  # older releases would not store them
+        assert "older release" in trial.ask(1, "remove-node", target="1,2")["error"]
+        trial.topology.zones = dict.fromkeys(trial.topology.hosts, "new")
+        for number in trial.numbers:
+            trial.crash_and_return(number, 100)
+            trial.until_serving()
+        trial.until(lambda: all(node.labels.zone == "new" for node in trial.state().nodes))
+        trial.simulation.run_until(3_000)
+        assert (trial.state().level, trial.state().change, trial.layout()) == (LEVEL, None, before)
+        what = "losing host a would lose a quorum (the meta group, group 1, group 2, group 5)"
+        assert trial.findings() == [(True, what, "run nodetool rebalance")]
+        assert trial.ask(1, "rebalance", dry_run=True)["steps"]
+        assert trial.layout() == before
+
+        assert trial.ask(1, "rebalance")["change"]
+        trial.settle()
+        assert (trial.findings(), trial.state().table.dump()) == ([], before[2])
+        assert trial.ask(1, "rebalance")["change"] == 0
+        for number in (1, 2, 3):
+            trial.lose(number)
+        trial.write()
+        trial.verify()
+
+
+def test_an_initial_member_that_starts_late_is_placed_by_its_labels() -> None:
+    with Machines("abca", 4, late=(4,)) as trial:
+        trial.late = ()
+        trial.add(4)
+        trial.until(lambda: all(node.registered for node in trial.state().nodes))
+        trial.settle()
+
+
+def test_a_machine_joins_in_one_change_and_another_leaves_in_one() -> None:
+    with Machines("aabcdd", 4) as trial:
+        trial.write()
+        trial.add(5)
+        trial.add(6)
+        trial.until(lambda: trial.state().change is not None)
+        change = trial.state().change
+        trial.until(lambda: len(trial.state().nodes) == 6)
+        assert trial.state().change == change
+        trial.settle()
+
+        assert "whose hosts are: a, b, c, d" in trial.ask(3, "remove-node", target="host=e")["error"]
+        held = {replica.id for group in trial.state().groups for replica in group.replicas}
+        answer = trial.ask(3, "remove-node", target="host=a")
+        assert [(row["node"], row["dead"]) for row in answer["removed"]] == [(1, False), (2, False)]
+
+        def nothing_moves_to_them() -> bool:
+            state = trial.nodes[3].context.meta.state
+            assert all(r.id in held or r.node > 2 for group in state.groups for r in group.replicas)
+            assert all(move.target > 2 for move in state.moves)
+            return len(state.nodes) == 4
+
+        trial.until(nothing_moves_to_them, 120_000)
+        trial.until(lambda: set(trial.removed()) == {1, 2})
+        trial.numbers = [3, 4, 5, 6]
+        trial.settle()
+        trial.verify()
+
+
+def test_a_node_catches_up_from_a_leader_that_joined_while_it_was_down() -> None:
+    with Machines("abcd", 3) as trial:
+        trial.crash(3)
+        trial.add(4)
+        trial.until(lambda: 4 in [replica.node for replica in trial.record(META_GROUP).voters])
+        leader = trial.leader(META_GROUP)
+        driver, group = trial.nodes[leader].context.driver, trial.groups(META_GROUP)[leader]
+        trial.simulation.run_as(node_name(leader), driver.transfer_leader, group, 4)
+        trial.until(lambda: trial.leader(META_GROUP) == 4)
+        trial.restart(3)
+        trial.until_serving()
+        trial.settle()
