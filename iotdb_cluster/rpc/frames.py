@@ -10,10 +10,11 @@ import asyncio
 import struct
 from typing import cast
 
-from iotdb_cluster.common.limits import RECEIVE_BYTES_MAX
+from iotdb_cluster.common.limits import KIB, RECEIVE_BYTES_MAX
 from iotdb_cluster.rpc.wire import Buffer
 
 HEAD_BYTES = 4
+HELD_BYTES_MAX = 64 * KIB  # of frames that wait for the next loop turn, to share a write
 _LENGTH = struct.Struct(">I")
 _unpack = _LENGTH.unpack_from
 
@@ -48,6 +49,7 @@ class Frames(asyncio.Protocol):
         self._output_bytes_max = output_bytes_max
         self._budget = budget
         self._partial = bytearray()
+        self._held = bytearray()
         self._reading = True
         self._writable: asyncio.Future[None] | None = None
 
@@ -70,10 +72,27 @@ class Frames(asyncio.Protocol):
 
     def send(self, *parts: bytes | bytearray | memoryview) -> None:
         """Write a frame; does nothing if the connection is closed."""
+        if self._held:
+            self._write_held()
         if not self.closed:
             frame = framed(*parts)
             self.sent_bytes += len(frame)
             self.transport.write(frame)
+
+    def send_soon(self, *parts: bytes | bytearray | memoryview) -> None:
+        """As `send`, but small frames of one loop turn share a write. The order of all frames is kept."""
+        if len(self._held) + sum(map(len, parts)) > HELD_BYTES_MAX:
+            self.send(*parts)
+            return
+        if not self._held:
+            asyncio.get_running_loop().call_soon(self._write_held)
+        self._held += framed(*parts)
+
+    def _write_held(self) -> None:
+        held, self._held = self._held, bytearray()
+        if held and not self.closed:
+            self.sent_bytes += len(held)
+            self.transport.write(held)
 
     @property
     def stalled(self) -> bool:
@@ -157,7 +176,7 @@ class Frames(asyncio.Protocol):
             partial = self._partial
             need = HEAD_BYTES if len(partial) < HEAD_BYTES else HEAD_BYTES + _unpack(partial)[0]
             stop = min(len(data), at + need - len(partial))
-            partial += data[at:stop]
+            partial += memoryview(data)[at:stop]
             self._budget.used += stop - at
             at = stop
             if len(partial) < HEAD_BYTES:

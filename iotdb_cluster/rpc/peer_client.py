@@ -32,6 +32,7 @@ from iotdb_cluster.rpc.peer_messages import (
     call_parts,
     cancel_parts,
     hello_message,
+    quick_success,
     raft_parts,
     read_answer,
 )
@@ -66,35 +67,44 @@ class _Outgoing(Frames):
         self.calls: dict[int, asyncio.Future[memoryview]] = {}
         self.written = False  # since the last check by `PeerClient._check_alive`
         self._on_end = on_end
+        self._loop = asyncio.get_running_loop()
         self._seqid = 0
 
-    def start(self, parts: Callable[[int], Sequence[bytes | bytearray | memoryview]]) -> asyncio.Future[memoryview]:
-        """Send the call that `parts(sequence id)` encodes; a future of its answer."""
-        self._seqid = self._seqid % 0x7FFFFFFF + 1
-        seqid = self._seqid
-        future: asyncio.Future[memoryview] = asyncio.get_running_loop().create_future()
-        future.add_done_callback(partial(self._answered, seqid))
-        self.calls[seqid] = future
+    def start(
+        self, parts: Callable[[int], Sequence[bytes | bytearray | memoryview]]
+    ) -> tuple[int, asyncio.Future[memoryview]]:
+        """Send the call that `parts(sequence id)` encodes; return that id and a future of the response."""
+        seqid = self._seqid = self._seqid % 0x7FFFFFFF + 1
+        future = self.calls[seqid] = self._loop.create_future()
         self.written = True
-        self.send(*parts(seqid))
-        return future
+        if len(self.calls) > 1:  # a busy connection: more calls may follow in this turn
+            self.send_soon(*parts(seqid))
+        else:
+            self.send(*parts(seqid))
+        return seqid, future
 
-    def _answered(self, seqid: int, future: asyncio.Future[memoryview]) -> None:
-        """Also where nobody waits for the answer any more: then the peer is told."""
-        self.calls.pop(seqid, None)
-        if future.cancelled():
+    def abandon(self, seqid: int) -> None:
+        """Tell the peer that nobody waits for the response to a call any more."""
+        if self.calls.pop(seqid, None) is not None:
             self.send(*cancel_parts(seqid))
 
     def frame_received(self, frame: Buffer) -> None:
+        if (success := quick_success(frame)) is not None:
+            future = self.calls.pop(success[0], None)
+            if future is not None and not future.done():
+                future.set_result(success[1])
+            return
         try:
             message = guarded(lambda: BINARY.message(frame, HEAD_BYTES))
             future = self.calls.get(message.seqid)
             if future is None or future.done():
+                self.calls.pop(message.seqid, None)
                 return  # the caller has timed out
             try:
                 future.set_result(read_answer(frame, message))
             except CallerError as error:
                 future.set_exception(error)
+            del self.calls[message.seqid]  # only now: a malformed response fails the call in `ended`
         except Malformed as error:
             self.end(str(error))
 
@@ -102,7 +112,8 @@ class _Outgoing(Frames):
         _log.warning("closing the connection to peer %s: %s", self.name, reason)
 
     def ended(self, error: Exception | None) -> None:
-        for future in list(self.calls.values()):
+        calls, self.calls = self.calls, {}
+        for future in calls.values():
             if not future.done():
                 future.set_exception(
                     OutcomeUnknown(f"the connection to {self.name} broke before it answered: {error or 'closed'}")
@@ -195,20 +206,33 @@ class PeerClient:
         if too many calls or bytes are queued, and OutcomeUnknown if the peer may have received the call.
         """
         bodies = (body,) if isinstance(body, bytes | bytearray | memoryview) else body
-        sent = False
+        stream, left_ms = self._stream, timeout_ms
+        if stream is None:
+            began_ms = self._world.clock.monotonic_ms()
+            stream = await self._connected_within(timeout_ms)
+            left_ms -= self._world.clock.monotonic_ms() - began_ms
+        if len(stream.calls) >= PEER_CALLS_MAX:
+            raise CallerError(Status.WRITE_PROCESS_REJECT, f"too many pending calls to {self.name}, try again")
+        if stream.transport.get_write_buffer_size() > PEER_OUTPUT_BYTES_MAX:
+            raise CallerError(Status.WRITE_PROCESS_REJECT, f"send queue to {self.name} is full, try again")
+        seqid, future = stream.start(partial(call_parts, method, bodies))
+        timer = future.get_loop().call_later(max(0.0, left_ms) / 1000, _expire, future)
+        try:
+            return await future
+        except TimeoutError:
+            stream.abandon(seqid)
+            raise OutcomeUnknown(f"{self.name} did not answer {method!r} within {timeout_ms:.0f} ms") from None
+        except asyncio.CancelledError:
+            stream.abandon(seqid)
+            raise
+        finally:
+            timer.cancel()
+
+    async def _connected_within(self, timeout_ms: float) -> _Outgoing:
         try:
             async with asyncio.timeout(timeout_ms / 1000):
-                stream = self._stream or await self._connected()
-                if len(stream.calls) >= PEER_CALLS_MAX:
-                    raise CallerError(Status.WRITE_PROCESS_REJECT, f"too many pending calls to {self.name}, try again")
-                if stream.transport.get_write_buffer_size() > PEER_OUTPUT_BYTES_MAX:
-                    raise CallerError(Status.WRITE_PROCESS_REJECT, f"send queue to {self.name} is full, try again")
-                future = stream.start(lambda seqid: call_parts(method, bodies, seqid))
-                sent = True
-                return await future
+                return await self._connected()
         except TimeoutError:
-            if sent:
-                raise OutcomeUnknown(f"{self.name} did not answer {method!r} within {timeout_ms:.0f} ms") from None
             raise CallerError(
                 Status.NO_CONNECTION, f"no connection to {self.name} within {timeout_ms:.0f} ms"
             ) from None
@@ -256,7 +280,7 @@ class PeerClient:
         identity = self.identity
 
         def hello(proof: Proof) -> asyncio.Future[memoryview]:
-            return stream.start(lambda seqid: (hello_message(identity, seqid, proof),))
+            return stream.start(lambda seqid: (hello_message(identity, seqid, proof),))[1]
 
         try:
             async with asyncio.timeout(PEER_SILENCE_MS_MAX / 1000):
@@ -348,11 +372,16 @@ class PeerClient:
                 stream.end(f"no answer to a ping for {now - self._ping_ms:.0f} ms")
                 return
         elif stream.written:
-            self._ping = stream.start(lambda seqid: (hello_message(self.identity, seqid),))
+            _, self._ping = stream.start(lambda seqid: (hello_message(self.identity, seqid),))
             self._ping.add_done_callback(_ignore_result)
             self._ping_ms = now
             stream.written = False
         self._check_later()
+
+
+def _expire(response: asyncio.Future[memoryview]) -> None:
+    if not response.done():
+        response.set_exception(TimeoutError())
 
 
 def _ignore_result(ping: asyncio.Future[memoryview]) -> None:

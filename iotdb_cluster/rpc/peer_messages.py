@@ -23,6 +23,12 @@ _LENGTH = struct.Struct(">I").pack
 _RAFT_HEAD = BINARY.head(MessageKind.ONEWAY, "raft", 0) + b"\x0b\x00\x01"
 _RAFT_AT = HEAD_BYTES + len(_RAFT_HEAD) + 4  # where the batch begins in its frame
 _ANSWER_SUCCESS = b"\x0c\x00\x00" + b"\x08\x00\x01" + struct.pack(">i", int(Status.SUCCESS)) + b"\x0b\x00\x03"
+_CALL_HEAD = BINARY.head(MessageKind.CALL, "call", 0)[:-4]  # up to the sequence id
+_CALL = struct.Struct(f">{HEAD_BYTES}x{len(_CALL_HEAD)}sI3sI")  # ... and on to the length of the method's name
+_FIELD = struct.Struct(">3sI")
+_METHOD_FIELD, _BODY_FIELD = b"\x0b\x00\x01", b"\x0b\x00\x02"
+_REPLY_HEAD = BINARY.head(MessageKind.REPLY, "call", 0)[:-4]
+_SUCCESS = struct.Struct(f">{HEAD_BYTES}x{len(_REPLY_HEAD)}sI{len(_ANSWER_SUCCESS)}sI")  # up to the body
 _STATUSES = {int(code): code for code in Status}
 
 
@@ -100,8 +106,34 @@ def read_raft(frame: Buffer, at: int) -> memoryview:
 
 def call_parts(method: str, bodies: Sequence[Part], seqid: int) -> tuple[Part, ...]:
     name = method.encode()
-    head = BINARY.head(MessageKind.CALL, "call", seqid) + b"\x0b\x00\x01" + _LENGTH(len(name)) + name
-    return (head, b"\x0b\x00\x02" + _LENGTH(sum(map(len, bodies))), *bodies, b"\x00")
+    head = _CALL_HEAD + _LENGTH(seqid) + _FIELD.pack(_METHOD_FIELD, len(name)) + name
+    return (head + _FIELD.pack(_BODY_FIELD, sum(map(len, bodies))), *bodies, b"\x00")
+
+
+def quick_call(frame: Buffer) -> tuple[Message, str, memoryview] | None:
+    """Return the head, method and body of a frame as `call_parts` makes it; None for any other frame."""
+    try:
+        head, seqid, method_field, length = _CALL.unpack_from(frame)
+        if head != _CALL_HEAD or method_field != _METHOD_FIELD:
+            return None
+        end = _CALL.size + length
+        method, start = frame[_CALL.size : end].decode(), end + _FIELD.size
+        if _FIELD.unpack_from(frame, end) != (_BODY_FIELD, len(frame) - start - 1) or frame[-1]:
+            return None
+    except (struct.error, UnicodeDecodeError):
+        return None
+    return Message(MessageKind.CALL, "call", seqid, _CALL.size - _FIELD.size), method, memoryview(frame)[start:-1]
+
+
+def quick_success(frame: Buffer) -> tuple[int, memoryview] | None:
+    """Return the sequence id and body of a response to a call as `success_parts` makes it; None for any other frame."""
+    size = len(frame) - _SUCCESS.size - 2
+    if size < 0:
+        return None
+    head, seqid, fields, length = _SUCCESS.unpack_from(frame)
+    if head != _REPLY_HEAD or fields != _ANSWER_SUCCESS or length != size or frame[-2] or frame[-1]:
+        return None
+    return seqid, memoryview(frame)[_SUCCESS.size : -2]
 
 
 def cancel_parts(seqid: int) -> tuple[Part, ...]:

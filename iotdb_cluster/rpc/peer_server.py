@@ -17,6 +17,7 @@ from iotdb_cluster.rpc.peer_messages import (
     PeerIdentity,
     cancelled_call,
     failure_body,
+    quick_call,
     quick_raft,
     read_call,
     read_hello,
@@ -42,6 +43,7 @@ class _PeerConnection(Frames):
     def __init__(self, server: PeerServer) -> None:
         super().__init__(_FRAME_BYTES_BEFORE_HELLO_MAX, PEER_OUTPUT_BYTES_MAX, server.budget)
         self._server = server
+        self._loop = asyncio.get_running_loop()
         self._identity: PeerIdentity | None = None
         self._examination = Examination(server.security, server.world.random)
         self._proven = False  # it knows the cluster's secret
@@ -61,10 +63,13 @@ class _PeerConnection(Frames):
 
     def frame_received(self, frame: Buffer) -> None:
         try:
-            batch = quick_raft(frame) if self._identity is not None else None
-            if self._identity is not None and batch is not None:
-                self._server.on_raft(self._identity, batch)
-                return
+            if self._identity is not None:
+                if (batch := quick_raft(frame)) is not None:
+                    self._server.on_raft(self._identity, batch)
+                    return
+                if (call := quick_call(frame)) is not None:
+                    self._start_call(self._identity, *call)
+                    return
             message = guarded(lambda: BINARY.message(frame, HEAD_BYTES))
             if self._identity is None:
                 self._greet(message, frame)
@@ -135,7 +140,7 @@ class _PeerConnection(Frames):
             if (read := self._reads.get(cancelled_call(body))) is not None:
                 read.cancel()
             return
-        task = asyncio.get_running_loop().create_task(self._answer(identity, message, method, body))
+        task = self._loop.create_task(self._answer(identity, message, method, body))
         if method in self._server.reads:
             self._reads[message.seqid] = task
             task.add_done_callback(lambda _: self._reads.pop(message.seqid, None))
@@ -153,14 +158,16 @@ class _PeerConnection(Frames):
 
     async def _answer(self, identity: PeerIdentity, message: Message, method: str, body: memoryview) -> None:
         try:
-            await self.drained()
+            if self.stalled:
+                await self.drained()
             handler = self._server.methods.get(method)
             if handler is None:
                 raise CallerError(Status.UNSUPPORTED_OPERATION, f"this port has no method {method!r}")
             answer = await handler(identity, body)
             if isinstance(answer, bytes | bytearray | memoryview):
                 answer = (answer,)
-            self.send(*success_parts(message, answer))
+            send = self.send_soon if len(self._calls) > 1 else self.send  # other calls may end in this turn too
+            send(*success_parts(message, answer))
         except CallerError as error:
             self.send(failure_body(message, error))
         except Exception as error:

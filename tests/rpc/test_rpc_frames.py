@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from iotdb_cluster.rpc.frames import Frames, ReceiveBudget, framed
+from iotdb_cluster.rpc.frames import HELD_BYTES_MAX, Frames, ReceiveBudget, framed
 
 # ruff: noqa: ARG002
 
@@ -18,6 +18,10 @@ class FakeTransport(asyncio.Transport):
         super().__init__()
         self.aborted = False
         self.reading = True
+        self.writes: list[bytes] = []
+
+    def write(self, data: bytes | bytearray | memoryview) -> None:
+        self.writes.append(bytes(data))
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
         return
@@ -133,3 +137,23 @@ def test_pausing() -> None:
     assert not taker.fake.reading
     taker.resume()
     assert taker.fake.reading
+
+
+async def test_small_frames_of_one_turn_share_a_write_and_all_keep_their_order() -> None:
+    taker, large = Taker(), bytes(HELD_BYTES_MAX)
+    writes = taker.fake.writes
+    taker.send_soon(b"a")
+    taker.send_soon(b"b", b"c")
+    assert not writes
+    await asyncio.sleep(0)
+    assert writes == [framed(b"a") + framed(b"bc")]
+    taker.send_soon(b"d")
+    taker.send(b"e")
+    taker.send_soon(b"f")
+    taker.send_soon(large)
+    assert writes[1:] == [framed(b"d"), framed(b"e"), framed(b"f"), framed(large)]
+    taker.send_soon(b"g")
+    taker.end("closed before the next turn")
+    await asyncio.sleep(0)
+    assert len(writes) == 5
+    assert taker.sent_bytes == sum(map(len, writes))

@@ -494,3 +494,29 @@ def test_the_bytes_are_those_of_the_idl() -> None:
     frame = b"".join(map(bytes, messages.success_parts(head, [b"x"])))
     answer = decode(BINARY, service.call_result, frame, BINARY.message(frame, 0).body).success
     assert (answer.code, answer.body) == (200, b"x")
+
+
+@settings(max_examples=150, deadline=None)
+@given(
+    method=st.text(max_size=8),
+    body=st.binary(max_size=20),
+    seqid=st.integers(0, 2**32 - 1),
+    damage=st.tuples(st.integers(4, 90), st.integers(0, 2), st.binary(max_size=2)),
+)
+def test_the_fast_decoders_agree_with_the_general_ones(
+    method: str, body: bytes, seqid: int, damage: tuple[int, int, bytes]
+) -> None:
+    call = framed(*messages.call_parts(method, [body], seqid))
+    head = BINARY.message(call, 4)
+    response = framed(*messages.success_parts(head, [body]))
+    assert messages.quick_call(call) == (head, method, body)
+    assert messages.quick_success(response) == (seqid, body)
+    start, removed, inserted = damage
+    for frame in (call, response):
+        damaged = frame[:start] + inserted + frame[start + removed :]
+        if (fast_call := messages.quick_call(damaged)) is not None:
+            head = BINARY.message(damaged, 4)
+            assert fast_call == (head, *messages.read_call(damaged, head.body))
+        if (fast_response := messages.quick_success(damaged)) is not None:
+            head = BINARY.message(damaged, 4)
+            assert fast_response == (head.seqid, messages.read_answer(damaged, head))

@@ -54,6 +54,7 @@ class NodePeers:
         self._address_of = address_of
         self._unknown_node = "first start"  # the purpose of connections to nodes whose id is not known
         self._sent: dict[tuple[str, int], int] = {}  # (host, port) -> the node that was last sent Raft batches there
+        self._clients: dict[tuple[int, Channel], tuple[NodeAddress, PeerClient]] = {}  # cache, by node
         self.gone: Callable[[int], None] = lambda _: None  # called with the id of a node whose process has ended
 
     def _port_gone(self, host: str, port: int) -> None:
@@ -69,23 +70,31 @@ class NodePeers:
         """Set the timeout of future connection attempts."""
         self._pool.connect_within(timeout_ms)
 
-    def _peer(self, address: NodeAddress, channel: Channel) -> PeerClient:
-        return self._pool.peer(address.host, _PORTS[channel](address), channel.value)
+    def _peer(self, node: int, channel: Channel) -> PeerClient | None:
+        """Return the connection to a node's present address; None if that is unknown."""
+        address = self._address_of(node)
+        if address is None:
+            return None
+        cached = self._clients.get((node, channel))
+        if cached is None or cached[0] is not address:
+            client = self._pool.peer(address.host, _PORTS[channel](address), channel.value)
+            cached = self._clients[node, channel] = address, client
+        return cached[1]
 
     def send_raft(self, node: int, channel: Channel, batch: bytes) -> bool:
         """Send a batch; False if it was dropped, which Raft tolerates."""
-        address = self._address_of(node)
-        if address is None:
+        peer = self._peer(node, channel)
+        if peer is None:
             return False
-        self._sent[address.host, _PORTS[channel](address)] = node
-        return self._peer(address, channel).send(batch)
+        self._sent[peer.host, peer.port] = node
+        return peer.send(batch)
 
     async def call(self, node: int, channel: Channel, method: str, body: Buffer, timeout_ms: float) -> memoryview:
         """As `calls.Peers`."""
-        address = self._address_of(node)
-        if address is None:
+        peer = self._peer(node, channel)
+        if peer is None:
             raise CallerError(Status.NO_CONNECTION, f"the address of node {node} is not known")
-        return await _call(self._peer(address, channel), method, body, timeout_ms)
+        return await _call(peer, method, body, timeout_ms)
 
     def traffic(self, node: int) -> PeerTraffic:
         """With a node, at its present address. It is connected where gossip, which never rests, gets through."""
@@ -124,10 +133,12 @@ class NodePeers:
             before, candidates = candidates, self._pool.unused() - current
             for host, port_number in sorted(candidates & before):
                 self._sent.pop((host, port_number), None)
+                self._clients.clear()
                 await self._pool.forget(host, port_number)
 
     async def close(self) -> None:
         await self._pool.close()
+        self._clients.clear()
 
 
 async def _call(peer: PeerClient, method: str, body: Buffer, timeout_ms: float) -> memoryview:
@@ -176,8 +187,11 @@ class PeerPorts:
                         Status.START_UP_ERROR,
                         f"only members of this cluster may ask for {name!r}: cluster_name must be that of its nodes",
                     )
-                async with asyncio.timeout(timeout_ms / 1000 if is_read else None):
-                    return success(await calls.answer(name, body[_TIMEOUT.size :], Deadline(self._world, timeout_ms)))
+                deadline = Deadline(self._world, timeout_ms)
+                if not is_read:
+                    return success(await calls.answer(name, body[_TIMEOUT.size :], deadline))
+                async with asyncio.timeout(timeout_ms / 1000):
+                    return success(await calls.answer(name, body[_TIMEOUT.size :], deadline))
             except CallerError as error:
                 return refusal(error)
             except TimeoutError:

@@ -405,7 +405,7 @@ def test_a_refusal_after_an_unknown_outcome_stays_unknown() -> None:
     assert isinstance(outcomes[1], OutcomeUnknown)
     assert isinstance(outcomes[2], Moved)  # final: had an earlier attempt been applied, its id would be known there
     for failure in (refused, NotLeader(0, "no leader"), NotReady("closed", True)):
-        outcomes, *_ = together([["a", "b", OutcomeUnknown("?")]], detailed_code=lambda _, failure=failure: failure)
+        outcomes, *_ = together([["a", "b", OutcomeUnknown("?")]], later=lambda _, failure=failure: failure)
         assert isinstance(outcomes[2], OutcomeUnknown)
 
 
