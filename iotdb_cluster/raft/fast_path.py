@@ -20,7 +20,7 @@ from iotdb_cluster.raft.core import Core
 from iotdb_cluster.raft.message import ENTRY_OVERHEAD_BYTES, Entries, EntryKind, MessageType, Role
 from iotdb_cluster.raft.progress import ProgressState
 
-FAST_PATH_BYTES_MAX: Final = 16 * 1024  # for larger entries the cost of a message does not matter
+FAST_PATH_BYTES_MAX: Final = 1024 * 1024  # for larger entries the cost of a message does not matter
 ENTRIES_MAX: Final = 8  # that are not durable yet
 UNORDERED: Final = frozenset(  # have no order relative to appends
     (

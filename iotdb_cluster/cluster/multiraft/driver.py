@@ -119,6 +119,7 @@ class Driver:
         self._stopped = True
         if self._ticker is not None:
             self._ticker.cancel()
+        self.fast_path.deferral.stop()
 
     def add(self, group: Group) -> None:
         check(group.id not in self.groups, "group %d is driven already", group.id)
@@ -176,9 +177,11 @@ class Driver:
         try:
             if self.fast_path.take(group, message):
                 return
-            if message.type is MessageType.READ_INDEX and self.reads.answer(group, message):
-                self.wake(group)
-                return
+            if message.type is MessageType.READ_INDEX:
+                self.fast_path.deferral.member_reads(group)
+                if self.reads.answer(group, message):
+                    self.wake(group)
+                    return
             group.raw.step(message)
         except (UnknownPeer, ProposalDropped) as error:
             logger.debug("group %d drops a %s: %s", group.id, message.type.name, error)
@@ -302,6 +305,8 @@ class Driver:
         applied: asyncio.Future[int] = self._loop.create_future()
         group.apply_waiting.append((index, applied))
         self._attended[group.id] = group
+        if group.raw.applies:  # the fast path may have deferred these entries
+            self._mark(group)
         return await applied
 
     def propose_change(self, group: Group, change: ConfChange) -> None:

@@ -11,7 +11,6 @@ of `Acks`: for each the fields of `Quiesced`, with the acknowledging replica as 
 from __future__ import annotations
 
 import struct
-from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from itertools import accumulate, pairwise, starmap
@@ -20,16 +19,16 @@ from typing import Protocol, TypeAlias
 
 from iotdb_cluster.cluster.log import Append, DurableLog, Record, State
 from iotdb_cluster.cluster.multiraft.apply_budget import ApplyBudget
+from iotdb_cluster.cluster.multiraft.deferral import Deferral
 from iotdb_cluster.cluster.multiraft.group import COMMITS_UNSAVED, Group
 from iotdb_cluster.cluster.multiraft.heartbeats import Commits, Quiesced
 from iotdb_cluster.cluster.multiraft.timers import Timers
 from iotdb_cluster.common.errors import CorruptData
-from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.raft import COMMITTED, NEEDS_READY, NOTICE, REFUSED, TAKEN, Entries, EntryKind, Message, MessageType
 
-BUSY_GROUPS = 8  # a turn with so many groups is busy: the next one comes soon, and has entries
-NOTICE_TURNS_MAX = 4  # busy turns for which a commit notice may wait
-SUBMISSION_BYTES_MAX = MIB  # payloads submitted to the log together, however many the turn has
+BUSY_GROUPS = 8  # with so many groups in one turn, commit notices are deferred for all of them
+SUBMISSION_BYTES_MAX = 64 * KIB  # payloads submitted to the log together; a larger one is submitted alone
 _COUNT = struct.Struct(">I")
 _APPEND = struct.Struct(">IIQQQQQQI")
 _ACK = struct.Struct(">IIQQQQ")
@@ -50,7 +49,11 @@ class Appends:
     payloads: Sequence[bytes]
 
     def encode(self) -> bytes:
-        return b"".join((_COUNT.pack(len(self.rows)), *starmap(_APPEND.pack, self.rows), *self.payloads))
+        return b"".join(self.parts())
+
+    def parts(self) -> tuple[bytes, ...]:
+        """Return the pieces of the encoding, without copying the payloads."""
+        return (_COUNT.pack(len(self.rows)), *starmap(_APPEND.pack, self.rows), *self.payloads)
 
     @classmethod
     def decode(cls, data: memoryview) -> Appends:
@@ -126,8 +129,7 @@ class FastPath:
         self._written: dict[int, tuple[Group, int, int, int]] = {}
         self._bytes = 0  # of their payloads
         self._due: dict[int, Group] = {}  # groups with entries to apply, or commit notices to send
-        self._notices: dict[int, Group] = {}  # groups that owe commit notices since this turn
-        self._held_notices: deque[dict[int, Group]] = deque()  # the same for earlier, busy turns
+        self.deferral = Deferral(timers, self._settle_later, self._notify_now)
         self.declines_entries: Callable[[Group, Sequence[bytes]], bool] | None = None  # whether to drop an append
         # Whether a member's replica is on a node.
         self.is_on: Callable[[Group, int, int], bool] = lambda group, replica, node: group.nodes.get(replica) == node
@@ -149,6 +151,7 @@ class FastPath:
                 row = (number, generation, member, replica, term, log_term, index - 1, commit, len(payload))
                 self._outbox.append(node, group, row, payload)
         self._write(group, entry, 0)
+        self.deferral.proposed(group)
         if group.notices_owed:
             group.notices_owed.clear()  # the entry carries the commit index
         self._later()
@@ -156,11 +159,12 @@ class FastPath:
 
     def _write(self, group: Group, entry: Entries, leader: int) -> None:
         """Write the entry at the end of the turn; once it is durable acknowledge it to `leader`, unless that is 0."""
+        size = len(entry.data[0])
+        if self._bytes + size > SUBMISSION_BYTES_MAX:
+            self.submit()
         self._records.append(Append(group.replica, entry))
         self._written[group.id] = (group, entry.terms[0], entry.first, leader)
-        self._bytes += len(entry.data[0])
-        if self._bytes > SUBMISSION_BYTES_MAX:
-            self.submit()
+        self._bytes += size
         if not group.deadline or group.quiesced_on or group.quiesced_by:
             self._wake(group)  # its timers change
 
@@ -186,21 +190,16 @@ class FastPath:
             group.notices_owed[member] = None
         elif outcome == NEEDS_READY:
             self._wake(group)
+        self._settle_later(group)
+
+    def _settle_later(self, group: Group) -> None:
         self._due[group.id] = group
         self._later()
 
-    def _send_notices(self, busy: bool) -> None:
-        """Send the commit notices that are due: all after a quiet turn.
-
-        After a busy turn they wait some turns for the group's next entry, which carries the commit index anyway.
-        """
-        self._held_notices.append(self._notices)
-        self._notices = {}
-        while len(self._held_notices) > (NOTICE_TURNS_MAX if busy else 0):
-            for group in self._held_notices.popleft().values():
-                if group.notices_owed and not group.closed:
-                    self._notify(group)
-        if self._held_notices:
+    def _notify_now(self, group: Group) -> None:
+        """Send commit notices that were deferred."""
+        if group.notices_owed and not group.closed:
+            self._notify(group)
             self._later()
 
     def _notify(self, group: Group) -> None:
@@ -256,6 +255,7 @@ class FastPath:
             raw = group.raw
             if (raw.term, raw.leader) == (pair.term, pair.leader):
                 raw.commit_known(pair.commit)
+                group.apply_now = raw.commit  # the leader sends a notice if entries have stopped, or a read waits
                 if raw.applies:
                     self._due[group.id] = group
         self._later()
@@ -294,20 +294,24 @@ class FastPath:
         return self._append(group, message.source, message.log_term, message.commit, entries)
 
     def settle(self) -> None:
-        """Apply what is committed, and send commit notices."""
+        """Apply what is committed, and send commit notices, unless that can be deferred."""
+        if not self._due:
+            return
         due, self._due = self._due, {}
+        deferral, is_busy = self.deferral, len(due) >= BUSY_GROUPS
         for group in due.values():
-            if group.closed:
+            if group.closed or deferral.defers_applying(group):
                 continue
+            may_defer = is_busy or group.is_streaming
             if self._budget.spent:
                 self._budget.wait(group)
-            else:
-                self._settle(group)
-            if group.notices_owed:
-                self._notices[group.id] = group
-        self._send_notices(len(due) >= BUSY_GROUPS)
+            elif not self._settle(group):
+                may_defer = False
+            if group.notices_owed and not (may_defer and deferral.defers_notices(group)):
+                self._notify(group)
 
-    def _settle(self, group: Group) -> None:
+    def _settle(self, group: Group) -> bool:
+        """Apply a run of committed entries; return False if it changes the members, who must learn that at once."""
         raw = group.raw
         entries = raw.fast_committed()
         if entries.terms:
@@ -317,6 +321,7 @@ class FastPath:
             if raw.commit - group.stored.commit >= COMMITS_UNSAVED:
                 group.stored = raw.handed_state
                 self._records.append(State(group.replica, group.stored))
+        return not any(entries.kinds)
 
     def submit(self) -> None:
         """Submit the gathered records; must come before any other record of these groups."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, Protocol
@@ -100,6 +101,11 @@ class Group:
     leader_seen: int = 0
     closed: bool = False  # removed from the driver: the core gets no more input
     stored: HardState = field(default_factory=HardState)  # as last written to the log
+    # Owned by `deferral`.
+    proposed_at: float = -math.inf  # on a leader: loop time of the last entry on the fast path
+    is_streaming: bool = False  # ... and whether that closely followed the one before
+    member_reads_until: int = 0  # on a leader: the tick until which members count as serving reads
+    apply_now: int = 0  # on a follower: entries up to this index are not deferred
     # Owned by `timers`; in ticks of the driver.
     ticked: int = 0  # the time that the core knows of
     deadline: int = 0  # its entry in the heap, 0 for none

@@ -44,6 +44,8 @@ class Channel(Enum):
     SNAPSHOT = "snapshot"  # carries calls only, to the data port
     PING = "ping"  # the same
 
+    __hash__ = object.__hash__  # that of Enum is Python code, and each message looks its channel up
+
 
 class Envelope(NamedTuple):
     """A received message and the replica that it is for, 0 for the node."""
@@ -79,8 +81,7 @@ class PeerOutbox:
         self._parts: dict[tuple[int, Channel], list[bytes]] = {}
         self._unordered: dict[int, list[bytes]] = {}  # of these, by node: the one on a connection for heartbeats
         self._entries: dict[tuple[int, Channel], list[tuple[Group, int]]] = {}  # members to which entries go
-        # By node; negative for what concerns the meta group. No `Channel` in the key: an Enum is hashed by Python code,
-        # and each entry asks here.
+        # By node; negative for what concerns the meta group.
         self._gathered: dict[int, _Gathered] = {}
 
     def post(self, node: int, group: Group, message: Message, unordered: bool) -> None:
@@ -138,7 +139,9 @@ class PeerOutbox:
     def _add_entries(self, node: int, channel: Channel, gathered: _Gathered) -> None:
         members = [(group, row[2]) for group, row in zip(gathered.groups, gathered.rows, strict=True)]
         self._entries.setdefault((node, channel), []).extend(members)
-        self._add(node, channel, Appends(gathered.rows, gathered.payloads))
+        pieces = Appends(gathered.rows, gathered.payloads).parts()
+        head = _MESSAGE.pack(_NUMBERS[Appends], 0, 0, sum(map(len, pieces)))
+        self._parts.setdefault((node, channel), [self._head]).extend((head, *pieces))
         gathered.rows, gathered.payloads, gathered.groups = [], [], []
 
     def flush(self) -> list[tuple[Group, int]]:

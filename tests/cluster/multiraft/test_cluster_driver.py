@@ -343,8 +343,8 @@ def test_the_news_of_a_commit_goes_with_the_next_entry_or_soon_by_itself() -> No
 
         cluster.delivered.clear()
         await asyncio.gather(*map(client, range(7, 7 + groups)))
-        assert 0 < cluster.delivered["Commits"] < groups * entries  # each could be two: the members beside the leader
         await asyncio.sleep(TICK_MS / 2000)
+        assert 0 < cluster.delivered["Commits"] < groups * entries  # each could be two: the members beside the leader
         for every in cluster.every.values():
             assert all(group.applied == group.raw.last_index for group in every.values())
         await cluster.close()

@@ -1,0 +1,85 @@
+"""Defers the work that follows a commit in a busy data group, as long as nobody waits for it.
+
+A leader defers commit notices, because its next entry carries the commit index anyway. A follower defers applying
+entries, because that is cheaper in bulk. Neither changes what is durable or committed, and a strong read still waits
+for its read index.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+from iotdb_cluster.cluster.multiraft.group import Group
+from iotdb_cluster.cluster.multiraft.timers import Timers
+
+PERIOD_MS = 20.0  # a follower defers for one period at most, a leader for two
+STREAMING_MS = 2 * PERIOD_MS  # between two entries of a group, up to which a third is expected
+DEFERRED_ENTRIES_MAX = 16  # a follower that has so many committed entries applies them at once
+MEMBER_READS_TICKS = 10  # after a member's read, during which the group's commit notices are not deferred
+
+
+class Deferral:
+    """`apply(group)` and `notify(group)` are called when deferred work is due."""
+
+    def __init__(self, timers: Timers, apply: Callable[[Group], None], notify: Callable[[Group], None]) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._timers = timers
+        self._apply = apply
+        self._notify = notify
+        self._unapplied: dict[int, Group] = {}
+        self._owing: dict[int, Group] = {}  # leaders that deferred notices in this period
+        self._owing_before: dict[int, Group] = {}  # ... and in the previous one, but not since
+        self._timer: asyncio.TimerHandle | None = None
+
+    def stop(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def proposed(self, group: Group) -> None:
+        """Note that a leader has appended an entry."""
+        now = self._loop.time()
+        group.is_streaming, group.proposed_at = now - group.proposed_at < STREAMING_MS / 1000, now
+
+    def member_reads(self, group: Group) -> None:
+        """Note that a member has asked for a read index: it will wait until it knows that index to be committed."""
+        group.member_reads_until = self._timers.ticks + MEMBER_READS_TICKS
+        self._notify(group)
+
+    def defers_notices(self, group: Group) -> bool:
+        """Defer a leader's commit notices if possible; return whether they are deferred."""
+        if not group.id or group.member_reads_until > self._timers.ticks:
+            return False
+        self._owing[group.id] = group
+        self._owing_before.pop(group.id, None)
+        if self._timer is None:
+            self._begin_period()
+        return True
+
+    def defers_applying(self, group: Group) -> bool:
+        """Defer applying a replica's committed entries if possible; return whether that is deferred."""
+        raw = group.raw
+        if raw.is_leader or not group.id or group.apply_waiting or group.applied < group.apply_now:
+            return False
+        if raw.commit - group.applied >= DEFERRED_ENTRIES_MAX:
+            return False
+        self._unapplied[group.id] = group
+        if self._timer is None:
+            self._begin_period()
+        return True
+
+    def _begin_period(self) -> None:
+        self._timer = self._loop.call_later(PERIOD_MS / 1000, self._end_period)
+
+    def _end_period(self) -> None:
+        self._timer = None
+        overdue, self._owing_before, self._owing = self._owing_before, self._owing, {}
+        unapplied, self._unapplied = self._unapplied, {}
+        if self._owing_before:
+            self._begin_period()
+        for group in overdue.values():
+            self._notify(group)
+        for group in unapplied.values():
+            if group.raw.applies:
+                group.apply_now = group.raw.commit
+                self._apply(group)
