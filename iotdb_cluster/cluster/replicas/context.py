@@ -71,6 +71,11 @@ class NodeContext:
         return [node.id for node in self.meta.state.nodes if node.registered]
 
     @property
+    def is_single(self) -> bool:
+        """Whether the cluster has no other node."""
+        return len(self.meta.state.cluster.nodes) < 2
+
+    @property
     def partition_interval(self) -> int:
         """The length of the cluster's time partitions in the unit of the timestamps."""
         return self.meta.state.partition_interval

@@ -7,12 +7,12 @@ from collections.abc import Callable
 
 from iotdb_cluster.cluster.multiraft import Outcome
 from iotdb_cluster.common.errors import CallerError, Status, check
-from iotdb_cluster.data import DataGroup
+from iotdb_cluster.data import DataGroup, has_points
 from iotdb_cluster.raft import ConfState, Entries, EntryKind, Snapshot, SnapshotNotReady
 
 
 class DataMachine:
-    """Wraps a `DataGroup`; `changed()` is called after each run of entries."""
+    """Wraps a `DataGroup`; `changed()` is called after each run of entries, unless all of them are inserts."""
 
     def __init__(self, data: DataGroup, changed: Callable[[], None]) -> None:
         self.data = data
@@ -35,7 +35,7 @@ class DataMachine:
 
     def apply(self, entries: Entries) -> list[Outcome]:
         payloads = entries.data
-        if any(kind != EntryKind.NORMAL for kind in entries.kinds):
+        if any(entries.kinds):
             payloads = [
                 data if kind == EntryKind.NORMAL else b""
                 for kind, data in zip(entries.kinds, entries.data, strict=True)
@@ -43,7 +43,8 @@ class DataMachine:
         results = self.data.apply_many(entries.first, entries.terms, payloads)
         if self._retired:
             self.answer_retired()
-        self._changed()
+        if not all(map(has_points, payloads)):
+            self._changed()
         return [Outcome(result.value, result.error) for result in results]
 
     def configured(self, configuration: ConfState, index: int) -> None:

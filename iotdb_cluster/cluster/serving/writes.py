@@ -27,6 +27,7 @@ from iotdb_cluster.cluster.transport import (
 from iotdb_cluster.cluster.transport.messages import Failure
 from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.common.errors import CallerError, NotLeader, OutcomeUnknown, Status
+from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.packing import unpack
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.data import (
@@ -38,13 +39,17 @@ from iotdb_cluster.data import (
     SetLookup,
     decode_header,
     encode,
+    has_points,
     units_of,
 )
+from iotdb_cluster.runtime.group_commit import GroupCommit, Round
 from iotdb_cluster.schema import HIDDEN_ALIGNED, Series, SeriesSpec, check_measurement, check_series_path
 
 T = TypeVar("T")
 RETIRED_POLL_MS = 200  # between checks that the schema slot is still here, while waiting for a delete
 RETIRING_POLL_MS = 10  # between checks whether a delete of series has ended
+GATHER_ROUNDS = 4  # the next inserts come after the response, the client and the round of their coordinator
+ROUND_BYTES_MAX = MIB  # of inserts that wait for a common round; a larger call does not wait
 SERIES_PER_ENTRY = 250  # created by one entry, which then takes a few milliseconds to apply
 
 
@@ -90,12 +95,22 @@ def _expire(group: Group, futures: Sequence[asyncio.Future[Outcome]]) -> None:
             future.set_result(Outcome(error=unknown))
 
 
+def _release(waiters: list[asyncio.Future[None]]) -> None:
+    for waiter in waiters:
+        if not waiter.done():
+            waiter.set_result(None)
+
+
 class WriteServing:
     """Answers `PROPOSE`, `PROPOSE_TOGETHER`, `LOOK_UP_SETS`, `RESOLVE` and `RETIRED`."""
 
     def __init__(self, node: NodeContext, admission: AdmissionControl) -> None:
         self._node = node
         self._admission = admission
+        self._loop = asyncio.get_running_loop()
+        self._rounds = GroupCommit(
+            node.world.clock.monotonic_ms, _release, ROUND_BYTES_MAX, lambda: GATHER_ROUNDS, merges=False
+        )
         node.proposals.here = self.propose_here
         node.calls.serve(messages.PROPOSE, self.propose)
         node.calls.serve(messages.PROPOSE_TOGETHER, self.propose_together)
@@ -120,6 +135,10 @@ class WriteServing:
 
     async def _outcomes(self, number: int, payloads: Sequence[bytes], deadline: Deadline) -> Outcomes:
         """(value, error) of each entry. Raises NotLeader, and then none was proposed."""
+        if number and all(map(has_points, payloads)):
+            accepted = await self.propose_here(number, payloads, [None] * len(payloads), deadline)
+            if accepted is not None:
+                return accepted
         group = replica_that_leads(self._node.driver, number)
         await self._slow_down(group, payloads, deadline)
         refusals = [await self._refusal(group, payload, deadline) for payload in payloads]
@@ -128,11 +147,9 @@ class WriteServing:
         outcomes = iter(await self._applied(group, futures, deadline))
         return [(None, refusal) if refusal is not None else next(outcomes) for refusal in refusals]
 
-    @staticmethod
-    async def _applied(group: Group, futures: Sequence[asyncio.Future[Outcome]], deadline: Deadline) -> Outcomes:
+    async def _applied(self, group: Group, futures: Sequence[asyncio.Future[Outcome]], deadline: Deadline) -> Outcomes:
         """(value, error) of each proposal, as soon as all are applied."""
-        loop = asyncio.get_running_loop()
-        timer = loop.call_later(max(0.0, deadline.left_ms) / 1000, _expire, group, futures)
+        timer = self._loop.call_later(max(0.0, deadline.left_ms) / 1000, _expire, group, futures)
         found: Outcomes = []
         try:
             for future in futures:
@@ -148,26 +165,46 @@ class WriteServing:
                 future.cancel()
 
     async def propose_here(
-        self, number: int, payloads: Sequence[bytes], blocks: Sequence[BlocksByUnit], deadline: Deadline
+        self, number: int, payloads: Sequence[bytes], blocks: Sequence[BlocksByUnit | None], deadline: Deadline
     ) -> Outcomes | None:
-        """Inserts of this node's own clients, where it leads the group and nothing stands against them; else None.
+        """Propose inserts if this node leads the group and accepts all of them; otherwise return None.
 
-        `blocks`: those of which each payload was just made.
+        `blocks`: those of which each payload was just made, if this node made it. Inserts of all replicated groups
+        wait for common rounds. They are checked afterwards, so that nothing can change between check and append.
         """
         group = self._node.driver.groups.get(number)
         if group is None or not group.leads:
             return None
-        machine = self._node.machines[number]
+        size = sum(map(len, payloads))
+        joined: Round | None = None
+        try:
+            waits = size < ROUND_BYTES_MAX and group.raw.other_members
+            if waits and (joined := self._rounds.start_alone()) is None:
+                released: asyncio.Future[None] = self._loop.create_future()
+                joined = self._rounds.enqueue(released, size)
+                await (asyncio.sleep(0) if released.done() else released)  # in the same loop turn as the others
+            futures = self._append_inserts(group, payloads, blocks)
+            return None if futures is None else await self._applied(group, futures, deadline)
+        finally:
+            if joined is not None:
+                self._rounds.finish(joined)
+
+    def _append_inserts(
+        self, group: Group, payloads: Sequence[bytes], blocks: Sequence[BlocksByUnit | None]
+    ) -> list[asyncio.Future[Outcome]] | None:
+        """Return None, with nothing appended, if any insert has to wait or is refused: `_outcomes` finds out why."""
+        if not group.leads:
+            return None
+        machine = self._node.machines[group.id]
         if machine.slowed:
             return None
         try:
             for payload, by_unit in zip(payloads, blocks, strict=True):
                 self._admission.check_insert(len(payload), group)
                 machine.data.validate(payload, by_unit)
-            futures = self._node.driver.propose(group, payloads)
+            return self._node.driver.propose(group, payloads)
         except CallerError:
             return None
-        return await self._applied(group, futures, deadline)
 
     async def _slow_down(self, group: Group, payloads: Sequence[bytes], deadline: Deadline) -> None:
         """Delay a call with points for slots that are written faster than their move can copy them."""

@@ -1,6 +1,7 @@
-"""Combines concurrent small writes, so that the cost per write falls as the number of clients grows.
+"""Combines concurrent small calls, so that the cost per call falls as the number of clients grows.
 
-A write starts at once if its lane is idle. Those that arrive meanwhile wait for it, and are then performed together.
+A call has a write for each of one or more lanes. `GroupCommit` starts the calls of all lanes in common rounds, and the
+writes of a round that have the same lane are performed as one. A call returns as soon as its own lanes are done.
 """
 
 from __future__ import annotations
@@ -12,8 +13,9 @@ from typing import Generic, NamedTuple, TypeVar
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.runtime.group_commit import GroupCommit
 
-WAIT_MS_MAX = 10.0  # for the write in progress, which may be waiting for a lost leader
+GATHER_ROUNDS = 1  # clients send their next call soon after the response
 K = TypeVar("K", bound=Hashable)
 T = TypeVar("T")
 R = TypeVar("R")
@@ -27,16 +29,25 @@ class Load(NamedTuple):
 
 
 @dataclass(slots=True)
-class _Lane(Generic[T, R]):
-    running: int = 0
-    waiting: list[tuple[T, Deadline, asyncio.Future[R]]] = field(default_factory=list)
-    bytes: int = 0  # of those that wait
+class _Call(Generic[K, T, R]):
+    writes: Sequence[tuple[K, T, Load]]
+    deadline: Deadline
+    results: list[asyncio.Future[R]]
+
+
+@dataclass(slots=True)
+class _Batch(Generic[T, R]):
+    """Writes of one lane that are performed as one."""
+
+    items: list[T] = field(default_factory=list)
+    deadlines: list[Deadline] = field(default_factory=list)
+    results: list[asyncio.Future[R]] = field(default_factory=list)
+    bytes: int = 0
     blocks: int = 0
-    timer: asyncio.TimerHandle | None = None
 
 
 class Lanes(Generic[K, T, R]):
-    """A lane for each key that has a write in progress. `write(key, items, deadline)` returns a result per item."""
+    """`write(lane, items, deadline)` performs a combined write and returns a result per item."""
 
     def __init__(
         self,
@@ -50,72 +61,75 @@ class Lanes(Generic[K, T, R]):
         self._write = write
         self._load_max = load_max
         self._describe = describe
-        self._lanes: dict[K, _Lane[T, R]] = {}
+        self._loop = asyncio.get_running_loop()
+        self._rounds: GroupCommit[_Call[K, T, R]] = GroupCommit(
+            node.world.clock.monotonic_ms,
+            self._start,
+            load_max.bytes,
+            lambda: 0 if node.is_single else GATHER_ROUNDS,
+            merges=True,
+        )
 
-    async def submit(self, key: K, item: T, load: Load, deadline: Deadline) -> R:
-        """Write an item and return its result. A large one gains nothing by waiting, and bypasses the lane."""
+    async def submit(self, writes: Sequence[tuple[K, T, Load]], deadline: Deadline) -> Sequence[R]:
+        """Perform the (lane, item, load) of one call and return their results. A large call does not wait."""
+        size = blocks = 0
+        for _, _, load in writes:
+            size += load.bytes
+            blocks += load.blocks
+        if size > self._load_max.bytes or blocks > self._load_max.blocks:
+            return await self.write_now(writes, deadline)
+        joined = self._rounds.start_alone()
+        try:
+            if joined is not None:
+                return await self.write_now(writes, deadline)
+            results = [self._loop.create_future() for _ in writes]
+            joined = self._rounds.enqueue(_Call(writes, deadline, results), size)
+            return [await results[0]] if len(results) == 1 else await asyncio.gather(*results)
+        finally:
+            if joined is not None:
+                self._rounds.finish(joined)
+
+    async def write_now(self, writes: Sequence[tuple[K, T, Load]], deadline: Deadline) -> Sequence[R]:
+        """Perform the writes of one call without waiting for other calls."""
+        if len(writes) == 1:
+            lane, item, _ = writes[0]
+            return await self._write(lane, [item], deadline)
+        by_lane = await asyncio.gather(*(self._write(lane, [item], deadline) for lane, item, _ in writes))
+        return [results[0] for results in by_lane]
+
+    def _start(self, calls: list[_Call[K, T, R]]) -> None:
         bytes_max, blocks_max = self._load_max
-        if load.bytes > bytes_max or load.blocks > blocks_max:
-            return (await self._write(key, [item], deadline))[0]
-        lane = self._lanes.get(key)
-        if lane is None:
-            lane = self._lanes[key] = _Lane(running=1)
-            try:
-                return (await self._write(key, [item], deadline))[0]
-            finally:
-                self._ended(key, lane)
-        if lane.bytes + load.bytes > bytes_max or lane.blocks + load.blocks > blocks_max:
-            self._start(key, lane)
-        result: asyncio.Future[R] = asyncio.Future()
-        lane.waiting.append((item, deadline, result))
-        lane.bytes += load.bytes
-        lane.blocks += load.blocks
-        if lane.timer is None:
-            lane.timer = asyncio.get_running_loop().call_later(WAIT_MS_MAX / 1000, self._start, key, lane)
-        return await result
+        batches: dict[K, _Batch[T, R]] = {}
+        for call in calls:
+            for (lane, item, load), result in zip(call.writes, call.results, strict=True):
+                if result.done():  # cancelled, for example because the node stops
+                    continue
+                batch = batches.get(lane)
+                if batch is None or batch.bytes + load.bytes > bytes_max or batch.blocks + load.blocks > blocks_max:
+                    batch = batches[lane] = _Batch()
+                    self._node.tasks.start(self._write_batch(lane, batch))  # runs once the batch is complete
+                batch.items.append(item)
+                batch.deadlines.append(call.deadline)
+                batch.results.append(result)
+                batch.bytes += load.bytes
+                batch.blocks += load.blocks
 
-    def _ended(self, key: K, lane: _Lane[T, R]) -> None:
-        lane.running -= 1
-        if lane.running:
-            return
-        if lane.waiting:
-            self._start(key, lane)
-        else:
-            del self._lanes[key]
-
-    def _start(self, key: K, lane: _Lane[T, R]) -> None:
-        """Start one write for all that wait."""
-        calls, lane.waiting = lane.waiting, []
-        lane.bytes = lane.blocks = 0
-        if lane.timer is not None:
-            lane.timer.cancel()
-            lane.timer = None
-        lane.running += 1
-        self._node.tasks.start(self._write_together(key, lane, *zip(*calls, strict=True)))
-
-    async def _write_together(
-        self,
-        key: K,
-        lane: _Lane[T, R],
-        items: Sequence[T],
-        deadlines: Sequence[Deadline],
-        futures: Sequence[asyncio.Future[R]],
-    ) -> None:
-        first = deadlines[0]  # the others have at most `WAIT_MS_MAX` more
+    async def _write_batch(self, lane: K, batch: _Batch[T, R]) -> None:
+        first = batch.deadlines[0]  # the others have about as much time left
         began_ms = first.elapsed_ms
         try:
-            results = await self._write(key, items, first)
-            reason, waited_ms = self._describe(key), first.elapsed_ms - began_ms
-            for deadline, future, result in zip(deadlines, futures, results, strict=True):
-                if deadline is not first:
+            results = await self._write(lane, batch.items, first)
+            if len(results) > 1:
+                reason, waited_ms = self._describe(lane), first.elapsed_ms - began_ms
+                for deadline in batch.deadlines[1:]:
                     deadline.waits.add(reason, waited_ms)
+            for future, result in zip(batch.results, results, strict=True):
                 if not future.done():
                     future.set_result(result)
         except Exception as error:  # each caller reports it as its own
-            for future in futures:
+            for future in batch.results:
                 if not future.done():
                     future.set_exception(error)
         finally:
-            for future in futures:
+            for future in batch.results:
                 future.cancel()  # only has an effect if this task was cancelled because the node stops
-            self._ended(key, lane)

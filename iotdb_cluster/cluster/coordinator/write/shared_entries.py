@@ -1,12 +1,12 @@
 """Parts of inserts as entries of their data group's log, which calls of several clients share.
 
-Each data group has a lane, and the calls that wait in it share one entry: the more clients there are, the less is
+Each data group has a lane, and the calls of a round share one entry in it: the more clients there are, the less is
 logged, sent and applied for each of them.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from itertools import chain
 from typing import TypeAlias
 
@@ -25,7 +25,8 @@ from iotdb_cluster.data.cutting import joined_rows
 from iotdb_cluster.meta import FLEET_LEVEL
 
 SEVERAL_UNITS_LEVEL = 3  # the cluster level from which on an entry may have points of several units
-WAITING_BYTES_MAX = 64 * KIB  # of points that share an entry; a call with more gains nothing by it, and goes at once
+WAITING_BYTES_MAX = 512 * KIB  # of points that share an entry; a call with more gains nothing by it, and goes at once
+SINGLE_NODE_BYTES_MAX = 64 * KIB  # the same for a call on a single node, where an entry costs no messages
 WAITING_BLOCKS_MAX = 1_000  # the same: they are applied in one piece
 Placed: TypeAlias = Sequence[tuple[Part, Place]]
 Written: TypeAlias = list[tuple[Part, CallerError | None]]  # each part with the error that it met
@@ -42,11 +43,20 @@ class SharedEntries:
         load_max = Load(WAITING_BYTES_MAX, WAITING_BLOCKS_MAX)
         self._lanes = Lanes(node, self._write_calls, load_max, "an entry of group {} for several calls".format)
 
-    async def write(self, owner: int, placed: Placed, deadline: Deadline) -> Written:
-        """Write parts of one data group; each is taken whole or not at all."""
-        size = sum([part.bytes for part, _ in placed])
-        blocks = sum([len(part.batch.blocks) for part, _ in placed])
-        return await self._lanes.submit(owner, placed, Load(size, blocks), deadline)
+    async def write(self, by_owner: Mapping[int, Placed], deadline: Deadline) -> Sequence[Written]:
+        """Write the parts of one call, by data group; each part is accepted whole or not at all."""
+        writes = []
+        total = 0
+        for owner, placed in by_owner.items():
+            size = blocks = 0
+            for part, _ in placed:
+                size += part.bytes
+                blocks += len(part.batch.blocks)
+            writes.append((owner, placed, Load(size, blocks)))
+            total += size
+        if not writes or (total > SINGLE_NODE_BYTES_MAX and self._node.is_single):
+            return await self._lanes.write_now(writes, deadline)
+        return await self._lanes.submit(writes, deadline)
 
     async def _write_calls(self, owner: int, calls: Sequence[Placed], deadline: Deadline) -> list[Written]:
         if len(calls) == 1:

@@ -69,7 +69,7 @@ class Writer:
             rows = batch.blocks[0] if len(batch.blocks) == 1 and batch.rows[0] is None else None
             if isinstance(rows, Rows) and (destination := self._destination(rows, options)) is not None:
                 load = Load(len(rows.packed) + len(rows.texts), 1)
-                return await self._lanes.submit(destination, (rows, now_ms), load, deadline)
+                return (await self._lanes.submit([(destination, (rows, now_ms), load)], deadline))[0]
             return await self._insert(batch, now_ms, deadline, options)
         finally:
             self.took.add(deadline.log_if_slow("an insert"))
@@ -236,10 +236,7 @@ class Writer:
         for part in parts:
             place = self._catalog.place(part.group, part.partition)
             by_owner.setdefault(place.group, []).append((part, place))
-        if len(by_owner) == 1:
-            written = [await self._entries.write(*by_owner.popitem(), deadline)]
-        else:
-            written = await asyncio.gather(*(self._entries.write(*item, deadline) for item in by_owner.items()))
+        written = await self._entries.write(by_owner, deadline)
         return [*outcomes, *(outcome for some in written for outcome in some)]
 
 

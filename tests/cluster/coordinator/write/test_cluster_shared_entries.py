@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.cluster.coordinator.write.lanes import WAIT_MS_MAX
 from iotdb_cluster.cluster.coordinator.write.parts import Failure
 from iotdb_cluster.cluster.coordinator.write.shared_entries import WAITING_BYTES_MAX
 from iotdb_cluster.cluster.coordinator.write.writer import Writer
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, InvariantViolation, OutcomeUnknown, StaleSchema, Status
 from iotdb_cluster.data import Kind
+from iotdb_cluster.runtime.group_commit import WAIT_MS_MIN
 from iotdb_cluster.runtime.world import World
 from tests.cluster.coordinator.write.test_cluster_writes import (
     INTERVAL,
@@ -110,7 +110,7 @@ def test_a_group_that_does_not_answer_holds_up_nobody_who_comes_later() -> None:
         assert not await stuck
         return took
 
-    assert run_virtual(main) == pytest.approx(WAIT_MS_MAX, abs=3)
+    assert run_virtual(main) == pytest.approx(WAIT_MS_MIN, abs=3)
 
 
 def test_a_call_with_many_rows_does_not_wait() -> None:

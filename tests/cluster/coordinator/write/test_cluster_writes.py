@@ -303,7 +303,7 @@ def test_inserts_of_a_nodes_own_groups_need_no_call_unless_something_is_against_
             unless("a lost lead")()
             return [applied for _ in payloads]
 
-        group = SimpleNamespace(id=7, leads=against != "another leader")
+        group = SimpleNamespace(id=7, leads=against != "another leader", raw=SimpleNamespace(other_members=(2, 3)))
         slowed = {3: 20.0} if against == "a move that lags" else {}
         node = context_of(
             world_of(1),
@@ -315,3 +315,41 @@ def test_inserts_of_a_nodes_own_groups_need_no_call_unless_something_is_against_
         return await node.proposals.here(7, [b"an insert"], [()], Deadline(node.world, 1_000))
 
     assert run_virtual(main) == (None if against else [("done", None)])
+
+
+@pytest.mark.parametrize("change", ["none", "leadership", "a delete"])
+def test_an_insert_is_checked_after_it_has_waited_for_its_round(change: str) -> None:
+    async def main() -> None:
+        appended: list[bytes] = []
+        committed = asyncio.get_running_loop().create_future()
+        deleting = False
+
+        def propose(_: Any, payloads: list[bytes]) -> Any:
+            appended.extend(payloads)
+            return [committed]
+
+        def validate(*_: Any) -> None:
+            if deleting:
+                raise StaleSchema("the series was deleted")
+
+        groups = {n: SimpleNamespace(id=n, leads=True, raw=SimpleNamespace(other_members=(2, 3))) for n in (7, 8)}
+        machines = dict.fromkeys(groups, SimpleNamespace(slowed={}, data=SimpleNamespace(validate=validate)))
+        node = context_of(world_of(1), driver=SimpleNamespace(groups=groups, propose=propose), machines=machines)
+        serving = WriteServing(node, SimpleNamespace(check_insert=lambda *_: None))  # type: ignore[arg-type]
+        committed.set_result(Outcome("done"))
+        await serving.propose_here(7, [b"earlier"], [None], node.deadline(1_000))  # an idle leader lets nothing wait
+        committed = asyncio.get_running_loop().create_future()
+        appended.clear()
+        first, second = (
+            asyncio.create_task(serving.propose_here(number, [payload], [None], node.deadline(1_000)))
+            for number, payload in ((7, b"first"), (8, b"second"))
+        )
+        await asyncio.sleep(0.001)
+        assert appended == [b"first"]  # rounds are common to all groups
+        groups[8].leads, deleting = change != "leadership", change == "a delete"
+        committed.set_result(Outcome("done"))
+        assert await first == [("done", None)]
+        assert await second == ([("done", None)] if change == "none" else None)
+        assert appended == ([b"first", b"second"] if change == "none" else [b"first"])
+
+    run_virtual(main)
