@@ -16,7 +16,7 @@ USAGE = """usage: {name} [-s | -a [--replace NODE]] [printgc] [-c CONF_DIR] [-ho
            [-cluster_rpc_ip HOST] [-internal_meta_port N] [-internal_data_port N] [-cluster_rpc_port N]
            [-seed_nodes LIST] [-default_replica_num N] [-nodetool_port N] [-web_port N] [--accept-loss]
            [--processes N|auto]
-       {name} -r IP META_PORT [-c CONF_DIR] [-seed_nodes LIST]
+       {name} -r IP META_PORT | host=NAME [-c CONF_DIR] [-seed_nodes LIST]
 
 One node in the foreground, or one per core with --processes, until Ctrl-C or SIGTERM.
 
@@ -26,7 +26,7 @@ One node in the foreground, or one per core with --processes, until Ctrl-C or SI
   -a                 join a running cluster: ask the seed nodes
   --replace NODE     join in the place of this member, which is dead (its identifier)
   --accept-loss      start without the damaged part of the log; join without what only NODE had
-  -r IP META_PORT    remove a member, as {remove} does
+  -r IP META_PORT    remove a member, or with host=NAME a whole machine, as {remove} does
   -NAME VALUE        the other options are keys of the property files, which they override
   -s, -sc, printgc   accepted, without effect"""
 OVERRIDES = {

@@ -167,9 +167,11 @@ def test_one_address_a_killed_process_and_removal_of_the_machine(machines: list[
     second.start(by="add-node.sh")
     second.wait_until_serving()
     second.wait_for_members(5)
-    for node in (1, 2, 3):
-        assert script("remove-node.sh", node, "-seed_nodes", second.seed).returncode == 0
-        second.wait_for_members(5 - node)
+    removal = (f"host={first.host}", "-seed_nodes", second.seed)
+    interrupted = script("remove-node.sh", *removal, "-t", 0)
+    assert (interrupted.returncode, interrupted.stdout.count("is to be removed")) == (2, 3), interrupted
+    resumed = script("start-node.sh", "-r", *removal)
+    assert resumed.returncode == 0 or "is not found in the cluster" in resumed.stderr, resumed  # if it was that fast
     assert supervisor.wait(WAIT_S) == 3
     assert first.log().count("was removed from the cluster and is not restarted") == 3
     assert all(address.startswith(second.host) for address in second.wait_for_members(2))
