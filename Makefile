@@ -125,7 +125,7 @@ fuzz: env        ## nonsense for a cluster of its own, MINUTES=1: no answer but 
 fuzz-sql: env    ## N statements generated from the grammars: none ends in an internal error
 	FUZZ_STATEMENTS=$(N) FUZZ_SEED=$(SEED) $(PY) -m pytest -s --timeout=0 tests/sql/test_sql_internal_errors.py
 
-agree: env       ## N random queries: a naive model, one node and three nodes give the same answers; PRECISION=us, ns; FLEETS=1: only fleets
+agree: env       ## N random queries: a naive model, one node and two sharded clusters give the same answers; PRECISION=us, ns; FLEETS=1: only fleets
 	$(PY) tests/query/agree.py --queries $(N) --seed $(SEED) --precision $(PRECISION) $(if $(FLEETS),--fleets)
 
 conformance: env ## every transcript of a real 0.12.5 through every node, also with everything flushed in between; PRECISION=us, ns

@@ -44,6 +44,7 @@ from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.data.moves import Discard, Dissolve, DropSlots, Fence, Import, Own, Ready, Runs, runs_of, slots_in
 from iotdb_cluster.data.outcomes import NotReady, Retiring, StaleRequest
 from iotdb_cluster.data.set_lookups import SetLookup, SetRequest, SetSchema
+from iotdb_cluster.data.shards import ShardMap
 from iotdb_cluster.data.state import StorageGroupState
 from iotdb_cluster.data.view import Held
 
@@ -87,6 +88,7 @@ __all__ = [
     "SetLookup",
     "SetRequest",
     "SetSchema",
+    "ShardMap",
     "StaleRequest",
     "StorageGroupState",
     "cut",

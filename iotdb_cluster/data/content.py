@@ -9,6 +9,7 @@ from typing import Any
 
 from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.common.packing import pack
+from iotdb_cluster.common.shard_keys import key_bucket, key_partition
 from iotdb_cluster.data.digests import Pinned
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.schema import PathPattern, SchemaTree
@@ -19,18 +20,24 @@ _EMPTY = hashlib.sha256().hexdigest()
 
 @dataclass(frozen=True, slots=True)
 class Content:
-    """Digests of schemas by storage group id, and of points by (storage group id, time partition)."""
+    """Digests of schemas by storage group id, and of points by (storage group id, time partition).
+
+    `shards` has (storage group id, key) of the shards with a bucket above 0, if these were left out of `partitions`.
+    """
 
     schemas: dict[int, str] = field(default_factory=dict)
     partitions: dict[tuple[int, int], str] = field(default_factory=dict)
+    shards: list[tuple[int, int]] = field(default_factory=list)
 
     def to_json(self) -> list[Any]:
-        return [sorted(self.schemas.items()), [[*key, digest] for key, digest in sorted(self.partitions.items())]]
+        partitions = [[*key, digest] for key, digest in sorted(self.partitions.items())]
+        return [sorted(self.schemas.items()), partitions, *([self.shards] if self.shards else [])]
 
     @classmethod
     def from_json(cls, value: list[Any]) -> Content:
-        schemas, partitions = value
-        return cls(dict(map(tuple, schemas)), {(group, partition): digest for group, partition, digest in partitions})
+        schemas, partitions, *shards = value
+        digests = {(group, partition): digest for group, partition, digest in partitions}
+        return cls(dict(map(tuple, schemas)), digests, [(group, key) for own in shards for group, key in own])
 
 
 class PinnedContent(Pinned):
@@ -41,24 +48,31 @@ class PinnedContent(Pinned):
         super().__init__(group.store, group.units(), group.trees())
 
     def digests(self) -> Content:
-        """See `digests_of`."""
-        return digests_of([self])
+        """As `digests_of`, but only name the further shards: their partitions are spread over several groups."""
+        content = digests_of([self], first_buckets_only=True)
+        content.shards.extend(shard for shard in self.readers if key_bucket(shard[1]))
+        return content
 
 
 def digests_of(
-    groups: Iterable[PinnedContent], joined: int = 1, without: Collection[tuple[str, str, DataType]] = ()
+    groups: Iterable[PinnedContent],
+    joined: int = 1,
+    without: Collection[tuple[str, str, DataType]] = (),
+    *,
+    first_buckets_only: bool = False,
 ) -> Content:
     """The content of several groups, on a worker; so many successive partitions (`joined`) count as one.
 
     Points of the series in `without` are skipped. CorruptData if a unit is damaged.
     """
-    found, units = Content(), dict[tuple[int, int], dict[int, UnitReader]]()
+    found, units = Content(), dict[tuple[int, int], dict[tuple[int, int], UnitReader]]()
     for group in groups:
         for number, tree in group.trees.items():
             found.schemas[number] = _schema_digest(SchemaTree.load(tree.dump()))
-        for (number, partition), reader in group.readers.items():
-            if any(series not in without for series in reader.series()):
-                units.setdefault((number, partition // joined), {})[partition] = reader
+        for (number, shard), reader in group.readers.items():
+            partition, bucket = key_partition(shard), key_bucket(shard)
+            if not (bucket and first_buckets_only) and any(series not in without for series in reader.series()):
+                units.setdefault((number, partition // joined), {})[partition, bucket] = reader
     for key, parts in units.items():
         found.partitions[key] = f"{digest_of([reader for _, reader in sorted(parts.items())], without):016x}"
     return found

@@ -8,7 +8,7 @@ Every entry starts with the same header of 56 bytes, big-endian:
 (node, start, sequence, low) is the request id. Inserts, entries that create or alter series, DELETE_INTENT, EXPIRE and
 EXPIRE_PATHS need one; the others are idempotent and also take `NO_REQUEST`. `slot epoch` names the decision of meta by
 which the sender assumes that this group owns `slot`. `schema epoch` is the lowest one under which any series of the
-entry was resolved.
+entry was resolved. Wherever an entry names a time partition, it is the key of a shard (`common.shard_keys`).
 
 The body of an INSERT is binary (`blocks.py`). INSERT_UNITS, since cluster level 3, has the points of several units,
 which are taken all or none. Its header has the request id alone; then come
@@ -27,7 +27,9 @@ import struct
 from collections.abc import Mapping, Sequence
 from enum import IntEnum
 from itertools import accumulate, pairwise
-from typing import Any, ClassVar, Final, NamedTuple, Self
+from typing import Annotated, Any, ClassVar, Final, NamedTuple, Self
+
+from msgspec import Meta
 
 from iotdb_cluster.common.cache import cached
 from iotdb_cluster.common.columns import Block, Compressor, DataType, Encoding
@@ -35,6 +37,7 @@ from iotdb_cluster.common.errors import CallerError, CorruptData
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.packing import pack, typed, unpack
 from iotdb_cluster.common.request_ids import RequestId
+from iotdb_cluster.common.shard_keys import BUCKETS_MAX, ROSTER_DEVICES_MAX
 from iotdb_cluster.data.blocks import decode_blocks, encode_blocks
 from iotdb_cluster.data.bodies import Body, Count, Kind, ListBody, Time
 from iotdb_cluster.data.moves import Discard, Dissolve, DropSlots, Fence, Import, Own, Ready, Slot
@@ -179,14 +182,24 @@ class AlterSeries(Body, frozen=True):
     change: Alter
 
 
-class ListPartition(Body, frozen=True):
-    """Add the header's partition to the directory of the schema slot; `slot` is the partition's own.
+class ListPartition(Body, frozen=True, omit_defaults=True):
+    """Add the header's shard to the directory of the schema slot; `slot` is the shard's own.
 
     The answer is the (floor, last intent) with which the unit has to be opened.
+
+    Since the fleet level, the listing of bucket 0 proposes a layout (`buckets`, `fill`) for a new partition, and adds
+    the hashes in `devices` to the roster. For another bucket, `slot` is a proposal. The first listing decides.
     """
 
     kind: ClassVar = Kind.LIST_PARTITION
     slot: Slot
+    buckets: Annotated[int, Meta(ge=1, le=BUCKETS_MAX)] = 1
+    fill: Count = 0
+    devices: tuple[Annotated[int, Meta(ge=-(1 << 31), lt=1 << 31)], ...] = ()
+
+    def __post_init__(self) -> None:
+        if self.buckets > 1 and not 0 < self.buckets * self.fill <= ROSTER_DEVICES_MAX:
+            raise ValueError(f"a partition cannot have {self.buckets} buckets of {self.fill} enrolled devices")
 
 
 class OpenUnit(Body, frozen=True):

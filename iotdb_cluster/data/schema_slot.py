@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
 from iotdb_cluster.common.limits import OPEN_INTENTS_MAX, PARTITIONS_PER_STORAGE_GROUP_MAX
 from iotdb_cluster.common.request_ids import RequestId
+from iotdb_cluster.common.shard_keys import key_bucket, key_partition, key_text
 from iotdb_cluster.data.entries import (
     AlterSeries,
     CreateSeries,
@@ -114,25 +115,51 @@ def alter(state: StorageGroupState, body: AlterSeries, index: int) -> str:
 # --- the directory of partitions --------------------------------------------------------------------------------------
 
 
-def list_partition(state: StorageGroupState, header: Header, body: ListPartition) -> dict[str, int]:
+def list_partition(state: StorageGroupState, header: Header, body: ListPartition) -> dict[str, Any]:
     """{"floor", "last_intent"} with which the partition's unit is opened, as of the first time it was listed.
 
     The floor rises with each DELETE TIMESERIES. So if all copies of a unit are lost and it is opened again, it refuses
     writes that were resolved before the delete.
+
+    In a partition with several buckets, the shard's "slot" is added. For bucket 0 there is also the layout, "buckets"
+    and "fill", and if the entry has devices the "roster" in hex.
     """
-    listed = state.directory.get(header.partition)
-    if listed is None:
-        if len(state.directory) >= PARTITIONS_PER_STORAGE_GROUP_MAX:
-            raise CallerError(
-                Status.WRITE_PROCESS_REJECT,
-                f"storage group {header.storage_group} has {len(state.directory)} time partitions, the maximum: check "
-                "that the timestamps are in the server's precision; a cluster of us or ns that release 0.1 founded has "
-                "short partitions: restore a backup of it into a new cluster",
-            )
-        listed = Listed(body.slot, state.epoch, state.last_intent, state.last_intent)
-        state.directory[header.partition] = listed
+    key, sharding = header.partition, state.sharding
+    listed = state.directory.get(key) or _add_shard(state, header, body)
+    response: dict[str, Any] = {"floor": listed.floor, "last_intent": listed.last_intent}
+    if key_bucket(key):
+        return response | {"slot": listed.slot}
     GroupState.check_same_slot(body.slot, listed.slot)
-    return {"floor": listed.floor, "last_intent": listed.last_intent}
+    if key in sharding.layouts:
+        buckets, fill = sharding.layouts[key]
+        response |= {"slot": listed.slot, "buckets": buckets, "fill": fill}
+        if body.devices:
+            sharding.enroll(body.devices, buckets * fill)
+            response["roster"] = sharding.roster.hex()
+    return response
+
+
+def _add_shard(state: StorageGroupState, header: Header, body: ListPartition) -> Listed:
+    key, sharding = header.partition, state.sharding
+    partitions = len(state.directory) - sharding.further_shards
+    if bucket := key_bucket(key):
+        if bucket >= sharding.layouts.get(key_partition(key), (1, 0))[0]:
+            raise CallerError(
+                Status.PARTITION_NOT_READY,
+                f"storage group {header.storage_group} has no shard {key_text(key)}: try again",
+            )
+    elif partitions >= PARTITIONS_PER_STORAGE_GROUP_MAX:
+        raise CallerError(
+            Status.WRITE_PROCESS_REJECT,
+            f"storage group {header.storage_group} has {partitions} time partitions, the maximum: check "
+            "that the timestamps are in the server's precision; a cluster of us or ns that release 0.1 founded has "
+            "short partitions: restore a backup of it into a new cluster",
+        )
+    elif body.buckets > 1:
+        sharding.layouts[key] = body.buckets, body.fill
+    listed = Listed(body.slot, state.epoch, state.last_intent, state.last_intent)
+    state.add_shard(key, listed)
+    return listed
 
 
 # --- deletes ----------------------------------------------------------------------------------------------------------
@@ -141,7 +168,7 @@ def list_partition(state: StorageGroupState, header: Header, body: ListPartition
 def _concerned(state: StorageGroupState, body: DeleteIntent) -> list[int]:
     if body.intent is IntentKind.TIMESERIES:
         return sorted(state.directory)
-    return sorted(partition for partition in state.directory if body.first <= partition <= body.last)
+    return sorted(key for key in state.directory if body.first <= key_partition(key) <= body.last)
 
 
 def check_intent(state: StorageGroupState, storage_group: int, body: DeleteIntent) -> list[int]:

@@ -16,6 +16,7 @@ from iotdb_cluster.data.entries import DeleteIntent, Header, IntentKind, OpenUni
 from iotdb_cluster.data.intents import Intent
 from iotdb_cluster.data.moves import Runs
 from iotdb_cluster.data.outcomes import NotReady, Retiring
+from iotdb_cluster.data.shards import Sharding
 from iotdb_cluster.schema import PathPattern, SchemaTree
 
 STATE_VERSION = 3
@@ -85,7 +86,7 @@ class UnitState:
 
 @dataclass(slots=True)
 class Listed:
-    """A partition in the directory.
+    """A shard in the directory.
 
     Its unit is opened with `floor` and `last_intent`; `assigned` is the latest intent that concerns the partition.
     """
@@ -106,8 +107,18 @@ class StorageGroupState:
     last_intent: int = 0
     changed: int = 0
     intents: dict[int, Intent] = field(default_factory=dict)
-    directory: dict[int, Listed] = field(default_factory=dict)
+    directory: dict[int, Listed] = field(default_factory=dict)  # by shard key
+    sharding: Sharding = field(default_factory=Sharding)
     retiring: list[tuple[PathPattern, int]] = field(default_factory=list)
+
+    def partitions(self) -> list[int]:
+        """Return the listed time partitions, ascending."""
+        keys = sorted(self.directory)
+        return keys[: len(keys) - self.sharding.further_shards]  # the keys of further buckets are the highest
+
+    def add_shard(self, key: int, listed: Listed) -> None:
+        self.directory[key] = listed
+        self.sharding.note_listed(key, listed.slot)
 
     def check_not_retiring(self, nodes: tuple[str, ...]) -> None:
         """Raise Retiring if an open DELETE TIMESERIES matches the series."""
@@ -139,23 +150,24 @@ class StorageGroupState:
             for intent in self.intents.values()
         ]
         listed = [[p, one.slot, one.floor, one.last_intent, one.assigned] for p, one in self.directory.items()]
-        return [storage_group, self.slot, self.epoch, self.last_intent, self.changed, intents, listed]
+        sharding = self.sharding.to_json()
+        return [storage_group, self.slot, self.epoch, self.last_intent, self.changed, intents, listed, *sharding]
 
     @classmethod
     def from_json(cls, value: list[Any], tree: SchemaTree) -> tuple[int, StorageGroupState]:
-        storage_group, slot, epoch, last_intent, changed, intents, listed = value
-        state = cls(slot, tree, epoch, last_intent, changed)
+        storage_group, slot, epoch, last_intent, changed, intents, listed, *sharding = value
+        state = cls(slot, tree, epoch, last_intent, changed, sharding=Sharding.from_json(sharding))
         for number, delete, partitions, (node, start, sequence) in intents:
             body = DeleteIntent.from_json(delete)
             state.add_intent(Intent(number, body, dict(partitions), (node, start, sequence)))
         for partition, *fields in listed:
-            state.directory[partition] = Listed(*fields)
+            state.add_shard(partition, Listed(*fields))
         return storage_group, state
 
 
 @dataclass(slots=True)
 class GroupState:
-    """The complete state. `units` is by (storage group id, time partition); `dropped` maps ids to meta indexes.
+    """The complete state. `units` is by (storage group id, shard key); `dropped` maps ids to meta indexes.
 
     `imports` is by move. `dissolved` is the meta index of the decision to end the group, or 0.
     """

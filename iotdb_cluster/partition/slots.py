@@ -55,6 +55,10 @@ class SlotMap:
                 return slot
         return slot_of(storage_group, partition)
 
+    def is_pinned(self, storage_group: str) -> bool:
+        """Return whether all data of the storage group is in one slot."""
+        return self.strategy is SlotStrategy.ROUND_ROBIN and _NUMBERED.search(storage_group) is not None
+
     def schema_slot_of(self, storage_group: str) -> int:
         """The slot of the storage group's schema: that of its time partition 0."""
         return self.slot_of(storage_group, 0)

@@ -15,6 +15,7 @@ import numpy as np
 
 from iotdb_cluster.common.columns import Column, DataType, Int64Array, RowBatch
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, KIB, SCAN_BATCH_BYTES
+from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.query import partials
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
 from iotdb_cluster.query.device_rows import device_batches
@@ -39,6 +40,12 @@ class Unit:
     reader: ReadInterface
     low: int = INT64_MIN
     high: int = INT64_MAX
+
+    @classmethod
+    def of_shard(cls, reader: ReadInterface, key: int, interval: int) -> Unit:
+        """Return the unit with the bounds of a shard's time partition."""
+        low = key_partition(key) * interval
+        return cls(reader, low, low + interval - 1)
 
 
 def _rounded(series: SeriesInfo, column: Column) -> Column:

@@ -40,6 +40,7 @@ from iotdb_cluster.simulation.nodes import (
     ask_node,
     node_name,
     node_settings,
+    shard_settings,
     small_groups,
     until_serving,
 )
@@ -115,6 +116,7 @@ class Growth:
             write_timeout_ms=WRITE_TIMEOUT_MS,
             read_timeout_ms=READ_TIMEOUT_MS,
             inference=InferenceRules(floating=DataType.DOUBLE),
+            **shard_settings(self.seed, name),
         )
 
     def _main(self, name: str, joins: bool) -> Callable[[World], Coroutine[Any, Any, None]]:

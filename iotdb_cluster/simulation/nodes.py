@@ -6,6 +6,7 @@ Scenarios (`powercut.py`, `swarm.py`, `growth.py`) and tests build on it.
 from __future__ import annotations
 
 import asyncio
+import random
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
@@ -24,6 +25,7 @@ META_PORT, DATA_PORT, CLIENT_PORT, NODETOOL_PORT = 9003, 40010, 55560, 31999
 PARTITION_MS = 1_000
 FLEET_NODE = "fleet"  # `verify` reads all series below a node of this name with one query
 SERVES_AGAIN_MS = 60_000
+SHARDED_SHARE = 0.6  # of the seeds
 
 
 def node_name(number: int) -> str:
@@ -61,6 +63,14 @@ def node_settings(name: str, founders: Iterable[str] = NAMES, **changes: Any) ->
         disk_free_min_bytes=0,
     )
     return replace(settings, **changes)
+
+
+def shard_settings(seed: int, name: str) -> dict[str, Any]:
+    """Return settings under which most runs divide even tiny databases. Nodes propose different layouts."""
+    if random.Random(f"shards:{seed}").random() >= SHARDED_SHARE:
+        return {}
+    rng = random.Random(f"shards:{seed}:{name}")
+    return {"partition_shards": rng.choice((0, 2, 3, 5)), "shard_min_devices": rng.choice((1, 1, 2))}
 
 
 @contextmanager

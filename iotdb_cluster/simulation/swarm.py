@@ -38,6 +38,7 @@ from iotdb_cluster.simulation.nodes import (
     ask_node,
     node_name,
     node_settings,
+    shard_settings,
     small_groups,
     until_serving,
 )
@@ -166,6 +167,7 @@ class Swarm:
             **self.topology.settings(name),
             leader_lease=shape.leader_lease,
             inference=InferenceRules(floating=DataType.DOUBLE),
+            **shard_settings(self.seed, name),
         )
 
     def _main(self, name: str) -> Callable[[World], Coroutine[Any, Any, None]]:

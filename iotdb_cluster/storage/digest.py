@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Collection, Iterator, Sequence
 from hashlib import blake2b
+from itertools import groupby
+from operator import itemgetter
 
 import numpy as np
 
@@ -16,6 +19,7 @@ from iotdb_cluster.storage.table_sources import Piece
 
 Series = tuple[str, str, DataType]
 DEVICES_PER_STEP = 4_096  # whose hash states are held at a time
+DEVICES_PER_PAGE_STEP = 256  # by which a page of `device_records` may exceed its size
 
 
 def series_of(readers: Sequence[SnapshotReader]) -> list[Series]:
@@ -36,32 +40,56 @@ def series_of(readers: Sequence[SnapshotReader]) -> list[Series]:
 def digest_of(units: Sequence[SnapshotReader], without: Collection[Series] = ()) -> int:
     """Return 64 bits over all series, times and value bits. Series in `without` are skipped.
 
-    Successive partitions of a storage group give the digest that they would have as one.
+    The shards of successive partitions, in order of time, give the digest that they would have as one.
     """
-    inventory, total = Inventory(units), blake2b(digest_size=8)
+    inventory, total = Inventory(units), new_digest()
     for groups in _in_steps(inventory):
-        hashes: dict[Series, list[blake2b]] = {}
-        for group in groups:
-            for piece in inventory.scan(group):
-                for key, column in interruptible(zip(group.keys, piece.columns, strict=True)):
-                    for position, parts in _buffers(piece, column) if column is not None else ():
-                        series = (inventory.names[position], *key)
-                        if series not in hashes:
-                            hashes[series] = [blake2b(digest_size=16) for _ in parts]
-                        for state, part in zip(hashes[series], parts, strict=True):
-                            state.update(part)
-        for series in sorted(hashes.keys() - without):
-            name = f"{series[0]}\0{series[1]}\0{int(series[2])}\0".encode()
-            total.update(len(name).to_bytes(4, "little") + name)
-            total.update(b"".join([state.digest() for state in hashes[series]]))
+        for _, record in _series_records(inventory, groups, without):
+            total.update(record)
     return int.from_bytes(total.digest(), "big")
 
 
-def _in_steps(inventory: Inventory) -> Iterator[list[DeviceGroup]]:
-    """Yield the groups of devices, restricted to successive ranges of names."""
-    groups = inventory.groups()
-    for begin in range(0, len(inventory.names), DEVICES_PER_STEP):
-        parts = [slice(*group.positions.searchsorted((begin, begin + DEVICES_PER_STEP))) for group in groups]
+def new_digest() -> blake2b:
+    """Return the hash that `digest_of` feeds with the records of all devices, in the order of their names."""
+    return blake2b(digest_size=8)
+
+
+def device_records(unit: SnapshotReader, after: str, bytes_max: int) -> tuple[list[tuple[str, bytes]], bool]:
+    """Return the (name, record) of the first devices after a name, about `bytes_max`, and whether more may follow."""
+    inventory, records, size = Inventory([unit]), list[tuple[str, bytes]](), 0
+    for groups in _in_steps(inventory, bisect_right(inventory.names, after), DEVICES_PER_PAGE_STEP):
+        if size >= bytes_max:
+            return records, True
+        for device, own in groupby(_series_records(inventory, groups, ()), itemgetter(0)):
+            records.append((device, b"".join([record for _, record in own])))
+            size += len(records[-1][1])
+    return records, False
+
+
+def _series_records(
+    inventory: Inventory, groups: Sequence[DeviceGroup], without: Collection[Series]
+) -> Iterator[tuple[str, bytes]]:
+    """Yield the device of each series, in order, and a record with the series' name and the hashes of its points."""
+    hashes: dict[Series, list[blake2b]] = {}
+    for group in groups:
+        for piece in inventory.scan(group):
+            for key, column in interruptible(zip(group.keys, piece.columns, strict=True)):
+                for position, parts in _buffers(piece, column) if column is not None else ():
+                    series = (inventory.names[position], *key)
+                    if series not in hashes:
+                        hashes[series] = [blake2b(digest_size=16) for _ in parts]
+                    for state, part in zip(hashes[series], parts, strict=True):
+                        state.update(part)
+    for series in sorted(hashes.keys() - without):
+        name = f"{series[0]}\0{series[1]}\0{int(series[2])}\0".encode()
+        yield series[0], b"".join([len(name).to_bytes(4, "little"), name, *[one.digest() for one in hashes[series]]])
+
+
+def _in_steps(inventory: Inventory, first: int = 0, step: int = 0) -> Iterator[list[DeviceGroup]]:
+    """Yield the groups of devices, restricted to successive ranges of names from position `first` on."""
+    groups, step = inventory.groups(), step or DEVICES_PER_STEP
+    for begin in range(first, len(inventory.names), step):
+        parts = [slice(*group.positions.searchsorted((begin, begin + step))) for group in groups]
         yield [
             DeviceGroup(group.keys, group.positions[part], group.located)
             for group, part in zip(groups, parts, strict=True)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import posixpath
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import groupby, islice
-from operator import attrgetter
 
 from iotdb_cluster.common.columns import Block
 from iotdb_cluster.common.errors import CorruptData, check
@@ -16,6 +15,7 @@ from iotdb_cluster.common.limits import (
     SHARED_MEMTABLE_BYTES,
     SHARED_UNITS_MAX,
 )
+from iotdb_cluster.common.shard_keys import key_bucket
 from iotdb_cluster.storage.chunk.reader import ChunkFile
 from iotdb_cluster.storage.compaction import Choice, choose, expiry_pays, hidden_upto, stranded_parts
 from iotdb_cluster.storage.copies import PinnedUnit
@@ -38,6 +38,11 @@ from iotdb_cluster.storage.tombstones import Tombstone
 from iotdb_cluster.storage.types import FileInfo, MergeRequest, Position, UnitId
 from iotdb_cluster.storage.unit import Sealed, Unit, in_force
 from iotdb_cluster.storage.unit_table import UnitTable
+
+
+def _sharing_class(unit: UnitId) -> tuple[int, int]:
+    """Return what units must have in common to share a file, whose parts are told apart by their times."""
+    return unit.storage_group_id, key_bucket(unit.partition)
 
 
 def _cut(members: Sequence[tuple[Unit, Sealed]]) -> Iterator[Sequence[tuple[Unit, Sealed]]]:
@@ -162,7 +167,7 @@ class Store(UnitTable):
         seal gives a new job.
         """
         jobs: list[AnyFlushJob] = []
-        thin: dict[int, list[tuple[Unit, Sealed]]] = {}
+        thin: dict[tuple[int, int], list[tuple[Unit, Sealed]]] = {}
         for unit in self.units() if units is None else sorted(units):
             found = self._unit(unit)
             if unit in self.corrupt:
@@ -173,7 +178,7 @@ class Store(UnitTable):
                 if sealed.has_job:
                     continue
                 if self._may_share(found, sealed):
-                    thin.setdefault(unit.storage_group_id, []).append((found, sealed))
+                    thin.setdefault(_sharing_class(unit), []).append((found, sealed))
                 else:
                     jobs.append(FlushJob(self, found, sealed))
         for members in thin.values():
@@ -338,7 +343,7 @@ class Store(UnitTable):
         if self.shared.take_shrunk():
             for unit in self._units.values():
                 unit.tidy = unit.tidy and not stranded_parts(unit)
-        for _, units in groupby(self._in_turn(), attrgetter("storage_group_id")):
+        for _, units in groupby(self._in_turn(), _sharing_class):
             together: list[tuple[Unit, Choice]] = []
             waiting: tuple[Unit, Choice] | None = None  # the first that need not wait for others
             for identity in units:
@@ -382,10 +387,12 @@ class Store(UnitTable):
         self._turns = {group: unit for group, unit in self._turns.items() if group in present}
         order = {group: place for place, group in enumerate(self._turns, 1)}
 
-        def turn(unit: UnitId) -> tuple[int, int, bool, int]:
+        def turn(unit: UnitId) -> tuple[int, int, bool, int, bool, int]:
             last = self._turns.get(unit.storage_group_id)
             served = last is not None and unit <= last
-            return order.get(unit.storage_group_id, 0), unit.storage_group_id, served, unit.partition
+            database, bucket = _sharing_class(unit)
+            bucket_served = last is not None and bucket <= key_bucket(last.partition)
+            return order.get(database, 0), database, bucket_served, bucket, served, unit.partition
 
         return sorted([identity for identity, unit in self._units.items() if not unit.tidy], key=turn)
 

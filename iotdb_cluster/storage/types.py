@@ -19,7 +19,7 @@ Float64Array: TypeAlias = npt.NDArray[np.float64]
 
 
 class UnitId(NamedTuple):
-    """What is stored, flushed, moved and dropped as one."""
+    """A shard: what is stored, flushed, moved and dropped as one. `partition` is its key (`common.shard_keys`)."""
 
     storage_group_id: int
     partition: int

@@ -2,10 +2,11 @@
 
     python tests/query/agree.py [--queries N] [--seed S] [--every-port] [--fleets] [--precision ms|us|ns]
 
-starts one node and three nodes, runs the same random scripts on both, by turns as a client of 0.12 and as one of a
-later release, and holds each answer against the model's and the two clusters' answers against each other: equal, but
-for sums and averages, which may differ by one unit in the last place. Every fifth script is a fleet of up to 300
-devices. `--every-port` asks each of the three nodes. The last line is a JSON object; exit 0 only where all agreed.
+starts one node, three nodes with all data on each, and four nodes with one copy; the latter two shard even small
+databases by device. It runs the same random scripts on all, by turns as a 0.12 client and as a current one, and
+compares each result with the model's and the clusters' results with each other: they must be equal, except that sums
+and averages may differ by one unit in the last place. Every fifth script is a fleet of up to 300 devices.
+`--every-port` queries each node. The last line is a JSON object; the exit code is 0 only if all agreed.
 """
 
 from __future__ import annotations
@@ -36,6 +37,7 @@ HOST = "127.0.0.1"
 ROUND = 100  # queries of one database
 FLEET_EVERY = 5  # every fifth database is a fleet
 BATCHES = 4  # changes of one database
+SHARDS = {"partition_shards": 5, "shard_min_devices": 2}  # more shards than groups, all on every node
 SHOWN_MAX = 5
 SHOW_EVERY = 5  # every so many queries one is a SHOW or COUNT
 AGAIN = 0.25  # of the other ones are asked again, maybe after changes: their results may be remembered
@@ -119,12 +121,12 @@ def compare_servers(one: list[str], other: list[str]) -> None:
     if one == other:
         return
     if len(one) != len(other) or one[0] != other[0]:
-        raise Disagreement(f"one node {one[:3]}\nthree nodes {other[:3]}")
+        raise Disagreement(f"one node {one[:3]}\ncluster  {other[:3]}")
     sums = [name.lower().startswith(("sum(", "avg(")) for name in one[0].split(" | ")]
     for left, right in zip(one[1:], other[1:], strict=True):
         for is_sum, a, b in zip(sums, left.split(" | "), right.split(" | "), strict=True):
             if a != b and not (is_sum and "null" not in (a, b) and abs(float(a) - float(b)) <= math.ulp(float(a))):
-                raise Disagreement(f"one node    {left}\nthree nodes {right}")
+                raise Disagreement(f"one node {left}\ncluster  {right}")
 
 
 class Server:
@@ -297,9 +299,10 @@ def main() -> int:
     with (
         tempfile.TemporaryDirectory() as scratch,
         Processes(Path(scratch) / "one", 1, 1, timestamp_precision=options.precision) as one,
-        Processes(Path(scratch) / "three", 3, 3, timestamp_precision=options.precision) as three,
+        Processes(Path(scratch) / "three", 3, 3, timestamp_precision=options.precision, **SHARDS) as three,
+        Processes(Path(scratch) / "four", 4, 1, timestamp_precision=options.precision, shard_min_devices=1) as four,
     ):
-        ports = [one.ports, three.ports]
+        ports = [one.ports, three.ports, four.ports]
         fleet_every = 1 if options.fleets else FLEET_EVERY
         done, wrong = run(ports, options.queries, options.seed, options.every_port, options.precision, fleet_every)
     if wrong:

@@ -113,7 +113,7 @@ def partition(asker: Asker, path: str, starttime: int | None, endtime: int | Non
     for low, high, members in answer.get("partitions", []):
         what = f"META<{path}>" if metadata else f"DATA<{path}, {low}, {high}>"
         lines.append(f"{what}\t->\t[{', '.join(members)}]")
-    asker.show(answer, lines)
+    asker.show(answer, [*lines, answer["warning"]] if "warning" in answer else lines)
 
 
 @main.command()

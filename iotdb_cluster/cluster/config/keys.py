@@ -401,6 +401,10 @@ _ENGINE: list[Key] = [
        "fixed at the first start", common=True),
     _e("partition_interval", "604800", "partition_interval_ms", "seconds", "length of a time partition in seconds; "
        "fixed at the first start", common=True),
+    _e("partition_shards", "0", "partition_shards", "shards", "shards into which a new time partition may be divided "
+       "by device, at most 128; 0: one per data group, or only one if every node stores all data"),
+    _e("shard_min_devices", "64", "shard_min_devices", "positive", "a database uses one more shard of a time partition "
+       "for every so many devices, until it uses all of them"),
     _e("memtable_size_threshold", "67108864", "memtable_flush_bytes", "positive", "a group whose memtables exceed this "
        "size in bytes is flushed"),
     _e("memtable_memory_mb", "", "memtable_bytes_max", "megabytes", "limit for all memtables of the node, including "

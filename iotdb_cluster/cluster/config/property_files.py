@@ -17,6 +17,7 @@ from iotdb_cluster.cluster.config.settings import AUTO_PROCESSES, Settings, pars
 from iotdb_cluster.common.addresses import place_text, plain_host, read_place
 from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.common.limits import MIB, PROCESSES_MAX
+from iotdb_cluster.common.shard_keys import BUCKETS_MAX
 from iotdb_cluster.meta import NodeAddress
 from iotdb_cluster.schema.inference import InferenceRules
 
@@ -307,6 +308,7 @@ _KINDS: dict[str, Callable[[str], Any]] = {
     "port": _integer(1, 65_535, "a port from 1 to 65535"),
     "positive": _POSITIVE,
     "count": _integer(0, (1 << 63) - 1, "an integer, 0 or more"),
+    "shards": _integer(0, BUCKETS_MAX, f"an integer from 0 to {BUCKETS_MAX}"),
     "seconds": lambda text: _POSITIVE(text) * 1000,
     "megabytes": lambda text: _POSITIVE(text) * MIB,
     "proportion": _proportion,

@@ -94,6 +94,8 @@ class Settings:
     partition_interval_ms: int = 604_800_000
     timestamp_precision: str = "ms"
     slot_strategy: str = "hash"
+    partition_shards: int = 0  # 0: chosen from the size of the cluster
+    shard_min_devices: int = 64
     auto_create_schema: bool = True
     storage_group_level: int = 1
     inference: InferenceRules = field(default_factory=InferenceRules)

@@ -18,6 +18,7 @@ from iotdb_cluster.cluster.transport.messages import MERGE, Merge
 from iotdb_cluster.common.errors import CorruptData, SystemFault
 from iotdb_cluster.common.histogram import Durations
 from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.shard_keys import key_text
 from iotdb_cluster.query.requests import MergeInfo
 from iotdb_cluster.runtime.tasks import completes
 from iotdb_cluster.runtime.world import disk_is_full
@@ -153,4 +154,4 @@ class Compaction:
     def _info(self, unit: UnitId, what: str, since_ms: int, progress: str) -> MergeInfo:
         group = self._node.meta.state.storage_group(unit.storage_group_id)
         path = f"storage group {unit.storage_group_id}" if group is None else group.path
-        return MergeInfo(path, f"{path}-{unit.partition}-{what}", since_ms, progress)
+        return MergeInfo(path, f"{path}-{key_text(unit.partition)}-{what}", since_ms, progress)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.packing import unpack
+from iotdb_cluster.common.shard_keys import key_text
 from iotdb_cluster.data import INSERTS, decode_header, decode_points, units_of
 
 
@@ -12,7 +13,7 @@ def entry_text(payload: bytes) -> str:
     try:
         kind, header = decode_header(payload)
         if kind in INSERTS:
-            units = [(unit.storage_group, unit.partition) for unit in units_of(kind, header, payload)]
+            units = [(unit.storage_group, key_text(unit.partition)) for unit in units_of(kind, header, payload)]
             blocks = [block for some in decode_points(kind, payload) for block in some]
             places = ", ".join(f"storage group {group} partition {partition}" for group, partition in units[:3])
             names = ([block.device] if isinstance(block.device, str) else block.device.names for block in blocks)

@@ -12,6 +12,7 @@ from iotdb_cluster.cluster.coordinator import Audit
 from iotdb_cluster.cluster.maintenance import damaged_replica
 from iotdb_cluster.cluster.membership import FORCE_META
 from iotdb_cluster.cluster.multiraft import Group
+from iotdb_cluster.cluster.operations.partitions import shards_of
 from iotdb_cluster.cluster.replicas import (
     NodeContext,
     SnapshotProgress,
@@ -22,6 +23,7 @@ from iotdb_cluster.cluster.replicas import (
 from iotdb_cluster.cluster.transport import Deadline, messages
 from iotdb_cluster.common.errors import CallerError, CorruptData, OutcomeUnknown, Status
 from iotdb_cluster.common.precision import from_ms
+from iotdb_cluster.common.shard_keys import key_bucket, key_partition
 from iotdb_cluster.meta import Group as GroupRecord
 from iotdb_cluster.meta import NodeState
 from iotdb_cluster.partition import partition_bounds
@@ -168,12 +170,18 @@ class StatusCommands:
                 Status.ILLEGAL_PARAMETER,
                 f"the range has {last - first + 1} partitions, at most {PARTITIONS_SHOWN_MAX} are shown",
             )
-        rows = []
-        for partition in range(first, last + 1):
-            low, high = partition_bounds(partition, interval)
-            owner, _ = state.owner_of_slot(state.slot_map.slot_of(group.path, partition))
+        partitions, rows, notes = range(first, last + 1), [], {}
+        try:
+            shards = await shards_of(self._node, group, str(request["path"]), partitions)
+        except CallerError as error:  # operators need this command most while a group is down
+            shards = [(partition, state.slot_map.slot_of(group.path, partition)) for partition in partitions]
+            notes["warning"] = f"Only the first shard of each partition is shown: {error.message}"
+        for key, slot in shards:
+            low, high = partition_bounds(key_partition(key), interval)
+            owner, _ = self._node.meta.state.owner_of_slot(slot)
             rows.append([max(low, start), min(high, max(start, end)), self._texts(owner)])
-        return {"known": True, "partitions": rows}
+        buckets = [key_bucket(key) for key, _ in shards]
+        return {"known": True, "partitions": rows, **({"buckets": buckets} if any(buckets) else {}), **notes}
 
     async def _groups(self, request: dict[str, Any]) -> dict[str, Any]:
         del request
@@ -216,7 +224,7 @@ class StatusCommands:
         for unit, reason in sorted(machine.data.store.corrupt.items()) if machine is not None else ():
             known = self._node.meta.state.storage_group(unit.storage_group_id)
             path = f"storage group {unit.storage_group_id}" if known is None else known.path
-            low, high = partition_bounds(unit.partition, self._node.partition_interval)
+            low, high = partition_bounds(key_partition(unit.partition), self._node.partition_interval)
             found.append(f"{path} from {low} to {high}: {reason}")
         return found
 

@@ -20,6 +20,7 @@ from iotdb_cluster.cluster.transport.messages import ReadPoints
 from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.limits import CURSOR_IDLE_MS_MAX, CURSORS_MAX
+from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.data import NotReady
 from iotdb_cluster.query import codec
 from iotdb_cluster.query.budget import Account
@@ -92,9 +93,9 @@ class PointServing:
         await barrier_at_leader(node.driver, number, asked.consistency, deadline, node.settings.read_lag_max)
         data = node.machines[number].data
         units: list[Unit] = []
-        for partition, slot, epoch in sorted(asked.units):
+        for key, slot, epoch in sorted(asked.units, key=lambda unit: key_partition(unit[0])):
             try:
-                reader = data.reader(asked.storage_group, partition, slot, epoch, asked.schema_epoch)
+                reader = data.reader(asked.storage_group, key, slot, epoch, asked.schema_epoch)
             except NotReady as refusal:
                 if not refusal.unit_closed:
                     raise
@@ -102,7 +103,7 @@ class PointServing:
             except CorruptData as damage:
                 raise self._unreadable(number, damage) from None
             pins.callback(reader.close)
-            units.append(Unit(reader, partition * interval, (partition + 1) * interval - 1))
+            units.append(Unit.of_shard(reader, key, interval))
         return units
 
     async def _request(self, asked: ReadPoints) -> Request:

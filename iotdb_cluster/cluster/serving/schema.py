@@ -16,7 +16,7 @@ from iotdb_cluster.cluster.transport.messages import SCHEMA, SchemaAnswer, Schem
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.packing import Buffer
-from iotdb_cluster.data import DataGroup
+from iotdb_cluster.data import DataGroup, ShardMap
 from iotdb_cluster.query.device_sets import pattern_groups, select_sets
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.schema import Facts, Glob, Memo, PathPattern, SchemaTree, SchemaView, Selection, covering_patterns
@@ -65,7 +65,7 @@ class SchemaServing:
             return msgspec.Raw(msgspec.json.encode(select_sets(tree, groups, asked.choice, decimals)))
 
         if quick:
-            return [SchemaAnswer(item.epoch, item.partitions, encoded(item.tree)) for item in items]
+            return [item.response(encoded(item.tree)) for item in items]
         views, request = [item.snapshot() for item in items], (tuple(asked.patterns), asked.choice, decimals)
         values = [self._cached((view.storage_group, request), view) for view in views]
         if missing := [index for index, value in enumerate(values) if value is None]:
@@ -73,7 +73,7 @@ class SchemaServing:
             for index, value in zip(missing, computed, strict=True):
                 values[index] = value
                 self._sets.put((views[index].storage_group, request), (ref(views[index]), value), len(value))
-        return [SchemaAnswer(item.epoch, item.partitions, value) for item, value in zip(items, values, strict=True)]
+        return [item.response(value) for item, value in zip(items, values, strict=True)]
 
     def _cached(self, key: Hashable, view: SchemaView) -> msgspec.Raw | None:
         cached = self._sets.get(key)
@@ -87,13 +87,17 @@ class _Item:
     tree: SchemaView
     epoch: int
     partitions: list[int]
+    shards: ShardMap | None = None
 
     @classmethod
     def of(cls, data: DataGroup, identifier: int, path: str, slot: int, epoch: int) -> _Item:
         known = data.schema(identifier, slot, epoch)
         if known is None:
             return cls(SchemaTree(path), 0, [])
-        return cls(known.tree, known.epoch, sorted(known.directory))
+        return cls(known.tree, known.epoch, known.partitions(), known.sharding.shard_map())
+
+    def response(self, value: Any) -> SchemaAnswer:
+        return SchemaAnswer(self.epoch, self.partitions, value, self.shards)
 
     def snapshot(self) -> SchemaView:
         return self.tree.snapshot() if isinstance(self.tree, SchemaTree) else self.tree
@@ -111,7 +115,7 @@ class _Item:
 
 def _answered(items: Sequence[_Item], asked: SchemaQuestion) -> list[SchemaAnswer]:
     question = _QUESTIONS[asked.question]
-    return [SchemaAnswer(item.epoch, item.partitions, question(item.tree, asked)) for item in items]
+    return [item.response(question(item.tree, asked)) for item in items]
 
 
 # --- the questions ----------------------------------------------------------------------------------------------------

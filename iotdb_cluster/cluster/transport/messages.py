@@ -14,7 +14,7 @@ from typing import Any, TypeAlias
 import msgspec
 
 from iotdb_cluster.cluster.transport.methods import Message, Method, WithBuffers
-from iotdb_cluster.data import SetLookup
+from iotdb_cluster.data import SetLookup, ShardMap
 from iotdb_cluster.meta import FLEET_LEVEL, NodeAddress
 from iotdb_cluster.partition import Domain
 from iotdb_cluster.schema import EVERYTHING, Choice
@@ -117,12 +117,13 @@ class SchemaQuestion(Message, frozen=True):
         return 2 if self.question.startswith("selected") or self.choice != EVERYTHING else 1
 
 
-class SchemaAnswer(Message, frozen=True):
+class SchemaAnswer(Message, frozen=True, omit_defaults=True):
     """The answer for one storage group."""
 
     epoch: int
     partitions: list[int]
     value: Any
+    shards: ShardMap | None = None
 
 
 # Question: `u32 group`, then the entry. Answer: the applied entry's value.
@@ -139,10 +140,7 @@ SCHEMA = Method("schema", SchemaQuestion, list[SchemaAnswer], read=True, level=S
 
 
 class ReadPoints(WithBuffers, frozen=True, kw_only=True):
-    """One buffer: the request as encoded by `query.codec`. `units`: partition, slot and epoch of each.
-
-    `client`: the address of the client that the query is for.
-    """
+    """One buffer: the request as encoded by `query.codec`. `units`: key, slot and epoch of each shard."""
 
     group: int
     consistency: str
@@ -150,7 +148,7 @@ class ReadPoints(WithBuffers, frozen=True, kw_only=True):
     schema_epoch: int
     units: Sequence[tuple[int, int, int]]
     interval: int
-    client: str = ""
+    client: str = ""  # the address of the client that the query is for
 
 
 class Cursor(Message, frozen=True):

@@ -6,16 +6,19 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from iotdb_cluster.cluster.coordinator.read.shard_routes import Directory, Route
 from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog, Place
-from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
+from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef, places_by_storage_group
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, CorruptData
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, RECORDED_DEPENDENCIES_MAX
 from iotdb_cluster.data import NotReady, StorageGroupState
+from iotdb_cluster.query.device_pages import parts_by_database
 from iotdb_cluster.query.requests import (
     Aggregate,
     AggregateDevices,
     CloseScan,
+    DevicePart,
     Last,
     MatchSeries,
     MatchSets,
@@ -49,6 +52,15 @@ class SchemaRead:
         state = self.state
         return state.tree is self.tree and self.tree.version == self.version and state.epoch == self.epoch
 
+    @property
+    def directory_version(self) -> tuple[int, int]:
+        """Changes when a device may have got another shard. The directory and the roster only ever grow."""
+        return len(self.state.directory), len(self.state.sharding.roster)
+
+    def directory(self, node: NodeContext, low: int, high: int) -> Directory:
+        """Return the shards that are listed now and have times in [low, high]."""
+        return Directory.of(node.meta.state.slot_map, self.state).between(low, high, node.partition_interval)
+
     def is_valid_at(self, node: NodeContext) -> bool:
         """Return whether it is still the schema that the node reads there. Raises CallerError."""
         place = self.place
@@ -62,7 +74,7 @@ class UnitRead(NamedTuple):
     """The version of a unit's points, or None if it had none."""
 
     schema: SchemaRead
-    partition: int
+    partition: int  # the shard's key
     place: Place
     version: tuple[int, int] | None
 
@@ -85,14 +97,14 @@ class UnitRead(NamedTuple):
 
 @dataclass(slots=True)
 class Dependencies:
-    """`index` is that of meta; `partitions` are all that the databases had whose points were read.
+    """`index` is that of meta; `directories` has the version of each directory that was used to find points.
 
     `validated_at`: the position of each replica at the last validation, which need not be repeated until one advances.
     """
 
     index: int
     schemas: tuple[SchemaRead, ...]
-    partitions: tuple[tuple[SchemaRead, frozenset[int]], ...]
+    directories: tuple[tuple[SchemaRead, tuple[int, int]], ...]
     units: tuple[UnitRead, ...]
     groups: frozenset[int] = field(init=False)  # data groups whose replicas must be up to date, besides meta
     validated_at: list[tuple[int, int]] = field(init=False, default_factory=list)
@@ -115,7 +127,7 @@ class Dependencies:
     def _unchanged(self, node: NodeContext) -> bool:
         return (
             all(schema.is_valid_at(node) for schema in self.schemas)
-            and all(schema.state.directory.keys() == had for schema, had in self.partitions)
+            and all(schema.directory_version == version for schema, version in self.directories)
             and all(unit.is_valid_at(node) for unit in self.units)
         )
 
@@ -132,7 +144,7 @@ class DependencyRecorder:
         self._catalog = catalog
         self._index = node.meta.index
         self._schemas: dict[int, SchemaRead] = {}
-        self._partitions: dict[int, tuple[SchemaRead, frozenset[int]]] = {}
+        self._directories: dict[int, tuple[SchemaRead, tuple[int, int]]] = {}
         self._units: dict[tuple[int, int], UnitRead] = {}
         self._complete = node.settings.consistency == "strong"  # otherwise leaders may lag behind this node
 
@@ -148,8 +160,8 @@ class DependencyRecorder:
         """Return None if they are unknown or too many, or if a TTL makes the result depend on the time."""
         if not self._complete:
             return None
-        schemas, partitions = tuple(self._schemas.values()), tuple(self._partitions.values())
-        return Dependencies(self._index, schemas, partitions, tuple(self._units.values()))
+        schemas, directories = tuple(self._schemas.values()), tuple(self._directories.values())
+        return Dependencies(self._index, schemas, directories, tuple(self._units.values()))
 
     def _record(self, request: Request) -> bool:
         """Return whether all dependencies of the response were recorded."""
@@ -165,8 +177,7 @@ class DependencyRecorder:
             case OpenScan() | Nearest():
                 return self._record_points(request.series, request.low, request.high)
             case ScanDevices() | AggregateDevices():
-                lasting = all(part.visible_from == INT64_MIN for part in request.parts)
-                return lasting and self._record_units({part.database_id for part in request.parts}, *request.span)
+                return self._record_parts(request.parts, *request.span)
         return isinstance(request, Pull | CloseScan)
 
     def _record_schemas(self, request: MatchSeries | MatchSets) -> bool:
@@ -185,20 +196,33 @@ class DependencyRecorder:
     def _record_points(self, series: Sequence[SeriesInfo], low: int, high: int) -> bool:
         if len(series) > RECORDED_DEPENDENCIES_MAX or any(one.visible_from != INT64_MIN for one in series):
             return False
-        return self._record_units({one.storage_group_id for one in series}, low, high)
+        return all(
+            self._record_units(database, self._directory(database, low, high).series_routes(series, indexes))
+            for database, indexes in places_by_storage_group(series).items()
+        )
 
-    def _record_units(self, databases: set[int], low: int, high: int) -> bool:
-        interval = self._node.partition_interval
-        for identifier in databases:
-            schema = self._schemas[identifier]
-            directory = schema.state.directory
-            self._partitions.setdefault(identifier, (schema, frozenset(directory)))
-            for partition in directory:
-                begin = partition * interval
-                if begin > high or begin + interval <= low or (identifier, partition) in self._units:
+    def _record_parts(self, parts: Sequence[DevicePart], low: int, high: int) -> bool:
+        if any(part.visible_from != INT64_MIN for part in parts):
+            return False
+        few = sum(len(part.devices) for part in parts) <= RECORDED_DEPENDENCIES_MAX
+        for database, indexes in parts_by_database(parts).items():
+            directory = self._directory(database, low, high)
+            if not self._record_units(database, directory.part_routes(parts, indexes) if few else [directory.all()]):
+                return False
+        return True
+
+    def _directory(self, database: int, low: int, high: int) -> Directory:
+        schema = self._schemas[database]
+        self._directories.setdefault(database, (schema, schema.directory_version))
+        return schema.directory(self._node, low, high)
+
+    def _record_units(self, database: int, routes: Sequence[Route]) -> bool:
+        for route in routes:
+            for key, slot in route.shards:
+                if (database, key) in self._units:
                     continue
                 if len(self._units) >= RECORDED_DEPENDENCIES_MAX:
                     return False
-                place = self._catalog.place(schema.group, partition)
-                self._units[identifier, partition] = UnitRead.of(self._node, schema, partition, place)
+                place = self._catalog.place_of(slot)
+                self._units[database, key] = UnitRead.of(self._node, self._schemas[database], key, place)
         return True

@@ -11,11 +11,12 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import groupby
 from operator import itemgetter
-from typing import Any, TypeAlias
+from typing import Any, TypeAlias, TypeVar
 
 from msgspec import structs
 
 from iotdb_cluster.cluster.coordinator.read.dependencies import Dependencies, SchemaRead, UnitRead
+from iotdb_cluster.cluster.coordinator.read.shard_routes import Directory, Route, disjoint_routes
 from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog, Place, reference
 from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef, places_by_storage_group
 from iotdb_cluster.cluster.replicas import NodeContext, is_current
@@ -42,6 +43,7 @@ from iotdb_cluster.query.device_sets import (
     select_sets,
 )
 from iotdb_cluster.query.device_states import StatesByKind, merge_answers
+from iotdb_cluster.query.device_subsets import Subset
 from iotdb_cluster.query.fragments import Unit, last, nearest, scan
 from iotdb_cluster.query.partials import Partials
 from iotdb_cluster.query.pushdown import aggregate_devices, aggregate_series, scan_pages
@@ -63,6 +65,8 @@ from iotdb_cluster.query.requests import (
 )
 from iotdb_cluster.schema import Choice, Glob, PathPattern, Series, split_path
 from iotdb_cluster.storage import UnitReader
+
+T = TypeVar("T")
 
 NODES_MAX = 500  # of a schema, looked at for one pattern
 
@@ -117,7 +121,7 @@ class LocalReads:
         self._weak = node.settings.consistency == "weak"
         self._index = node.meta.index
         self._schemas: dict[int, SchemaRead] = {}
-        self._partitions: dict[int, tuple[SchemaRead, frozenset[int]]] = {}  # by storage group, as first read
+        self._directories: dict[int, tuple[SchemaRead, tuple[int, int]]] = {}  # by storage group, as first read
         self._units: dict[tuple[int, int], Unit | None] = {}
         self._units_read: list[UnitRead] = []
         self._lasting = True  # no TTL makes the answers depend on the moment
@@ -154,8 +158,8 @@ class LocalReads:
         """What all answers rest on; None where that lasts for a moment only."""
         if not self._lasting:
             return None
-        schemas, partitions = tuple(self._schemas.values()), tuple(self._partitions.values())
-        return Dependencies(self._index, schemas, partitions, tuple(self._units_read))
+        schemas, directories = tuple(self._schemas.values()), tuple(self._directories.values())
+        return Dependencies(self._index, schemas, directories, tuple(self._units_read))
 
     def _state(self, group: StorageGroupRef, place: Place) -> StorageGroupState | None:
         return self._node.machines[place.group].data.schema(group.id, place.slot, place.epoch)
@@ -285,51 +289,58 @@ class LocalReads:
 
     # --- points -------------------------------------------------------------------------------------------------------
 
-    def _shares(self, series: Sequence[SeriesInfo], low: int, high: int) -> Iterator[tuple[list[int], list[Unit]]]:
-        return self._units_of(places_by_storage_group(series), low, high)
+    def _shares(self, series: Sequence[SeriesInfo], low: int, high: int) -> list[tuple[list[int], list[Unit]]]:
+        """Return indexes of series, each exactly once, with their units that have times in [low, high], ascending."""
+        routes = [
+            (route.select(indexes), schema, route)
+            for schema, indexes, directory in self._directories_of(places_by_storage_group(series), low, high)
+            for route in disjoint_routes(directory.series_routes(series, indexes), len(indexes))
+        ]
+        return self._opened(routes)
 
-    def _units_of(
+    def _directories_of(
         self, by_database: dict[int, list[int]], low: int, high: int, weight: int = 1
-    ) -> Iterator[tuple[list[int], list[Unit]]]:
-        """For each storage group: the places of its series, and its units with times in [low, high], ascending."""
-        interval = self._node.partition_interval
-        first = INT64_MIN if low == INT64_MIN else low // interval
-        until = INT64_MAX if high == INT64_MAX else high // interval
-        wanted = []
+    ) -> Iterator[tuple[SchemaRead, list[int], Directory]]:
+        """Yield the schema, the indexes and the directory of each database. Raises NotHere if there is much to read."""
         pieces = 0
-        for identifier, places in by_database.items():
-            schema = self._schemas[identifier]
-            self._partitions.setdefault(identifier, (schema, frozenset(schema.state.directory)))
-            partitions = sorted(one for one in schema.state.directory if first <= one <= until)
-            pieces += len(partitions) * len(places) * weight
+        for database, indexes in by_database.items():
+            schema = self._schemas[database]
+            self._directories.setdefault(database, (schema, schema.directory_version))
+            directory = schema.directory(self._node, low, high)
+            pieces += len(directory.partitions) * len(indexes) * weight
             if pieces > INLINE_PIECES_MAX:
                 raise NotHere
-            units = [(partition, self._catalog.place(schema.group, partition)) for partition in partitions]
-            for _, place in units:
+            yield schema, indexes, directory
+
+    def _opened(self, routes: Sequence[tuple[T, SchemaRead, Route]]) -> list[tuple[T, list[Unit]]]:
+        """Replace each schema and route with its units that have points. Raises Unconfirmed."""
+        places = [[(key, self._catalog.place_of(slot)) for key, slot in route.shards] for _, _, route in routes]
+        for own in places:
+            for _, place in own:
                 self._need(place.group)
-            wanted.append((schema, places, units))
         if self.unconfirmed:
             raise Unconfirmed
-        for schema, places, units in wanted:
-            found = [self._unit(schema, partition, place) for partition, place in units]
-            yield places, [unit for unit in found if unit is not None]
+        return [
+            (selection, [unit for key, place in own if (unit := self._unit(schema, key, place)) is not None])
+            for (selection, schema, _), own in zip(routes, places, strict=True)
+        ]
 
-    def _unit(self, schema: SchemaRead, partition: int, place: Place) -> Unit | None:
-        """The unit, None where it has no points."""
-        key = schema.group.id, partition
+    def _unit(self, schema: SchemaRead, shard: int, place: Place) -> Unit | None:
+        """Return the unit, or None if it has no points."""
+        key = schema.group.id, shard
         if key not in self._units:
-            data, interval = self._node.machines[place.group].data, self._node.partition_interval
+            data = self._node.machines[place.group].data
             self._units[key], version = None, None
             try:
-                reader = data.reader(schema.group.id, partition, place.slot, place.epoch, schema.epoch)
+                reader = data.reader(schema.group.id, shard, place.slot, place.epoch, schema.epoch)
             except NotReady as refusal:
                 if not refusal.unit_closed:
                     raise
             else:
                 self._readers.append(reader)
-                self._units[key] = Unit(reader, partition * interval, (partition + 1) * interval - 1)
+                self._units[key] = Unit.of_shard(reader, shard, self._node.partition_interval)
                 version = reader.version
-            self._units_read.append(UnitRead(schema, partition, place, version))
+            self._units_read.append(UnitRead(schema, shard, place, version))
         return self._units[key]
 
     def _open_scan(self, request: OpenScan) -> list[Stream]:
@@ -369,19 +380,27 @@ class LocalReads:
             found |= zip(places, nearest(units, series, request.time, request.low, request.high), strict=True)
         return [found[at] for at in range(len(request.series))]
 
-    def _device_shares(self, request: ScanDevices | AggregateDevices) -> Iterator[tuple[list[int], Any, list[Unit]]]:
-        """Yield for each database the indexes of its parts, a request for only these, and its units."""
-        weight = max(len(part.devices) for part in request.parts)
-        for indexes, units in self._units_of(parts_by_database(request.parts), *request.span, weight):
-            yield indexes, structs.replace(request, parts=tuple(request.parts[index] for index in indexes)), units
+    def _device_shares(self, request: ScanDevices | AggregateDevices) -> list[tuple[Subset, list[Unit]]]:
+        """Return subsets of the devices, each with units that may hold them."""
+        parts, weight = request.parts, max(len(part.devices) for part in request.parts)
+        routes = [
+            (Subset.of(parts, indexes, route.members), schema, route)
+            for schema, indexes, directory in self._directories_of(parts_by_database(parts), *request.span, weight)
+            for route in directory.part_routes(parts, indexes)
+            if route.shards
+        ]
+        return self._opened(routes)
 
     def _scan_devices(self, request: ScanDevices) -> list[Page]:
-        request = structs.replace(request, bytes_max=min(request.bytes_max, 8 * INLINE_CELLS_MAX))
-        shares = self._device_shares(request)
-        return merge_scans(request, [(indexes, scan_pages(units, own)) for indexes, own, units in shares])
+        bytes_max, pages = min(request.bytes_max, 8 * INLINE_CELLS_MAX), []
+        for subset, units in self._device_shares(request):
+            own = structs.replace(request, parts=subset.parts, bytes_max=bytes_max)
+            pages.append(subset.restored(request.parts, scan_pages(units, own)))
+        return merge_scans(request, pages)
 
     def _aggregate_devices(self, request: AggregateDevices) -> StatesByKind:
-        return merge_answers([aggregate_devices(units, own) for _, own, units in self._device_shares(request)])
+        shares = self._device_shares(request)
+        return merge_answers([aggregate_devices(units, structs.replace(request, parts=s.parts)) for s, units in shares])
 
 
 def _schemas_of(named: Sequence[_Named]) -> list[SchemaRead]:

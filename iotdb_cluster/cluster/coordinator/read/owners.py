@@ -28,7 +28,7 @@ class Share:
     group: StorageGroupRef
     schema_epoch: int
     owner: int
-    units: tuple[tuple[int, int, int], ...]  # (partition, slot, slot epoch), ascending
+    units: tuple[tuple[int, int, int], ...]  # (shard key, slot, slot epoch), in order of time and not overlapping
 
 
 class Owners:

@@ -18,17 +18,19 @@ from iotdb_cluster.auth import AuthState
 from iotdb_cluster.cluster.coordinator.read.owners import MID_TIMEOUT_MS, SERIES_INLINE_MAX, Owners, Share
 from iotdb_cluster.cluster.coordinator.read.scans import Scan, ScanContext, close_scans
 from iotdb_cluster.cluster.coordinator.read.selections import HANDLERS as SELECTIONS
+from iotdb_cluster.cluster.coordinator.read.shard_routes import Directory, Route
 from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog, Place, reference
 from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef, places_by_storage_group
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, messages
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.packing import typed
 from iotdb_cluster.query import codec
 from iotdb_cluster.query.device_pages import Page, merge_scans, parts_by_database
 from iotdb_cluster.query.device_sets import DatabaseSets, Fleet, SelectedSets, flat_patterns, fleet_of
 from iotdb_cluster.query.device_states import StatesByKind, merge_answers
+from iotdb_cluster.query.device_subsets import Subset
 from iotdb_cluster.query.partials import Partials, empty, merge
 from iotdb_cluster.query.requests import (
     Aggregate,
@@ -69,6 +71,7 @@ from iotdb_cluster.schema import Choice, Glob, PathPattern, Series, split_path
 DECODE_INLINE_BYTES = 64 * 1024  # longer answers of other nodes are decoded on a worker thread
 DEVICES_INLINE_MAX = 30_000  # of a match that is processed on the event loop, ...
 SET_WEIGHT = 300  # ... where a set or TTL rule counts as so many devices
+ROUTED_INLINE_MAX = 10_000  # devices that are divided by shard on the event loop, with the same weight of a set
 PARTS_INLINE_MAX = 50  # pages that are decoded on the event loop
 PATTERNS_INLINE_MAX = 200  # patterns that are looked up before yielding to the event loop
 
@@ -85,14 +88,6 @@ class ReadServices:
     write: Callable[[Write, Deadline], Awaitable[None]]
 
 
-@dataclass(slots=True)
-class _Directory:
-    """A storage group's time partitions, and the schema epoch at which its series were found."""
-
-    epoch: int
-    partitions: list[int]
-
-
 class StatementReads:
     """Answers the requests of one statement. `close` must be called in any case."""
 
@@ -105,7 +100,8 @@ class StatementReads:
         self._node = services.node
         self._now_ms = now_ms
         self._owners = Owners(services.node, deadline, client)
-        self._directories: dict[int, _Directory] = {}
+        self._directories: dict[int, Directory] = {}
+        self._epochs: dict[int, int] = {}  # of the schemas, when the series were found
         self._groups: dict[int, StorageGroupRef] = {}
         self._scans: dict[int, Scan] = {}
         self._streams = 0
@@ -188,9 +184,9 @@ class StatementReads:
             for (group, _), item in zip(members, reply, strict=True):
                 answers[group.id] = item.value
                 # Keep the lowest epoch: points of series that were deleted and created again since must not be read.
-                known = self._directories.get(group.id)
-                epoch = item.epoch if known is None else min(known.epoch, item.epoch)
-                self._directories[group.id] = _Directory(epoch, item.partitions)
+                self._epochs[group.id] = min(self._epochs.get(group.id, item.epoch), item.epoch)
+                slot_map = self._node.meta.state.slot_map
+                self._directories[group.id] = Directory(group.path, slot_map, item.partitions, item.shards)
 
         await asyncio.gather(*(ask(owner, members) for owner, members in by_owner.items()))
         return [answers[group.id] for group in groups]
@@ -311,23 +307,48 @@ class StatementReads:
 
     # --- points -------------------------------------------------------------------------------------------------------
 
-    def _shares(self, identifier: int, low: int, high: int) -> list[Share]:
-        """The units of a storage group with times in [low, high], by the data groups that own them."""
-        group = self._groups[identifier]
-        first = INT64_MIN if low == INT64_MIN else low // self._node.partition_interval
-        last = INT64_MAX if high == INT64_MAX else high // self._node.partition_interval
+    def _directory(self, database: int, low: int, high: int) -> Directory:
+        return self._directories[database].between(low, high, self._node.partition_interval)
+
+    def _shares(self, database: int, route: Route) -> list[Share]:
+        """Divide the shards of a route by the data groups that own them."""
         owners: dict[int, list[tuple[int, int, int]]] = {}
-        for partition in self._directories[identifier].partitions:
-            if first <= partition <= last:
-                place: Place = self._s.catalog.place(group, partition)
-                owners.setdefault(place.group, []).append((partition, place.slot, place.epoch))
-        epoch = self._directories[identifier].epoch
+        for key, slot in route.shards:
+            place = self._s.catalog.place_of(slot)
+            owners.setdefault(place.group, []).append((key, slot, place.epoch))
+        group, epoch = self._groups[database], self._epochs[database]
         return [Share(group, epoch, owner, tuple(units)) for owner, units in owners.items()]
 
-    async def _by_storage_group(self, series: Sequence[SeriesInfo]) -> dict[int, list[int]]:
-        if len(series) <= SERIES_INLINE_MAX:
-            return places_by_storage_group(series)
-        return await self._node.world.workers.run(places_by_storage_group, series, pool=Pool.SHORT)
+    async def _series_shares(self, series: Sequence[SeriesInfo], low: int, high: int) -> list[tuple[Share, list[int]]]:
+        """Return the shards with times in [low, high] by owner, with the indexes of the series that they may hold."""
+
+        def routed() -> list[tuple[int, Route, list[int]]]:
+            return [
+                (database, route, route.select(indexes))
+                for database, indexes in places_by_storage_group(series).items()
+                for route in self._directory(database, low, high).series_routes(series, indexes)
+            ]
+
+        inline = len(series) <= SERIES_INLINE_MAX
+        routes = routed() if inline else await self._node.world.workers.run(routed, pool=Pool.SHORT)
+        return [(share, indexes) for database, route, indexes in routes for share in self._shares(database, route)]
+
+    async def _device_shares(self, request: ScanDevices | AggregateDevices) -> list[tuple[Share, Subset]]:
+        """As `_series_shares`, each with the devices that it may hold."""
+        by_database = parts_by_database(request.parts)
+        directories = {database: self._directory(database, *request.span) for database in by_database}
+
+        def routed() -> list[tuple[int, Route, Subset]]:
+            return [
+                (database, route, Subset.of(request.parts, indexes, route.members))
+                for database, indexes in by_database.items()
+                for route in directories[database].part_routes(request.parts, indexes)
+            ]
+
+        size = sum(len(part.devices) + SET_WEIGHT for part in request.parts)
+        inline = size <= ROUTED_INLINE_MAX or all(directory.shard_map is None for directory in directories.values())
+        routes = routed() if inline else await self._node.world.workers.run(routed, pool=Pool.SHORT)
+        return [(share, subset) for database, route, subset in routes for share in self._shares(database, route)]
 
     async def _open_scan(self, request: OpenScan) -> list[Stream]:
         context = ScanContext(self._node, self._s.catalog, self._owners)
@@ -337,11 +358,10 @@ class StatementReads:
             return OpenScan(series, request.low, request.high, request.ascending, request.batch_rows)
 
         streams: list[Stream] = []
-        for identifier, places in (await self._by_storage_group(request.series)).items():
-            for share in self._shares(identifier, request.low, request.high):
-                self._streams += 1
-                self._scans[self._streams] = Scan(context, share, partial(part, tuple(places)), len(places))
-                streams.append(Stream(self._streams, tuple(places)))
+        for share, places in await self._series_shares(request.series, request.low, request.high):
+            self._streams += 1
+            self._scans[self._streams] = Scan(context, share, partial(part, tuple(places)), len(places))
+            streams.append(Stream(self._streams, tuple(places)))
         # Wait for all, even if one fails: each has recorded what `close` must end.
         opening = (self._scans[stream.id].open() for stream in streams)
         for failure in await asyncio.gather(*opening, return_exceptions=True):
@@ -365,9 +385,7 @@ class StatementReads:
         self, series: Sequence[SeriesInfo], low: int, high: int, part: Callable[[list[int]], Request]
     ) -> list[tuple[list[int], memoryview]]:
         """Send a request to all owners of the series' data; (places in `series`, answer) of each."""
-        jobs: list[tuple[Share, list[int]]] = []
-        for identifier, places in (await self._by_storage_group(series)).items():
-            jobs += [(share, places) for share in self._shares(identifier, low, high)]
+        jobs = await self._series_shares(series, low, high)
         answers = await asyncio.gather(
             *(self._owners.points(share, messages.POINTS, len(places), partial(part, places)) for share, places in jobs)
         )
@@ -422,18 +440,15 @@ class StatementReads:
         return list(zip(previous, following, strict=True))
 
     async def _read_devices(self, request: ScanDevices | AggregateDevices) -> list[Page] | StatesByKind:
-        """Send the parts of each database to all owners of its points, and merge their responses."""
-        jobs = [
-            (share, indexes)
-            for database, indexes in parts_by_database(request.parts).items()
-            for share in self._shares(database, *request.span)
-        ]
+        """Send each owner of shards the devices that these may hold, and merge the responses."""
+        jobs = await self._device_shares(request)
+        total = sum(subset.share for _, subset in jobs)
 
-        def send(share: Share, indexes: list[int]) -> Awaitable[tuple[int, memoryview]]:
-            own = structs.replace(request, parts=tuple(request.parts[index] for index in indexes))
+        def send(share: Share, subset: Subset) -> Awaitable[tuple[int, memoryview]]:
+            own = structs.replace(request, parts=subset.parts)
             if isinstance(own, ScanDevices):
-                own = structs.replace(own, bytes_max=own.bytes_max // len(jobs))
-            return self._owners.points(share, messages.POINTS, len(indexes), lambda: own)
+                own = structs.replace(own, bytes_max=int(own.bytes_max * subset.share / total))
+            return self._owners.points(share, messages.POINTS, len(subset.parts), lambda: own)
 
         responses = [response for _, response in await asyncio.gather(*(send(*job) for job in jobs))]
 
@@ -441,7 +456,8 @@ class StatementReads:
             answers = [codec.decode_answer(request, response) for response in interruptible(responses)]
             if isinstance(request, AggregateDevices):
                 return merge_answers(answers)
-            return merge_scans(request, [(indexes, pages) for (_, indexes), pages in zip(jobs, answers, strict=True)])
+            pages = [subset.restored(request.parts, own) for (_, subset), own in zip(jobs, answers, strict=True)]
+            return merge_scans(request, pages)
 
         small = len(jobs) == 1 or sum(map(len, responses)) <= DECODE_INLINE_BYTES  # one response is only viewed
         if small and len(request.parts) * len(jobs) <= PARTS_INLINE_MAX:

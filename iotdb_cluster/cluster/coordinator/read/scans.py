@@ -17,6 +17,7 @@ from iotdb_cluster.cluster.transport import messages
 from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import SCAN_FAILURES_MAX
+from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.query import codec
 from iotdb_cluster.query.requests import OpenScan, Pull
 from iotdb_cluster.runtime.world import Pool
@@ -114,13 +115,12 @@ class Scan:
     def _by_present_owner(self) -> Iterator[Share]:
         """What is left, in the order of the scan."""
         share, catalog = self._left[0], self._context.catalog
-        partitions = sorted(partition for share in self._left for partition, _, _ in share.units)
-        places = [(partition, catalog.place(share.group, partition)) for partition in partitions]
-        if not self._wanted().ascending:
-            places.reverse()
-        for owner, run in groupby(places, key=lambda one: one[1].group):
-            units = sorted((partition, place.slot, place.epoch) for partition, place in run)
-            yield replace(share, owner=owner, units=tuple(units))
+        units = sorted((unit for share in self._left for unit in share.units), key=lambda unit: key_partition(unit[0]))
+        places = [(key, catalog.place_of(slot)) for key, slot, _ in units]
+        step = 1 if self._wanted().ascending else -1
+        for owner, run in groupby(places[::step], key=lambda one: one[1].group):
+            own = [(key, place.slot, place.epoch) for key, place in run]
+            yield replace(share, owner=owner, units=tuple(own[::step]))
 
 
 async def close_scans(node: NodeContext, scans: Iterable[Scan]) -> None:

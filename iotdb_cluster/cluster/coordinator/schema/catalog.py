@@ -53,12 +53,13 @@ class Catalog:
     # --- places -------------------------------------------------------------------------------------------------------
 
     def place(self, group: StorageGroupRef, partition: int) -> Place:
-        return self._place(self._node.meta.state.slot_map.slot_of(group.path, partition))
+        """Return the place of a time partition's bucket 0."""
+        return self.place_of(self._node.meta.state.slot_map.slot_of(group.path, partition))
 
     def schema_place(self, group: StorageGroupRef) -> Place:
-        return self._place(self._node.meta.state.slot_map.schema_slot_of(group.path))
+        return self.place_of(self._node.meta.state.slot_map.schema_slot_of(group.path))
 
-    def _place(self, slot: int) -> Place:
+    def place_of(self, slot: int) -> Place:
         owner, epoch = self._node.meta.state.owner_of_slot(slot)
         return Place(slot, epoch, owner.id)
 

@@ -1,114 +1,239 @@
-"""Opening the units that inserts need: a partition is listed at its schema slot first, then the unit opened."""
+"""Finds and opens the shards of an insert. A shard is first listed at the schema slot, then opened in its group."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, TypeAlias
 
-from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog
+from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog, Place
+from iotdb_cluster.cluster.coordinator.write.parts import Part
 from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
+from iotdb_cluster.cluster.coordinator.write.shard_layouts import ShardLayouts, names_in, split_by_bucket, unplaced_in
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError, Moved, Status
 from iotdb_cluster.common.request_ids import NO_REQUEST
+from iotdb_cluster.common.shard_keys import key_bucket, shard_key
 from iotdb_cluster.data import Header, ListPartition, OpenUnit, encode
+from iotdb_cluster.partition.buckets import UNDIVIDED, device_hashes
+from iotdb_cluster.runtime.world import Pool
 
-OPEN_UNITS_MAX = 100_000  # that are remembered as open
+OPEN_UNITS_MAX = 100_000  # that are cached as open
 TOGETHER_MAX = 100  # units that one call opens: the leader checks and applies them in one piece
-Partition: TypeAlias = tuple[StorageGroupRef, int]
+SPLIT_INLINE_NAMES, SPLIT_INLINE_BLOCKS = 15_000, 1_000  # larger parts are split on a worker thread
+_WHOLE = -1  # in place of the slot of an open shard that is the only one of its partition
+
+Shard: TypeAlias = tuple[StorageGroupRef, int]  # database and shard key
+Placed: TypeAlias = list[tuple[Part, Place]]
+Failed: TypeAlias = list[tuple[Part, CallerError | None]]
+_Outcomes: TypeAlias = dict[Shard, Any]  # the response to each shard's entry, or its CallerError
 
 
 class OpenUnits:
-    """Units by (storage group, partition)."""
+    """Caches which shards are open, and their slots."""
 
     def __init__(self, node: NodeContext, catalog: Catalog) -> None:
         self._node = node
         self._catalog = catalog
-        self._open = Cache[tuple[int, int], bool]("open_shards", entries_max=OPEN_UNITS_MAX)
+        self._open = Cache[tuple[int, int], int]("open_shards", entries_max=OPEN_UNITS_MAX)
+        self.layouts = ShardLayouts(node)
+        self._losses: object = ()
 
-    def has(self, group: StorageGroupRef, partition: int) -> bool:
-        """Whether it is known to be open."""
-        return self._open.get((group.id, partition)) is not None
+    def forget(self, group: StorageGroupRef, key: int) -> None:
+        self._open.pop((group.id, key))
 
-    def forget(self, group: StorageGroupRef, partition: int) -> None:
-        self._open.pop((group.id, partition))
+    def place_of_device(self, group: StorageGroupRef, device: str, partition: int) -> Place | None:
+        """Return where a device's points of a partition are written, or None if that is not cached."""
+        layout = self.layouts.layout(group, partition)
+        if layout is None:
+            return None
+        bucket = self.layouts.roster(group).bucket_of(device_hashes([device])[0], layout)
+        slot = self._open.get((group.id, shard_key(partition, bucket)))
+        return None if slot is None else self._place(group, shard_key(partition, bucket), slot)
 
-    async def open_all(self, units: Sequence[Partition], deadline: Deadline) -> list[CallerError | None]:
-        """Open several; the error of each or None."""
-        if len(units) > 1:
-            few = [units[at : at + TOGETHER_MAX] for at in range(0, len(units), TOGETHER_MAX)]
-            await asyncio.gather(*(self._open_together(some, deadline) for some in few))
-        return await asyncio.gather(*(self._opened(group, partition, deadline) for group, partition in units))
+    def _place(self, group: StorageGroupRef, key: int, slot: int) -> Place:
+        return self._catalog.place_of(slot) if key_bucket(key) else self._catalog.place(group, key)
 
-    async def _opened(self, group: StorageGroupRef, partition: int, deadline: Deadline) -> CallerError | None:
-        try:
-            if not self.has(group, partition):
-                await self.open(group, partition, deadline)
-        except CallerError as error:
-            return error
-        return None
+    async def place(self, parts: Sequence[Part], deadline: Deadline) -> tuple[Placed, Failed]:
+        """Split parts of time partitions into parts of open shards. Return them, and those that failed."""
+        losses = self._node.meta.state.cluster.losses
+        if losses != self._losses:  # a schema slot may have lost listings, and will decide them again
+            self._losses = losses
+            self._open.clear()
+            self.layouts.clear()
+        if all(self._open.get((part.group.id, part.partition)) == _WHOLE for part in parts):
+            return [(part, self._catalog.place(part.group, part.partition)) for part in parts], []
+        listed: _Outcomes = {}
+        parts, failed = await self._split(parts, listed, deadline)
+        slots: _Outcomes = {_shard(part): self._open.get((part.group.id, part.partition)) for part in parts}
+        if closed := [shard for shard, slot in slots.items() if slot is None]:
+            slots |= await self._open_all(closed, listed, deadline)
+        placed: Placed = []
+        for part in parts:
+            if isinstance(slot := slots[_shard(part)], CallerError):
+                failed.append((part, slot))
+            else:
+                placed.append((part, self._place(part.group, part.partition, slot)))
+        return placed, failed
 
-    async def _open_together(self, units: Sequence[Partition], deadline: Deadline) -> None:
-        """By few calls. What is refused stays closed: `open` waits for it, or says why."""
-        listings = [self._listing(*unit) for unit in units]
-        listed = zip(units, await self._propose(listings, deadline), strict=True)
-        found = [(unit, answer) for unit, answer in listed if not isinstance(answer, CallerError)]
-        openings = [self._opening(*unit, answer) for unit, answer in found]
-        for (unit, _), outcome in zip(found, await self._propose(openings, deadline), strict=True):
-            if not isinstance(outcome, CallerError):
-                self._remember(*unit)
+    async def open(self, group: StorageGroupRef, key: int, deadline: Deadline) -> None:
+        """List a shard, then open it; both steps are idempotent."""
+        outcome = (await self._open_all([(group, key)], {}, deadline))[group, key]
+        if isinstance(outcome, CallerError):
+            raise outcome
 
-    async def _propose(self, entries: Sequence[tuple[int, bytes]], deadline: Deadline) -> list[Any | CallerError]:
-        """The outcomes of (data group, entry), with one call per data group."""
-        by_owner: dict[int, list[int]] = {}
-        for at, (owner, _) in enumerate(entries):
-            by_owner.setdefault(owner, []).append(at)
+    # --- splitting ----------------------------------------------------------------------------------------------------
 
-        async def propose(owner: int, places: Sequence[int]) -> list[Any | CallerError]:
-            wanted = [ProposedEntry(lambda _, entry=entries[at][1]: entry, divisible=True) for at in places]  # type: ignore[misc]
-            return await self._node.proposals.propose_together(lambda: owner, wanted, deadline)
+    async def _split(self, parts: Sequence[Part], listed: _Outcomes, deadline: Deadline) -> tuple[list[Part], Failed]:
+        """Split parts by bucket. Partitions whose layout or roster is not known are listed, and added to `listed`."""
+        done: list[Part] = []
+        failed: Failed = []
+        while True:
+            waiting = []
+            for part in parts:
+                if (split := await self._split_cached(part)) is None:
+                    waiting.append(part)
+                else:
+                    done += split
+            if not waiting:
+                return done, failed
+            listed |= await self._list_all(await self._enrolling(waiting), deadline)
+            failed += [(part, error) for part in waiting if isinstance(error := listed[_shard(part)], CallerError)]
+            parts = [part for part in waiting if not isinstance(listed[_shard(part)], CallerError)]
 
-        outcomes: list[Any | CallerError] = [None] * len(entries)
-        answers = await asyncio.gather(*(propose(*item) for item in by_owner.items()))
-        for places, some in zip(by_owner.values(), answers, strict=True):
-            for at, outcome in zip(places, some, strict=True):
-                outcomes[at] = outcome
+    async def _split_cached(self, part: Part) -> list[Part] | None:
+        layout = self.layouts.layout(part.group, part.partition)
+        if layout is None:
+            return None
+        if layout == UNDIVIDED:
+            return [part]
+        roster = self.layouts.roster(part.group)
+        if _is_small([part]):
+            return split_by_bucket(part, layout, roster)
+        return await self._node.world.workers.run(split_by_bucket, part, layout, roster, pool=Pool.SHORT)
+
+    async def _enrolling(self, parts: Sequence[Part]) -> dict[Shard, ListPartition]:
+        """Return the listings of the parts' partitions. The first one of each database enrolls its new devices."""
+        by_database: dict[StorageGroupRef, list[Part]] = {}
+        for part in parts:
+            by_database.setdefault(part.group, []).append(part)
+        listings: dict[Shard, ListPartition] = {}
+        for group, own in by_database.items():
+            proposed, first = self.layouts.proposed_layout(group), own[0].partition
+            layout, hashes = self.layouts.layout(group, first) or proposed, list[int]()
+            if layout != UNDIVIDED and _is_small(own):
+                hashes = unplaced_in(own, layout, self.layouts.roster(group))
+            elif layout != UNDIVIDED:
+                run = self._node.world.workers.run
+                hashes = await run(unplaced_in, own, layout, self.layouts.roster(group), pool=Pool.SHORT)
+            for partition in dict.fromkeys(part.partition for part in own):
+                slot = self._catalog.place(group, partition).slot
+                listings[group, partition] = ListPartition(slot, *proposed, tuple(hashes) if partition == first else ())
+        return listings
+
+    # --- listing and opening ------------------------------------------------------------------------------------------
+
+    async def _open_all(self, shards: Sequence[Shard], listed: _Outcomes, deadline: Deadline) -> _Outcomes:
+        """Open shards, after listing those that this call has not just `listed`. Return the slot or error of each."""
+        unlisted = {shard: self._listing(*shard) for shard in shards if shard not in listed}
+        listed = listed | await self._list_all(unlisted, deadline)
+        outcomes = {shard: listed[shard] for shard in shards}
+
+        def entry(shard: Shard) -> tuple[int, bytes]:
+            (group, key), response = shard, listed[shard]
+            place = self._place(group, key, response.get("slot", _WHOLE))
+            header = Header(NO_REQUEST, group.id, place.slot, place.epoch, 0, key)
+            return place.group, encode(header, OpenUnit(int(response["floor"]), int(response["last_intent"])))
+
+        async def alone(shard: Shard) -> Any:
+            owner, opening = entry(shard)
+            return await self._node.proposals.propose_when_ready(lambda: owner, opening, deadline)
+
+        ready = [shard for shard in shards if not isinstance(listed[shard], CallerError)]
+        for (group, key), outcome in (await self._propose_all(ready, entry, alone, deadline)).items():
+            if isinstance(outcome, CallerError):
+                outcomes[group, key] = outcome
+            else:
+                outcomes[group, key] = slot = listed[group, key].get("slot", _WHOLE)
+                self._open.put((group.id, key), slot)
         return outcomes
 
-    async def open(self, group: StorageGroupRef, partition: int, deadline: Deadline) -> None:
-        """List the partition, then open its unit; both steps are idempotent."""
-        owner, opening = self._opening(group, partition, await self._list(group, partition, deadline))
-        await self._node.proposals.propose_when_ready(lambda: owner, opening, deadline)
-        self._remember(group, partition)
+    def _listing(self, group: StorageGroupRef, key: int) -> ListPartition:
+        if key_bucket(key):
+            return ListPartition(self.layouts.proposed_slot(group, key))
+        return ListPartition(self._catalog.place(group, key).slot, *self.layouts.proposed_layout(group))
 
-    def _remember(self, group: StorageGroupRef, partition: int) -> None:
-        self._open.put((group.id, partition), True)
+    async def _list_all(self, listings: Mapping[Shard, ListPartition], deadline: Deadline) -> _Outcomes:
+        """List shards at their schema slots, and cache the layouts and rosters in the responses."""
 
-    async def _list(self, group: StorageGroupRef, partition: int, deadline: Deadline) -> Any:
-        """List a partition at the schema slot; {"floor", "last_intent"} for its unit.
+        def entry(shard: Shard) -> tuple[int, bytes]:
+            (group, key), schema = shard, self._catalog.schema_place(shard[0])
+            header = Header(NO_REQUEST, group.id, schema.slot, schema.epoch, 0, key)
+            return schema.group, encode(header, listings[shard])
 
-        Callers take `Moved` for a move of the unit's slot, so that one of the schema slot must not be raised as such.
-        """
+        async def alone(shard: Shard) -> Any:
+            async def propose() -> Any:
+                owner, listing = entry(shard)
+                return await self._node.proposals.propose_when_ready(lambda: owner, listing, deadline)
 
-        async def propose() -> Any:
-            owner, listing = self._listing(group, partition)
-            return await self._node.proposals.propose_when_ready(lambda: owner, listing, deadline)
+            try:
+                return await self._catalog.following(propose, deadline)
+            except Moved:  # callers would take it for a move of the shard's slot
+                raise CallerError(Status.TIME_OUT, f"the schema of {shard[0].path} is being moved, try again") from None
 
-        try:
-            return await self._catalog.following(propose, deadline)
-        except Moved:
-            raise CallerError(Status.TIME_OUT, f"the schema of {group.path} is being moved, try again") from None
+        outcomes = await self._propose_all(list(listings), entry, alone, deadline)
+        for (group, key), outcome in outcomes.items():
+            if not isinstance(outcome, CallerError) and not key_bucket(key):
+                self.layouts.record(group, key, outcome)
+        return outcomes
 
-    def _listing(self, group: StorageGroupRef, partition: int) -> tuple[int, bytes]:
-        """(data group, entry)"""
-        schema = self._catalog.schema_place(group)
-        header = Header(NO_REQUEST, group.id, schema.slot, schema.epoch, 0, partition)
-        return schema.group, encode(header, ListPartition(self._catalog.place(group, partition).slot))
+    async def _propose_all(
+        self,
+        shards: Sequence[Shard],
+        entry: Callable[[Shard], tuple[int, bytes]],
+        alone: Callable[[Shard], Awaitable[Any]],
+        deadline: Deadline,
+    ) -> _Outcomes:
+        """Propose the (data group, entry) of each shard in few calls. Refused ones are retried `alone`."""
+        outcomes: _Outcomes = {}
 
-    def _opening(self, group: StorageGroupRef, partition: int, answer: Any) -> tuple[int, bytes]:
-        """(data group, entry); `answer` is that to the listing."""
-        place = self._catalog.place(group, partition)
-        header = Header(NO_REQUEST, group.id, place.slot, place.epoch, 0, partition)
-        return place.group, encode(header, OpenUnit(int(answer["floor"]), int(answer["last_intent"])))
+        async def propose_alone(shard: Shard) -> None:
+            try:
+                outcomes[shard] = await alone(shard)
+            except CallerError as error:
+                outcomes[shard] = error
+
+        async def propose_together(owner: int, members: Sequence[tuple[Shard, bytes]]) -> None:
+            wanted = [ProposedEntry(lambda _, payload=payload: payload, divisible=True) for _, payload in members]  # type: ignore[misc]
+            responses = await self._node.proposals.propose_together(lambda: owner, wanted, deadline)
+            outcomes.update(zip([shard for shard, _ in members], responses, strict=True))
+            await asyncio.gather(*(propose_alone(s) for s, _ in members if isinstance(outcomes[s], CallerError)))
+
+        if len(shards) == 1:
+            await propose_alone(shards[0])
+            return outcomes
+        by_owner: dict[int, list[tuple[Shard, bytes]]] = {}
+        for count, shard in enumerate(shards, 1):
+            owner, payload = entry(shard)
+            by_owner.setdefault(owner, []).append((shard, payload))
+            if count % TOGETHER_MAX == 0:
+                await asyncio.sleep(0)
+        await asyncio.gather(
+            *(
+                propose_together(owner, members[first : first + TOGETHER_MAX])
+                for owner, members in by_owner.items()
+                for first in range(0, len(members), TOGETHER_MAX)
+            )
+        )
+        return {shard: outcomes[shard] for shard in shards}
+
+
+def _shard(part: Part) -> Shard:
+    return part.group, part.partition
+
+
+def _is_small(parts: Sequence[Part]) -> bool:
+    blocks = [block for part in parts for block in part.batch.blocks]
+    return len(blocks) <= SPLIT_INLINE_BLOCKS and sum(map(len, map(names_in, blocks))) <= SPLIT_INLINE_NAMES

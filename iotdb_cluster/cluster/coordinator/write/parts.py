@@ -54,7 +54,10 @@ class Batch:
 
 @dataclass(slots=True, eq=False)
 class Part:
-    """Rows of one time partition of a storage group, resolved at a schema epoch; `bytes` at most, in an entry."""
+    """Rows of one time partition of a storage group, resolved at a schema epoch; `bytes` at most, in an entry.
+
+    Once a part has been split by bucket, `partition` is the key of its shard.
+    """
 
     group: StorageGroupRef
     partition: int

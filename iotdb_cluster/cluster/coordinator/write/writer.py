@@ -82,8 +82,9 @@ class Writer:
         if 2 * len(rows.packed) > JOINED_LOAD_MAX.bytes:
             return None
         profiles = set(map(self._router.cache.profiles.get, devices.names))
-        databases = frozenset([profile.group.id for profile in profiles if profile is not None])
-        if len(databases) < 2 or None in profiles:
+        groups = {profile.group for profile in profiles if profile is not None}
+        databases = frozenset([group.id for group in groups])
+        if len(databases) < 2 or None in profiles or any(map(self._units.layouts.is_spread, groups)):
             return None
         (low, high), interval = span_of(rows), self._node.partition_interval
         return _Destination(rows.shape, options, databases, (low // interval, high // interval))
@@ -142,10 +143,11 @@ class Writer:
 
     def leader_hint(self, block: Block) -> Place | None:
         """Return where the device of a block is written, for the redirect hint to clients; None if it is unknown."""
-        profile = self._router.cache.profiles.get(block.device) if isinstance(block.device, str) else None
-        if profile is None or not len(block):
+        device = block.device
+        if not isinstance(device, str) or not len(block) or not (profile := self._router.cache.profiles.get(device)):
             return None
-        return self._catalog.place(profile.group, int(times_of(block)[0]) // self._node.partition_interval)
+        partition = int(times_of(block)[0]) // self._node.partition_interval
+        return self._units.place_of_device(profile.group, device, partition)
 
     # --- planning -----------------------------------------------------------------------------------------------------
 
@@ -224,17 +226,10 @@ class Writer:
     # --- writing ------------------------------------------------------------------------------------------------------
 
     async def _write(self, parts: Sequence[Part], deadline: Deadline) -> list[tuple[Part, CallerError | None]]:
-        """Write parts, with one call per data group; each part with its error or None."""
-        closed = [part for part in parts if not self._units.has(part.group, part.partition)]
-        outcomes: list[tuple[Part, CallerError | None]] = []
-        if closed:
-            refused = await self._units.open_all([(part.group, part.partition) for part in closed], deadline)
-            outcomes = [(part, error) for part, error in zip(closed, refused, strict=True) if error is not None]
-            failed = {id(part) for part, _ in outcomes}
-            parts = [part for part in parts if id(part) not in failed]
+        """Write parts, with one call per data group. Return the part for each shard with its error or None."""
+        placed, outcomes = await self._units.place(parts, deadline)
         by_owner: dict[int, list[tuple[Part, Place]]] = {}
-        for part in parts:
-            place = self._catalog.place(part.group, part.partition)
+        for part, place in placed:
             by_owner.setdefault(place.group, []).append((part, place))
         written = await self._entries.write(by_owner, deadline)
         return [*outcomes, *(outcome for some in written for outcome in some)]

@@ -1,0 +1,119 @@
+"""Finds the shards that hold the points of some devices. Pure functions, which may run on a worker."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from itertools import chain
+from typing import NamedTuple
+
+import numpy as np
+
+from iotdb_cluster.common.columns import Int64Array, pick
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.shard_keys import key_partition, shard_key
+from iotdb_cluster.data import ShardMap, StorageGroupState
+from iotdb_cluster.partition import SlotMap
+from iotdb_cluster.partition.buckets import Layout, device_hashes, members_by_bucket, roster_of
+from iotdb_cluster.query.requests import DevicePart, SeriesInfo
+
+
+class Route(NamedTuple):
+    """The (key, slot) of shards, in order of time, that hold the devices at the indexes `members` (None: all).
+
+    The shards of a route never overlap in time. Those of two routes do only if the routes have different members.
+    """
+
+    members: Int64Array | None
+    shards: list[tuple[int, int]]
+
+    def select(self, indexes: list[int]) -> list[int]:
+        """Return the members among `indexes`, which has an item for each device."""
+        return indexes if self.members is None else list(pick(indexes, self.members))
+
+
+class Directory(NamedTuple):
+    """The listed shards of a database within some time range; `partitions` ascend."""
+
+    database: str
+    slot_map: SlotMap
+    partitions: Sequence[int]
+    shard_map: ShardMap | None
+
+    @classmethod
+    def of(cls, slot_map: SlotMap, state: StorageGroupState) -> Directory:
+        """Return the whole directory in a replica on this node."""
+        return cls(state.tree.storage_group, slot_map, state.partitions(), state.sharding.shard_map())
+
+    def between(self, low: int, high: int, interval: int) -> Directory:
+        """Return the part that has times in [low, high]."""
+        first = INT64_MIN if low == INT64_MIN else low // interval
+        last = INT64_MAX if high == INT64_MAX else high // interval
+        partitions, shard_map = [one for one in self.partitions if first <= one <= last], self.shard_map
+        if shard_map is not None and shard_map.partitions.keys().isdisjoint(partitions):
+            shard_map = None
+        return Directory(self.database, self.slot_map, partitions, shard_map)
+
+    def all(self) -> Route:
+        """Return all shards. Unlike those of other routes they overlap in time, so they cannot be read together."""
+        spread = {} if self.shard_map is None else self.shard_map.partitions
+        shards = []
+        for partition in self.partitions:
+            shards.append((partition, self.slot_map.slot_of(self.database, partition)))
+            slots = spread[partition].slots if partition in spread else {}
+            shards += [(shard_key(partition, bucket), slot) for bucket, slot in sorted(slots.items())]
+        return Route(None, shards)
+
+    def routes(self, devices: Callable[[], Iterable[str]]) -> list[Route]:
+        """Return the routes of some devices. The first one is for all of them, and may have no shards."""
+        slot_of, database = self.slot_map.slot_of, self.database
+        if self.shard_map is None:
+            return [Route(None, [(partition, slot_of(database, partition)) for partition in self.partitions])]
+        hashes, roster = device_hashes(devices()), roster_of(self.shard_map.roster)
+        common = Route(None, [])
+        by_layout: dict[Layout, list[tuple[int, Route]]] = {}
+        for partition in self.partitions:
+            spread = self.shard_map.partitions.get(partition)
+            if spread is None:
+                common.shards.append((partition, slot_of(database, partition)))
+                continue
+            layout = Layout(spread.buckets, spread.fill)
+            if layout not in by_layout:
+                buckets = roster.buckets_of(hashes, layout)
+                by_layout[layout] = (
+                    [(buckets, common)]
+                    if isinstance(buckets, int)
+                    else [(bucket, Route(members, [])) for bucket, members in members_by_bucket(buckets)]
+                )
+            for bucket, route in by_layout[layout]:
+                slot = spread.slots.get(bucket) if bucket else slot_of(database, partition)
+                if slot is not None:
+                    route.shards.append((shard_key(partition, bucket), slot))
+        routes = (route for _, route in chain.from_iterable(by_layout.values()))
+        return [common, *(route for route in routes if route is not common and route.shards)]
+
+    def series_routes(self, series: Sequence[SeriesInfo], indexes: Sequence[int]) -> list[Route]:
+        """Return the routes of the series at these indexes."""
+        return self.routes(lambda: [series[index].device for index in indexes])
+
+    def part_routes(self, parts: Sequence[DevicePart], indexes: Sequence[int]) -> list[Route]:
+        """Return the routes of the devices of the parts at these indexes, which are numbered one after another."""
+        return self.routes(lambda: chain.from_iterable(parts[index].devices for index in indexes))
+
+
+def disjoint_routes(routes: Sequence[Route], count: int) -> list[Route]:
+    """Regroup the routes of a few devices, so that each of the `count` devices is a member of exactly one."""
+    common, *others = routes
+    if not others:
+        return [common]
+    memberships: list[list[int]] = [[] for _ in range(count)]
+    for number, route in enumerate(others):
+        for member in route.select(list(range(count))):
+            memberships[member].append(number)
+    alike: dict[tuple[int, ...], list[int]] = {}
+    for member, numbers in enumerate(memberships):
+        alike.setdefault(tuple(numbers), []).append(member)
+    regrouped = []
+    for shared, members in alike.items():
+        shards = chain(common.shards, *(others[number].shards for number in shared))
+        regrouped.append(Route(np.array(members, np.int64), sorted(shards, key=lambda shard: key_partition(shard[0]))))
+    return regrouped

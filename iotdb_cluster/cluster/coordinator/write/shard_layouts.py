@@ -1,0 +1,128 @@
+"""Splits the parts of an insert by bucket, using cached copies of what the schema slots have decided."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import chain
+from typing import Any
+
+from iotdb_cluster.cluster.coordinator.write.parts import Batch, Part, within
+from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.cache import Cache
+from iotdb_cluster.common.columns import Block
+from iotdb_cluster.common.shard_keys import BUCKETS_MAX, ROSTER_DEVICES_MAX, key_bucket, key_partition, shard_key
+from iotdb_cluster.data.blocks import encoded_bytes
+from iotdb_cluster.data.cutting import take_rows
+from iotdb_cluster.meta import FLEET_LEVEL
+from iotdb_cluster.partition.buckets import UNDIVIDED, Layout, Roster, bucket_slot, device_hashes, members_by_bucket
+
+LAYOUTS_MAX = 100_000
+ROSTERS_BYTES_MAX = 64 << 20
+_ROSTER_BYTES, _ROSTER_DEVICE_BYTES = 300, 100
+_EMPTY = Roster()
+
+
+class ShardLayouts:
+    """Layouts never change and rosters only grow, so a cached copy can be incomplete but not wrong."""
+
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
+        self._layouts = Cache[tuple[int, int], Layout]("partition_layouts", entries_max=LAYOUTS_MAX)
+        self._rosters = Cache[int, Roster]("write_rosters", bytes_max=ROSTERS_BYTES_MAX)
+        self._owned: tuple[int, dict[int, list[int]]] = (-1, {})  # by the version of the slot table
+
+    def layout(self, group: StorageGroupRef, partition: int) -> Layout | None:
+        """Return the layout of a partition, or None if it is not cached."""
+        return self._layouts.get((group.id, partition))
+
+    def roster(self, group: StorageGroupRef) -> Roster:
+        """Return the part of a database's roster that is cached."""
+        return self._rosters.get(group.id) or _EMPTY
+
+    def record(self, group: StorageGroupRef, partition: int, listed: Any) -> None:
+        """Cache the response to a listing of bucket 0."""
+        layout = Layout(listed["buckets"], listed["fill"]) if "buckets" in listed else UNDIVIDED
+        self._layouts.put((group.id, partition), layout)
+        packed = bytes.fromhex(listed.get("roster", ""))
+        if len(packed) > 4 * len(self.roster(group)):
+            roster = Roster(packed)
+            self._rosters.put(group.id, roster, _ROSTER_BYTES + _ROSTER_DEVICE_BYTES * len(roster))
+
+    def clear(self) -> None:
+        self._layouts.clear()
+        self._rosters.clear()
+
+    def is_spread(self, group: StorageGroupRef) -> bool:
+        """Return whether the database is known to have more devices than its first bucket takes."""
+        return len(self.roster(group)) > self._node.settings.shard_min_devices
+
+    # --- proposals; the first one that reaches the schema slot wins ---------------------------------------------------
+
+    def proposed_layout(self, group: StorageGroupRef) -> Layout:
+        """Return the layout for a partition that is listed now."""
+        state, settings = self._node.meta.state, self._node.settings
+        if state.level < FLEET_LEVEL or not state.bootstrapped or state.slot_map.is_pinned(group.path):
+            return UNDIVIDED
+        buckets = settings.partition_shards
+        if not buckets:
+            nodes = sum(node.stays for node in state.nodes)
+            buckets = min(len(self._owned_slots()), BUCKETS_MAX) if nodes > state.cluster.replication else 1
+        if buckets <= 1:
+            return UNDIVIDED
+        return Layout(buckets, min(settings.shard_min_devices, ROSTER_DEVICES_MAX // buckets))
+
+    def proposed_slot(self, group: StorageGroupRef, key: int) -> int:
+        """Return the slot for a shard with a bucket above 0 that is listed now."""
+        slots, partition, bucket = self._node.meta.state.slot_map, key_partition(key), key_bucket(key)
+        buckets = max((self.layout(group, partition) or UNDIVIDED).buckets, bucket + 1)
+        schema_slot, first_slot = slots.schema_slot_of(group.path), slots.slot_of(group.path, partition)
+        return bucket_slot(self._owned_slots(), schema_slot, first_slot, bucket, buckets)
+
+    def _owned_slots(self) -> dict[int, list[int]]:
+        """Return the slots of each group that has any, without the groups that are being emptied."""
+        state = self._node.meta.state
+        if self._owned[0] != state.members_changed:
+            owned: dict[int, list[int]] = {}
+            for slot, owner in enumerate(state.table.owners):
+                owned.setdefault(owner, []).append(slot)
+            staying = {node.id: owned[node.id] for node in state.nodes if node.stays and node.id in owned}
+            self._owned = state.members_changed, staying or owned
+        return self._owned[1]
+
+
+def names_in(block: Block) -> Sequence[str]:
+    """Return the device names of a block; a name may occur several times."""
+    return (block.device,) if isinstance(block.device, str) else block.device.names
+
+
+def unplaced_in(parts: Sequence[Part], layout: Layout, roster: Roster) -> list[int]:
+    """Return the hashes that must join the roster before these parts can be split."""
+    names = chain.from_iterable(names_in(block) for part in parts for block in part.batch.blocks)
+    return roster.unplaced(device_hashes(names), layout)
+
+
+def split_by_bucket(part: Part, layout: Layout, roster: Roster) -> list[Part] | None:
+    """Return a part for each shard, or None if the roster must first be extended. May run on a worker.
+
+    The rows of a device stay together and in order, so the same row wins as without buckets.
+    """
+    if len(roster) < layout.capacity:
+        if unplaced_in([part], layout, roster):
+            return None
+        if len(roster) <= layout.fill:
+            return [part]
+    batches: dict[int, Batch] = {}
+    for origin, block, rows in zip(part.batch.origins, part.batch.blocks, part.batch.rows, strict=True):
+        buckets = roster.buckets_of(device_hashes(names_in(block)), layout)
+        if isinstance(buckets, int):
+            batches.setdefault(buckets, Batch()).add(origin, block, rows)
+            continue
+        if not isinstance(block.device, str) and block.device.index is not None:
+            buckets = buckets[block.device.index]
+        for bucket, members in members_by_bucket(buckets):
+            batches.setdefault(bucket, Batch()).add(origin, take_rows(block, members), within(rows, members))
+    return [
+        Part(part.group, shard_key(part.partition, bucket), part.epoch, batch, sum(map(encoded_bytes, batch.blocks)))
+        for bucket, batch in batches.items()
+    ]

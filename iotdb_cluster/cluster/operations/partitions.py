@@ -1,0 +1,42 @@
+"""`nodetool partition`: the data groups that hold a path's points in a time range."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from iotdb_cluster.cluster.coordinator.read.shard_routes import Directory
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import messages
+from iotdb_cluster.meta import FLEET_LEVEL, StorageGroup
+
+SCHEMA_TIMEOUT_MS = 3_000
+
+
+async def shards_of(node: NodeContext, database: StorageGroup, path: str, partitions: range) -> list[tuple[int, int]]:
+    """Return (key, slot) of the shards of these partitions; for a single device or series only of its own.
+
+    A partition without data is shown with its bucket 0. Raises CallerError if the schema's group does not respond.
+    """
+    state = node.meta.state
+    directory = Directory(database.path, state.slot_map, partitions, None)
+    if state.level < FLEET_LEVEL or state.slot_map.is_pinned(database.path):
+        return directory.all().shards
+    response = await _ask(node, database, "devices", pattern=path, limit=2)
+    if response.shards is None:
+        return directory.all().shards
+    directory, devices = directory._replace(shard_map=response.shards), response.value
+    if not devices:  # it may be a series
+        devices = (await _ask(node, database, "devices", pattern=path.rpartition(".")[0], limit=1)).value
+        devices = [device for device in devices if device == path.rpartition(".")[0]]
+    if len(devices) == 1 and path != database.path:
+        return directory.routes(lambda: devices)[0].shards
+    return directory.all().shards
+
+
+async def _ask(node: NodeContext, database: StorageGroup, question: str, **details: Any) -> messages.SchemaAnswer:
+    slot = node.meta.state.slot_map.schema_slot_of(database.path)
+    owner, epoch = node.meta.state.owner_of_slot(slot)
+    items = [(database.id, database.path, slot, epoch)]
+    request = messages.SchemaQuestion(owner.id, "strong", question, items, **details)
+    (response,) = await node.ask_leader(owner.id, messages.SCHEMA, request, node.deadline(SCHEMA_TIMEOUT_MS))
+    return response

@@ -1,0 +1,68 @@
+"""What a schema slot records about the time partitions that are divided by device."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from itertools import filterfalse, islice
+from typing import Any
+
+import msgspec
+import numpy as np
+
+from iotdb_cluster.common.shard_keys import key_bucket, key_partition
+
+
+class SpreadPartition(msgspec.Struct, frozen=True, array_like=True):
+    """A partition's layout, and the slot of each listed bucket above 0."""
+
+    buckets: int
+    fill: int
+    slots: dict[int, int]
+
+
+class ShardMap(msgspec.Struct, frozen=True, array_like=True):
+    """What a reader needs to find a device's shards. Partitions that are missing here have only bucket 0."""
+
+    roster: bytes
+    partitions: dict[int, SpreadPartition]
+
+
+@dataclass(slots=True)
+class Sharding:
+    """`layouts` has (buckets, fill) of each partition with several buckets, and `roster` little-endian int32 hashes."""
+
+    layouts: dict[int, tuple[int, int]] = field(default_factory=dict)
+    roster: bytes = b""
+    # Both are derived from the directory.
+    spread: dict[int, SpreadPartition] = field(default_factory=dict)
+    further_shards: int = 0  # listed shards with a bucket above 0
+
+    def enroll(self, hashes: Iterable[int], capacity: int) -> None:
+        """Append the hashes that are new, while the roster is shorter than `capacity`."""
+        enrolled = set(np.frombuffer(self.roster, "<i4").tolist())
+        added = islice(filterfalse(enrolled.__contains__, dict.fromkeys(hashes)), max(0, capacity - len(enrolled)))
+        self.roster += np.fromiter(added, "<i4").tobytes()
+
+    def note_listed(self, key: int, slot: int) -> None:
+        """Record a shard that was added to the directory."""
+        if bucket := key_bucket(key):
+            partition = key_partition(key)
+            slots = self.spread[partition].slots if partition in self.spread else {}
+            self.spread[partition] = SpreadPartition(*self.layouts[partition], {**slots, bucket: slot})
+            self.further_shards += 1
+
+    def shard_map(self) -> ShardMap | None:
+        """Return a copy that later entries do not change, or None if all data is in bucket 0."""
+        return ShardMap(self.roster, dict(self.spread)) if self.spread else None
+
+    def to_json(self) -> list[Any]:
+        """Return the fields to append to a database's state. Without layouts there are none, as older nodes expect."""
+        layouts = [[partition, *layout] for partition, layout in self.layouts.items()]
+        return [layouts, self.roster.hex()] if layouts else []
+
+    @classmethod
+    def from_json(cls, fields: list[Any]) -> Sharding:
+        """The inverse of `to_json`. The caller then passes the directory to `note_listed`."""
+        layouts, roster = fields or ([], "")
+        return cls({partition: (buckets, fill) for partition, buckets, fill in layouts}, bytes.fromhex(roster))

@@ -1,0 +1,115 @@
+"""Assigns devices to the buckets of a time partition, and buckets to slots. See docs/design/partition.md."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import count, filterfalse, islice, repeat
+from typing import NamedTuple, TypeAlias
+
+import mmh3
+import numpy as np
+import numpy.typing as npt
+
+from iotdb_cluster.common.cache import cached
+from iotdb_cluster.common.columns import Int64Array
+
+CACHED_ROSTERS_MAX = 256
+FEW_DEVICES = 16  # for so many, a loop is faster than numpy
+
+Buckets: TypeAlias = npt.NDArray[np.uint8]
+
+
+class Layout(NamedTuple):
+    """How a time partition is divided. It is fixed when the partition is first listed.
+
+    The first `fill` devices of the database's roster are in bucket 0, the next `fill` in bucket 1, and so on.
+    """
+
+    buckets: int
+    fill: int
+
+    @property
+    def capacity(self) -> int:
+        """The number of devices that are placed by the roster. All others are placed by their hash."""
+        return self.buckets * self.fill
+
+
+UNDIVIDED = Layout(1, 0)
+
+
+def device_hashes(devices: Iterable[str]) -> list[int]:
+    """Return the signed 32-bit MurmurHash3 of each path. Must never change: stored data depends on it."""
+    return list(map(mmh3.hash, devices))
+
+
+class Roster:
+    """The hashes of a database's first devices, in the order of their first writes. A roster only ever grows."""
+
+    __slots__ = ("_positions",)
+
+    def __init__(self, packed: bytes = b"") -> None:
+        """`packed` has distinct little-endian int32."""
+        self._positions: dict[int, int] = dict(zip(np.frombuffer(packed, "<i4").tolist(), count()))
+
+    def __len__(self) -> int:
+        return len(self._positions)
+
+    def unplaced(self, hashes: Iterable[int], layout: Layout) -> list[int]:
+        """Return the hashes that must join the roster before the buckets of all of them are final."""
+        free = layout.capacity - len(self._positions)
+        if free <= 0:
+            return []
+        return list(islice(dict.fromkeys(filterfalse(self._positions.__contains__, hashes)), free))
+
+    def bucket_of(self, device_hash: int, layout: Layout) -> int:
+        """Return the bucket of a device. An `unplaced` one has no data yet, so any bucket will do for reading."""
+        buckets, fill = layout
+        position = self._positions.get(device_hash)
+        return position // fill if position is not None and position < buckets * fill else device_hash % buckets
+
+    def buckets_of(self, hashes: Sequence[int], layout: Layout) -> int | Buckets:
+        """Return `bucket_of` each device, or a single number if it is the same for all."""
+        if len(hashes) <= FEW_DEVICES:
+            few = [self.bucket_of(device_hash, layout) for device_hash in hashes] or [0]
+            return few[0] if few.count(few[0]) == len(few) else np.array(few, np.uint8)
+        positions = np.fromiter(map(self._positions.get, hashes, repeat(layout.capacity)), np.int32, len(hashes))
+        hashed = np.fromiter(hashes, np.int32, len(hashes)) % layout.buckets
+        buckets = np.where(positions < layout.capacity, positions // layout.fill, hashed).astype(np.uint8)
+        return int(buckets[0]) if (buckets == buckets[0]).all() else buckets
+
+
+@cached("rosters", CACHED_ROSTERS_MAX)
+def roster_of(packed: bytes) -> Roster:
+    """Return `Roster(packed)`, cached."""
+    return Roster(packed)
+
+
+def members_by_bucket(buckets: Buckets) -> list[tuple[int, Int64Array]]:
+    """Return each bucket that occurs, with its ascending indexes."""
+    order, counts = buckets.argsort(kind="stable"), np.bincount(buckets)
+    sizes = zip(counts.tolist(), counts.cumsum().tolist(), strict=True)
+    return [(bucket, order[end - size : end]) for bucket, (size, end) in enumerate(sizes) if size]
+
+
+def bucket_slot(
+    owned: Mapping[int, Sequence[int]], schema_slot: int, first_slot: int, bucket: int, buckets: int
+) -> int:
+    """Choose a slot for a bucket above 0, so that the buckets of a partition are in different groups.
+
+    `owned` has the ascending slots of each group that may get new data. Bucket 0 is in `first_slot`.
+
+    A bucket stays with the same group from one partition to the next, unless bucket 0 is there, so a query over many
+    partitions needs few requests. The slots have evenly spaced ranks within their groups: a new node takes the last
+    slots of every group, and so gets its share of the buckets and no more.
+    """
+    groups, first_group, first_rank = sorted(owned), None, first_slot % 100 / 100
+    for group, slots in owned.items():
+        index = bisect_left(slots, first_slot)
+        if index < len(slots) and slots[index] == first_slot:
+            first_group, first_rank = group, index / len(slots)
+    group = groups[(schema_slot + bucket) % len(groups)]
+    if group == first_group and bucket < len(groups):
+        group = groups[schema_slot % len(groups)]
+    slots = owned[group]
+    return slots[int((first_rank + bucket / buckets) * len(slots)) % len(slots)]

@@ -1,0 +1,66 @@
+"""Requests for some of the devices of another request, such as those in one shard."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+import numpy as np
+from msgspec import structs
+
+from iotdb_cluster.common.columns import Int64Array, offsets_of, pick
+from iotdb_cluster.query.device_pages import Page
+from iotdb_cluster.query.requests import DevicePart
+from iotdb_cluster.storage import DeviceRows
+
+
+@dataclass(frozen=True, slots=True)
+class Subset:
+    """`parts[i]` has the devices at `positions[i]` (None: all) of the original part `indexes[i]`.
+
+    `share` is the fraction of its database's devices in the original request.
+    """
+
+    indexes: list[int]
+    parts: tuple[DevicePart, ...]
+    positions: list[Int64Array | None]
+    share: float
+
+    @classmethod
+    def of(cls, parts: Sequence[DevicePart], indexes: list[int], members: Int64Array | None) -> Subset:
+        """Select the ascending `members` (None: all) of the devices of these parts, numbered one after another."""
+        if members is None:
+            return cls(indexes, tuple(parts[index] for index in indexes), [None] * len(indexes), 1.0)
+        starts = offsets_of(np.array([len(parts[index].devices) for index in indexes], np.int64))
+        bounds = members.searchsorted(starts)
+        present = np.flatnonzero(np.diff(bounds)).tolist()
+        own = [indexes[number] for number in present]
+        positions = [members[bounds[number] : bounds[number + 1]] - starts[number] for number in present]
+        selected = tuple(map(_part_with, [parts[index] for index in own], positions))
+        return cls(own, selected, list(positions), len(members) / int(starts[-1]))
+
+    def restored(self, parts: Sequence[DevicePart], pages: Sequence[Page]) -> tuple[list[int], list[Page]]:
+        """Return the indexes of the original `parts`, and the pages with their devices numbered as in those."""
+        renumbered = []
+        for index, positions, page in zip(self.indexes, self.positions, pages, strict=True):
+            if positions is None:
+                renumbered.append(page)
+                continue
+            done = int(positions[page.done]) if page.done < len(positions) else len(parts[index].devices)
+            rows = page.rows
+            if rows is not None:
+                rows = DeviceRows(positions[rows.devices].astype(np.int32), rows.starts, rows.times, rows.columns)
+            renumbered.append(Page(done, rows))
+        return self.indexes, renumbered
+
+
+def _part_with(part: DevicePart, positions: Int64Array) -> DevicePart:
+    """Return a part with some of its devices, each of which stays in its group."""
+    if len(positions) == len(part.devices):
+        return part
+    groups = None
+    if part.groups is not None:
+        groups = list(pick(part.groups, positions))
+    elif part.outputs and part.stride:
+        groups = (positions * part.stride).tolist()
+    return structs.replace(part, devices=list(pick(part.devices, positions)), groups=groups)

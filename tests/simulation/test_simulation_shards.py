@@ -1,0 +1,272 @@
+"""Databases that are sharded by device, on simulated nodes, compared with a dict."""
+
+import asyncio
+import random
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+from itertools import count
+from typing import Any
+
+import pytest
+
+from iotdb_cluster.cluster.coordinator.read.owners import Owners
+from iotdb_cluster.cluster.node import Node
+from iotdb_cluster.common.shard_keys import key_bucket, key_partition
+from iotdb_cluster.runtime.world import World
+from iotdb_cluster.simulation.client import Record, SimulatedClient
+from iotdb_cluster.simulation.nodes import (
+    CLIENT_PORT,
+    META_PORT,
+    PARTITION_MS,
+    SERVES_AGAIN_MS,
+    ask_node,
+    node_name,
+    node_settings,
+    until_serving,
+)
+from iotdb_cluster.simulation.world import Simulation
+from tests.simulation.test_simulation_fast_path import set_fast_path
+
+DEVICES = [f"root.f.d{number:02}" for number in range(24)]
+
+
+class Cluster:
+    """Simulated nodes, and in `points` what they should have, by device and time."""
+
+    def __init__(self, simulation: Simulation, nodes: int, **settings: Any) -> None:
+        self.simulation, self.settings = simulation, {"replication": 1, "shard_min_devices": 2, **settings}
+        self.names = [node_name(number) for number in range(1, nodes + 1)]
+        self.nodes: dict[str, Node] = {}
+        self.points: dict[tuple[str, int], float] = {}
+        self.random = random.Random(1)
+        self._turns = (self.names[turn % len(self.names)] for turn in count())
+        self.world = simulation.world("client")
+        for name in self.names:
+            self._start(name, joins=False)
+        simulation.run(until_serving(self.world, self.names), SERVES_AGAIN_MS)
+
+    def _start(self, name: str, *, joins: bool) -> None:
+        settings = node_settings(name, self.names, joins=joins, **self.settings)
+
+        async def main(world: World) -> None:
+            self.nodes[name] = Node(world, settings)
+            await self.nodes[name].run()
+
+        self.simulation.add_node(name, main)
+
+    def _request(self, method: str, argument: Any, node: str = "", version: str | None = None) -> Any:
+        client = SimulatedClient(self.world, node or next(self._turns), CLIENT_PORT, version=version)
+        result = self.simulation.run(getattr(client, method)(argument))
+        client.drop()
+        return result
+
+    def execute(self, statement: str) -> None:
+        self._request("execute", statement)
+
+    def select(self, statement: str, node: str = "") -> list[dict[str, Any]]:
+        return self._request("select", statement, node, "V_1_0")
+
+    def write(self, cells: list[tuple[str, int]], *, tablets: bool = False) -> None:
+        """Write new values through the next node. Of two rows for one cell, the later one wins."""
+        rows = [Record(device, time, {"v": float(self.random.randrange(1_000))}) for device, time in cells]
+        if tablets:
+            devices = dict.fromkeys(row.device for row in rows)
+            self._request("insert_tablets", [[row for row in rows if row.device == device] for device in devices])
+        else:
+            self._request("insert_records", rows)
+        self.points |= {(row.device, row.time): row.values["v"] for row in rows}
+
+    def fill(self, partitions: range) -> None:
+        """Let the devices appear one by one, then overwrite and add points in larger calls."""
+        times = [partition * PARTITION_MS + offset for partition in partitions for offset in (0, 400, 999)]
+        for device in DEVICES[:10]:
+            self.write([(device, times[0])])
+        for call in range(4):
+            cells = [(self.random.choice(DEVICES), self.random.choice(times)) for _ in range(70)]
+            self.write(cells, tablets=call == 2)
+
+    def nodetool(self, command: str, **fields: Any) -> dict[str, Any]:
+        answer = self.simulation.run(ask_node(self.world, self.names[0], command, **fields))
+        assert "error" not in answer, answer
+        return answer
+
+    def _wait(self, command: str, done: Any) -> dict[str, Any]:
+        for _ in range(600):
+            self.simulation.run(asyncio.sleep(0.3))
+            if done(answer := self.nodetool(command)):
+                return answer
+        raise AssertionError(answer)
+
+    def job(self, command: str, **fields: Any) -> None:
+        self.nodetool(command, **fields)
+        assert self._wait("job", lambda job: job["state"] != "running")["state"] == "done"
+
+    def join(self) -> None:
+        self.names.append(node_name(len(self.nodes) + 1))
+        self._start(self.names[-1], joins=True)
+        self._wait("migration", lambda answer: answer["change"] is None and len(answer["nodes"]) == len(self.names))
+
+    def remove_last(self) -> None:
+        self.nodetool("remove-node", target=f"{self.names.pop()}:{META_PORT}")
+        self._wait("migration", lambda answer: answer["change"] is None)
+
+    def shards(self) -> dict[int, list[int]]:
+        """Return the keys of the open shards, by data group."""
+        machines = {
+            group: machine for name in self.names for group, machine in self.nodes[name].context.machines.items()
+        }
+        return {group: [key for _, key in machine.data.units()] for group, machine in machines.items()}
+
+    def check(self) -> None:
+        """Compare the result of each kind of request for points."""
+        points = sorted(self.points.items())
+        rows = self.select("SELECT v FROM root.f.* ALIGN BY DEVICE")
+        assert [((row["Device"].decode(), row["Time"]), row["v"]) for row in rows] == points
+        rows = self.select("SELECT v FROM root.f.* ORDER BY TIME DESC")
+        assert [row["Time"] for row in rows] == sorted({time for _, time in self.points}, reverse=True)
+        cells = {(name[:-2], row["Time"]): value for row in rows for name, value in row.items() if name != "Time"}
+        assert {cell: value for cell, value in cells.items() if value is not None} == self.points
+        latest = {f"{device}.v": time for (device, time), _ in points}
+        assert {row["Timeseries"].decode(): row["Time"] for row in self.select("SELECT LAST v FROM root.f.*")} == latest
+        sums = Counter[str]()
+        for (device, _), value in points:
+            sums[device] += value
+        rows = self.select("SELECT sum(v) FROM root.f.* ALIGN BY DEVICE")
+        assert {row["Device"].decode(): row["sum(v)"] for row in rows if row["sum(v)"] is not None} == sums
+        (total,) = self.select("SELECT count(v) FROM root.f.* GROUP BY LEVEL = 1")
+        assert total["count(root.f.*.v)"] == len(points)
+        few = DEVICES[1:20:7]
+        (row,) = self.select(f"SELECT sum(v) FROM {', '.join(few)}")
+        assert [row[f"sum({device}.v)"] or 0 for device in few] == [sums[device] for device in few]
+
+
+@contextmanager
+def cluster_of(nodes: int, **settings: Any) -> Iterator[Cluster]:
+    with Simulation(3) as simulation:
+        yield Cluster(simulation, nodes, **settings)
+
+
+def test_shards_survive_deletes_restarts_and_changes_of_the_cluster() -> None:
+    with cluster_of(3) as cluster:
+        cluster.fill(range(-1, 2))
+        for keys in cluster.shards().values():
+            assert sorted(map(key_partition, keys)) == [-1, 0, 1], "each group has one shard of each partition"
+        cluster.check()
+        cluster.execute("DELETE FROM root.f.*.v WHERE time >= 400 AND time < 1400")
+        cluster.execute(f"DELETE TIMESERIES {DEVICES[5]}.v")
+        cluster.points = {k: v for k, v in cluster.points.items() if not 400 <= k[1] < 1_400 and k[0] != DEVICES[5]}
+        cluster.check()
+        cluster.join()
+        cluster.fill(range(1, 3))
+        assert [[*map(key_partition, keys)].count(2) for keys in cluster.shards().values()] == [1] * 4
+        cluster.execute("FLUSH")
+        for name in cluster.names:
+            cluster.simulation.crash(name)
+            cluster.simulation.restart(name)
+        cluster.simulation.run(until_serving(cluster.world, cluster.names), SERVES_AGAIN_MS)
+        cluster.fill(range(-1, 3))
+        cluster.check()
+        cluster.remove_last()
+        cluster.fill(range(4))
+        cluster.check()
+
+
+def test_digests_and_backups_do_not_depend_on_shards(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("iotdb_cluster.cluster.maintenance.digests.PAGE_BYTES", 1)
+    monkeypatch.setattr("iotdb_cluster.storage.digest.DEVICES_PER_PAGE_STEP", 3)
+    with cluster_of(1) as single:
+        single.fill(range(3))
+        assert single.shards() == {1: [0, 1, 2]}
+        content = single.nodetool("content")
+    with cluster_of(2) as cluster:
+        cluster.fill(range(3))
+        assert cluster.points == single.points
+        assert cluster.nodetool("content") == content
+        cluster.job("backup", directory="/backup")
+        cluster.execute("DELETE STORAGE GROUP root.f")
+        cluster.join()
+        cluster.job("restore", directory="/backup")
+        assert {key_bucket(key) for keys in cluster.shards().values() for key in keys} == {0, 1, 2}
+        assert cluster.nodetool("content") == content
+        cluster.check()
+
+
+def test_one_device_is_read_and_redirected_at_its_own_shard(monkeypatch: pytest.MonkeyPatch) -> None:
+    set_fast_path(monkeypatch, works=False)
+    read: list[int] = []
+    points = Owners.points
+
+    def watched(self: Owners, share: Any, *rest: Any) -> Any:
+        read.append(share.owner)
+        return points(self, share, *rest)
+
+    monkeypatch.setattr(Owners, "points", watched)
+    with cluster_of(3, redirect_clients=True) as cluster:
+        cluster.write([(device, 5) for device in DEVICES])
+        assert len(cluster.nodetool("partition", path="root.f", start=5, end=5)["partitions"]) == 3
+        writer, owners = SimulatedClient(cluster.world, "node1", CLIENT_PORT), set()
+        for device in DEVICES[:8]:
+            read.clear()
+            assert [row[f"{device}.v"] for row in cluster.select(f"SELECT v FROM {device}")] == [
+                cluster.points[device, 5]
+            ]
+            (owner,) = read
+            owners.add(owner)
+            for path in (device, f"{device}.v"):
+                ((_, _, (member,)),) = cluster.nodetool("partition", path=path, start=5, end=5)["partitions"]
+                assert member.startswith(f"{node_name(owner)}:")
+            fields = {"deviceId": device, "measurements": ["v"], "values": b"\4" + bytes(8), "timestamp": 6}
+            redirect = cluster.simulation.run(writer.call("insertRecord", **fields)).redirectNode
+            assert (redirect.ip if redirect else "node1") == node_name(owner)
+        assert len(owners) == 3
+
+
+@pytest.mark.parametrize("local", [True, False], ids=["local fast path", "distributed path"])
+def test_shards_in_one_store_share_no_file_and_no_cached_result(monkeypatch: pytest.MonkeyPatch, local: bool) -> None:
+    set_fast_path(monkeypatch, works=local)
+    with cluster_of(1, partition_shards=3) as cluster:
+        for device in DEVICES[:4]:
+            cluster.execute(f"CREATE TIMESERIES {device}.v WITH DATATYPE=DOUBLE, ENCODING=GORILLA")
+        cluster.write([(device, 0) for device in DEVICES[4:9]])
+        for device in DEVICES[:4]:  # its first write enrolls it, which may change its bucket
+            sql = f"SELECT count(v) FROM {device}"
+            assert cluster.select(sql)[0][f"count({device}.v)"] == 0
+            cluster.write([(device, 0)])
+            assert cluster.select(sql)[0][f"count({device}.v)"] == 1
+        for _ in range(2):
+            cluster.fill(range(4))
+            cluster.check()
+            cluster.execute("FLUSH")
+        cluster.execute("DELETE FROM root.f.d03.v WHERE time < 2500")
+        cluster.points = {k: v for k, v in cluster.points.items() if k[0] != "root.f.d03" or k[1] >= 2_500}
+        cluster.execute("FULL MERGE")
+        cluster.simulation.run(asyncio.sleep(10))
+        cluster.check()
+        files = [
+            (key_bucket(unit.partition), info)
+            for unit, info in cluster.nodes["node1"].context.machines[1].data.store.all_files()
+        ]
+        shared = {(info.path, bucket) for bucket, info in files if info.part_of}
+        assert len(shared) == len({path for path, _ in shared}) >= 3
+
+
+def test_expired_points_leave_all_shards() -> None:
+    with cluster_of(2) as cluster:
+        cluster.fill(range(2))
+        cluster.execute("FLUSH")
+        cluster.execute("SET TTL TO root.f 1000")
+        cluster.simulation.run(asyncio.sleep(12))
+        cluster.execute("UNSET TTL TO root.f")
+        assert cluster.select("SELECT v FROM root.f.* ALIGN BY DEVICE") == []
+
+
+@pytest.mark.parametrize(
+    ("settings", "database"),
+    [({"shard_min_devices": 24}, "f"), ({"replication": 2}, "f"), ({"slot_strategy": "round_robin"}, "f_1")],
+    ids=["few devices", "all data on every node", "round robin"],
+)
+def test_some_databases_keep_one_shard(settings: dict[str, Any], database: str) -> None:
+    with cluster_of(2, **settings) as cluster:
+        cluster.write([(device.replace(".f.", f".{database}."), 0) for device in DEVICES])
+        assert [key for keys in cluster.shards().values() for key in keys] == [0]
