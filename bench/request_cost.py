@@ -68,14 +68,14 @@ from processes import Processes
 # The log's files as large as shipped: those of tests are small.
 with Processes(Path(sys.argv[1]), int(sys.argv[2]), max_raft_log_persist_data_size_per_file=1 << 26) as cluster:
     pids = [cluster.pid(number) for number in range(1, int(sys.argv[2]) + 1)]
-    print(json.dumps({"ports": cluster.ports, "pids": pids}), flush=True)
+    print(json.dumps({"ports": cluster.ports, "pids": pids, "directory": sys.argv[1]}), flush=True)
     sys.stdin.read()
 """
 
 
 @contextmanager
-def cluster(tree: Path, nodes: int) -> Iterator[dict[str, list[int]]]:
-    """The client ports and process ids of a new cluster that runs a tree's code."""
+def cluster(tree: Path, nodes: int) -> Iterator[dict[str, Any]]:
+    """The client ports, process ids and directory of a new cluster that runs a tree's code."""
     with tempfile.TemporaryDirectory() as directory:
         command = [sys.executable, "-c", DRIVER, f"{directory}/data", str(nodes)]
         environment = {**os.environ, "PYTHONPATH": str(tree)}

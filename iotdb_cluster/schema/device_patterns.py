@@ -143,6 +143,8 @@ class DevicePattern(NamedTuple):
             return ()
         if '"' in text:
             paths = list(map(_masked, paths))
+        elif self.rest == (ANY_NODE,) and self.prefix and text.count(".") == len(paths) * (self.prefix.count(".") + 1):
+            return span  # all are children of the prefix
         skipped = len(self.prefix) + 1 if self.prefix else 0
         matching = list(compress(span, map(_compiled(self.rest, self.below).fullmatch, paths, repeat(skipped))))
         return span if len(matching) == len(span) else matching

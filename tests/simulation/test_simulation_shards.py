@@ -4,13 +4,14 @@ import asyncio
 import random
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from itertools import count
 from typing import Any
 
 import pytest
 
 from iotdb_cluster.cluster.coordinator.read.owners import Owners
+from iotdb_cluster.cluster.membership.bootstrap import Removed
 from iotdb_cluster.cluster.node import Node
 from iotdb_cluster.common.shard_keys import key_bucket, key_partition
 from iotdb_cluster.runtime.world import World
@@ -51,7 +52,8 @@ class Cluster:
 
         async def main(world: World) -> None:
             self.nodes[name] = Node(world, settings)
-            await self.nodes[name].run()
+            with suppress(Removed):
+                await self.nodes[name].run()
 
         self.simulation.add_node(name, main)
 
@@ -100,7 +102,7 @@ class Cluster:
 
     def job(self, command: str, **fields: Any) -> None:
         self.nodetool(command, **fields)
-        assert self._wait("job", lambda job: job["state"] != "running")["state"] == "done"
+        assert self._wait("job", lambda job: job["ended"])["failure"] == ""
 
     def join(self) -> None:
         self.names.append(node_name(len(self.nodes) + 1))
@@ -116,7 +118,7 @@ class Cluster:
         machines = {
             group: machine for name in self.names for group, machine in self.nodes[name].context.machines.items()
         }
-        return {group: [key for _, key in machine.data.units()] for group, machine in machines.items()}
+        return {group: sorted(key for _, key in machine.data.units()) for group, machine in machines.items()}
 
     def check(self) -> None:
         """Compare the result of each kind of request for points."""

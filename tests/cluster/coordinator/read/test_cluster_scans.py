@@ -41,8 +41,8 @@ class Cluster(Catalog):
         first = partition * PARTITION
         return sorted(self.random.sample(range(first, first + PARTITION), self.random.randint(0, 20)))
 
-    def place(self, _: StorageGroupRef, partition: int) -> Place:
-        return Place(partition, 1, self.owner[partition])
+    def place_of(self, slot: int) -> Place:
+        return Place(slot, 1, self.owner[slot])
 
     @property
     def version(self) -> int:
