@@ -16,7 +16,7 @@ PRECISION ?= ms
 export PYTHONPATH := $(CURDIR)
 unexport PYTHONDONTWRITEBYTECODE  # tests start hundreds of processes: none is to compile the program anew
 
-.PHONY: help env test test-slow test-times package test-clients lint check ci format docs sim sim-membership sim-zones soak soak-fleet soak-membership raft-oracle failover mutants catch-up bench bench-fleet bench-scale bench-peers bench-restart curves bench-storage storage-model powercut bitflips fuzz fuzz-sql agree conformance
+.PHONY: help env test test-slow test-times package test-clients lint check ci format docs sim sim-membership sim-zones soak soak-fleet soak-membership raft-oracle failover upgrade mutants catch-up bench bench-fleet bench-scale bench-peers bench-restart curves bench-storage storage-model powercut bitflips fuzz fuzz-sql agree conformance
 
 help:            ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*##/\t/' | expand -t 18
@@ -79,6 +79,9 @@ soak-membership: env ## nodes join, leave and die under load: MINUTES=1 at rando
 
 failover: env    ## how long writes wait when a node is killed or stands still: TRIALS=100 kills, PAUSE=60 seconds away; HOSTS=1: whole hosts
 	$(PY) tests/cluster/failover.py --trials $(TRIALS) --pause-s $(PAUSE) --seed $(SEED) $(if $(HOSTS),--hosts)
+
+upgrade: env     ## a rolling upgrade of six nodes from the previous release, under writes and reads of 0.12 and current clients
+	$(PY) -m pytest -q tests/released/upgrade_six_nodes.py
 
 mutants: env     ## planted bugs: each must turn the suite that its patch names red; ONLY="name ..." for some of them
 	$(PY) tests/mutants/run.py $(if $(ONLY),--only $(ONLY))

@@ -50,11 +50,14 @@ class Traffic:
         while not self.stopped.wait(0.3):
             with self._lock:
                 writer, reader = (self._ports[(self.fleet.ticks + step) % len(self._ports)] for step in (0, 1))
-                self.fleet.write(writer)
-                if self.fleet.ticks % 7 == 0:
-                    self.fleet.delete_before(writer, self.fleet.ticks - 3)
-                self.fleet.check(reader)
+                self.step(writer, reader)
                 self.reads[reader] += 1
+
+    def step(self, writer: int, reader: int) -> None:
+        self.fleet.write(writer)
+        if self.fleet.ticks % 7 == 0:
+            self.fleet.delete_before(writer, self.fleet.ticks - 3)
+        self.fleet.check(reader)
 
 
 def test_a_rolling_upgrade_serves_all_requests_and_changes_formats_only_at_the_end(

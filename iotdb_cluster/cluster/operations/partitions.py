@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from iotdb_cluster.cluster.coordinator.read.shard_routes import Directory
+from iotdb_cluster.cluster.coordinator import Directory
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import messages
 from iotdb_cluster.meta import FLEET_LEVEL, StorageGroup

@@ -19,14 +19,17 @@ from iotdb_cluster.cluster.transport.proposals import (
     step_after,
 )
 from iotdb_cluster.cluster.transport.request_ids import RequestIds
+from iotdb_cluster.cluster.transport.shard_messages import DIGEST_PAGE, DigestPage, ReadDigestPage
 from iotdb_cluster.cluster.transport.wait_report import Waits
 
 __all__ = [
+    "DIGEST_PAGE",
     "GROUP",
     "Answer",
     "BlocksByUnit",
     "Calls",
     "Deadline",
+    "DigestPage",
     "Leaders",
     "Method",
     "NodePeers",
@@ -36,6 +39,7 @@ __all__ = [
     "Proposals",
     "ProposedEntry",
     "Question",
+    "ReadDigestPage",
     "RequestIds",
     "Step",
     "Waits",

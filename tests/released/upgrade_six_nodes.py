@@ -1,0 +1,94 @@
+"""`make upgrade`: a rolling upgrade of six real nodes from the previous release, under 0.12 and current clients."""
+
+import json
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from bench.thrift_session import THRIFT, Session, execute_as_0_12
+from iotdb_cluster.cluster.config.keys import CLUSTER_FILE
+from tests.released.fleet_load import TICK_MS, FleetLoad
+from tests.released.test_released_upgrade import ROOT, TIMEOUT_S, Traffic, previous_tree  # noqa: F401 - a fixture
+
+NODES, PARTITION_TICKS = 6, 8
+
+
+class MixedTraffic(Traffic):
+    """Also writes and reads as a 0.12 client. The fleet is large enough for three shards."""
+
+    def __init__(self, ports: list[int]) -> None:
+        super().__init__(ports)
+        self.fleet = FleetLoad("root.fleet", devices=130, devices_max=160)
+
+    def step(self, writer: int, reader: int) -> None:
+        super().step(writer, reader)
+        with closing(Session(writer, version="V_0_12")) as session:
+            sql = f"INSERT INTO root.old.d(time, v) VALUES ({self.fleet.ticks * TICK_MS}, 1.5)"
+            session.call("executeStatement", THRIFT.TSExecuteStatementReq(session.id, sql, session.statement_id))
+        assert execute_as_0_12(reader, "SELECT v FROM root.old.d") == self.fleet.ticks
+        rows = {(device, timestamp) for device, name, timestamp in self.fleet.points if name == "t"}
+        assert execute_as_0_12(reader, "SELECT t FROM root.fleet.*.*") == len({timestamp for _, timestamp in rows})
+
+
+@pytest.mark.timeout(900)
+def test_no_request_fails_and_no_replica_moves_until_rebalance(
+    new_cluster: Callable[..., Any],
+    previous_tree: Path,  # noqa: F811
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    cluster = new_cluster(nodes=NODES, replication=3, partition_interval=PARTITION_TICKS * TICK_MS // 1_000)
+    traffic = MixedTraffic(cluster.ports)
+
+    def nodetool(*words: str) -> Any:
+        run = cluster.nodetool("--json", *words)
+        assert run.returncode == 0, run.stdout + run.stderr
+        return json.loads(run.stdout)
+
+    def wait_until(condition: Callable[[], bool]) -> None:
+        deadline = time.monotonic() + TIMEOUT_S
+        while not condition():
+            assert not client.done(), client.result()
+            assert time.monotonic() < deadline, "no progress"
+            time.sleep(0.2)
+
+    def wait_for_ticks(count: int) -> None:
+        end = traffic.fleet.ticks + count
+        wait_until(lambda: traffic.fleet.ticks > end)
+
+    def shards_at(tick: int) -> int:
+        when = str(tick * TICK_MS)
+        return len(nodetool("partition", "-path", "root.fleet", "-st", when, "-et", when)["partitions"])
+
+    monkeypatch.setattr("iotdb_cluster.cli.local_cluster.loopback.CHECKOUT", previous_tree)
+    cluster.loopback.start()
+    monkeypatch.setattr("iotdb_cluster.cli.local_cluster.loopback.CHECKOUT", ROOT)
+    placement = nodetool("host", "--all")["groups"]
+    with ThreadPoolExecutor(1) as pool:
+        client = pool.submit(traffic.run)
+        try:
+            for member in cluster.members:
+                wait_for_ticks(NODES)
+                traffic.use([port for port in cluster.ports if port != member.client_port])
+                cluster.loopback.stop([member], quietly=True)
+                with (member.conf / CLUSTER_FILE).open("a") as file:  # ring neighbors share a host, which is unsafe
+                    file.write(f"node_host=host{(member.number - 1) // 2}\n")
+                cluster.loopback.start()
+                traffic.use(cluster.ports)
+            wait_for_ticks(PARTITION_TICKS + 2)
+            assert (shards_at(1), shards_at(traffic.fleet.ticks - 1)) == (1, 3)
+            assert nodetool("host", "--all")["groups"] == placement
+            nodetool("rebalance")
+            wait_until(lambda: nodetool("migration")["change"] is None)
+            assert nodetool("host", "--all")["groups"] != placement
+            wait_for_ticks(NODES)
+        finally:
+            traffic.stopped.set()
+        client.result()
+    digests = cluster.nodetool("digest")
+    assert [line.split()[2:4] for line in digests.stdout.splitlines()[1:]] == [["3", "yes"]] * NODES
+    assert not cluster.complaints()
