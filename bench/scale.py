@@ -34,7 +34,7 @@ from typing import NamedTuple
 
 import numpy as np
 import request_cost
-from cpu import cpu_ms
+from cpu import cpu_ms, memory_mb
 from fleet_clients import TreeClient
 from fleet_data import Batch, Fleet
 from fleet_servers import Server, this_server
@@ -69,12 +69,13 @@ class Figure(NamedTuple):
 
 
 class Costs(NamedTuple):
-    """By node: ms of CPU for the steady ingest, stored bytes, and ms of CPU per query."""
+    """By node: ms of CPU for the steady ingest, stored bytes, ms of CPU per query, and MB of memory at the peak."""
 
     ingest: np.ndarray
     stored: np.ndarray
     hourly: np.ndarray
     hourly_at_one_node: np.ndarray
+    memory: np.ndarray
 
 
 def cpu_of(pids: Sequence[int], work: Callable[[], object]) -> np.ndarray:
@@ -144,10 +145,12 @@ def fleet_costs(nodes: int, replication: int, size: Size) -> Costs:
         query_cpu(fleet, clients[:1], server.pids, "count")
         hourly = at_one_node = np.zeros(nodes)
         if replication == 1:
-            query_cpu(fleet, clients, server.pids, "hourly")
-            hourly = query_cpu(fleet, clients * size.queries * (4 // nodes), server.pids, "hourly")
+            four_turns = clients * (4 // nodes)
+            query_cpu(fleet, four_turns, server.pids, "hourly")
+            hourly = query_cpu(fleet, four_turns * size.queries, server.pids, "hourly")
             at_one_node = query_cpu(fleet, clients[:1] * size.queries, server.pids, "hourly")
-    return Costs(ingest, stored, hourly, at_one_node)
+        memory = np.array([memory_mb(pid, peak=True) for pid in server.pids])
+    return Costs(ingest, stored, hourly, at_one_node, memory)
 
 
 def listed(values: np.ndarray, unit: str) -> str:
@@ -172,7 +175,7 @@ def ingest_figures(size: Size) -> Iterator[Figure]:
 
 def hourly_figures(size: Size) -> Iterator[Figure]:
     (one,), four = fleet_costs(1, 1, size).hourly, fleet_costs(4, 1, size)
-    detail = f"{listed(four.hourly, 'ms')}; 1 node: {one:,.0f} ms"
+    detail = f"{listed(four.hourly, 'ms')}; 1 node: {one:,.0f} ms; peak memory: {listed(four.memory, 'MB')}"
     yield Figure("hourly mean: busiest node's CPU, 4 nodes / 1 node", four.hourly.max() / one, 0.45, detail)
     pinned = four.hourly_at_one_node
     yield Figure("  if one node coordinates all queries", pinned.max() / one, None, listed(pinned, "ms"))
