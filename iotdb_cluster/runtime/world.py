@@ -29,6 +29,7 @@ from crc32c import crc32c
 
 from iotdb_cluster.common.limits import (
     CLIENT_DESCRIPTORS_PART,
+    ENGINE_THREADS,
     INLINE_MS_MAX,
     LONG_THREADS_FIRST,
     LONG_THREADS_MAX,
@@ -124,17 +125,21 @@ class Network(Protocol):
 
 
 class Pool(Enum):
-    """Worker threads by what they do: none waits for those of another pool."""
+    """Worker threads by what they do: only ENGINE waits for those of another pool."""
 
     UPKEEP = "upkeep"  # what no client waits for: flushes, compaction, copies
     SHORT = "short"  # packing, decoding, small reads
     LONG = "long"  # queries and digests: what may take minutes, and has interruption points
+    ENGINE = "engine"  # table queries in DuckDB, which releases the GIL; they wait for their input from LONG
     LOG = "log"  # the durable log's writes, one after another
     PASSWORD = "password"  # hashing, which is slow by intent
 
 
 class Workers(Protocol):
     """Threads for what would hold the loop longer than `LOOP_BLOCKED_MS_MAX`."""
+
+    has_threads: bool
+    """False if work runs on the event loop, as in the simulation; then it must never wait for the loop."""
 
     async def run(self, work: Callable[..., T], *args: Any, pool: Pool = Pool.UPKEEP) -> T:
         """The result of the work. Who is cancelled waits until it has ended: it uses what its caller owns.
@@ -418,10 +423,13 @@ class _RealNetwork:
 class RealWorkers:
     """Threads of this process; a pool starts them when it first needs them."""
 
+    has_threads = True
+
     def __init__(self) -> None:
         sizes = {
             Pool.SHORT: SHORT_THREADS,
             Pool.LOG: 1,
+            Pool.ENGINE: ENGINE_THREADS,
             Pool.LONG: LONG_THREADS_MAX,
             Pool.UPKEEP: UPKEEP_THREADS,
             Pool.PASSWORD: PASSWORD_THREADS,

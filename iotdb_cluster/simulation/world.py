@@ -68,6 +68,8 @@ class SimulatedClock:
 class SimulatedWorkers:
     """Implements `world.Workers`: work runs inline at a seeded later time, and is known to be done some time after."""
 
+    has_threads = False
+
     def __init__(self, loop: VirtualLoop, rng: random.Random, work_ms: tuple[float, float] = WORK_MS) -> None:
         """`work_ms`: until a worker begins; it takes up to the lower of the two until its end is noticed."""
         self._loop = loop

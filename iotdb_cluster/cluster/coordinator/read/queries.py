@@ -6,7 +6,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 from datetime import tzinfo
-from typing import Any, TypeVar
+from functools import partial
+from typing import Any, Protocol, TypeAlias, TypeVar
 
 from iotdb_cluster.cluster.config import NodeAddress
 from iotdb_cluster.cluster.coordinator.access.query_privileges import QueryPrivileges
@@ -63,6 +64,39 @@ class StatementCall:
     fetch_rows: int
     timeout_ms: int
     query_id: int
+
+
+class RowSource(Protocol):
+    """The rows of a query that has started. `fetch` runs within the timeout, and returns no rows only at the end."""
+
+    @property
+    def header(self) -> ResultHeader: ...
+
+    @property
+    def ended(self) -> bool: ...
+
+    async def fetch(self, rows: int) -> RowBatch: ...
+
+
+Start: TypeAlias = Callable[["Runner"], Awaitable[tuple[RowSource, RowBatch]]]
+"""Plans a query and reads its first rows. It is called again, with a new runner, if data was moved meanwhile."""
+
+
+@dataclass(frozen=True, slots=True)
+class _PlanRows:
+    plan: Plan
+    runner: Runner
+
+    @property
+    def header(self) -> ResultHeader:
+        return result_header(self.plan.header)
+
+    @property
+    def ended(self) -> bool:
+        return self.plan.ended
+
+    async def fetch(self, rows: int) -> RowBatch:
+        return await self.runner.run_unbounded(self.plan.fetch(rows), inline=False)
 
 
 @dataclass(slots=True)
@@ -161,9 +195,30 @@ class Queries:
                 if found is not None:
                     self.slow.ended(call.session, call.text, clock.monotonic_ms() - began_ms, found.rows)
                     return found
-            return await self._execute(call, statement, deadline, timeout_ms)
+            return await self._execute(call, statement, deadline, timeout_ms, partial(self._start, call, statement))
         finally:
             self.took.add(clock.monotonic_ms() - began_ms)
+
+    async def execute_with(self, call: StatementCall, start: Start) -> ResultSet:
+        """Run a query of another planner, which checks its own privileges, on the distributed path."""
+        timeout_ms = call.timeout_ms or self._services.node.settings.query_timeout_ms
+        deadline = Deadline(self._world, timeout_ms)
+        try:
+            return await self._execute(call, Statement(), deadline, timeout_ms, start)
+        finally:
+            self.took.add(deadline.elapsed_ms)
+
+    async def _start(self, call: StatementCall, statement: Statement, runner: Runner) -> tuple[RowSource, RowBatch]:
+        context = self._context(call, runner.start_ms)
+        if only_reads_points(statement):
+            runner.recorder = DependencyRecorder(self._services.node, self._services.catalog)
+        plan = await runner.run(prepare(statement, context))
+        first = await runner.run(plan.fetch(call.fetch_rows), inline=not _by_months(statement))
+        recorder, runner.recorder = runner.recorder, None
+        dependencies = recorder.dependencies() if recorder is not None and plan.ended else None
+        if dependencies is not None:
+            self._local.cache(call.text, statement, context, call.fetch_rows, dependencies, plan, first)
+        return _PlanRows(plan, runner), first
 
     def _context(self, call: StatementCall, now_ms: int) -> QueryContext:
         return QueryContext(
@@ -177,7 +232,7 @@ class Queries:
         )
 
     async def _execute(
-        self, call: StatementCall, statement: Statement, deadline: Deadline, timeout_ms: int
+        self, call: StatementCall, statement: Statement, deadline: Deadline, timeout_ms: int, start: Start
     ) -> QueryResult:
         """The distributed path: a process that can be listed and killed. Up to its first rows it can be restarted."""
         shown = call.text[:STATEMENT_SHOWN_CHARS_MAX]
@@ -186,7 +241,7 @@ class Queries:
         if self.tracing:
             entry.trace = Trace(self._world.clock, call.query_id, call.session.user, call.text, deadline.waits)
         try:
-            result = await self._planned(call, statement, entry, deadline)
+            result = await self._planned(call, statement, entry, deadline, start)
         except BaseException as error:
             entry.worked_ms = deadline.elapsed_ms
             self.finished(call.query_id, f"failed ({error})")
@@ -201,27 +256,19 @@ class Queries:
             deadline.log_if_slow(f"query {call.query_id} up to its first rows")
 
     async def _planned(
-        self, call: StatementCall, statement: Statement, entry: _Running, deadline: Deadline
+        self, call: StatementCall, statement: Statement, entry: _Running, deadline: Deadline, start: Start
     ) -> QueryResult:
         """The result of a query, which is planned again if its data are moved or deleted concurrently."""
         session = call.session
-        context = self._context(call, entry.info.start_ms)
         reader = session.user if session.dialect.exact_patterns else ""
         node = self._services.node
         for attempt in range(REPLANS_MAX):
             reads = StatementReads(self._services, deadline, entry.info.start_ms, session.client, reader)
             account = Account(node.query_budget, node.settings)
-            runner = _Runner(self._world, reads, entry, statement, deadline, account)
+            runner = Runner(self._world, reads, entry, statement, deadline, account)
             try:
                 await runner.bounded(reads.begin)
-                if only_reads_points(statement):
-                    runner.recorder = DependencyRecorder(self._services.node, self._services.catalog)
-                plan = await runner.run(prepare(statement, context))
-                first = await runner.run(plan.fetch(call.fetch_rows), inline=not _by_months(statement))
-                recorder, runner.recorder = runner.recorder, None
-                dependencies = recorder.dependencies() if recorder is not None and plan.ended else None
-                if dependencies is not None:
-                    self._local.cache(call.text, statement, context, call.fetch_rows, dependencies, plan, first)
+                source, first = await start(runner)
             except (Moved, StaleSchema, Interrupted) as refusal:
                 await runner.close()
                 if attempt == REPLANS_MAX - 1 or deadline.passed:
@@ -235,7 +282,7 @@ class Queries:
             except BaseException:
                 await runner.close()
                 raise
-            return QueryResult(self, plan, runner, entry, first)
+            return QueryResult(self, source, runner, entry, first)
         raise CallerError(Status.QUERY_PROCESS_ERROR, "the query could not be planned")
 
     def finished(self, query_id: int, how: str = "closed") -> None:
@@ -249,7 +296,7 @@ class Queries:
             entry.trace.ended(how, entry.rows)
 
 
-class _Runner:
+class Runner:
     """Runs a query's generators: answers their requests within the timeout, and checks the user's privileges."""
 
     def __init__(
@@ -268,6 +315,11 @@ class _Runner:
         self._account = account
         self._privileges = QueryPrivileges(reads.auth, entry.session.user, entry.session.dialect, statement)
         self.recorder: DependencyRecorder | None = None  # while the result may still be cached
+        self.release: Callable[[], Awaitable[None]] | None = None  # frees memory that the account does not count
+
+    @property
+    def start_ms(self) -> int:
+        return self._entry.info.start_ms
 
     @property
     def reserved_bytes(self) -> int:
@@ -283,19 +335,31 @@ class _Runner:
         finally:
             steps.close()
 
-    async def fetch(self, steps: Steps[T], timeout_ms: float) -> T:
-        """As `run`, under a new deadline: the time between two fetches does not count."""
+    async def run_unbounded(self, steps: Steps[T], *, inline: bool) -> T:
+        """As `run`, for work that `bounded` is already limiting."""
+        try:
+            return await self._run(steps, inline)
+        finally:
+            steps.close()
+
+    async def fetch(self, work: Callable[[], Awaitable[T]], timeout_ms: float) -> T:
+        """As `bounded`, under a new deadline: the time between two fetches does not count."""
         self._deadline = Deadline(self._world, timeout_ms, self._deadline.waits)
         self._reads.extend(timeout_ms)
         try:
-            return await self.run(steps, inline=False)
+            return await self.bounded(work)
         finally:
             self._entry.worked_ms += self._deadline.elapsed_ms
 
     async def close(self) -> None:
         """Release the query's memory, and close its cursors on all nodes."""
         self._account.close()
-        await self._reads.close()
+        release, self.release = self.release, None
+        try:
+            if release is not None:
+                await release()
+        finally:
+            await self._reads.close()
 
     async def bounded(self, work: Callable[[], Awaitable[T]]) -> T:
         """The result of `work`; 701 after the timeout, 411 if the query is killed."""
@@ -386,22 +450,22 @@ class QueryResult:
     def __init__(
         self,
         queries: Queries,
-        plan: Plan,
-        runner: _Runner,
+        source: RowSource,
+        runner: Runner,
         entry: _Running,
         first: RowBatch,
     ) -> None:
         self._queries = queries
-        self._plan: Plan | None = plan  # None once closed, so that its buffers are freed
+        self._source: RowSource | None = source  # None once closed, so that its buffers are freed
         self._runner = runner
         self._entry = entry
         self._first = first if len(first) else None
-        self._header = result_header(plan.header)
+        self._header = source.header
         self._idle_timer: asyncio.TimerHandle | None = None
         self._watch_idle()
 
     def _watch_idle(self) -> None:
-        if self._plan is not None and self._runner.reserved_bytes:
+        if self._source is not None and (self._runner.reserved_bytes or self._runner.release):
             self._idle_timer = asyncio.get_running_loop().call_later(CURSOR_IDLE_MS_MAX / 1000, self._on_idle)
 
     def _stop_idle_timer(self) -> None:
@@ -411,7 +475,8 @@ class QueryResult:
 
     def _on_idle(self) -> None:
         """Close an idle result, unless it holds little memory and the node has enough."""
-        if self._runner.reserved_bytes > SMALL_QUERY_BYTES or self._queries.is_short_of_memory:
+        is_large = self._runner.release is not None or self._runner.reserved_bytes > SMALL_QUERY_BYTES
+        if is_large or self._queries.is_short_of_memory:
             self._entry.expired = True
             self._queries.close_later(self)
         else:
@@ -423,16 +488,16 @@ class QueryResult:
 
     @property
     def done(self) -> bool:
-        return self._plan is None or (self._plan.ended and self._first is None)
+        return self._source is None or (self._source.ended and self._first is None)
 
     async def fetch(self, rows: int) -> RowBatch | None:
         """The next rows, beginning with those that `execute` has read; None at the end. 411 if the query was killed."""
         self._entry.check()
-        if self._plan is None:
+        if self._source is None:
             return None
         batch, self._first = self._first, None
         if batch is None:
-            batch = await self._next(self._plan, rows)
+            batch = await self._next(self._source, rows)
         check(len(batch) <= rows, "a block of %d rows for a fetch of %d", len(batch), rows)
         if not len(batch):
             await self.close()
@@ -440,10 +505,10 @@ class QueryResult:
         self._entry.rows += len(batch)
         return batch
 
-    async def _next(self, plan: Plan, rows: int) -> RowBatch:
+    async def _next(self, source: RowSource, rows: int) -> RowBatch:
         self._stop_idle_timer()
         try:
-            batch = await self._runner.fetch(plan.fetch(rows), self._entry.timeout_ms)
+            batch = await self._runner.fetch(partial(source.fetch, rows), self._entry.timeout_ms)
         except (Moved, StaleSchema) as refusal:
             await self.close()
             raise Interrupted(f"the data was moved or deleted, run the query again ({refusal.message})") from None
@@ -464,9 +529,9 @@ class QueryResult:
         self._runner.retain(size)
 
     async def close(self) -> None:
-        if self._plan is None:
+        if self._source is None:
             return
-        self._plan = self._first = None
+        self._source = self._first = None
         self._stop_idle_timer()
         self._queries.finished(self._entry.info.id)
         await self._runner.close()

@@ -12,7 +12,7 @@ import numpy as np
 import pytest
 
 from iotdb_cluster.auth import AuthState, Privilege
-from iotdb_cluster.cluster.coordinator.read.queries import Queries, _Runner, _Running
+from iotdb_cluster.cluster.coordinator.read.queries import Queries, Runner, _Running
 from iotdb_cluster.cluster.serving import PointServing
 from iotdb_cluster.cluster.transport import Answer, Deadline, Method, Question, messages
 from iotdb_cluster.common.columns import Column, DataType, RowBatch
@@ -245,11 +245,11 @@ class FakeReads:
         return [None]
 
 
-def runner(world: Any, reads: FakeReads, text: str = "select s1 from root.sg.d1", user: str = "root") -> _Runner:
+def runner(world: Any, reads: FakeReads, text: str = "select s1 from root.sg.d1", user: str = "root") -> Runner:
     reads.node = SimpleNamespace(world=world)
     statement = parse(text, ParseContext())
     entry = _Running(RunningQuery(0, 1, text), Session(1, user, "UTC", "client", V0_12))
-    return _Runner(world, reads, entry, statement, Deadline(world, 500), Account(NodeBudget(), LIMITS))  # type: ignore[arg-type]
+    return Runner(world, reads, entry, statement, Deadline(world, 500), Account(NodeBudget(), LIMITS))  # type: ignore[arg-type]
 
 
 def test_a_time_out_waits_for_the_worker_before_it_closes_the_generator() -> None:
@@ -345,7 +345,7 @@ def test_a_killed_query_ends_at_its_next_step() -> None:
         assert queries.kill(8) == 0
         assert queries.kill(None) == 1
         statement = parse("select s1 from root.sg.d1", ParseContext())
-        one = _Runner(world, FakeReads(), entry, statement, Deadline(world, 500), Account(NodeBudget(), LIMITS))  # type: ignore[arg-type]
+        one = Runner(world, FakeReads(), entry, statement, Deadline(world, 500), Account(NodeBudget(), LIMITS))  # type: ignore[arg-type]
         with pytest.raises(CallerError, match="killed"):
             await one.run(asks("root.sg.d1.s1"))
 

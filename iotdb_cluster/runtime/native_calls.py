@@ -1,0 +1,82 @@
+"""Long calls into native libraries, which know neither asyncio nor `interruption_point`."""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import importlib.util
+import os
+import sys
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from importlib.machinery import PathFinder
+from queue import SimpleQueue
+from typing import Any, Generic, TypeVar
+
+from iotdb_cluster.runtime.cancellation import Abandoned, Work
+
+Q = TypeVar("Q")
+T = TypeVar("T")
+
+INTERRUPT_EVERY_S = 0.02  # an interrupt is lost if it arrives just before the library starts its work
+
+
+class NativeCalls(Generic[Q]):
+    """Runs calls on worker threads, one at a time. A call may `ask` the event loop for input, and be cancelled.
+
+    `submit` runs a function on a worker, `answer` runs on the loop, and `interrupt` makes the library return early.
+    """
+
+    def __init__(
+        self,
+        submit: Callable[[Callable[[], Any]], Awaitable[Any]],
+        answer: Callable[[Q], Awaitable[Any]],
+        interrupt: Callable[[], None],
+    ) -> None:
+        self._submit, self._answer, self._interrupt = submit, answer, interrupt
+        self._loop = asyncio.get_running_loop()
+        self._work = Work()
+        # Each holds at most one item: the thread waits for the answer to its question.
+        self._questions: asyncio.Queue[Q | None] = asyncio.Queue()
+        self._answers: SimpleQueue[Any] = SimpleQueue()
+
+    def ask(self, question: Q) -> Any:
+        """Block the worker thread until the loop has answered. Raises Abandoned if the call has been given up."""
+        self._work.pause()
+        self._loop.call_soon_threadsafe(self._questions.put_nowait, question)
+        answer = self._answers.get()
+        self._work.pause()
+        return answer
+
+    async def run(self, call: Callable[[], T]) -> T:
+        """Return the call's result. Cancellation or a failed answer ends the call first; none may follow it."""
+        job: asyncio.Future[T] = asyncio.ensure_future(self._submit(lambda: self._work.run(call)))
+        job.add_done_callback(lambda _: self._questions.put_nowait(None))
+        try:
+            while (question := await self._questions.get()) is not None:
+                self._answers.put(await self._answer(question))
+        except BaseException:
+            await self._abandon(job)
+            raise
+        return job.result()
+
+    async def _abandon(self, job: asyncio.Future[Any]) -> None:
+        self._work.abandon()
+        self._answers.put(Abandoned)
+        job.cancel()  # drops a call that still waits for a thread; otherwise the job ends when the call does
+        while not job.done():
+            self._interrupt()
+            with suppress(asyncio.CancelledError):
+                await asyncio.wait([job], timeout=INTERRUPT_EVERY_S)
+        if not job.cancelled():
+            job.exception()
+
+
+def preload(module: str) -> None:
+    """Load an extension module's shared library without the GIL, which `import` would hold for all that time."""
+    package, _, name = module.rpartition(".")
+    parent = importlib.util.find_spec(package) if package else None  # neither lookup imports the package
+    spec = PathFinder.find_spec(name, None if parent is None else parent.submodule_search_locations)
+    if module not in sys.modules and spec is not None and spec.origin is not None:
+        # A failure is left for the import to report.
+        ctypes.CDLL(None).dlopen(os.fsencode(spec.origin), sys.getdlopenflags())
