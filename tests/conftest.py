@@ -119,6 +119,24 @@ def replay() -> ModuleType:
 
 
 @pytest.fixture(scope="session")
+def memory_tables() -> ModuleType:
+    """`tests/tables/select/memory_tables.py`."""
+    return load("tables/select/memory_tables.py")
+
+
+@pytest.fixture(scope="session")
+def table_agree() -> ModuleType:
+    """`tests/tables/select/agree.py`."""
+    return load("tables/select/agree.py")
+
+
+@pytest.fixture(scope="session")
+def random_queries() -> ModuleType:
+    """`tests/tables/select/random_queries.py`."""
+    return load("tables/select/random_queries.py")
+
+
+@pytest.fixture(scope="session")
 def flips() -> ModuleType:
     """`tests/damage/flips.py`."""
     return load("damage/flips.py")

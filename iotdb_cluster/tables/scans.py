@@ -21,9 +21,9 @@ from iotdb_cluster.tables.catalog import Table
 
 @dataclass(frozen=True, slots=True, eq=False)
 class DeviceList:
-    """Devices of a table. `labels` has one row per device, and one large_string column per tag and attribute.
+    """Devices of a table. `labels` has a large_string array for each tag and attribute, in the table's order.
 
-    Without tags and attributes `labels` has no columns: use `len()` of the list. Only the reader uses `fleet`.
+    Only the reader uses `fleet`.
     """
 
     table: Table
@@ -66,12 +66,17 @@ class AggregateScan:
     * for `fields[i]`, over its non-null values: `count_i` (int64, may be 0); with `Needs.SUM`, `sum_i` (float64); with
       `Needs.EXTREMES`, `min_i` and `max_i`; with `Needs.ENDS`, `first_i`, `last_i`, `first_time_i` and `last_time_i`.
       These are null if the count is 0. SUM and EXTREMES need a type stored as a number. NaN is the greatest value.
+
+    Without `row_counts`, `rows` is only positive; exact counts need a scan of a view's rows. Without `row_times`,
+    `first_time` and `last_time` are meaningless, and counts may come from statistics.
     """
 
     devices: DeviceList
     fields: tuple[tuple[str, Needs], ...]
     starts: Int64Array
     ends: Int64Array
+    row_counts: bool = True
+    row_times: bool = True
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -88,7 +93,7 @@ class LatestScan:
 
 
 class BatchCursor(Protocol):
-    """Reads batches of a bounded size. It holds nothing on other nodes, so it need not be closed."""
+    """Reads batches of a bounded size. It need not be closed: the end of the statement closes its scans."""
 
     @property
     def schema(self) -> pa.Schema: ...

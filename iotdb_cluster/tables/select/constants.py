@@ -1,0 +1,73 @@
+"""Converts the literals of a statement to values."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+
+from sqlglot import exp
+
+from iotdb_cluster.common.limits import KIB
+from iotdb_cluster.sql.times import duration_of, integer_of
+from iotdb_cluster.tables.errors import semantic_error, syntax_error
+from iotdb_cluster.tables.select.casts import cast
+from iotdb_cluster.tables.select.errors import shortened
+from iotdb_cluster.tables.select.literals import Literal
+from iotdb_cluster.tables.select.scopes import Workspace
+from iotdb_cluster.tables.select.values import (
+    BLOB,
+    DATE,
+    DOUBLE,
+    INT32,
+    INT64,
+    STRING,
+    TIMESTAMP,
+    Value,
+    constant,
+    fits,
+)
+
+LITERAL_CHARS_MAX = 64 * KIB
+
+
+def literal_of(node: exp.Expr, workspace: Workspace) -> Literal | None:
+    return workspace.statement.literals[int(node.name)] if isinstance(node, exp.Literal) else None
+
+
+def literal_value(literal: Literal, workspace: Workspace, sign: str = "") -> Value:
+    kind, text = literal
+    if len(text) > LITERAL_CHARS_MAX:
+        raise semantic_error(f"a literal in a query may have at most {LITERAL_CHARS_MAX} characters")
+    if kind == "integer":
+        number = integer_of(sign + text) or 0
+        if not fits(number, INT64):
+            raise semantic_error(f"{shortened(text)} is out of the range of INT64")
+        return constant(number, INT32 if fits(number, INT32) else INT64)
+    if kind == "decimal":
+        return constant(float(text), DOUBLE)
+    if kind == "time":
+        return constant(workspace.calendar.parse(text), TIMESTAMP)
+    if kind == "duration":
+        duration = duration_of(text, workspace.calendar.precision, calendar_years=True)
+        return replace(constant(duration.fixed, INT64), months=duration.months)
+    content = text[text.index("'") + 1 : -1].replace("''", "'")
+    if kind == "blob":
+        digits = "".join(content.split())
+        if len(digits) % 2 or not re.fullmatch("[0-9a-fA-F]*", digits):
+            raise syntax_error(f"{shortened(text)} is not a BLOB: write two hexadecimal digits for each byte")
+        return constant(bytes.fromhex(digits), BLOB)
+    value = constant(content, STRING)
+    return value if kind == "string" else cast(value, DATE if text[0] in "dD" else TIMESTAMP, workspace.calendar)
+
+
+def integer_literal(node: exp.Expr, workspace: Workspace) -> int | None:
+    """Return the value of an unsigned integer literal, or None for any other expression."""
+    literal = literal_of(node, workspace)
+    return integer_of(literal.text) if literal is not None and literal.kind == "integer" else None
+
+
+def position(number: int, count: int, clause: str) -> int:
+    """Return the index for a position in the select list, which counts from 1."""
+    if not 1 <= number <= count:
+        raise semantic_error(f"{clause} position {number} is not in the select list, which has {count} columns")
+    return number - 1

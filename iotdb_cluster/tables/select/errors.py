@@ -1,0 +1,20 @@
+"""Errors that several parts of the translator raise."""
+
+from __future__ import annotations
+
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.tables.errors import semantic_error
+
+SHOWN_CHARS_MAX = 200  # of the user's text in a message
+
+
+def shortened(text: str) -> str:
+    return text if len(text) <= SHOWN_CHARS_MAX else text[:SHOWN_CHARS_MAX] + "..."
+
+
+def unsupported(construct: str) -> CallerError:
+    return semantic_error(f"{shortened(construct)} is not supported; see docs/table-queries.md")
+
+
+def too_complex() -> CallerError:
+    return semantic_error("the query is too large or too deeply nested: simplify it, or split it into several queries")

@@ -1,0 +1,193 @@
+"""Runs one table query: translates it, opens its scans, and streams DuckDB's result."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Hashable, Mapping, Sequence
+from dataclasses import dataclass
+
+import numpy as np
+import pyarrow as pa
+from sqlglot import exp
+
+from iotdb_cluster.common.cache import Cache
+from iotdb_cluster.common.columns import ClientType, Column, DataType, Int64Array, RowBatch
+from iotdb_cluster.common.limits import KIB, MIB, STATEMENT_CACHE_CHARS_MAX
+from iotdb_cluster.query.requests import Steps
+from iotdb_cluster.sql.times import ParseContext
+from iotdb_cluster.tables.arrays import ARROW_TYPES, from_arrow, to_arrow
+from iotdb_cluster.tables.errors import semantic_error, syntax_error
+from iotdb_cluster.tables.scans import DeviceList, TableReader
+from iotdb_cluster.tables.select.dialect import parse
+from iotdb_cluster.tables.select.engine import Connection
+from iotdb_cluster.tables.select.errors import shortened, too_complex
+from iotdb_cluster.tables.select.explain import explanation
+from iotdb_cluster.tables.select.expressions import Compiler
+from iotdb_cluster.tables.select.inputs import (
+    READ_AHEAD_BYTES,
+    ClusterRead,
+    OpenInput,
+    Read,
+    Reads,
+    TooSparse,
+    device_input,
+    integers,
+    open_input,
+)
+from iotdb_cluster.tables.select.literals import split_statement
+from iotdb_cluster.tables.select.scopes import Field, Scope, Workspace
+from iotdb_cluster.tables.select.times import Calendar
+from iotdb_cluster.tables.select.translator import Translation, translate
+from iotdb_cluster.tables.select.values import TEXT, Value, condition, names_in
+
+TRANSLATION_CACHE_BYTES = 8 * MIB
+SCAN_BYTES = 2 * KIB  # estimated size of a cached scan
+BATCH_BYTES = 4 * MIB  # of the result; a fetch returns fewer rows rather than more bytes
+BATCH_ROWS_MAX = 16_384
+
+_translations: Cache[Hashable, Translation] = Cache("table_query_plans", bytes_max=TRANSLATION_CACHE_BYTES)
+
+
+@dataclass(frozen=True, slots=True)
+class QueryOptions:
+    """What a query's meaning depends on besides its text and the catalog."""
+
+    times: ParseContext
+    database: str | None = None
+    pushdown: bool = True
+
+
+class Execution:
+    """One query. Its methods block, and must be called one at a time.
+
+    If `read` is None, the thread cannot wait for the cluster, so all input is read before DuckDB starts.
+    """
+
+    def __init__(self, connection: Connection, reader: TableReader, options: QueryOptions, read: Read | None) -> None:
+        self.columns: Sequence[tuple[str, ClientType]] = ()
+        self._connection, self._reader, self._options, self._read = connection, reader, options, read
+        self._pending: pa.Table | None = None
+        self._is_drained = False
+
+    @property
+    def ended(self) -> bool:
+        return self._is_drained and (self._pending is None or not self._pending.num_rows)
+
+    def start(self, text: str, rows: int) -> Reads[RowBatch]:
+        """Start the query and return its first rows. Raises CallerError."""
+        try:
+            query = self._translation(text, push_aggregates=True)
+            inputs = yield from self._open(query)
+        except TooSparse:
+            query = self._translation(text, push_aggregates=False)
+            inputs = yield from self._open(query)
+        self.columns, statement = query.columns, query.statement
+        if statement.analyze or not statement.explain:
+            yield ClusterRead(_read_ahead(inputs, math.inf if self._read is None else READ_AHEAD_BYTES))
+            sources = {name: opened.as_input(self._read) for name, opened in inputs.items()}
+            self._connection.start(query.sql, sources, _batch_rows(query, inputs))
+        if statement.explain:
+            self._explain(query, inputs)
+        return self.fetch(rows)
+
+    def fetch(self, rows: int) -> RowBatch:
+        """Return at most that many rows, and none only at the end. Raises CallerError."""
+        parts = [] if self._pending is None else [self._pending]
+        count, size = sum(part.num_rows for part in parts), sum(part.nbytes for part in parts)
+        while not self._is_drained and count <= rows and size < BATCH_BYTES:  # one row more shows that it has not ended
+            batch = self._connection.next()
+            if batch is None:
+                self._is_drained = True
+                self._connection.close()
+            else:
+                parts.append(pa.Table.from_batches([batch]))
+                count, size = count + batch.num_rows, size + batch.get_total_buffer_size()
+        if not count:
+            return RowBatch(np.zeros(0, np.int64), [Column.of(kind.kept, []) for _, kind in self.columns])
+        table = pa.concat_tables(parts)
+        self._pending, table = table.slice(rows) if count > rows else None, table.slice(0, rows)
+        columns = [from_arrow(column, kind) for column, (_, kind) in zip(table.columns, self.columns, strict=True)]
+        return RowBatch(np.zeros(table.num_rows, np.int64), columns)
+
+    def _translation(self, text: str, *, push_aggregates: bool) -> Translation:
+        options, lookup = self._options, self._reader.table
+        calendar = Calendar(options.times.zone, options.times.precision)
+        key = text, options.database, calendar, options.pushdown, push_aggregates
+        query = _translations.get(key)
+        # The lookup also checks this user's privileges.
+        if query is not None and all(lookup(*name) == table for name, table in query.tables.items()):
+            return query
+        statement = split_statement(text)
+        pushdown = options.pushdown and statement.pushdown
+        query = translate(
+            Workspace(statement, calendar, options.times.now, pushdown, pushdown and push_aggregates), lookup
+        )
+        if not query.uses_now and len(text) <= STATEMENT_CACHE_CHARS_MAX:
+            _translations.put(key, query, 100 * len(text) + len(query.sql) + SCAN_BYTES * len(query.scans))
+        return query
+
+    def _open(self, query: Translation) -> Reads[dict[str, OpenInput]]:
+        inputs = {}
+        for scan in query.scans:
+            inputs[scan.name] = yield from open_input(scan, self._reader, self._connection)
+        return inputs
+
+    def _explain(self, query: Translation, inputs: Mapping[str, OpenInput]) -> None:
+        rows = sum(batch.num_rows for batch in iter(self._connection.next, None)) if query.statement.analyze else None
+        self._connection.close()
+        lines = Column.of(DataType.TEXT, list(explanation(query, inputs, self._options.times.precision, rows)))
+        self.columns = [("distribution plan" if rows is None else "Explain Analyze", TEXT)]
+        self._pending, self._is_drained = pa.Table.from_arrays([to_arrow(lines, TEXT)], names=["line"]), True
+
+
+def _read_ahead(inputs: Mapping[str, OpenInput], bytes_max: float) -> Steps[None]:
+    for opened in inputs.values():
+        yield from opened.read_ahead(bytes_max)
+
+
+def _batch_rows(query: Translation, inputs: Mapping[str, OpenInput]) -> int:
+    """Return the rows per result batch. DuckDB's limit does not cover a batch, so long strings get short ones."""
+    strings = sum(not kind.kept.width for _, kind in query.columns)
+    lengths = [len(literal.text) for literal in query.statement.literals]
+    lengths += [batch.nbytes // batch.num_rows for opened in inputs.values() for batch in opened.ahead if len(batch)]
+    row_bytes = 8 * len(query.columns) + strings * max(lengths, default=0)
+    return max(1, min(BATCH_ROWS_MAX, BATCH_BYTES // row_bytes))
+
+
+def evaluate_devices(
+    connection: Connection, times: ParseContext, devices: DeviceList, where: str | None, expressions: Sequence[str]
+) -> tuple[Int64Array, list[tuple[ClientType | None, pa.Array]]]:
+    """Return the positions of the devices that satisfy `where`, and each expression's type and values for them."""
+    table, labels, fields = devices.table, {}, []
+    for index, column in enumerate(table.columns):
+        fields.append(Field(column.name, Value(f"c{index}", column.type), (table.database, table.name)))
+        if column.name in devices.labels:
+            labels[f"c{index}"] = column.name
+
+    def compiled(text: str) -> Value:
+        workspace = Workspace(split_statement(f"SELECT {text}"), Calendar(times.zone, times.precision), times.now)
+        try:
+            node = parse(workspace.statement)
+            is_bare = isinstance(node, exp.Select) and not any(
+                v for part, v in node.args.items() if part != "expressions"
+            )
+            if not is_bare or len(node.expressions) != 1 or isinstance(node.expressions[0], exp.Alias):
+                raise syntax_error(f"expected one expression, not: {shortened(text)}")
+            value = Compiler(workspace, Scope(fields), "an expression over devices").value(node.expressions[0])
+        except RecursionError:
+            raise too_complex() from None
+        for name in set(names_in(value.sql)) - labels.keys():
+            raise semantic_error(
+                f"only tags and attributes are allowed here, not '{table.columns[int(name[1:])].name}'"
+            )
+        return value
+
+    values = [compiled(text) for text in expressions]
+    test = "true" if where is None else condition(compiled(where), "WHERE").sql
+    columns = "".join(f", {value.sql} AS v{index}" for index, value in enumerate(values))
+    sql = f"SELECT device{columns} FROM devices WHERE {test} ORDER BY device"
+    positions, *results = connection.table(sql, {"devices": device_input(devices, labels)}).columns
+    return integers(positions), [
+        (value.type, result.combine_chunks().cast(ARROW_TYPES[TEXT if value.type is None else value.type]))
+        for value, result in zip(values, results, strict=True)
+    ]

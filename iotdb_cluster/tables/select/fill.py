@@ -1,0 +1,139 @@
+"""Translates the FILL clause into window functions over the result."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Sequence
+
+from sqlglot import exp
+
+from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.tables.errors import semantic_error, syntax_error
+from iotdb_cluster.tables.select.casts import DECIMAL_TEXT, INTEGER_TEXT, cast
+from iotdb_cluster.tables.select.constants import integer_literal, position
+from iotdb_cluster.tables.select.dialect import Fill
+from iotdb_cluster.tables.select.expressions import Compiler
+from iotdb_cluster.tables.select.operators import arithmetic
+from iotdb_cluster.tables.select.scopes import Ordering, Workspace, order_by
+from iotdb_cluster.tables.select.times import Calendar
+from iotdb_cluster.tables.select.values import (
+    BLOB,
+    BOOLEAN,
+    DATE,
+    FLOATS,
+    INT64,
+    INTEGERS,
+    NUMBERS,
+    SQL_TYPES,
+    STRING,
+    TEXTS,
+    TIMESTAMP,
+    Value,
+    constant,
+    fits,
+)
+
+
+def filled(
+    node: Fill, columns: Sequence[Value], order: Sequence[Ordering], compiler: Compiler
+) -> tuple[list[str], list[Ordering]]:
+    """Return the filled value of each result column, and the order in which the rows are filled."""
+    workspace, method = compiler.workspace, node.this
+    workspace.note(f"fill {method.lower()}")
+    if method == "CONSTANT":
+        if node.args.get("time") or node.args.get("groups"):
+            raise syntax_error("FILL METHOD CONSTANT takes neither TIME_COLUMN nor FILL_GROUP")
+        value = compiler.value(node.args["constant"])
+        if value.constant is None and value.type is not None:
+            raise semantic_error("FILL METHOD CONSTANT needs a literal")
+        return [_with_constant(column, value, workspace.calendar) for column in columns], list(order)
+    groups = [_column_at(group, columns, "FILL_GROUP", workspace).sql for group in node.args.get("groups") or ()]
+    bound = compiler.value_or_months(node.args["bound"]) if node.args.get("bound") else None
+    if bound is not None and bound.type not in INTEGERS:
+        raise semantic_error("TIME_BOUND needs a duration, such as 90m")
+    if method == "PREVIOUS" and not groups and bound is None and not node.args.get("time"):
+        return [_previous(column.sql, f"{order_by(order)} ROWS UNBOUNDED PRECEDING") for column in columns], list(order)
+    time = _time_column(node, columns, workspace)
+    keys = [Ordering(time.sql), *order] if groups or not order else list(order)
+    window = (f"PARTITION BY {', '.join(groups)}" if groups else "") + order_by(keys)
+    before = f"{window} ROWS UNBOUNDED PRECEDING"
+
+    def fill(column: Value) -> str:
+        if column.sql in groups or (column.sql == time.sql and (bound is not None or method == "LINEAR")):
+            return column.sql
+        if method == "LINEAR":
+            return _linear(column, time.sql, window)
+        if bound is None:
+            return _previous(column.sql, before)
+        known = Value(f"({_previous(_time_of(column.sql, time.sql), before)})", TIMESTAMP)
+        limit = arithmetic("+", known, bound, workspace.calendar).sql
+        previous = _previous(column.sql, before)
+        return f"coalesce({column.sql}, CASE WHEN {time.sql} BETWEEN {known.sql} AND {limit} THEN {previous} END)"
+
+    return [fill(column) for column in columns], [*map(Ordering, groups), *keys]
+
+
+def _column_at(node: exp.Expr, columns: Sequence[Value], clause: str, workspace: Workspace) -> Value:
+    number = integer_literal(node, workspace)
+    if number is None:
+        raise syntax_error(f"{clause} needs the position of a column")
+    return columns[position(number, len(columns), clause)]
+
+
+def _time_column(node: Fill, columns: Sequence[Value], workspace: Workspace) -> Value:
+    if node.args.get("time"):
+        columns = [_column_at(node.args["time"], columns, "TIME_COLUMN", workspace)]
+    time = next((column for column in columns if column.type is TIMESTAMP), None)
+    if time is None:
+        raise semantic_error("this FILL needs a TIMESTAMP column: select one, or name it with TIME_COLUMN")
+    return time
+
+
+def _previous(sql: str, window: str) -> str:
+    return f"last_value({sql} IGNORE NULLS) OVER ({window})"
+
+
+def _time_of(column: str, time: str) -> str:
+    return f"CASE WHEN {column} IS NOT NULL THEN {time} END"
+
+
+def _linear(column: Value, time: str, window: str) -> str:
+    kind, sql = column.type, column.sql
+    if kind not in (*NUMBERS, TIMESTAMP, DATE):
+        return sql
+    number = f"CAST({sql} - DATE '1970-01-01' AS DOUBLE)" if kind is DATE else f"CAST({sql} AS DOUBLE)"
+    known = f"CASE WHEN {time} IS NOT NULL THEN {number} END", _time_of(sql, time)
+    start, start_time = (_previous(part, f"{window} ROWS UNBOUNDED PRECEDING") for part in known)
+    after = f"{window} ROWS BETWEEN CURRENT ROW AND UNBOUNDED FOLLOWING"
+    end, end_time = (f"first_value({part} IGNORE NULLS) OVER ({after})" for part in known)
+    value = f"{start} + ({end} - {start}) * (({time} - {start_time}) / greatest({end_time} - {start_time}, 1))"
+    if kind is DATE:
+        value = f"DATE '1970-01-01' + CAST(floor({value}) AS INTEGER)"
+    else:
+        value = f"CAST({value if kind in FLOATS else f'trunc({value})'} AS {SQL_TYPES[kind]})"
+    return f"coalesce({sql}, CASE WHEN {time} BETWEEN {start_time} AND {end_time} THEN {value} END)"
+
+
+def _with_constant(column: Value, value: Value, calendar: Calendar) -> str:
+    converted = None if column.type is None or value.type is None else _converted(value, column.type, calendar)
+    return column.sql if converted is None else f"coalesce({column.sql}, {converted.sql})"
+
+
+def _converted(value: Value, target: ClientType, calendar: Calendar) -> Value | None:
+    """Convert the constant for a column, or return None. Unlike CAST, this truncates decimals."""
+    source, number = value.type, value.constant
+    if source is STRING and target in INTEGERS and re.fullmatch(INTEGER_TEXT, number) and len(number) <= 20:
+        number = int(number)
+    elif source is STRING and target in FLOATS and re.fullmatch(DECIMAL_TEXT, number):
+        return cast(value, target, calendar, safe=True)
+    if target in (*INTEGERS, TIMESTAMP) and isinstance(number, int | float):
+        usable = math.isfinite(number) and fits(int(number), target if target in INTEGERS else INT64)
+        return constant(int(number), target) if usable else None
+    if (target is DATE and source not in (DATE, TIMESTAMP, *TEXTS)) or (source is BLOB and target in (BOOLEAN, DATE)):
+        return None
+    try:
+        return cast(value, target, calendar, safe=True)
+    except CallerError:  # the types have no conversion
+        return None

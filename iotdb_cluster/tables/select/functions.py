@@ -1,0 +1,319 @@
+"""The functions of table queries. This table is the allow-list, and the source of docs/table-functions.md."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+
+from iotdb_cluster.common.limits import KIB
+from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.select.calls import Call, Function, Kind, Parameter
+from iotdb_cluster.tables.select.values import (
+    BLOB,
+    BOOLEAN,
+    DOUBLE,
+    FLOATS,
+    INT32,
+    INT64,
+    INTEGERS,
+    NUMBERS,
+    SQL_TYPES,
+    STRING,
+    TEXTS,
+    TIMESTAMP,
+    failure,
+)
+
+# DuckDB's memory limit does not cover the strings that an expression builds, 2,048 rows at a time.
+STRING_GROWTH_BYTES_MAX = 16 * KIB
+
+X, Y = Parameter("x"), Parameter("y")
+SHARED = Parameter("x", shared=True)
+NUMBER = Parameter("x", NUMBERS)
+REAL = Parameter("x", NUMBERS, DOUBLE)
+TEST = Parameter("condition", (BOOLEAN,))
+WIDTH = Parameter("width", INTEGERS)
+
+
+def _text(name: str, *, optional: bool = False) -> Parameter:
+    return Parameter(name, TEXTS, STRING, optional=optional)
+
+
+def _integer(name: str, *, optional: bool = False) -> Parameter:
+    return Parameter(name, INTEGERS, INT64, optional=optional)
+
+
+def _time(name: str, *, optional: bool = False) -> Parameter:
+    return Parameter(name, (TIMESTAMP, *INTEGERS), TIMESTAMP, optional=optional)
+
+
+S = _text("s")
+
+
+def _sign(call: Call) -> str:
+    x, kind = call.sql[0], call.values[0].type
+    sign = f"CAST(sign({x}) AS {SQL_TYPES[kind]})"
+    return f"CASE WHEN isnan({x}) THEN {x} ELSE {sign} END" if kind in FLOATS else sign
+
+
+def _round(call: Call) -> str:
+    x, *places = call.sql
+    scale = f"pow(10, {places[0]})" if places else "1"
+    # DuckDB's cast rounds half to even. From 2^52 on, every DOUBLE is an integer.
+    return f"CASE WHEN abs({x} * {scale}) < 4503599627370496 THEN CAST({x} * {scale} AS BIGINT) / {scale} ELSE {x} END"
+
+
+def _bounded(name: str, growth: str, sql: str) -> str:
+    refusal = failure(f"{name} may lengthen a string by at most {STRING_GROWTH_BYTES_MAX} bytes")
+    return f"CASE WHEN {growth} > {STRING_GROWTH_BYTES_MAX} THEN {refusal} ELSE {sql} END"
+
+
+def _concat(call: Call) -> str:
+    sql = f"concat({', '.join(call.sql)})"
+    variable = [value.sql for value in call.values if value.constant is None]
+    fixed = sum(len(value.constant.encode(errors="replace")) for value in call.values if value.constant is not None)
+    if len(variable) == len(call.values):
+        sql = f"CASE WHEN coalesce({', '.join(variable)}) IS NOT NULL THEN {sql} END"
+    if len(variable) <= 1 and fixed <= STRING_GROWTH_BYTES_MAX:
+        return sql
+    lengths = [f"coalesce(strlen({text}), 0)" for text in variable] or ["0"]
+    return _bounded("concat", f"{fixed} + {' + '.join(lengths)} - greatest({', '.join(lengths)})", sql)
+
+
+def _replace(call: Call) -> str:
+    text, old, new = (*call.sql, "''")[:3]
+    sql = f"replace({text}, {old}, {new})"
+    constants = [*(value.constant for value in call.values[1:]), ""]
+    if len(call.values) == 2 or (None not in constants and len(constants[1]) <= len(constants[0])):
+        return sql
+    matches = f"(strlen({text}) - strlen(replace({text}, {old}, ''))) // greatest(strlen({old}), 1)"
+    return _bounded("replace", f"{matches} * (strlen({new}) - strlen({old}))", sql)
+
+
+def _substring(call: Call) -> str:
+    """DuckDB counts a negative start from the end; in standard SQL it is a position before the string."""
+    text, start, *length = call.sql
+
+    def clamped(position: str) -> str:
+        return f"least(greatest({position}, 1), 2147483647)"
+
+    if not length:
+        return f"CASE WHEN {start} IS NOT NULL THEN substring({text}, {clamped(start)}) END"
+    end = clamped(f"CAST({start} AS HUGEINT) + {length[0]}")
+    return (
+        f"CASE WHEN {length[0]} < 0 THEN {failure('the length of a substring must not be negative')} "
+        f"WHEN {start} IS NOT NULL AND {length[0]} IS NOT NULL "
+        f"THEN substring({text}, {clamped(start)}, CAST({end} AS BIGINT) - {clamped(start)}) END"
+    )
+
+
+def _length(call: Call) -> str:
+    return f"CAST({'octet_length' if call.values[0].type is BLOB else 'length'}({call.sql[0]}) AS INTEGER)"
+
+
+def _if(call: Call) -> str:
+    test, then, otherwise = (*call.sql, "NULL")[:3]
+    return f"CASE WHEN {test} THEN {then} ELSE {otherwise} END"
+
+
+def extreme_of(lowest: str, highest: str, is_float: bool) -> str:
+    opposite = f"-{lowest}" if is_float else f"-CAST({lowest} AS HUGEINT)"
+    return f"CASE WHEN {highest} >= {opposite} THEN {highest} ELSE {lowest} END"
+
+
+def _extreme(call: Call) -> str:
+    return extreme_of(call.apply("min", *call.sql), call.apply("max", *call.sql), call.values[0].type in FLOATS)
+
+
+def picked(call: Call, side: str, value: str, *keys: str) -> str:
+    """Return the value of the row with the least ("min") or greatest ("max") keys, among rows that have all keys.
+
+    Ties are broken by the value itself, so the result does not depend on the order in which rows arrive.
+    """
+    order = ", ".join(dict.fromkeys((*keys, value)))
+    present = " AND ".join(f"{key} IS NOT NULL" for key in dict.fromkeys(keys))
+    return call.apply(f"arg_{side}_null", value, f"row({order})", where=present)
+
+
+def _by_time(side: str) -> Callable[[Call], str]:
+    return lambda call: picked(call, side, call.sql[0], call.sql[-1], call.sql[-2])
+
+
+def _by_value(side: str) -> Callable[[Call], str]:
+    return lambda call: picked(call, side, *call.sql)
+
+
+def _count_distinct(call: Call) -> str:
+    return replace(call, distinct=True).apply("count", *call.sql)
+
+
+def _mode(call: Call) -> str:
+    # DuckDB returns the first of several modes, so the order makes the result repeatable.
+    return call.apply("mode", call.sql[0] if call.over else f"{call.sql[0]} ORDER BY {call.sql[0]}")
+
+
+def _offset(name: str) -> Callable[[Call], str]:
+    def build(call: Call) -> str:
+        if len(call.values) > 1 and (call.values[1].constant or 0) < 0:
+            raise semantic_error(f"the offset of {name} must not be negative")
+        return call.apply(name, *call.sql)
+
+    return build
+
+
+def _math(name: str, description: str, results: str, argument: str = "x") -> Function:
+    return Function(name, (REAL,), DOUBLE, name, description, f"{name}({argument}) -> {results}")
+
+
+_aggregate = partial(Function, kind=Kind.AGGREGATE)
+_window = partial(Function, kind=Kind.WINDOW)
+_OPTIONAL_TIME = _time("time", optional=True)
+_CHARACTERS = _text("characters", optional=True)
+_OFFSET = (SHARED, _integer("offset", optional=True), Parameter("default", shared=True, optional=True))
+_BITS = (Parameter("x", INTEGERS, INT64), Parameter("y", INTEGERS, INT64))
+_PAIR = (replace(REAL, name="y"), REAL)
+
+# fmt: off
+_SCALAR = (
+    Function("abs", (NUMBER,), None, "abs", "Absolute value.", "abs(x) -> 0.5, 0.0, 1.0", fallible=True),
+    Function("sign", (NUMBER,), None, _sign, "-1, 0 or 1.", "sign(x) -> -1.0, 0.0, 1.0"),
+    _math("ceil", "Rounds up. Also `ceiling`.", "1.0, 1.0, 2.0", "x + 1"),
+    _math("floor", "Rounds down.", "-1.0, 0.0, 1.0"),
+    Function("round", (REAL, _integer("places", optional=True)), DOUBLE, _round, "Rounds half to even.",
+             "round(n / 4.0) -> 1.0, 1.0, 2.0"),
+    _math("sqrt", "Square root.", "nan, 0.0, 1.0"),
+    _math("ln", "Natural logarithm.", "nan, -inf, 0.0"),
+    _math("log10", "Decimal logarithm.", "0.602, 0.602, 1.0", "n"),
+    _math("exp", "e to the power of x.", "0.607, 1.0, 2.718"),
+    Function("power", (REAL, replace(REAL, name="y")), DOUBLE, "pow", "x to the power of y. Also `pow`.",
+             "power(n, 2) -> 16.0, 16.0, 100.0"),
+    _math("sin", "Sine of radians.", "-0.479, 0.0, 0.841"),
+    _math("cos", "Cosine of radians.", "0.878, 1.0, 0.54"),
+    _math("tan", "Tangent of radians.", "-0.546, 0.0, 1.557"),
+    _math("asin", "Inverse sine.", "-0.524, 0.0, 1.571"),
+    _math("acos", "Inverse cosine.", "2.094, 1.571, 0.0"),
+    _math("atan", "Inverse tangent.", "-0.464, 0.0, 0.785"),
+    _math("sinh", "Hyperbolic sine.", "-0.521, 0.0, 1.175"),
+    _math("cosh", "Hyperbolic cosine.", "1.128, 1.0, 1.543"),
+    _math("tanh", "Hyperbolic tangent.", "-0.462, 0.0, 0.762"),
+    _math("degrees", "Converts radians to degrees.", "-28.648, 0.0, 57.296"),
+    _math("radians", "Converts degrees to radians.", "0.07, 0.07, 0.175", "n"),
+    Function("pi", (), DOUBLE, "pi", "The constant π.", "pi() -> 3.142, 3.142, 3.142"),
+    Function("e", (), DOUBLE, lambda _: "exp(1)", "Euler's number.", "e() -> 2.718, 2.718, 2.718"),
+    Function("bitwise_and", _BITS, INT64, "{0} & {1}", "Bitwise AND.", "bitwise_and(n, 6) -> 4, 4, 2"),
+    Function("bitwise_or", _BITS, INT64, "{0} | {1}", "Bitwise OR.", "bitwise_or(n, 6) -> 6, 6, 14"),
+    Function("bitwise_xor", _BITS, INT64, "xor", "Bitwise exclusive OR.", "bitwise_xor(n, 6) -> 2, 2, 12"),
+    Function("bitwise_not", _BITS[:1], INT64, "~{0}", "Bitwise NOT.", "bitwise_not(n) -> -5, -5, -11"),
+    Function("length", (Parameter("s", (*TEXTS, BLOB)),), INT32, _length, "Number of characters, or bytes of a BLOB.",
+             "length(s) -> 4, 3, null"),
+    Function("upper", (S,), STRING, "upper", "Converts to upper case.", "upper(s) -> 'PUMP', 'FAN', null"),
+    Function("lower", (S,), STRING, "lower", "Converts to lower case.", "lower(s) -> 'pump', 'fan', null"),
+    Function("trim", (S, _CHARACTERS), STRING, "trim", "Removes spaces, or these characters, from both ends. Also "
+             "`trim([BOTH, LEADING or TRAILING] characters FROM s)`.", "trim(s, 'pn') -> 'um', 'Fa', null"),
+    Function("ltrim", (S, _CHARACTERS), STRING, "ltrim", "Trims the start.", "ltrim(s, 'p') -> 'ump', 'Fan', null"),
+    Function("rtrim", (S, _CHARACTERS), STRING, "rtrim", "Trims the end.", "rtrim(s, 'p') -> 'pum', 'Fan', null"),
+    Function("concat", (S,), STRING, _concat, "Joins the strings that are not null; null if all are.",
+             "concat(s, '!') -> 'pump!', 'Fan!', '!'", variadic=True, fallible=True),
+    Function("substring", (S, _integer("start"), _integer("length", optional=True)), STRING, _substring,
+             "Counts from 1. Also `substr`, and `substring(s FROM start FOR length)`.",
+             "substring(s, 2, 2) -> 'um', 'an', null", fallible=True),
+    Function("replace", (S, _text("old"), _text("new", optional=True)), STRING, _replace,
+             "Replaces or removes every occurrence.", "replace(s, 'p', 'pp') -> 'ppumpp', 'Fan', null", fallible=True),
+    Function("strpos", (S, _text("part")), INT32, "CAST(strpos({0}, {1}) AS INTEGER)",
+             "Position of the first occurrence, or 0. Also `position(part IN s)`.", "strpos(s, 'm') -> 3, 0, null"),
+    Function("strcmp", (S, _text("other")), INT32, "CAST({0} > {1} AS INTEGER) - CAST({0} < {1} AS INTEGER)",
+             "-1, 0 or 1, in the order of code points.", "strcmp(s, 'pump') -> 0, -1, null"),
+    Function("starts_with", (S, _text("prefix")), BOOLEAN, "starts_with", "Tests the start.",
+             "starts_with(s, 'pu') -> true, false, null"),
+    Function("ends_with", (S, _text("suffix")), BOOLEAN, "ends_with", "Tests the end.",
+             "ends_with(s, 'an') -> false, true, null"),
+    Function("regexp_like", (S, _text("pattern")), BOOLEAN, "regexp_full_match",
+             "Whether the whole string matches. The syntax is RE2's: no lookaround or backreferences.",
+             "regexp_like(s, '[a-z]+') -> true, false, null"),
+    Function("coalesce", (SHARED,), None, "coalesce", "The first argument that is not null.",
+             "coalesce(s, '-') -> 'pump', 'Fan', '-'", variadic=True),
+    Function("nullif", (SHARED, replace(SHARED, name="y")), None, "CASE WHEN {0} = {1} THEN NULL ELSE {0} END",
+             "Null if x equals y, otherwise x.", "nullif(n, 4) -> null, null, 10"),
+    Function("if", (TEST, SHARED, replace(SHARED, name="y", optional=True)), None, _if,
+             "x if the condition is true, otherwise y or null.", "if(x > 0, n, 0) -> 0, 0, 10"),
+    Function("greatest", (SHARED,), None, "greatest", "The greatest argument that is not null.",
+             "greatest(n, 5) -> 5, 5, 10", variadic=True),
+    Function("least", (SHARED,), None, "least", "The least argument that is not null.", "least(n, 5) -> 4, 4, 5",
+             variadic=True),
+    Function("now", (), TIMESTAMP, None, "The time at which the query started. Also `current_timestamp`.",
+             "least(now(), time) -> 1, 2, 4"),
+    Function("date_bin", (WIDTH, _time("time"), _time("origin", optional=True)), TIMESTAMP, None,
+             "The start of the [time window](table-queries.md#time-windows) that contains the time.",
+             "date_bin(2ms, time) -> 0, 2, 4", fallible=True),
+    Function("date_bin_gapfill", (WIDTH, _time("time"), _time("origin", optional=True)), TIMESTAMP, None,
+             "As `date_bin`, for a key of GROUP BY; [adds the missing windows](table-queries.md#time-windows).", "",
+             fallible=True),
+    Function("diff", (REAL, Parameter("skip_nulls", (BOOLEAN,), optional=True)), DOUBLE, None,
+             "x minus its value in the [previous row](table-queries.md#row-order). By default, rows where x is null "
+             "are skipped.", "diff(n) -> null, 0.0, 6.0", fallible=True),
+)
+_AGGREGATE = (
+    _aggregate("count", (X,), INT64, "count", "Number of values; `count(*)` counts rows.", "count(s) -> 2"),
+    _aggregate("count_if", (TEST,), INT64, lambda call: call.apply("count", f"CASE WHEN {call.sql[0]} THEN 1 END"),
+               "Number of rows where the condition is true.", "count_if(n = 4) -> 2"),
+    _aggregate("approx_count_distinct", (X,), INT64, _count_distinct,
+               "Same as `count(DISTINCT x)`; the result is exact.", "approx_count_distinct(n) -> 2"),
+    _aggregate("sum", (REAL,), DOUBLE, "sum", "Sum.", "sum(n) -> 18.0"),
+    _aggregate("avg", (REAL,), DOUBLE, "avg", "Arithmetic mean.", "avg(n) -> 6.0"),
+    _aggregate("min", (X,), None, "min", "Least value.", "min(s) -> 'Fan'"),
+    _aggregate("max", (X,), None, "max", "Greatest value. NaN is greater than all numbers.", "max(n) -> 10"),
+    _aggregate("extreme", (NUMBER,), None, _extreme, "The value farthest from 0; the positive one in a tie.",
+               "extreme(x - 1) -> -1.5"),
+    _aggregate("mode", (X,), None, _mode, "The most frequent value.", "mode(n) -> 4"),
+    _aggregate("stddev", (REAL,), DOUBLE, "stddev_samp", "Sample standard deviation. Also `stddev_samp`.",
+               "stddev(n) -> 3.464"),
+    _aggregate("stddev_pop", (REAL,), DOUBLE, "stddev_pop", "Population standard deviation.", "stddev_pop(n) -> 2.828"),
+    _aggregate("variance", (REAL,), DOUBLE, "var_samp", "Sample variance. Also `var_samp`.", "variance(n) -> 12.0"),
+    _aggregate("var_pop", (REAL,), DOUBLE, "var_pop", "Population variance.", "var_pop(n) -> 8.0"),
+    _aggregate("corr", _PAIR, DOUBLE, "corr", "Pearson correlation coefficient.", "corr(n, x) -> 0.945"),
+    _aggregate("covar_pop", _PAIR, DOUBLE, "covar_pop", "Population covariance.", "covar_pop(n, x) -> 1.667"),
+    _aggregate("covar_samp", _PAIR, DOUBLE, "covar_samp", "Sample covariance.", "covar_samp(n, x) -> 2.5"),
+    _aggregate("first", (X, _OPTIONAL_TIME), None, _by_time("min"),
+               "The earliest value that is not null; the least one if times are equal.", "first(s) -> 'pump'"),
+    _aggregate("last", (X, _OPTIONAL_TIME), None, _by_time("max"),
+               "The latest value that is not null; the greatest one if times are equal.", "last(s) -> 'Fan'"),
+    _aggregate("first_by", (X, Y, _OPTIONAL_TIME), None, _by_time("min"),
+               "x, even if null, in the row that `first(y)` takes.", "first_by(n, s) -> 4"),
+    _aggregate("last_by", (X, Y, _OPTIONAL_TIME), None, _by_time("max"),
+               "x, even if null, in the row that `last(y)` takes.", "last_by(s, time) -> null"),
+    _aggregate("min_by", (X, Y), None, _by_value("min"), "x, even if null, in the row with the least y.",
+               "min_by(s, x) -> 'pump'"),
+    _aggregate("max_by", (X, Y), None, _by_value("max"), "x, even if null, in the row with the greatest y.",
+               "max_by(time, x) -> 4"),
+)
+_WINDOW = (
+    _window("row_number", (), INT64, "row_number", "Position in the partition, from 1.",
+            "row_number() OVER (ORDER BY time) -> 1, 2, 3"),
+    _window("rank", (), INT64, "rank", "Rank with gaps after ties.", "rank() OVER (ORDER BY n) -> 1, 1, 3"),
+    _window("dense_rank", (), INT64, "dense_rank", "Rank without gaps.", "dense_rank() OVER (ORDER BY n) -> 1, 1, 2"),
+    _window("percent_rank", (), DOUBLE, "percent_rank", "(rank - 1) / (rows - 1).",
+            "percent_rank() OVER (ORDER BY n) -> 0.0, 0.0, 1.0"),
+    _window("cume_dist", (), DOUBLE, "cume_dist", "Fraction of the rows up to and including this row's ties.",
+            "cume_dist() OVER (ORDER BY n) -> 0.667, 0.667, 1.0"),
+    _window("ntile", (_integer("buckets"),), INT64, "ntile", "Bucket of the row, from 1.",
+            "ntile(2) OVER (ORDER BY time) -> 1, 1, 2"),
+    _window("lag", _OFFSET, None, _offset("lag"), "x in an earlier row.", "lag(n) OVER (ORDER BY time) -> null, 4, 4"),
+    _window("lead", _OFFSET, None, _offset("lead"), "x in a later row.",
+            "lead(n, 1, 0) OVER (ORDER BY time) -> 4, 10, 0"),
+    _window("first_value", (X,), None, "first_value", "x in the first row of the frame.",
+            "first_value(n) OVER (ORDER BY time) -> 4, 4, 4"),
+    _window("last_value", (X,), None, "last_value", "x in the last row of the frame.",
+            "last_value(s) IGNORE NULLS OVER (ORDER BY time) -> 'pump', 'Fan', 'Fan'"),
+    _window("nth_value", (X, _integer("n")), None, "nth_value", "x in row n of the frame, from 1.",
+            "nth_value(x, 2) OVER (ORDER BY time) -> null, 0.0, 0.0"),
+)
+# fmt: on
+
+FUNCTIONS = {function.name: function for function in (*_SCALAR, *_AGGREGATE, *_WINDOW)}
+_ALIASES = {"ceiling": "ceil", "pow": "power", "substr": "substring", "stddev_samp": "stddev", "var_samp": "variance"}
+
+
+def function_named(name: str) -> Function | None:
+    name = name.lower()
+    return FUNCTIONS.get(_ALIASES.get(name, name))

@@ -1,0 +1,85 @@
+"""Translates GROUP BY, HAVING and gap filling."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.select.expressions import Findings
+from iotdb_cluster.tables.select.operators import all_of
+from iotdb_cluster.tables.select.pushdown import is_fully_pushed, push_aggregates
+from iotdb_cluster.tables.select.scopes import Ordering, Relation, Workspace
+from iotdb_cluster.tables.select.values import TIMESTAMP, Value, names_in, substituted
+
+GAP_FILL_WINDOWS_MAX = 10_000_000  # for each group
+
+
+def times_last(values: Sequence[Value]) -> list[Ordering]:
+    """Return the order of groups for diff and FILL: by their other keys, then by time."""
+    return [Ordering(value.sql) for value in sorted(values, key=lambda value: value.type is TIMESTAMP)]
+
+
+class Grouping:
+    """The groups of one SELECT. A key that is a plain column keeps its name, so subqueries can refer to it."""
+
+    def __init__(self, workspace: Workspace, source: Relation, keys: Sequence[Value], findings: Findings) -> None:
+        self._workspace, self._source, self._findings = workspace, source, findings
+        self._keys = list({key.sql: key for key in keys}.values())
+        self._names = {key.sql: key.sql if key.is_column else workspace.new_column(key.type).sql for key in self._keys}
+        self.order = times_last([Value(self._names[key.sql], key.type) for key in self._keys])
+
+    def resolve(self, sql: str) -> str:
+        """Return an expression over input rows as one over groups. Raises CallerError if it is not constant in them."""
+        constants = {key.sql for key in self._keys if not names_in(key.sql)}
+        sql = substituted(sql, {key: name for key, name in self._names.items() if key not in constants})
+        used = set(names_in(sql)) - set(self._names.values())
+        for field in self._source.fields:
+            if used.intersection(names_in(field.value.sql)):
+                raise semantic_error(f"column '{field.label}' must appear in GROUP BY or in an aggregate function")
+        return sql
+
+    def rows(self, body: str, conditions: Sequence[Value], having: Value | None) -> str:
+        """Return the FROM and WHERE clauses for the groups, given those for the input rows."""
+        workspace, findings = self._workspace, self._findings
+        pushed = None
+        if workspace.push_aggregates and not findings.differences and is_fully_pushed(self._source, conditions):
+            pushed = push_aggregates(workspace, self._source, self._keys, findings)
+        expressions, needs_grouping = pushed or (list(findings.aggregates), True)
+        columns = [f"{key} AS {name}" for key, name in self._names.items()]
+        columns += [
+            f"{sql} AS {aggregate.column.sql}"
+            for sql, aggregate in zip(expressions, findings.aggregates.values(), strict=True)
+        ]
+        sql = f"SELECT {', '.join(columns) or 'count(*)'} {body}"
+        if self._keys and needs_grouping:
+            sql += f" GROUP BY {', '.join(str(index + 1) for index in range(len(self._keys)))}"
+        if needs_grouping:
+            workspace.note("merge partial aggregates" if pushed else "aggregate")
+        body = f"FROM ({sql})" + ("" if having is None else f" WHERE {self.resolve(having.sql)}")
+        return self._gap_filled(body, conditions) if findings.gap_filled else body
+
+    def _gap_filled(self, body: str, conditions: Sequence[Value]) -> str:
+        key, *more = self._findings.gap_filled
+        if more or key not in self._names:
+            raise semantic_error("date_bin_gapfill must be a key of GROUP BY, and a query can have only one")
+        bins, window = self._findings.bins[key], self._names[key]
+        low, high = all_of(conditions).facts.ranges.get(bins.source, (INT64_MIN, INT64_MAX))
+        if low == INT64_MIN or high == INT64_MAX:
+            raise semantic_error("date_bin_gapfill needs constant lower and upper bounds of its time column in WHERE")
+        if bins.count(low, high) > GAP_FILL_WINDOWS_MAX:
+            raise semantic_error(
+                f"date_bin_gapfill would add more than {GAP_FILL_WINDOWS_MAX:,} windows: use wider windows or a "
+                "shorter time range"
+            )
+        self._workspace.note("gap fill")
+        others = [name for name in self._names.values() if name != window]
+        columns = [f"grid.{name}" for name in self._names.values()]
+        columns += [f"filled.{aggregate.column.sql}" for aggregate in self._findings.aggregates.values()]
+        groups = f"SELECT DISTINCT {', '.join(others) or 'true'} FROM filled"
+        grid = f"SELECT * FROM ({bins.starts(low, high, window)}) CROSS JOIN ({groups})"
+        matches = " AND ".join(f"grid.{name} IS NOT DISTINCT FROM filled.{name}" for name in self._names.values())
+        return (
+            f"FROM (WITH filled AS MATERIALIZED (SELECT * {body}) "
+            f"SELECT {', '.join(columns)} FROM ({grid}) AS grid LEFT JOIN filled ON {matches})"
+        )

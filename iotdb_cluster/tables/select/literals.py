@@ -1,0 +1,90 @@
+"""Splits a statement into its literals and its shape: the remaining text, with a number in place of each literal.
+
+Statements that differ only in their literals share one parse tree, and the parser needs no rules for dates and
+durations.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from iotdb_cluster.common.limits import STATEMENT_TOKENS_MAX
+from iotdb_cluster.runtime.cancellation import interruptible
+from iotdb_cluster.tables.errors import syntax_error
+from iotdb_cluster.tables.select.errors import shortened, too_complex
+
+_TOKEN = re.compile(
+    r"""(?P<hint>/\*\+\s*+NO_PUSHDOWN\s*+\*/)
+    |(?P<space>\s++|--[^\n]*+|/\*.*?\*/)
+    |(?P<blob>X'[^']*+')
+    |(?P<typed>(?:DATE|TIMESTAMP)\s*+'[^']*+')
+    |(?P<word>[^\W\d]\w*+|"(?:[^"]++|"")++")
+    |(?P<string>'(?:[^']++|'')*+')
+    |(?P<time>[0-9]{4}(?P<dash>[-/.])[0-9]{1,2}(?P=dash)[0-9]{1,2}
+        (?:[T\ ][0-9]{2}:[0-9]{2}(?::[0-9]{2}(?:\.[0-9]++)?)?(?:Z|[-+][0-9]{2}:[0-9]{2})?)?(?![\w.]))
+    |(?P<duration>(?:[0-9]++(?:mo|ms|us|ns|[ywdhms]))++(?!\w))
+    |(?P<integer>[0-9]++(?![\w.]))
+    |(?P<decimal>(?:[0-9]++\.?[0-9]*+|\.[0-9]++)(?:E[-+]?[0-9]++)?(?![\w.]))
+    |(?P<symbol>(?!/\*)[-+*/%(),.;<>=!|:\[\]?&^~])
+    |(?P<invalid>.)""",
+    re.VERBOSE | re.IGNORECASE | re.DOTALL,
+)
+_SLOT = re.compile(r""""(?:[^"]|"")*+"|'([0-9]+)'|\b([0-9]+)\b""")
+_EXPLAIN = re.compile(r"\s*EXPLAIN\b\s*(ANALYZE\b\s*(?:VERBOSE\b)?)?", re.IGNORECASE)
+_TABLE = re.compile(r"^\s*TABLE\b", re.IGNORECASE)
+_UNCLOSED = {"'": "string", '"': "quoted name", "/": "comment"}
+
+
+class Literal(NamedTuple):
+    """`kind` is the name of a group of `_TOKEN`, and `text` is as written."""
+
+    kind: str
+    text: str
+
+
+@dataclass(frozen=True, slots=True)
+class Statement:
+    """A query without its EXPLAIN prefix. `pushdown` is False if it has the hint NO_PUSHDOWN."""
+
+    shape: str
+    literals: tuple[Literal, ...]
+    explain: bool
+    analyze: bool
+    pushdown: bool
+
+    def restore(self, shape: str) -> str:
+        """Return a part of the shape with its literals, for messages."""
+
+        def literal(slot: re.Match[str]) -> str:
+            number = slot[1] or slot[2]
+            return self.literals[int(number)].text if number and int(number) < len(self.literals) else slot[0]
+
+        return shortened(_SLOT.sub(literal, shape))
+
+
+def split_statement(text: str) -> Statement:
+    """Raises CallerError for text that is not a sequence of tokens."""
+    pieces: list[str] = []
+    literals: list[Literal] = []
+    pushdown = True
+    for token in interruptible(_TOKEN.finditer(text)):
+        kind = token.lastgroup or ""
+        if kind in ("word", "symbol"):
+            pieces.append(token[0])
+        elif kind in ("space", "hint"):
+            pushdown &= kind != "hint"
+            pieces.append(" ")
+        elif kind == "invalid":
+            problem = f"unclosed {_UNCLOSED[token[0]]}" if token[0] in _UNCLOSED else "syntax error"
+            raise syntax_error(f"{problem} at: {shortened(text[token.start() :])}")
+        else:
+            pieces.append(f" '{len(literals)}'" if kind == "string" else f" {len(literals)} ")
+            literals.append(Literal(kind, token[0]))
+        if len(pieces) > 2 * STATEMENT_TOKENS_MAX:  # spaces count too
+            raise too_complex()
+    shape = "".join(pieces).rstrip("; ")
+    prefix = _EXPLAIN.match(shape)
+    shape = _TABLE.sub("SELECT * FROM", shape[prefix.end() :] if prefix else shape)
+    return Statement(shape, tuple(literals), bool(prefix), bool(prefix and prefix[1]), pushdown)

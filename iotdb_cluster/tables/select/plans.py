@@ -1,0 +1,59 @@
+"""What a translated query needs from each mention of a table."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from sqlglot import exp
+
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.query.requests import Needs
+from iotdb_cluster.tables.catalog import Table, TableColumn
+from iotdb_cluster.tables.select.times import Bins
+
+
+@dataclass(frozen=True, slots=True)
+class DeviceTest:
+    """A condition on tags and attributes. `labels` maps the names in `sql` to them; `node` is for EXPLAIN."""
+
+    sql: str
+    labels: dict[str, str]
+    node: exp.Expr
+
+
+@dataclass(slots=True)
+class Partials:
+    """A scan that returns one row of partial aggregates per device and window.
+
+    `columns` maps names in the SQL to the columns of an `AggregateScan`, or of a `LatestScan` if `latest`. The
+    time column is named `time`, and holds any time within the row's window and the scan's range.
+    """
+
+    time: str
+    bins: Bins | None
+    fields: dict[str, Needs] = field(default_factory=dict)
+    columns: dict[str, str] = field(default_factory=dict)
+    latest: bool = False
+
+
+@dataclass(eq=False, slots=True)
+class ScanPlan:
+    """One mention of a table. DuckDB tests all conditions again, so these only narrow what is read.
+
+    `columns` are by their names in the SQL. `choices` are the possible values of tags and attributes. The time range
+    of each scan in `joined_on_time` also applies to this one. For `rows_each`, see `scans.RowScan`.
+    """
+
+    name: str
+    table: Table
+    columns: dict[str, TableColumn]
+    low: int = INT64_MIN
+    high: int = INT64_MAX
+    choices: dict[str, frozenset[str]] = field(default_factory=dict)
+    device_tests: list[DeviceTest] = field(default_factory=list)
+    joined_on_time: list[ScanPlan] = field(default_factory=list)
+    rows_each: int = 0
+    partials: Partials | None = None
+
+    def narrow(self, low: int, high: int) -> None:
+        self.low, self.high = max(self.low, low), min(self.high, high)

@@ -1,0 +1,48 @@
+"""Generates docs/table-functions.md from the function table."""
+
+from __future__ import annotations
+
+from iotdb_cluster.tables.select.calls import Function, Kind, Parameter
+from iotdb_cluster.tables.select.functions import FUNCTIONS
+from iotdb_cluster.tables.select.values import INTEGERS, NUMBERS, TEXTS, TIMESTAMP
+
+_INTRODUCTION = """\
+# Functions in table queries
+
+Generated from `iotdb_cluster/tables/select/functions.py` by `python -m iotdb_cluster.tools.documents`.
+
+Function names are case-insensitive, and optional arguments are in brackets. [Table queries](table-queries.md) describes
+operators, `CAST` and `EXTRACT`. The examples use this table; their results are rounded to three decimal places.
+
+| time | x (DOUBLE) | n (INT32) | s (STRING) |
+|---|---|---|---|
+| 1 | -0.5 | 4 | 'pump' |
+| 2 | 0.0 | 4 | 'Fan' |
+| 4 | 1.0 | 10 | null |"""
+_SECTIONS = {
+    Kind.SCALAR: "Unless stated otherwise, the result is null if an argument is null.",
+    Kind.AGGREGATE: "They skip nulls. Without any value, counts are 0 and all other results are null. All accept "
+    "`DISTINCT`, `FILTER (WHERE ...)` and `OVER`. The `time` argument defaults to the time column.",
+    Kind.WINDOW: "They need `OVER`. `lag`, `lead` and the three `_value` functions accept `IGNORE NULLS`.",
+}
+_TYPE_GROUPS = {(): "any", NUMBERS: "number", INTEGERS: "integer", TEXTS: "string", (TIMESTAMP, *INTEGERS): "TIMESTAMP"}
+
+
+def reference_page() -> str:
+    lines = [_INTRODUCTION]
+    for kind, introduction in _SECTIONS.items():
+        lines += ["", f"## {kind.value} functions", "", introduction, ""]
+        lines += ["| Function | Argument types | Result type | Description | Example |", "|---|---|---|---|---|"]
+        lines += [_row(function) for _, function in sorted(FUNCTIONS.items()) if function.kind is kind]
+    return "\n".join(lines) + "\n"
+
+
+def _row(function: Function) -> str:
+    types = "; ".join(map(_types, function.parameters))
+    returns = "that of x" if function.returns is None else function.returns.name
+    example = " → ".join(f"`{part}`" for part in function.example.split(" -> ") if part)
+    return f"| `{function.signature}` | {types} | {returns} | {function.description} | {example} |"
+
+
+def _types(parameter: Parameter) -> str:
+    return _TYPE_GROUPS.get(parameter.accepts) or ", ".join(kind.name for kind in parameter.accepts)

@@ -1,0 +1,146 @@
+"""Relations, the resolution of column names in them, and the state of one translation."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from sqlglot import exp
+
+from iotdb_cluster.tables.catalog import TIME_COLUMN, Category, TableColumn
+from iotdb_cluster.tables.errors import semantic_error, syntax_error, unknown_column
+from iotdb_cluster.tables.select.dialect import allow_only
+from iotdb_cluster.tables.select.errors import shortened
+from iotdb_cluster.tables.select.literals import Statement
+from iotdb_cluster.tables.select.plans import ScanPlan
+from iotdb_cluster.tables.select.times import Calendar
+from iotdb_cluster.tables.select.values import Type, Value
+
+
+@dataclass(frozen=True, slots=True)
+class Field:
+    """A column of a relation. `label` is its name as the query spells it, None if it has none.
+
+    `qualifier` is (alias,) or (database, table). A column of JOIN ... USING is `hidden` unless it is qualified.
+    """
+
+    label: str | None
+    value: Value
+    qualifier: tuple[str, ...] = ()
+    hidden: bool = False
+    is_time: bool = False
+
+    def belongs_to(self, qualifier: tuple[str, ...]) -> bool:
+        return self.qualifier[-len(qualifier) :] == qualifier if qualifier else not self.hidden
+
+
+class Ordering(NamedTuple):
+    """A sort key. Nulls come last unless `direction` says otherwise."""
+
+    sql: str
+    direction: str = ""
+
+
+def order_by(keys: Sequence[Ordering]) -> str:
+    return " ORDER BY " + ", ".join(key.sql + key.direction for key in keys) if keys else ""
+
+
+class Origin(NamedTuple):
+    scan: ScanPlan
+    column: TableColumn
+
+    @property
+    def is_label(self) -> bool:
+        return self.column.category in (Category.TAG, Category.ATTRIBUTE)
+
+    @property
+    def is_time(self) -> bool:
+        return self.column.category is Category.TIME
+
+
+@dataclass(frozen=True, slots=True)
+class Relation:
+    """`sql` can follow FROM. `order` is the order in which diff and FILL see its rows.
+
+    `origins` has the columns on which a condition may be pushed into a scan. `scan` is set for a plain table.
+    """
+
+    sql: str
+    fields: Sequence[Field]
+    order: Sequence[Ordering] = ()
+    origins: dict[str, Origin] = field(default_factory=dict)
+    scan: ScanPlan | None = None
+
+
+def qualifier_of(node: exp.Column) -> tuple[str, ...]:
+    allow_only(node, "this", "table", "db")
+    return tuple(part.lower() for part in (node.db, node.table) if part)
+
+
+def only_field(fields: Sequence[Field], name: str, qualifier: tuple[str, ...] = ()) -> Field | None:
+    """Return the field with this name in any case, if there is one. Raises CallerError if there are several."""
+    folded = name.lower()
+    matches = [
+        column
+        for column in fields
+        if column.label is not None and column.label.lower() == folded and column.belongs_to(qualifier)
+    ]
+    if any(match.value.sql != matches[0].value.sql for match in matches):
+        raise semantic_error(f"column '{shortened(name)}' is ambiguous: qualify it with its table, or rename it")
+    return matches[0] if matches else None
+
+
+@dataclass(frozen=True, slots=True)
+class Scope:
+    """The columns that an expression can name. `outer` has those of enclosing queries."""
+
+    fields: Sequence[Field]
+    outer: Scope | None = None
+
+    def resolve(self, node: exp.Column) -> Field:
+        if not isinstance(node.this, exp.Identifier):
+            raise syntax_error("* is only valid by itself in the select list, and in count(*)")
+        qualifier = qualifier_of(node)
+        scope: Scope | None = self
+        while scope is not None:
+            match = only_field(scope.fields, node.name, qualifier)
+            if match is not None:
+                return match
+            scope = scope.outer
+        raise unknown_column(shortened(".".join((*qualifier, node.name))))
+
+    def time(self, function: str) -> Value:
+        """Return the time column, for a function that orders by it."""
+        times = [column for column in self.fields if column.is_time and not column.hidden]
+        match = times[0] if len(times) == 1 else only_field(self.fields, TIME_COLUMN)
+        if match is None:
+            raise semantic_error(f"{function} needs a time column: select one, or pass it as the last argument")
+        return match.value
+
+
+@dataclass(slots=True)
+class Workspace:
+    """The state of one translation.
+
+    `definitions` are the output columns of subqueries, which need not be computed if nothing uses them. `operations`
+    are what DuckDB does, for EXPLAIN.
+    """
+
+    statement: Statement
+    calendar: Calendar
+    now: int
+    pushdown: bool = True
+    push_aggregates: bool = True
+    uses_now: bool = False
+    scans: list[ScanPlan] = field(default_factory=list)
+    definitions: dict[str, str] = field(default_factory=dict)
+    operations: dict[str, None] = field(default_factory=dict)
+    _columns: int = 0
+
+    def new_column(self, kind: Type) -> Value:
+        self._columns += 1
+        return Value(f"c{self._columns}", kind)
+
+    def note(self, operation: str) -> None:
+        self.operations[operation] = None

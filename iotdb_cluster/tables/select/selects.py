@@ -1,0 +1,251 @@
+"""Translates the clauses of one SELECT over its source relation."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+
+from sqlglot import exp
+
+from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.tables.errors import semantic_error, syntax_error
+from iotdb_cluster.tables.select.constants import integer_literal, position
+from iotdb_cluster.tables.select.dialect import Fill, allow_only, operands
+from iotdb_cluster.tables.select.errors import shortened
+from iotdb_cluster.tables.select.expressions import Compiler, Findings, calls_in, has_aggregate
+from iotdb_cluster.tables.select.fill import filled
+from iotdb_cluster.tables.select.grouping import Grouping, times_last
+from iotdb_cluster.tables.select.operators import all_of
+from iotdb_cluster.tables.select.pushdown import is_fully_pushed, is_per_device, push_condition, push_limit
+from iotdb_cluster.tables.select.scopes import Field, Ordering, Relation, Scope, only_field, order_by, qualifier_of
+from iotdb_cluster.tables.select.values import Value, names_in, substituted
+from iotdb_cluster.tables.select.windows import direction_of, named_windows
+
+
+@dataclass(frozen=True, slots=True)
+class _Item:
+    """An entry of the select list: an expression, or a column that * stands for."""
+
+    label: str | None
+    source: exp.Expr | Field
+
+    def value(self, compiler: Compiler) -> Value:
+        return self.source.value if isinstance(self.source, Field) else compiler.value(self.source)
+
+
+class Select:
+    """`node` is a SELECT, or a set operation or parenthesized query, which selects all columns of `source`.
+
+    The scope of `outer` has the columns of enclosing queries. A query in FROM is `derived`: its unused columns can be
+    dropped, and with `keeps_order` it returns its sort keys too.
+    """
+
+    def __init__(self, node: exp.Expr, source: Relation, outer: Compiler, *, derived: bool, keeps_order: bool) -> None:
+        self._node, self._source = node, source
+        self._derived, self._keeps_order = derived, keeps_order
+        self._workspace, self._findings = outer.workspace, Findings()
+        scope = Scope(source.fields, outer.scope)
+        self._rows = replace(outer, scope=scope, findings=self._findings, order=source.order)
+        self._distinct = isinstance(node, exp.Select) and bool(node.args.get("distinct"))
+        self._conditions: list[Value] = []
+        self._added: set[str] = set()  # the differences that the rows already have
+
+    def translate(self) -> Relation:
+        node = self._node
+        items = self._items()
+        body = self._where()
+        grouping = self._grouping(items)
+        compiler = replace(self._rows, clause="the select list", windows=named_windows(node))
+        if grouping is not None:
+            arguments = replace(self._rows, clause="an aggregate function")
+            compiler = replace(compiler, order=grouping.order, rows=arguments)
+        fields = [Field(item.label, item.value(compiler)) for item in items]
+        order = self._order(fields, compiler)
+        having = node.args.get("having")
+        test = None if having is None else replace(compiler, clause="HAVING", windows=None).condition(having.this)
+        body = self._with_differences(body)
+        if grouping is not None:
+            body = grouping.rows(body, self._conditions, test)
+            fields = [
+                Field(field.label, Value(grouping.resolve(field.value.sql), field.value.type)) for field in fields
+            ]
+            order = [Ordering(grouping.resolve(key.sql), key.direction) for key in order]
+        elif self._findings.gap_filled:
+            raise semantic_error("date_bin_gapfill must be a key of GROUP BY")
+        return self._result(body, fields, order, grouping)
+
+    def _items(self) -> list[_Item]:
+        nodes = self._node.expressions if isinstance(self._node, exp.Select) else [exp.Star()]
+        if not nodes:
+            raise syntax_error("SELECT needs at least one column")
+        items: list[_Item] = []
+        for node in nodes:
+            star = node.this if isinstance(node, exp.Column) else node
+            if isinstance(star, exp.Star):
+                allow_only(star)
+                qualifier = qualifier_of(node) if isinstance(node, exp.Column) else ()
+                fields = [field for field in self._source.fields if field.belongs_to(qualifier)]
+                if not fields:
+                    raise semantic_error(f"{shortened('.'.join((*qualifier, '*')))} matches no table in FROM")
+                items += [_Item(field.label, field) for field in fields]
+            elif isinstance(node, exp.Alias):
+                items.append(_Item(node.alias, node.this))
+            else:
+                inner = operands(node, exp.Paren)[0]
+                label = inner.name if isinstance(inner, exp.Column) else None
+                items.append(_Item(node.alias if isinstance(node, exp.Subquery) and node.alias else label, node))
+        return items
+
+    def _where(self) -> str:
+        """Return the FROM and WHERE clauses."""
+        source, where = self._source, self._node.args.get("where")
+        body = f"FROM {source.sql}"
+        if where is None:
+            return body
+        compiler = replace(self._rows, clause="WHERE")
+        tests = [(node, compiler.condition(node)) for node in operands(where.this, exp.And)]
+        self._conditions = [test for _, test in tests]
+        pushed = tests
+        if any(function.name == "diff" for function, _ in calls_in(where)):  # it sees all rows of the selected devices
+            pushed = [(node, test) for node, test in tests if is_per_device(test.sql, source.origins)]
+            body = self._with_differences(f"{body} WHERE {all_of([test for _, test in pushed]).sql}")
+        for node, test in pushed if self._workspace.pushdown else ():
+            push_condition(node, test, source.origins)
+        return f"{body} WHERE {all_of(self._conditions).sql}"
+
+    def _with_differences(self, body: str) -> str:
+        for sql, name in self._findings.differences.items():
+            if name not in self._added:
+                self._added.add(name)
+                body = f"FROM (SELECT *, {sql} AS {name} {body})"
+        return body
+
+    def _grouping(self, items: Sequence[_Item]) -> Grouping | None:
+        node, group = self._node, self._node.args.get("group")
+        others = [item.source for item in items if not isinstance(item.source, Field)]
+        others += filter(None, (node.args.get("order"), *(node.args.get("windows") or ())))
+        if group is None and not node.args.get("having") and not any(map(has_aggregate, others)):
+            return None
+        if not isinstance(node, exp.Select):
+            raise semantic_error("an aggregate function is not allowed in ORDER BY here")
+        keys = []
+        if group is not None:
+            allow_only(group, "expressions")
+            if not group.expressions:
+                raise syntax_error("GROUP BY needs at least one expression")
+            compiler = replace(self._rows, clause="GROUP BY")
+            nodes = [
+                key
+                for each in group.expressions
+                for key in (each.expressions if isinstance(each, exp.Tuple) else [each])
+            ]
+            keys = [self._key(key, items, compiler) for key in nodes]
+        return Grouping(self._workspace, self._source, keys, self._findings)
+
+    def _key(self, node: exp.Expr, items: Sequence[_Item], compiler: Compiler) -> Value:
+        """Translate a key of GROUP BY. A name is an input column if there is one, and otherwise an alias."""
+        number = integer_literal(node, self._workspace)
+        if number is not None:
+            return items[position(number, len(items), "GROUP BY")].value(compiler)
+        if isinstance(node, exp.Column) and not node.table and only_field(self._source.fields, node.name) is None:
+            named = [item for item in items if item.label is not None and item.label.lower() == node.name.lower()]
+            alias = only_field([Field(item.label, item.value(compiler)) for item in named], node.name)
+            if alias is not None:
+                return alias.value
+        return compiler.value(node)
+
+    def _order(self, fields: Sequence[Field], compiler: Compiler) -> list[Ordering]:
+        """Translate ORDER BY. A name is a result column if there is one, and otherwise an input column."""
+        clause = self._node.args.get("order")
+        if clause is None:
+            return []
+        allow_only(clause, "expressions")
+        self._workspace.note("sort")
+        compiler = replace(compiler, scope=Scope(fields, compiler.scope), clause="ORDER BY")
+        order = []
+        for key in clause.expressions:
+            number = integer_literal(key.this, self._workspace)
+            value = (
+                compiler.value(key.this) if number is None else fields[position(number, len(fields), "ORDER BY")].value
+            )
+            order.append(Ordering(value.sql, direction_of(key)))
+        return order
+
+    def _count(self, clause: str) -> int | None:
+        node = self._node.args.get(clause)
+        if node is None:
+            return None
+        allow_only(node, "expression", "count", "direction", "limit_options")
+        if node.args.get("limit_options"):
+            allow_only(node.args["limit_options"], "rows")
+        count = node.args.get("count" if isinstance(node, exp.Fetch) else "expression")
+        if count is None or isinstance(count, exp.Var):  # FETCH FIRST ROW ONLY, or LIMIT ALL
+            return 1 if count is None else None
+        number = integer_literal(count, self._workspace)
+        if number is None:
+            raise syntax_error(f"{clause.upper()} needs a number of rows")
+        self._workspace.note(clause)
+        return min(number, INT64_MAX >> 2)
+
+    def _result(self, body: str, fields: list[Field], order: list[Ordering], grouping: Grouping | None) -> Relation:
+        """Add FILL, DISTINCT, ORDER BY and LIMIT to the rows in `body`."""
+        workspace, source, fill = self._workspace, self._source, self._node.args.get("fill")
+        limit, offset = self._count("limit"), self._count("offset")
+        is_plain = grouping is None and fill is None and not self._findings.has_window
+        takes_first_rows = is_plain and not self._distinct and workspace.pushdown
+        if limit is not None and takes_first_rows and is_fully_pushed(source, self._conditions):
+            push_limit(source, order, limit + (offset or 0))
+        times = {field.value.sql for field in source.fields if field.is_time}
+        values = [field.value for field in fields]
+        row_order = list(source.order if grouping is None else grouping.order)
+        if fill is not None:
+            body, values, order, row_order = self._filled(fill, body, values, order, row_order)
+        if not order and not self._derived and not self._distinct and (fill is not None or self._findings.gap_filled):
+            order = row_order  # not required, but what a reader of filled rows expects
+        columns = [workspace.new_column(value.type) for value in values]
+        outputs = {column.sql: value.sql for column, value in zip(columns, values, strict=True)}
+        names = {sql: name for name, sql in reversed(outputs.items())}
+        if self._distinct:
+            self._check_distinct(order, names)
+            row_order = [Ordering(outputs[key.sql]) for key in times_last(columns)]
+        kept_order = []
+        for key in (order or row_order) if self._keeps_order else ():
+            if key.sql not in names:
+                names[key.sql] = workspace.new_column(None).sql
+                outputs[names[key.sql]] = key.sql
+            kept_order.append(Ordering(names[key.sql], key.direction))
+        if self._derived and not self._distinct:
+            workspace.definitions.update(outputs)
+        sql = f"SELECT {'DISTINCT ' * self._distinct}{', '.join(f'{sql} AS {name}' for name, sql in outputs.items())} "
+        sql += body + order_by([Ordering(names.get(key.sql, key.sql), key.direction) for key in order])
+        sql += ("" if limit is None else f" LIMIT {limit}") + (f" OFFSET {offset}" if offset else "")
+        is_transparent = is_plain and limit is None and not offset
+        origins = {
+            name: source.origins[sql] for name, sql in outputs.items() if is_transparent and sql in source.origins
+        }
+        results = [
+            Field(field.label, column, is_time=field.value.sql in times)
+            for field, column in zip(fields, columns, strict=True)
+        ]
+        return Relation(f"({sql})", results, kept_order, origins)
+
+    def _check_distinct(self, order: Sequence[Ordering], names: dict[str, str]) -> None:
+        allow_only(self._node.args["distinct"])
+        self._workspace.note("distinct")
+        if any(not set(names_in(substituted(key.sql, names))) <= set(names.values()) for key in order):
+            raise semantic_error("with SELECT DISTINCT, the keys of ORDER BY must appear in the select list")
+
+    def _filled(
+        self, node: Fill, body: str, values: list[Value], order: list[Ordering], row_order: list[Ordering]
+    ) -> tuple[str, list[Value], list[Ordering], list[Ordering]]:
+        """Return the arguments after filling. FILL works on the result, so that is computed in a subquery first."""
+        new_column = self._workspace.new_column
+        unfilled = [new_column(value.type) for value in values]
+        pairs = list(zip(values, unfilled, strict=True))
+        body = f"FROM (SELECT *, {', '.join(f'{value.sql} AS {column.sql}' for value, column in pairs)} {body})"
+        expressions, row_order = filled(node, unfilled, row_order, replace(self._rows, clause="FILL"))
+        results = [new_column(value.type) for value in values]
+        columns = ", ".join(f"{sql} AS {column.sql}" for sql, column in zip(expressions, results, strict=True))
+        names = {value.sql: result.sql for value, result in zip(values, results, strict=True) if names_in(value.sql)}
+        order = [Ordering(substituted(key.sql, names), key.direction) for key in order]
+        return f"FROM (SELECT *, {columns} {body})", results, order, row_order

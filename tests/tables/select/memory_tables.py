@@ -1,0 +1,170 @@
+"""A `TableReader` over rows in Python lists, written with plain loops, and a driver that runs queries on it."""
+
+from dataclasses import dataclass
+from datetime import UTC
+from functools import cache
+
+import pyarrow as pa
+
+from iotdb_cluster.common.columns import ClientType, TextColumn, bytes_of_text
+from iotdb_cluster.common.limits import INT64_MAX, MIB
+from iotdb_cluster.sql.times import ParseContext
+from iotdb_cluster.tables.arrays import ARROW_TYPES, LABEL_TYPE
+from iotdb_cluster.tables.catalog import Category, Table, TableColumn
+from iotdb_cluster.tables.errors import unknown_table
+from iotdb_cluster.tables.scans import AggregateScan, DeviceList, LatestScan
+from iotdb_cluster.tables.select.engine import Engine, EngineLimits
+from iotdb_cluster.tables.select.execution import Execution, QueryOptions
+
+NOW_MS = 1_750_000_000_000
+
+
+@cache
+def shared_engine():
+    return Engine(EngineLimits(128 * MIB))
+
+
+def finish(steps):
+    """Run a generator that asks nothing of the cluster, or yields reads of such generators."""
+    answer = None
+    try:
+        while True:
+            answer = read(steps.send(answer))
+    except StopIteration as stop:
+        return stop.value
+
+
+def read(cluster_read):
+    return finish(cluster_read.steps)
+
+
+def answered(value):
+    yield from ()
+    return value
+
+
+@dataclass
+class Devices:
+    """Stands in for a `Fleet`: the rows of each device."""
+
+    rows: list
+
+    def __len__(self):
+        return len(self.rows)
+
+    def take(self, positions):
+        return Devices([self.rows[position] for position in positions])
+
+
+class Cursor:
+    def __init__(self, rows, types, batch_rows=7):
+        self.schema = pa.schema(types.items())
+        self.batches = iter(pa.Table.from_pylist(rows, self.schema).to_batches(batch_rows) if rows else ())
+
+    def next(self):
+        return answered(next(self.batches, None))
+
+
+class MemoryTables:
+    """The tables of a database `db`. A row is a dict by column name; `requests` logs the scans."""
+
+    def __init__(self):
+        self.tables, self.rows, self.requests = {}, {}, []
+
+    def create(self, name, definition, rows=()):
+        """`definition` is "name TYPE [CATEGORY], ..."; a row is a dict, or a tuple that starts with the time."""
+        columns = [TableColumn("time", ClientType.TIMESTAMP, Category.TIME)]
+        for column, kind, *category in map(str.split, definition.split(",")):
+            columns.append(TableColumn(column, ClientType[kind], Category[category[0] if category else "FIELD"]))
+        self.tables[name] = Table("db", name, tuple(columns))
+        names = [column.name for column in columns]
+        self.rows[name] = [row if isinstance(row, dict) else dict(zip(names, row, strict=True)) for row in rows]
+        return self
+
+    def table(self, database, name):
+        if name not in self.tables or database not in (None, "db"):
+            raise unknown_table(database or "db", name)
+        return self.tables[name]
+
+    def devices(self, table, _tags):
+        devices = {}
+        for row in sorted(self.rows[table.name], key=lambda row: row["time"]):
+            devices.setdefault(tuple(row.get(tag.name) for tag in table.tags), []).append(row)
+        labels = {
+            label.name: pa.array([rows[0].get(label.name) for rows in devices.values()], pa.large_string())
+            for label in (*table.tags, *table.attributes)
+        }
+        return answered(DeviceList(table, labels, Devices(list(devices.values()))))
+
+    def scan(self, request):
+        self.requests.append(request)
+        table = request.devices.table
+        if isinstance(request, AggregateScan):
+            windows = list(zip(request.starts.tolist(), request.ends.tolist(), strict=True))
+            return self.partials(request.devices, [name for name, _ in request.fields], windows, ())
+        if isinstance(request, LatestScan):
+            return self.partials(request.devices, request.fields, [(request.low, INT64_MAX)], ("device", "last_"))
+        rows = []
+        for all_rows in request.devices.fleet.rows:
+            inside, each = [row for row in all_rows if request.low <= row["time"] <= request.high], request.rows_each
+            rows += inside[:each] if each > 0 else inside[each:]
+        types = {
+            name: LABEL_TYPE if name in request.devices.labels else ARROW_TYPES[table.by_name[name].type]
+            for name in request.columns
+        }
+        return Cursor(rows, types)
+
+    def partials(self, devices, fields, windows, only):
+        types = {
+            "device": pa.int32(),
+            "window": pa.int32(),
+            **dict.fromkeys(("rows", "first_time", "last_time"), pa.int64()),
+        }
+        for index, name in enumerate(fields):
+            kind = ARROW_TYPES[devices.table.by_name[name].type]
+            types |= {f"{part}_{index}": kind for part in ("min", "max", "first", "last")}
+            types |= {f"{part}_{index}": pa.int64() for part in ("count", "first_time", "last_time")}
+            types[f"sum_{index}"] = pa.float64()
+        results = []
+        for device, all_rows in enumerate(devices.fleet.rows):
+            for window, (low, high) in enumerate(windows):
+                if rows := [row for row in all_rows if low <= row["time"] <= high]:
+                    result = {"device": device, "window": window, "rows": len(rows)}
+                    result |= {"first_time": rows[0]["time"], "last_time": rows[-1]["time"]}
+                    for index, name in enumerate(fields):
+                        result |= {f"{part}_{index}": value for part, value in field_partials(rows, name).items()}
+                    results.append(result)
+        return Cursor(results, {name: kind for name, kind in types.items() if not only or name.startswith(only)})
+
+    def query(self, text, *, zone=UTC, precision="ms", pushdown=True, engine=None):
+        """Return the header as "name:TYPE" and the rows. DATE is yyyymmdd."""
+        connection = (engine or shared_engine()).connect()
+        options = QueryOptions(ParseContext(zone, NOW_MS, precision), "db", pushdown)
+        execution = Execution(connection, self, options, read)
+        try:
+            batches = [finish(execution.start(text, 1_000))]
+            while not execution.ended:
+                batches.append(execution.fetch(1_000))
+        finally:
+            connection.close()
+        kinds = [kind for _, kind in execution.columns]
+        rows = [row for batch in batches for row in zip(*map(cells, batch.columns, kinds), strict=True)]
+        return [f"{name}:{kind.name}" for name, kind in execution.columns], rows
+
+
+def field_partials(rows, name):
+    points = [(row["time"], row[name]) for row in rows if row.get(name) is not None]
+    if not points:
+        return {"count": 0}
+    values = [value for _, value in points]
+    parts = {"count": len(values), "min": min(values), "max": max(values), "first": values[0], "last": values[-1]}
+    parts |= {"first_time": points[0][0], "last_time": points[-1][0]}
+    return parts | ({"sum": float(sum(values))} if isinstance(values[0], int | float) else {})
+
+
+def cells(column, kind):
+    if not isinstance(column.values, TextColumn):
+        return column.tolist()
+    texts = (bytes_of_text(column.values) if kind is ClientType.BLOB else column.values).tolist()
+    texts = texts if kind is ClientType.BLOB else [text.decode() for text in texts]
+    return [text if present else None for text, present in zip(texts, column.mask(), strict=True)]

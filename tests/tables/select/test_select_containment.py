@@ -1,0 +1,131 @@
+"""DuckDB gets only generated SQL, reaches no files or extensions, stays within its memory, and is loaded late."""
+
+import re
+import subprocess
+import sys
+from datetime import UTC
+
+import numpy as np
+import pyarrow as pa
+import pytest
+
+from iotdb_cluster.common.errors import CallerError, Moved
+from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.tables.select.engine import Engine, EngineLimits, Input
+from iotdb_cluster.tables.select.literals import split_statement
+from iotdb_cluster.tables.select.scopes import Workspace
+from iotdb_cluster.tables.select.times import Calendar
+from iotdb_cluster.tables.select.translator import translate
+
+
+@pytest.fixture
+def db(memory_tables):
+    return memory_tables.MemoryTables().create("secret_table", "secret_tag STRING TAG, v INT32", [(1, "a", 1)])
+
+
+@pytest.fixture
+def csv(tmp_path):
+    (tmp_path / "rows.csv").write_text("a\n1\n")
+    return tmp_path / "rows.csv"
+
+
+def test_queries_cannot_name_files_settings_or_other_functions(db, csv):
+    for text in (
+        f"SELECT * FROM read_csv('{csv}')",
+        f"SELECT * FROM '{csv}'",
+        f'SELECT * FROM "{csv}"',
+        f"SELECT 1; COPY (SELECT 1) TO '{csv}'",
+        f"WITH q AS (SELECT 1) COPY q TO '{csv}'",
+        "SELECT * FROM duckdb_settings()",
+        "SELECT * FROM input0",
+        "SELECT current_setting('temp_directory')",
+        "SELECT repeat('a', 1000)",
+        "EXPLAIN ANALYZE LOAD json",
+    ):
+        with pytest.raises(
+            CallerError, match=r"not supported|syntax error|unknown function|does not exist|expected|write"
+        ):
+            db.query(text)
+    assert csv.read_text() == "a\n1\n"
+
+
+def test_the_engine_itself_refuses_files_extensions_and_settings(tmp_path, csv):
+    connection = Engine(EngineLimits(32 * MIB, str(tmp_path / "spill"), MIB)).connect()
+    for sql in (
+        f"SELECT * FROM read_csv('{csv}')",
+        f"COPY (SELECT 2) TO '{csv}'",
+        f"ATTACH '{tmp_path}/other.db'",
+        f"LOAD '{tmp_path}/absent.duckdb_extension'",
+        f"INSTALL '{tmp_path}/absent.duckdb_extension'",
+        "SET enable_external_access = true",
+        "SET memory_limit = '1GB'",
+    ):
+        with pytest.raises(CallerError, match=r"disabled|locked"):
+            connection.table(sql, {})
+    assert [path.name for path in tmp_path.iterdir()] == ["rows.csv"]
+    assert csv.read_text() == "a\n1\n"
+
+
+def test_no_text_of_the_user_reaches_the_engine(db):
+    text = (
+        "WITH secret_cte(secret_name) AS (SELECT secret_tag FROM secret_table secret_alias) /* secret */ "
+        "SELECT 'secret''); --' AS \"secret\"\"label\", count(*) OVER secret_window FROM secret_cte "
+        "WHERE secret_name NOT LIKE 'secret%' WINDOW secret_window AS (ORDER BY secret_name)"
+    )
+    assert "secret" not in translate(Workspace(split_statement(text), Calendar(UTC, "ms"), 0), db.table).sql
+    assert db.query(text) == (['secret"label:STRING', "_col1:INT64"], [("secret'); --", 1)])
+
+
+@pytest.mark.parametrize("step", ["s || s", "replace(s, 'a', 'aa')"])
+def test_strings_cannot_grow_without_bound(db, step):
+    text = "SELECT secret_tag AS s FROM secret_table"
+    for _ in range(17):
+        text = f"SELECT {step} AS s FROM ({text})"
+    with pytest.raises(CallerError, match="may lengthen a string by at most"):
+        db.query(text)
+
+
+def numbers(name, count):
+    def batches():
+        for start in range(0, count, 100_000):
+            yield pa.record_batch({name: np.arange(start, min(count, start + 100_000)) * 7_919 % count})
+
+    return Input(pa.schema([(name, pa.int64())]), batches, is_large=count > 100_000)
+
+
+def test_a_large_join_spills_or_fails_with_advice(tmp_path):
+    count, sql = 2_000_000, "SELECT count(*) FROM a JOIN b ON x = y"
+    inputs = {"a": numbers("x", count), "b": numbers("y", count)}
+    with pytest.raises(CallerError, match=r"more than 32 MiB .* query_memory_mb"):
+        Engine(EngineLimits(32 * MIB)).connect().table(sql, inputs)
+    with pytest.raises(CallerError, match="temporary disk space"):
+        Engine(EngineLimits(32 * MIB, str(tmp_path / "small"), MIB)).connect().table(sql, inputs)
+    engine = Engine(EngineLimits(32 * MIB, str(tmp_path / "spill"), 1_024 * MIB))
+    connection = engine.connect()
+    assert connection.table(sql, inputs)[0].to_pylist() == [count]
+    connection.close()
+    assert engine.used_bytes() < MIB
+    assert sum(path.stat().st_size for path in (tmp_path / "spill").iterdir()) < 1_000
+
+
+def test_a_join_keeps_its_small_side_in_memory():
+    connection = Engine(EngineLimits(16 * MIB)).connect()  # it cannot spill
+    inputs = {"a": numbers("x", 10), "b": numbers("y", 2_000_000)}
+    assert connection.table("SELECT count(*) FROM a JOIN b ON x = y", inputs)[0].to_pylist() == [10]
+
+
+def test_a_failed_scan_keeps_its_exception(memory_tables):
+    def batches():
+        yield pa.record_batch({"x": [1]})
+        raise Moved("the slot has moved")
+
+    source = Input(pa.schema([("x", pa.int64())]), batches)
+    with pytest.raises(Moved, match="the slot has moved"):
+        memory_tables.shared_engine().connect().table("SELECT sum(x) FROM t", {"t": source})
+
+
+def test_a_node_does_not_load_the_libraries_at_start():
+    code = "import sys, iotdb_cluster.server.node; print(*sys.modules)"
+    modules = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout
+    assert "iotdb_cluster.cluster.coordinator.assembly " in modules
+    assert not re.search(r"\b(_?duckdb|sqlglot)\b", modules)

@@ -1,0 +1,77 @@
+"""Pushdown never changes a result, and EXPLAIN shows what it did."""
+
+import random
+
+import pytest
+
+from iotdb_cluster.tables.scans import RowScan
+from iotdb_cluster.tables.select import execution, inputs
+
+
+@pytest.fixture
+def db(memory_tables, random_queries):
+    rng, tables = random.Random(5), memory_tables.MemoryTables()
+    for name, count in (("m", 150), ("n", 60)):
+        tables.create(name, random_queries.COLUMNS, random_queries.random_rows(rng, count))
+    return tables
+
+
+@pytest.mark.parametrize("streamed", [False, True])
+def test_random_queries_agree_with_pushdown_on_and_off(db, random_queries, monkeypatch, streamed):
+    monkeypatch.setattr(inputs, "UNCHECKED_CELLS_MAX", 2_000)  # the reader in memory loops over all windows
+    if streamed:
+        monkeypatch.setattr(execution, "READ_AHEAD_BYTES", 400)
+    queries, with_rows = random_queries.Queries(random.Random(streamed)), 0
+    for _ in range(80):
+        text = queries.query()
+        (header, pushed), (same_header, plain) = db.query(text), db.query(text, pushdown=False)
+        assert header == same_header, text
+        assert random_queries.same_rows(pushed, plain), text
+        with_rows += bool(plain)
+    assert with_rows > 40  # of 80
+
+
+# fmt: off
+PLANS = {
+    "SELECT i FROM m WHERE time > 5 AND time < 1h AND site IN ('south', 'north') AND model LIKE 'A%' AND d > 0": [
+        "columns: time, site, model, i, d", "time range: time >= 6 AND time <= 3599999",
+        "device filter: site IN ('north', 'south') AND (model LIKE 'A%')",
+    ],
+    "WITH q AS (SELECT *, d + l AS x FROM m) SELECT i FROM q WHERE time = 7 OR time = 9": [
+        "columns: time, i", "time range: time >= 7 AND time <= 9",
+    ],
+    "SELECT d FROM m ORDER BY time DESC LIMIT 2 OFFSET 1": ["columns: time, d", "limit: last 3 rows of each device"],
+    "SELECT site, last(d), last_by(i, time) FROM m GROUP BY site": ["latest values: time, d, i"],
+    "SELECT date_bin(1mo, time), avg(d), max(d), count(*) FROM m GROUP BY 1": [
+        "aggregates per device and 1mo window: rows, d (count, sum, min, max)",
+    ],
+    "SELECT date_bin(1ms, time), avg(d) FROM m GROUP BY 1": ["columns: time, d"],
+    "SELECT avg(d) FROM m WHERE i > 0": ["columns: i, d"],
+    "SELECT 1 FROM m LEFT JOIN n USING (time) WHERE m.time < 9 AND n.site = 'x'": [
+        "columns: time", "time range: time <= 8", "columns: time, site", "time range: time <= 8",
+    ],
+    "SELECT 1 FROM m ASOF JOIN n ON m.time > n.time WHERE n.time > 9": ["columns: time", "columns: time"],
+    "SELECT i FROM m WHERE CAST(unit AS INT32) > 1": ["columns: unit, i"],
+    "SELECT /*+ NO_PUSHDOWN */ count(*) FROM m WHERE time > 5": ["columns: time"],
+}
+# fmt: on
+
+
+@pytest.mark.parametrize("text", PLANS)
+def test_explain_shows_what_is_pushed_down(db, text):
+    header, lines = db.query(f"EXPLAIN {text}")
+    assert header == ["distribution plan:TEXT"]
+    assert [line.removeprefix("  Pushed ") for (line,) in lines if "Pushed" in line] == PLANS[text]
+
+
+def test_explain_analyze_counts_what_was_read(db):
+    rows = [row for row in db.rows["m"] if row["site"] == "north" and row["time"] >= 0]
+    lines = [
+        line for (line,) in db.query("EXPLAIN ANALYZE SELECT i FROM m WHERE site = 'north' AND time >= 0 AND b")[1]
+    ]
+    assert lines[-3:] == [
+        f"  Devices selected: {len({row['unit'] for row in db.rows['m'] if row['site'] == 'north'})}",
+        f"  Rows read: {len(rows)}",
+        f"Rows: {sum(row['b'] is True for row in rows)}",
+    ]
+    assert {(type(request), request.low) for request in db.requests} == {(RowScan, 0)}
