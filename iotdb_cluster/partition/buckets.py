@@ -15,6 +15,7 @@ from iotdb_cluster.common.cache import cached
 from iotdb_cluster.common.columns import Int64Array
 
 CACHED_ROSTERS_MAX = 256
+FILTER_SLOTS_PER_DEVICE = 16
 FEW_DEVICES = 16  # for so many, a loop is faster than numpy
 
 Buckets: TypeAlias = npt.NDArray[np.uint8]
@@ -46,11 +47,15 @@ def device_hashes(devices: Iterable[str]) -> list[int]:
 class Roster:
     """The hashes of a database's first devices, in the order of their first writes. A roster only ever grows."""
 
-    __slots__ = ("_positions",)
+    __slots__ = ("_filter", "_positions")
 
     def __init__(self, packed: bytes = b"") -> None:
         """`packed` has distinct little-endian int32."""
-        self._positions: dict[int, int] = dict(zip(np.frombuffer(packed, "<i4").tolist(), count()))
+        hashes = np.frombuffer(packed, "<i4")
+        self._positions: dict[int, int] = dict(zip(hashes.tolist(), count()))
+        # Marks the low bits of the hashes, so that most devices of a large fleet need no dictionary lookup.
+        self._filter = np.zeros(1 << (FILTER_SLOTS_PER_DEVICE * len(hashes)).bit_length(), np.bool_)
+        self._filter[hashes & (len(self._filter) - 1)] = True
 
     def __len__(self) -> int:
         return len(self._positions)
@@ -73,9 +78,13 @@ class Roster:
         if len(hashes) <= FEW_DEVICES:
             few = [self.bucket_of(device_hash, layout) for device_hash in hashes] or [0]
             return few[0] if few.count(few[0]) == len(few) else np.array(few, np.uint8)
-        positions = np.fromiter(map(self._positions.get, hashes, repeat(layout.capacity)), np.int32, len(hashes))
-        hashed = np.fromiter(hashes, np.int32, len(hashes)) % layout.buckets
-        buckets = np.where(positions < layout.capacity, positions // layout.fill, hashed).astype(np.uint8)
+        numbers = np.fromiter(hashes, np.int32, len(hashes))
+        buckets = (numbers % layout.buckets).astype(np.uint8)
+        marked = np.flatnonzero(self._filter.take(numbers & (len(self._filter) - 1)))
+        lookups = map(self._positions.get, numbers[marked].tolist(), repeat(layout.capacity))
+        positions = np.fromiter(lookups, np.int32, len(marked))
+        enrolled = positions < layout.capacity
+        buckets[marked[enrolled]] = positions[enrolled] // layout.fill
         return int(buckets[0]) if (buckets == buckets[0]).all() else buckets
 
 

@@ -70,7 +70,12 @@ class SeriesScan:
         choice, by_set = self._choice, Memo(self._match)
         containing, permitted = Memo(self._containing), Memo(self._permitted)
         wanted = None if self._names == ANY_NAME else lambda shared: by_set[shared].items
+        by_set_only = not (self._nodes_hide_aliases or choice.named) and choice.readable is None and choice.tag is None
         for page in self._index.scan(self._devices, span, wanted):
+            if by_set_only and page.sets.count(page.sets[0]) == len(page.sets):  # devices of one model
+                if by_set[page.sets[0]].items:
+                    yield page, [by_set[page.sets[0]]] * len(page.sets)
+                continue
             matched = list(map(by_set.__getitem__, page.sets))
             if self._nodes_hide_aliases and any(measurements.aliases for measurements in set(page.sets)):
                 matched = list(map(self._unless_hidden, page.paths, matched))

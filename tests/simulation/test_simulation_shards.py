@@ -227,6 +227,7 @@ def test_one_device_is_read_and_redirected_at_its_own_shard(monkeypatch: pytest.
 @pytest.mark.parametrize("local", [True, False], ids=["local fast path", "distributed path"])
 def test_shards_in_one_store_share_no_file_and_no_cached_result(monkeypatch: pytest.MonkeyPatch, local: bool) -> None:
     set_fast_path(monkeypatch, works=local)
+    monkeypatch.setattr("iotdb_cluster.cluster.coordinator.read.shard_routes.CACHED_DEVICES_MIN", 1)
     with cluster_of(1, partition_shards=3) as cluster:
         for device in DEVICES[:4]:
             cluster.execute(f"CREATE TIMESERIES {device}.v WITH DATATYPE=DOUBLE, ENCODING=GORILLA")

@@ -25,7 +25,7 @@ NODES_INLINE_MAX = 500  # visited on the loop, which takes about 3 ms; longer wa
 PATTERNS_INLINE_MAX = 100
 PATHS_PER_STRING = 10_000  # of "selected series table": splitting one holds the GIL for a millisecond
 SETS = "selected sets"
-SETS_CACHE_BYTES = 16 << 20  # of encoded responses to "selected sets", ...
+SETS_CACHE_BYTES = 32 << 20  # of encoded responses to "selected sets", ...
 SETS_CACHE_ENTRIES = 256  # ... and their number
 
 

@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from itertools import chain
 from typing import NamedTuple
 
 import numpy as np
 
+from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.columns import Int64Array, pick
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.shard_keys import key_partition, shard_key
 from iotdb_cluster.data import ShardMap, StorageGroupState
 from iotdb_cluster.partition import SlotMap
-from iotdb_cluster.partition.buckets import Layout, device_hashes, members_by_bucket, roster_of
+from iotdb_cluster.partition.buckets import Buckets, Layout, Roster, device_hashes, members_by_bucket, roster_of
 from iotdb_cluster.query.requests import DevicePart, SeriesInfo
+
+CACHED_DEVICES_MIN = 1_000  # shorter lists of devices are hashed each time
+BUCKETS_CACHE_BYTES = 8 << 20
+_buckets = Cache[tuple[str, Roster, Layout], int | Buckets]("device_buckets", bytes_max=BUCKETS_CACHE_BYTES)
 
 
 class Route(NamedTuple):
@@ -63,12 +68,12 @@ class Directory(NamedTuple):
             shards += [(shard_key(partition, bucket), slot) for bucket, slot in sorted(slots.items())]
         return Route(None, shards)
 
-    def routes(self, devices: Callable[[], Iterable[str]]) -> list[Route]:
+    def routes(self, devices: Callable[[], Sequence[str]]) -> list[Route]:
         """Return the routes of some devices. The first one is for all of them, and may have no shards."""
         slot_of, database = self.slot_map.slot_of, self.database
         if self.shard_map is None:
             return [Route(None, [(partition, slot_of(database, partition)) for partition in self.partitions])]
-        hashes, roster = device_hashes(devices()), roster_of(self.shard_map.roster)
+        names, roster = devices(), roster_of(self.shard_map.roster)
         common = Route(None, [])
         by_layout: dict[Layout, list[tuple[int, Route]]] = {}
         for partition in self.partitions:
@@ -78,7 +83,7 @@ class Directory(NamedTuple):
                 continue
             layout = Layout(spread.buckets, spread.fill)
             if layout not in by_layout:
-                buckets = roster.buckets_of(hashes, layout)
+                buckets = _buckets_of(names, roster, layout)
                 by_layout[layout] = (
                     [(buckets, common)]
                     if isinstance(buckets, int)
@@ -97,7 +102,19 @@ class Directory(NamedTuple):
 
     def part_routes(self, parts: Sequence[DevicePart], indexes: Sequence[int]) -> list[Route]:
         """Return the routes of the devices of the parts at these indexes, which are numbered one after another."""
-        return self.routes(lambda: chain.from_iterable(parts[index].devices for index in indexes))
+        return self.routes(lambda: [*chain.from_iterable(parts[index].devices for index in indexes)])
+
+
+def _buckets_of(devices: Sequence[str], roster: Roster, layout: Layout) -> int | Buckets:
+    """Return `Roster.buckets_of`. Queries over a fleet repeat the same long lists, so those are cached."""
+    if len(devices) < CACHED_DEVICES_MIN:
+        return roster.buckets_of(device_hashes(devices), layout)
+    key = "\0".join(devices), roster, layout
+    buckets = _buckets.get(key)
+    if buckets is None:
+        buckets = roster.buckets_of(device_hashes(devices), layout)
+        _buckets.put(key, buckets, len(key[0]) + len(devices))
+    return buckets
 
 
 def disjoint_routes(routes: Sequence[Route], count: int) -> list[Route]:

@@ -19,7 +19,7 @@ from iotdb_cluster.partition.buckets import UNDIVIDED, Layout, Roster, bucket_sl
 
 LAYOUTS_MAX = 100_000
 ROSTERS_BYTES_MAX = 64 << 20
-_ROSTER_BYTES, _ROSTER_DEVICE_BYTES = 300, 100
+_ROSTER_BYTES, _ROSTER_DEVICE_BYTES = 500, 130
 _EMPTY = Roster()
 
 
