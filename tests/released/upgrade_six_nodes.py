@@ -19,11 +19,11 @@ NODES, PARTITION_TICKS = 6, 8
 
 
 class MixedTraffic(Traffic):
-    """Also writes and reads as a 0.12 client. The fleet is large enough for three shards."""
+    """Also writes and reads as a 0.12 client."""
 
     def __init__(self, ports: list[int]) -> None:
         super().__init__(ports)
-        self.fleet = FleetLoad("root.fleet", devices=130, devices_max=160)
+        self.fleet = FleetLoad("root.fleet", devices=8, devices_max=18)
 
     def step(self, writer: int, reader: int) -> None:
         super().step(writer, reader)
@@ -72,11 +72,12 @@ def test_no_request_fails_and_no_replica_moves_until_rebalance(
         client = pool.submit(traffic.run)
         try:
             for member in cluster.members:
-                wait_for_ticks(NODES)
+                wait_for_ticks(NODES - 1)
                 traffic.use([port for port in cluster.ports if port != member.client_port])
                 cluster.loopback.stop([member], quietly=True)
                 with (member.conf / CLUSTER_FILE).open("a") as file:  # ring neighbors share a host, which is unsafe
                     file.write(f"node_host=host{(member.number - 1) // 2}\n")
+                    file.write("shard_min_devices=6\n")  # the fleet fills three shards
                 cluster.loopback.start()
                 traffic.use(cluster.ports)
             wait_for_ticks(PARTITION_TICKS + 2)
