@@ -14,6 +14,7 @@ from iotdb_cluster.cluster.coordinator.read.owners import Owners
 from iotdb_cluster.cluster.membership.bootstrap import Removed
 from iotdb_cluster.cluster.node import Node
 from iotdb_cluster.common.shard_keys import key_bucket, key_partition
+from iotdb_cluster.partition.buckets import device_hashes
 from iotdb_cluster.runtime.world import World
 from iotdb_cluster.simulation.client import Record, SimulatedClient
 from iotdb_cluster.simulation.nodes import (
@@ -229,14 +230,14 @@ def test_shards_in_one_store_share_no_file_and_no_cached_result(monkeypatch: pyt
     set_fast_path(monkeypatch, works=local)
     monkeypatch.setattr("iotdb_cluster.cluster.coordinator.read.shard_routes.CACHED_DEVICES_MIN", 1)
     with cluster_of(1, partition_shards=3) as cluster:
-        for device in DEVICES[:4]:
-            cluster.execute(f"CREATE TIMESERIES {device}.v WITH DATATYPE=DOUBLE, ENCODING=GORILLA")
-        cluster.write([(device, 0) for device in DEVICES[4:9]])
-        for device in DEVICES[:4]:  # its first write enrolls it, which may change its bucket
-            sql = f"SELECT count(v) FROM {device}"
-            assert cluster.select(sql)[0][f"count({device}.v)"] == 0
-            cluster.write([(device, 0)])
-            assert cluster.select(sql)[0][f"count({device}.v)"] == 1
+        # Until its first write this device is read in the bucket of its hash. It then gets the last roster position.
+        device = next(device for device in DEVICES[5:] if device_hashes([device])[0] % 3 != 2)
+        cluster.execute(f"CREATE TIMESERIES {device}.v WITH DATATYPE=DOUBLE, ENCODING=GORILLA")
+        cluster.write([(other, 0) for other in DEVICES[:5]])
+        sql = f"SELECT count(v) FROM {device}"
+        assert cluster.select(sql)[0][f"count({device}.v)"] == 0
+        cluster.write([(device, 0)])
+        assert cluster.select(sql)[0][f"count({device}.v)"] == 1
         for _ in range(2):
             cluster.fill(range(4))
             cluster.check()
