@@ -134,6 +134,7 @@ fuzz-sql: env    ## N statements generated from the grammars: none ends in an in
 
 agree: env       ## N random queries: a naive model, one node and two sharded clusters give the same answers; PRECISION=us, ns; FLEETS=1: only fleets
 	$(PY) tests/query/agree.py --queries $(N) --seed $(SEED) --precision $(PRECISION) $(if $(FLEETS),--fleets)
+	$(if $(FLEETS),,$(PY) tests/tables/select/agree.py --queries $$(($(N) / 10)) --seed $(SEED))
 
 conformance: env ## every transcript of a real 0.12.5 through every node, also with everything flushed in between; PRECISION=us, ns
 	$(PY) tests/conformance/run.py --long --precision $(PRECISION)

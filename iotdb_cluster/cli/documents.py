@@ -11,6 +11,7 @@ from pathlib import Path
 
 from iotdb_cluster.cluster.config import CLUSTER_FILE, ENGINE_FILE, KEYS, Key
 from iotdb_cluster.query.functions.reference import reference_page
+from iotdb_cluster.tables.select.reference import reference_page as table_reference_page
 
 ROOT = Path(__file__).parents[2]
 
@@ -80,6 +81,7 @@ def generated() -> dict[Path, str]:
     return {
         ROOT / "docs" / "configuration.md": _configuration(),
         ROOT / "docs" / "sql-functions.md": reference_page(),
+        ROOT / "docs" / "table-functions.md": table_reference_page(),
         ROOT / "conf" / CLUSTER_FILE: _sample(CLUSTER_FILE),
         ROOT / "conf" / ENGINE_FILE: _sample(ENGINE_FILE),
     }

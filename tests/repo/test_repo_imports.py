@@ -39,7 +39,18 @@ LAYERS: dict[str, set[str]] = {
     "server.mqtt": {"rpc"},
     "server": {"cluster", "server.http.rest", "server.http.console", "server.mqtt", "rpc", "schema", "sql", WORLD},
     "cli.import_export.files": {"schema", "sql"},
-    "cli": {"server", "cluster", "cli.import_export.files", "storage", "schema", "sql", "query", "rpc", WORLD},
+    "cli": {
+        "server",
+        "cluster",
+        "cli.import_export.files",
+        "storage",
+        "schema",
+        "sql",
+        "query",
+        "tables",
+        "rpc",
+        WORLD,
+    },
     "tools": set(),  # wrappers for released `python -m` names
 }
 OTHER_LAYER = {"server.mqtt.listener": "server"}

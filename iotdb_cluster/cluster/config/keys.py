@@ -39,6 +39,7 @@ RELOADED = frozenset(
         "query_memory_bytes",
         "query_series_max",
         "query_timeout_ms",
+        "table_query_pushdown",
         "read_lag_max",
         "read_timeout_ms",
         "rpc_tls_optional",
@@ -424,6 +425,8 @@ _ENGINE: list[Key] = [
        "needs more is refused: docs/limits.md"),
     _e("node_query_memory_mb", "384", "node_query_memory_bytes", "megabytes", "memory limit of all queries on this "
        "node together, in MiB; the default suits a node with 1 GiB"),
+    _e("table_query_pushdown", "true", "table_query_pushdown", "bool", "if false, table queries read all rows of their "
+       "tables and do all filtering and aggregation on the coordinator; for diagnosis: docs/table-queries.md"),
     _e("slow_query_threshold", "5000", "slow_query_threshold_ms", "positive", "queries that take longer (ms) are "
        "logged, with user, client and rows: logs/log_slow_sql.log"),
     _e("enable_audit_log", "true", "audit_log", "bool", "logins, denied calls and administration are logged: "

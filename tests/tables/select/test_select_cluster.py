@@ -1,0 +1,110 @@
+"""Table queries on real nodes: streaming, timeouts, KILL QUERY, cleanup, memory limits, and one node against four."""
+
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from iotdb_cluster.cli.client.connection import Refused
+
+DEVICES, POINTS = 20, 50_000
+ENDLESS = "SELECT max(a.v * b.v + c.v) FROM big a, small b, big c"
+pytestmark = pytest.mark.parametrize("cluster", [{"nodes": 1, "query_memory_mb": 64}], indirect=True, ids=[""])
+
+
+@pytest.fixture(scope="module")
+def connect(cluster, table_agree):
+    with closing(table_agree.TableClient(cluster.ports[0], "plant")) as session:
+        session.start("CREATE DATABASE plant")
+        for device in range(DEVICES):
+            values = np.arange(POINTS) + device * POINTS
+            session.insert_doubles("big", [f"d{device}"], np.arange(POINTS), {"v": values})
+        session.insert_doubles("small", ["d0", "d1"], np.arange(5), {"v": np.arange(10)})
+    return lambda: closing(table_agree.TableClient(cluster.ports[0], "plant"))
+
+
+@pytest.fixture
+def session(connect):
+    with connect() as session:
+        yield session
+
+
+def running(session, text):
+    rows = session.query("SELECT query_id, statement FROM information_schema.queries")[1]
+    return [query_id for query_id, statement in rows if statement == text]
+
+
+def eventually(condition):
+    deadline = time.monotonic() + 60
+    while not (result := condition()):
+        assert time.monotonic() < deadline
+        time.sleep(0.02)
+    return result
+
+
+def spilled_bytes(cluster):
+    return sum(path.stat().st_size for path in Path(cluster.directory).rglob("query-spill-*/*"))
+
+
+def test_a_result_is_streamed_and_a_limit_ends_the_scan(session):
+    rows = session.query("SELECT v FROM big WHERE v % 25 = 0", fetch_rows=7_000)[1]
+    assert sorted(value for (value,) in rows) == list(range(0, DEVICES * POINTS, 25))
+    plan = session.query("EXPLAIN ANALYZE SELECT v FROM big WHERE v >= 0 LIMIT 3")[1]
+    assert plan[-1] == ("Rows: 3",)
+    assert 0 < int(plan[-2][0].removeprefix("  Rows read: ")) < DEVICES * POINTS
+
+
+def test_kill_query_ends_a_computation_while_the_node_keeps_serving(connect, session):
+    with connect() as other, ThreadPoolExecutor(1) as threads:
+        outcome = threads.submit(other.query, ENDLESS)
+        (query_id,) = eventually(lambda: running(session, ENDLESS))
+        assert any(ENDLESS in row for row in session.query("SHOW QUERIES")[1])
+        assert session.query("SELECT count(*) FROM small")[1] == [(10,)]
+        session.start(f"KILL QUERY '{query_id}'")
+        with pytest.raises(Refused, match="killed"):
+            outcome.result()
+        assert other.query("SELECT 1")[1] == [(1,)]
+    assert not running(session, ENDLESS)
+
+
+def test_a_query_ends_at_its_timeout(session):
+    with pytest.raises(Refused) as caught:
+        session.start(ENDLESS, timeout_ms=300)
+    assert caught.value.code == 720
+    assert not running(session, ENDLESS)
+
+
+def test_a_disconnect_ends_a_running_query(connect, session):
+    with connect() as other, ThreadPoolExecutor(1) as threads:
+        threads.submit(other.query, ENDLESS)
+        eventually(lambda: running(session, ENDLESS))
+        other.connection.socket.shutdown(2)
+    eventually(lambda: not running(session, ENDLESS))
+
+
+@pytest.mark.parametrize("ending", ["disconnect", "kill"])
+def test_an_open_result_spills_and_is_freed(cluster, connect, session, ending):
+    text = "SELECT a.v, a.time, a.device, b.v FROM big a JOIN small b ON b.device = 'd0' AND b.v < 2 ORDER BY -a.v"
+    with connect() as other:
+        response = other.start(text, rows=10)
+        assert response.moreData
+        assert spilled_bytes(cluster) > 1_000_000
+        if ending == "kill":
+            session.start(f"KILL QUERY '{running(session, text)[0]}'")
+            with pytest.raises(Refused, match="killed"):
+                other.fetch(response.queryId)
+    eventually(lambda: not running(session, text))
+    eventually(lambda: spilled_bytes(cluster) < 1_000)
+
+
+def test_a_join_beyond_the_memory_budget_completes(session):
+    text = "SELECT count(*), sum(b.v - a.v) FROM big a JOIN big b ON a.v + 1 = b.v AND a.device = b.device"
+    assert session.query(text)[1] == [(DEVICES * (POINTS - 1), DEVICES * (POINTS - 1.0))]
+
+
+def test_random_queries_agree_on_one_node_and_four(cluster, new_cluster, table_agree):
+    with new_cluster(nodes=4, replication=2) as four:
+        assert table_agree.run([cluster.ports, four.ports], 40, seed=1) == ""
