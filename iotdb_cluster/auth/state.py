@@ -16,6 +16,7 @@ from iotdb_cluster.auth.grouped_privileges import (
     PatternGrants,
 )
 from iotdb_cluster.auth.privileges import ALTERNATIVES, OPERATION_PRIVILEGES, PATH_PRIVILEGES, Privilege
+from iotdb_cluster.auth.table_privileges import Scope, TableGrants, TablePrivilege
 from iotdb_cluster.common.cache import cached
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.schema.choice import GRANTS_CACHED_MAX
@@ -115,6 +116,7 @@ class AuthState:
         self._users: dict[str, _User] = {administrator: _User("")}
         self._roles: dict[str, _Grants] = {}
         self._role_patterns: dict[str, PatternGrants] = {}  # those that have such grants
+        self._table_grants: dict[tuple[bool, str], TableGrants] = {}  # by (whether it is a role, name); not empty
 
     # --- users --------------------------------------------------------------------------------------------------------
 
@@ -136,6 +138,7 @@ class AuthState:
         if name not in self._users:
             raise _refused(f"User {name} does not exist")
         del self._users[name]
+        self._table_grants.pop((False, name), None)
 
     def set_password(self, name: str, hashed: str) -> None:
         self._user(name).password = hashed
@@ -160,6 +163,7 @@ class AuthState:
             raise _refused(f"Role {name} does not exist")
         del self._roles[name]
         self._role_patterns.pop(name, None)
+        self._table_grants.pop((True, name), None)
         for user in self._users.values():
             user.roles.discard(name)
 
@@ -326,6 +330,38 @@ class AuthState:
         rows = [("", *row) for row in _rows(found.grants, found.patterns)]
         return rows + [row for role in sorted(found.roles) for row in self.grouped_rows(role, True)]
 
+    # --- table privileges ---------------------------------------------------------------------------------------------
+
+    def table_grants(self, name: str, is_role: bool = False) -> list[tuple[str, TableGrants]]:
+        """Return (role or "", grants) of a role, or of a user and their roles."""
+        user = self._users.get(name)
+        roles = [name] if is_role else sorted(user.roles) if user is not None else []
+        holders = [("", (False, name))] * (not is_role) + [(role, (True, role)) for role in roles]
+        return [(role, self._table_grants[key]) for role, key in holders if key in self._table_grants]
+
+    def permits_table(self, user: str, privilege: TablePrivilege, scope: Scope, *, to_grant: bool = False) -> bool:
+        """Return whether the user has the privilege; with `to_grant`, also its grant option."""
+        return user == self.administrator or any(
+            grants.allows(privilege, scope, to_grant=to_grant) for _, grants in self.table_grants(user)
+        )
+
+    def sees_table(self, user: str, scope: Scope) -> bool:
+        """Return whether the user has any privilege on this table, or on this database or something in it."""
+        return user == self.administrator or any(grants.touches(scope) for _, grants in self.table_grants(user))
+
+    def change_table_privileges(
+        self, name: str, is_role: bool, grant: bool, privileges: Sequence[TablePrivilege], scope: Scope, option: bool
+    ) -> None:
+        """Grant or revoke. `option` adds the grant option, or revokes only that."""
+        if is_role:
+            self._role(name)
+        else:
+            self._holder(name, is_role)
+        grants = self._table_grants.setdefault((is_role, name), TableGrants())
+        (grants.grant if grant else grants.revoke)(privileges, scope, option)
+        if not grants:
+            del self._table_grants[is_role, name]
+
     # --- lists --------------------------------------------------------------------------------------------------------
 
     def users(self) -> list[str]:
@@ -371,6 +407,7 @@ class AuthState:
 
     def dump(self) -> dict[str, Any]:
         """A value for JSON, equal for equal states."""
+        tables = [[*key, grants.dump()] for key, grants in sorted(self._table_grants.items())]
         return {
             "users": [
                 [name, user.password, _dump_grants(user.grants), sorted(user.roles)]
@@ -379,6 +416,7 @@ class AuthState:
             "roles": [[name, _dump_grants(grants)] for name, grants in sorted(self._roles.items())],
             "administrator": self.administrator,
             **self._dump_patterns(),
+            **({"tables": tables} if tables else {}),
         }
 
     def _dump_patterns(self) -> dict[str, Any]:
@@ -398,6 +436,8 @@ class AuthState:
         for name, grants in users:
             state._users[name].patterns = PatternGrants.load(grants)
         state._role_patterns = {name: PatternGrants.load(grants) for name, grants in roles}
+        for is_role, name, grants in dumped.get("tables", ()):
+            state._table_grants[is_role, name] = TableGrants.load(grants)
         return state
 
 

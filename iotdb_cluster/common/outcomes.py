@@ -44,7 +44,7 @@ _REJECTIONS = frozenset(
 )
 # The same rejections as 1.0+ clients receive them, including the codes that only they have.
 _CURRENT_REJECTIONS = frozenset(
-    {CURRENT_DIALECT.status.code(CallerError(code, "")) for code in _REJECTIONS} | {506, 516}
+    {CURRENT_DIALECT.status.code(CallerError(code, "")) for code in _REJECTIONS} | {500, 506, 516, 550, 615, 616}
 )
 # These depend on the state of the cluster, so the same call may succeed later.
 _TRANSIENT = frozenset(

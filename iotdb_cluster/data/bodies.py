@@ -38,6 +38,7 @@ class Kind(IntEnum):
     INSERT_UNITS = 19
     EXPIRE_PATHS = 20
     ENSURE_SETS = 21
+    SET_ATTRIBUTES = 30
 
 
 class Body(msgspec.Struct, frozen=True):

@@ -182,6 +182,17 @@ class AlterSeries(Body, frozen=True):
     change: Alter
 
 
+class SetAttributes(Body, frozen=True):
+    """Set attributes of one measurement in many devices; devices without it are skipped. Since the fleet level.
+
+    `values` maps a key to the new value for each device. None removes the attribute.
+    """
+
+    kind: ClassVar = Kind.SET_ATTRIBUTES
+    measurement: str
+    values: dict[str, dict[str, str | None]]
+
+
 class ListPartition(Body, frozen=True, omit_defaults=True):
     """Add the header's shard to the directory of the schema slot; `slot` is the shard's own.
 
@@ -325,7 +336,7 @@ class ExpirePaths(Body, frozen=True):
 _BODIES: Final[dict[Kind, type[Body]]] = {
     body.kind: body
     for body in (
-        *(EnsureSeries, EnsureSets, CreateSeries, AlterSeries, ListPartition, OpenUnit),
+        *(EnsureSeries, EnsureSets, CreateSeries, AlterSeries, SetAttributes, ListPartition, OpenUnit),
         *(DeleteIntent, DeleteUnit, DeleteRetire),
         *(DropStorageGroup, Expire, ExpirePaths, Own, Fence, Import, Ready, DropSlots, Discard, Dissolve),
     )

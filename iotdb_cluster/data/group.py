@@ -45,6 +45,7 @@ from iotdb_cluster.data.entries import (
     IntentKind,
     ListPartition,
     OpenUnit,
+    SetAttributes,
     decode_body,
     decode_header,
     decode_points,
@@ -63,6 +64,7 @@ from iotdb_cluster.data.schema_slot import (
     list_partition,
     repeated_intent,
     retire,
+    set_attributes,
 )
 from iotdb_cluster.data.set_lookups import check_sets_not_retiring, ensure_sets
 from iotdb_cluster.data.state import GroupState, StorageGroupState, UnitState
@@ -81,6 +83,7 @@ _NEEDS_REQUEST = frozenset(
         Kind.ENSURE_SETS,
         Kind.CREATE_SERIES,
         Kind.ALTER_SERIES,
+        Kind.SET_ATTRIBUTES,
         Kind.DELETE_INTENT,
         Kind.EXPIRE,
         Kind.EXPIRE_PATHS,
@@ -126,6 +129,7 @@ class DataGroup(GroupView):
             Kind.ENSURE_SETS: self._ensure_sets,
             Kind.CREATE_SERIES: self._create,
             Kind.ALTER_SERIES: self._alter,
+            Kind.SET_ATTRIBUTES: self._set_attributes,
             Kind.LIST_PARTITION: self._list_partition,
             Kind.OPEN_UNIT: self._open_unit,
             Kind.DELETE_INTENT: self._delete_intent,
@@ -258,6 +262,9 @@ class DataGroup(GroupView):
 
     def _alter(self, index: int, header: Header, body: AlterSeries, repeat: bool) -> Any:
         return "done" if repeat else alter(self._schema(header), body, index)
+
+    def _set_attributes(self, index: int, header: Header, body: SetAttributes, repeat: bool) -> Any:
+        return set_attributes(self._schema(header), body, index, repeat)
 
     def _list_partition(self, index: int, header: Header, body: ListPartition, repeat: bool) -> Any:
         del index, repeat

@@ -24,6 +24,7 @@ from iotdb_cluster.data.entries import (
     Header,
     IntentKind,
     ListPartition,
+    SetAttributes,
 )
 from iotdb_cluster.data.intents import Intent
 from iotdb_cluster.data.state import GroupState, Listed, StorageGroupState
@@ -110,6 +111,15 @@ def alter(state: StorageGroupState, body: AlterSeries, index: int) -> str:
     state.tree.alter(body.path, body.change)
     state.changed = index
     return "done"
+
+
+def set_attributes(state: StorageGroupState, body: SetAttributes, index: int, repeat: bool) -> list[str]:
+    """Return the devices that were left unchanged because their attributes would exceed the size limit."""
+    changed, oversized = state.tree.changed_attributes(body.measurement, body.values)
+    if changed and not repeat:
+        state.tree.put_attributes(body.measurement, changed)
+        state.changed = index
+    return oversized
 
 
 # --- the directory of partitions --------------------------------------------------------------------------------------

@@ -9,11 +9,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
+import msgspec
+
 from iotdb_cluster.auth import GroupedPrivilege, Privilege
+from iotdb_cluster.auth.table_privileges import Scope, TablePrivilege
 from iotdb_cluster.common import packing
 from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
 from iotdb_cluster.meta.records import NodeAddress
 from iotdb_cluster.partition import Domain
+from iotdb_cluster.tables.changes import Change
 
 COMMAND_VERSION = 1
 DATA_REPLICAS_FROM = 100_001  # the first replica id of data groups; the numbers below are for nodes
@@ -308,6 +312,31 @@ def restore_items(request: RequestId, attempt: int, items: Mapping[str, Mapping[
 def finish_restore(request: RequestId, attempt: int) -> bytes:
     """Mark the restore as verified, which lets expiry and continuous queries run. Since level 4."""
     return _command("finish_restore", request, attempt=attempt)
+
+
+def change_tables(request: RequestId, change: Change) -> bytes:
+    """Change the table catalog. Value: {}, or {"refused": [2.0 status code, message]}. Since level 5."""
+    return _command("change_tables", request, change=msgspec.to_builtins(change))
+
+
+def restore_table_storage(request: RequestId, attempt: int, path: str) -> bytes:
+    """Create the hidden storage group of a restored table. Since level 5."""
+    return _command("restore_table_storage", request, attempt=attempt, path=path)
+
+
+def change_table_privileges(
+    request: RequestId,
+    name: str,
+    is_role: bool,
+    grant: bool,
+    privileges: Iterable[TablePrivilege],
+    scope: Scope,
+    option: bool,
+) -> bytes:
+    """See `AuthState.change_table_privileges`. Since level 5."""
+    flags = {"is_role": int(is_role), "grant": int(grant), "option": int(option)}
+    names = list(map(str, privileges))
+    return _command("change_table_privileges", request, name=name, privileges=names, **flags, **scope._asdict())
 
 
 def create_user(request: RequestId, user: str, hashed: str) -> bytes:

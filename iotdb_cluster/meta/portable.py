@@ -14,6 +14,7 @@ from typing import Any, TypeAlias
 from iotdb_cluster.auth import AuthState
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta.continuous import ContinuousQueries, ContinuousQuery
+from iotdb_cluster.meta.table_catalog import TableCatalog
 from iotdb_cluster.meta.templates import Templates
 from iotdb_cluster.meta.ttls import TtlRules
 
@@ -21,6 +22,7 @@ Items: TypeAlias = Mapping[str, Mapping[str, Any]]  # section -> name -> JSON va
 
 # Sections in the order of installation: an item refers only to earlier sections.
 ACCOUNTS = ("administrator", "role", "user")
+TABLES = ("table privileges", "table database", "table")  # since cluster level 5; before the rows of tables
 DEFINITIONS = ("template", "template path", "database", "TTL rule", "continuous query")
 
 CLUSTER_SPECIFIC = {
@@ -36,6 +38,7 @@ CLUSTER_SPECIFIC = {
     "StorageGroup.id": "a position in this cluster's log",
     "StorageGroup.changed": "a position in this cluster's log",
     "StorageGroup.dropping": "databases that are being dropped are not restored",
+    "TableCatalog._last_id": "at least the highest id of a restored table; no data of dropped tables is restored",
     "ContinuousQuery.id": "a position in this cluster's log",
 }
 
@@ -49,14 +52,17 @@ class Portable:
     database_ttls: Mapping[str, int | None]
     ttl_rules: TtlRules
     continuous: ContinuousQueries
+    tables: TableCatalog
 
 
 def export(parts: Portable) -> dict[str, dict[str, Any]]:
     """Return all items, in a form that does not depend on the cluster."""
     templates, template_paths = parts.templates.dump()
-    administrator = parts.auth.administrator
+    administrator, tables = parts.auth.administrator, parts.tables.dump()
     return {
         **_export_accounts(parts.auth),
+        "table database": {database[0]: database for database in tables["databases"]},
+        "table": {f"{table[0]}.{table[1]}": table for table in tables["tables"]},
         "template": {name: [aligned, columns] for name, aligned, columns in templates},
         "template path": dict(template_paths),
         "database": {path: {"ttl_ms": ttl_ms} for path, ttl_ms in parts.database_ttls.items()},
@@ -73,7 +79,9 @@ def _export_accounts(auth: AuthState) -> dict[str, dict[str, Any]]:
         for name, password, grants, roles in dumped["users"]
     }
     roles = {name: {"grants_0_12": grants, "grants": role_grants.get(name, [])} for name, grants in dumped["roles"]}
-    return {"administrator": {"account": users.pop(auth.administrator)}, "role": roles, "user": users}
+    tables = {f"{'role' if holder[0] else 'user'} {holder[1]}": holder for holder in dumped.get("tables", ())}
+    account = users.pop(auth.administrator)
+    return {"administrator": {"account": account}, "role": roles, "user": users, "table privileges": tables}
 
 
 def _export_query(query: ContinuousQuery, administrator: str) -> dict[str, Any]:
@@ -101,9 +109,14 @@ def install(parts: Portable, items: Items, index: int) -> Portable:
             {path: database["ttl_ms"] for path, database in merged["database"].items()},
             TtlRules.load(merged["TTL rule"].items()),
             _load_queries(merged["continuous query"], parts, index),
+            TableCatalog.load(merged["table database"].values(), merged["table"].values(), _last_table_id(parts)),
         )
     except (KeyError, TypeError, ValueError) as error:
         raise CallerError(Status.METADATA_ERROR, f"cannot restore the backup's metadata: {error!r}") from None
+
+
+def _last_table_id(parts: Portable) -> int:
+    return int(parts.tables.dump()["last_id"])
 
 
 def _load_accounts(items: Items, administrator: str) -> AuthState:
@@ -116,6 +129,7 @@ def _load_accounts(items: Items, administrator: str) -> AuthState:
             "administrator": administrator,
             "users": [[name, user["password"], user["grants_0_12"], user["roles"]] for name, user in users.items()],
             "roles": [[name, role["grants_0_12"]] for name, role in roles.items()],
+            "tables": list(items["table privileges"].values()),
             "later": [
                 [[name, holder["grants"]] for name, holder in holders.items() if holder["grants"]]
                 for holders in (users, roles)

@@ -7,10 +7,12 @@ from types import MappingProxyType
 from typing import Any
 
 from iotdb_cluster.auth import AuthState
+from iotdb_cluster.auth.table_privileges import Scope, TablePrivilege
 from iotdb_cluster.common import packing
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status, check
 from iotdb_cluster.common.request_ids import Admission, RequestId, RequestWindow, refusal
-from iotdb_cluster.meta import changes, groups, members, moves, portable
+from iotdb_cluster.common.table_paths import is_table_path
+from iotdb_cluster.meta import changes, groups, members, moves, portable, table_storage
 from iotdb_cluster.meta.cluster import Cluster, refused
 from iotdb_cluster.meta.commands import COMMAND_VERSION
 from iotdb_cluster.meta.continuous import ContinuousQueries
@@ -18,6 +20,7 @@ from iotdb_cluster.meta.fields import Fields
 from iotdb_cluster.meta.lengths import SET_AGAIN, counts_ms, marked
 from iotdb_cluster.meta.records import META_GROUP, Change, Group, Loss, Move, Node, RestoreAttempt, Result, StorageGroup
 from iotdb_cluster.meta.storage_groups import StorageGroups
+from iotdb_cluster.meta.table_catalog import TableCatalog
 from iotdb_cluster.meta.templates import Templates
 from iotdb_cluster.meta.ttls import BELOW, TtlRules
 from iotdb_cluster.partition import PartitionTable, SlotMap
@@ -54,6 +57,7 @@ class MetaState:
         self._templates = Templates()
         self._continuous = ContinuousQueries()
         self._restore: RestoreAttempt | None = None
+        self.tables = TableCatalog()  # read only
 
     # --- reading ------------------------------------------------------------------------------------------------------
 
@@ -188,9 +192,15 @@ class MetaState:
     def storage_group(self, identifier: int) -> StorageGroup | None:
         return self._storage_groups.by_id(identifier)
 
-    def storage_groups(self, pattern: PathPattern | None = None, *, dropping: bool = False) -> list[StorageGroup]:
-        """The storage groups at or below the pattern (None: all), by path; `dropping` includes those being dropped."""
-        return self._storage_groups.select(pattern, dropping=dropping)
+    def storage_groups(
+        self, pattern: PathPattern | None = None, *, dropping: bool = False, hidden: bool = False
+    ) -> list[StorageGroup]:
+        """Return those at or below the pattern, by path. The flags include those being dropped and those of tables."""
+        return self._storage_groups.select(pattern, dropping=dropping, hidden=hidden)
+
+    def table_storage(self, path: str) -> StorageGroup | None:
+        """Return the hidden storage group of a path within a table (it may be `dropping`)."""
+        return self._storage_groups.by_path(".".join(path.split(".", 2)[:2])) if is_table_path(path) else None
 
     def storage_groups_touched(self, pattern: PathPattern | Glob) -> list[StorageGroup]:
         """The storage groups that can have matching series, by path, without those being dropped."""
@@ -226,8 +236,8 @@ class MetaState:
         return portable.export(self._portable())
 
     def _portable(self) -> portable.Portable:
-        ttls = {group.path: self.ttl_in_force(group.ttl_ms) for group in self.storage_groups()}
-        return portable.Portable(self._auth, self._templates, ttls, self._ttls, self._continuous)
+        ttls = {group.path: self.ttl_in_force(group.ttl_ms) for group in self.storage_groups(hidden=True)}
+        return portable.Portable(self._auth, self._templates, ttls, self._ttls, self._continuous, self.tables)
 
     def check_restorable(self, backup: str) -> None:
         """Raise CallerError unless the cluster has no databases, or an incomplete restore of this same backup."""
@@ -308,12 +318,13 @@ class MetaState:
             raise refused(_NOT_FOUNDED)
 
         def schemas_in(slots: set[int]) -> list[str]:
-            groups = self._storage_groups.select(None, dropping=False)
+            groups = self._storage_groups.select(None, dropping=False, hidden=True)
             return [group.path for group in groups if self.slot_map.schema_slot_of(group.path) in slots]
 
         value = change(self.cluster, index, fields, schemas_in)
         if value.get("dropped"):
-            self._storage_groups.begin_drop(value["dropped"], index)
+            self._storage_groups.begin_drop(value["dropped"], index, hidden=True)
+            table_storage.drop_lost_tables(self.tables, value["dropped"])
         return value
 
     def _create_storage_group(self, index: int, fields: Fields) -> Any:
@@ -342,7 +353,7 @@ class MetaState:
 
     def _set_path_ttl(self, index: int, fields: Fields) -> Any:
         path, ttl_ms = fields.text("path"), fields.optional_number("ttl")
-        group = self._storage_groups.by_path(path)
+        group = None if is_table_path(path) else self._storage_groups.by_path(path)
         if group is None or group.dropping:
             self._ttls.set(path, ttl_ms)
             return
@@ -351,12 +362,22 @@ class MetaState:
             self._ttls.set(path + BELOW, None)
         else:
             self._ttls.forget(path, path + BELOW)
-        stored = marked(ttl_ms) if ttl_ms is not None and self.counts_ms else ttl_ms
-        self._storage_groups.set_ttl(path, stored, index)
+        self._storage_groups.set_ttl(path, self._stored_ttl(ttl_ms), index)
+
+    def _stored_ttl(self, ttl_ms: int | None) -> int | None:
+        return marked(ttl_ms) if ttl_ms is not None and self.counts_ms else ttl_ms
+
+    def _change_tables(self, index: int, fields: Fields) -> Any:
+        parts = self.tables, self._storage_groups
+        return table_storage.change_tables(*parts, index, fields, self.restoring, self._stored_ttl)
+
+    def _restore_table_storage(self, index: int, fields: Fields) -> Any:
+        self._check_attempt(fields)
+        table_storage.restore_storage(self.tables, self._storage_groups, index, fields.text("path"))
 
     def _unset_path_ttl(self, index: int, fields: Fields) -> Any:
         path = fields.text("path")
-        group = self._storage_groups.by_path(path)
+        group = None if is_table_path(path) else self._storage_groups.by_path(path)
         known = self._ttls.forget(path)
         if group is not None and not group.dropping:
             known |= self._ttls.forget(path + BELOW) or group.ttl_ms is not None
@@ -374,7 +395,7 @@ class MetaState:
         self._restore = RestoreAttempt(fields.text("backup"), index)
         # TTLs left by an earlier attempt would reject the backup's older points.
         self._ttls = TtlRules()
-        self._storage_groups.set_ttl("root", None, index)
+        self._storage_groups.set_ttl("root", None, index, hidden=True)
         return {"attempt": index}
 
     def _restore_items(self, index: int, fields: Fields) -> Any:
@@ -382,11 +403,10 @@ class MetaState:
         before = self._portable()
         after = portable.install(before, fields.mapping("items"), index)
         self._auth, self._templates = after.auth, after.templates
-        self._ttls, self._continuous = after.ttl_rules, after.continuous
+        self._ttls, self._continuous, self.tables = after.ttl_rules, after.continuous, after.tables
         for path, ttl_ms in after.database_ttls.items():
             if ttl_ms != before.database_ttls[path]:
-                stored = marked(ttl_ms) if ttl_ms is not None and self.counts_ms else ttl_ms
-                self._storage_groups.set_ttl(path, stored, index)
+                self._storage_groups.set_ttl(path, self._stored_ttl(ttl_ms), index, hidden=True)
 
     def _finish_restore(self, _: int, fields: Fields) -> Any:
         self._check_attempt(fields)
@@ -419,6 +439,7 @@ class MetaState:
                 **({"templates": self._templates.dump()} if self._templates else {}),
                 **({"continuous": self._continuous.dump()} if len(self._continuous) else {}),
                 **({"restore": list(self._restore)} if self._restore else {}),
+                **({"tables": self.tables.dump()} if self.tables else {}),
             }
         )
         return _ENVELOPE.seal(state)
@@ -440,6 +461,7 @@ class MetaState:
         state._templates = Templates.load(head.get("templates", ((), ())))
         state._continuous = ContinuousQueries.load(head.get("continuous", ()))
         state._restore = RestoreAttempt(*head["restore"]) if "restore" in head else None
+        state.tables = TableCatalog.load(**head.get("tables", {}))
         return state
 
 
@@ -459,6 +481,8 @@ _HANDLERS: dict[str, Callable[[MetaState, int, Fields], Any]] = {
     "begin_restore": MetaState._begin_restore,
     "restore_items": MetaState._restore_items,
     "finish_restore": MetaState._finish_restore,
+    "change_tables": MetaState._change_tables,
+    "restore_table_storage": MetaState._restore_table_storage,
     "create_continuous_query": lambda state, index, fields: state._continuous.create(index, fields),
     "drop_continuous_query": lambda state, index, fields: state._continuous.drop(index, fields),
     "end_window": lambda state, index, fields: state._continuous.end_window(index, fields),
@@ -509,7 +533,15 @@ def _revoke_grouped(state: MetaState, _: int, fields: Fields) -> Any:
     state.auth.revoke_grouped(*holder, fields.grouped_privileges(), fields.texts("paths"))
 
 
+def _change_table_privileges(state: MetaState, _: int, fields: Fields) -> Any:
+    privileges = [privilege for privilege in TablePrivilege if privilege in fields.texts("privileges")]
+    is_role, grant, option = (bool(fields.number(name)) for name in ("is_role", "grant", "option"))
+    scope = Scope(fields.text("database"), fields.text("table"))
+    state.auth.change_table_privileges(fields.text("name"), is_role, grant, privileges, scope, option)
+
+
 _HANDLERS |= {
+    "change_table_privileges": _change_table_privileges,
     "create_template": _create_template,
     "extend_template": _extend_template,
     "drop_template": _drop_template,

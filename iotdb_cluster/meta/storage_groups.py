@@ -7,19 +7,23 @@ from dataclasses import replace
 from typing import Any
 
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.meta.records import StorageGroup
 from iotdb_cluster.schema.globs import Glob
 from iotdb_cluster.schema.paths import PathPattern, check_storage_group_path, path_does_not_exist, split_path
 
 
 class StorageGroups:
-    """Storage groups are never nested, those being dropped included. Operations that raise have changed nothing."""
+    """Storage groups are never nested, those being dropped included. Operations that raise have changed nothing.
+
+    Those of tables are hidden: no path or pattern finds them unless `hidden` is passed.
+    """
 
     def __init__(self) -> None:
         self._by_path: dict[str, StorageGroup] = {}
         self._by_id: dict[int, StorageGroup] = {}
         self._nodes: dict[str, tuple[str, ...]] = {}
-        self._sorted: list[StorageGroup] | None = None  # by path; rebuilt after a change
+        self._sorted: tuple[list[StorageGroup], ...] | None = None  # by path, without and with the hidden ones
 
     # --- reading ------------------------------------------------------------------------------------------------------
 
@@ -28,6 +32,8 @@ class StorageGroups:
 
     def at_or_above(self, path: str) -> StorageGroup | None:
         """The storage group of a device's or series' path."""
+        if is_table_path(path):
+            return None
         # Storage group names have no quoted nodes, so the prefix before some dot is the storage group's path.
         end = path.find(".")
         while end >= 0:
@@ -43,11 +49,11 @@ class StorageGroups:
     def by_path(self, path: str) -> StorageGroup | None:
         return self._by_path.get(path)
 
-    def select(self, pattern: PathPattern | None, *, dropping: bool) -> list[StorageGroup]:
+    def select(self, pattern: PathPattern | None, *, dropping: bool, hidden: bool = False) -> list[StorageGroup]:
         """Those at or below the pattern (None: all), by path; `dropping` includes those being dropped."""
         return [
             group
-            for group in self._ordered()
+            for group in self._ordered(hidden)
             if (dropping or not group.dropping) and (pattern is None or pattern.matches(self._nodes[group.path]))
         ]
 
@@ -55,10 +61,11 @@ class StorageGroups:
         """Those that can have matching series, by path, without those being dropped."""
         return [group for group in self._ordered() if not group.dropping and pattern.touches(self._nodes[group.path])]
 
-    def _ordered(self) -> list[StorageGroup]:
+    def _ordered(self, hidden: bool = False) -> list[StorageGroup]:
         if self._sorted is None:
-            self._sorted = [group for _, group in sorted(self._by_path.items())]
-        return self._sorted
+            groups = [group for _, group in sorted(self._by_path.items())]
+            self._sorted = [group for group in groups if not is_table_path(group.path)], groups
+        return self._sorted[hidden]
 
     # --- changing -----------------------------------------------------------------------------------------------------
 
@@ -80,18 +87,21 @@ class StorageGroups:
         self._put(group)
         return group
 
+    def create_hidden(self, path: str, index: int) -> None:
+        self._put(StorageGroup(id=index, path=path, changed=index))
+
     @staticmethod
     def _refuse_while_dropping(group: StorageGroup) -> None:
         if group.dropping:
             text = f"storage group {group.path} is being deleted, try again when it is gone"
             raise CallerError(Status.STORAGE_GROUP_NOT_READY, text)
 
-    def begin_drop(self, paths: Iterable[str], index: int) -> list[StorageGroup]:
+    def begin_drop(self, paths: Iterable[str], index: int, *, hidden: bool = False) -> list[StorageGroup]:
         """Mark all at or below each path as dropping. Error 304, without any change, if a path has none."""
         chosen: dict[str, StorageGroup] = {}
         missing = []
         for path in paths:
-            found = self.select(PathPattern.parse(path), dropping=True)
+            found = self._at_or_below(path, True, hidden)
             if not found:
                 missing.append(path)
             chosen.update((group.path, group) for group in found)
@@ -117,14 +127,19 @@ class StorageGroups:
         del self._by_path[group.path]
         del self._nodes[group.path]
 
-    def set_ttl(self, path: str, ttl_ms: int | None, index: int) -> list[StorageGroup]:
+    def set_ttl(self, path: str, ttl_ms: int | None, index: int, *, hidden: bool = False) -> list[StorageGroup]:
         """Set the TTL of all at or below the path; there may be none."""
         changed = []
-        for group in self.select(PathPattern.parse(path), dropping=False):
+        for group in self._at_or_below(path, False, hidden):
             fresh = replace(group, ttl_ms=ttl_ms, changed=index)
             self._put(fresh)
             changed.append(fresh)
         return changed
+
+    def _at_or_below(self, path: str, dropping: bool, hidden: bool) -> list[StorageGroup]:
+        if hidden and (group := self._by_path.get(path)) is not None:
+            return [group] if dropping or not group.dropping else []
+        return self.select(PathPattern.parse(path), dropping=dropping, hidden=hidden)
 
     def _put(self, group: StorageGroup) -> None:
         self._sorted = None
@@ -135,7 +150,7 @@ class StorageGroups:
     # --- snapshots ----------------------------------------------------------------------------------------------------
 
     def dump(self) -> list[list[Any]]:
-        return [[group.id, group.path, group.ttl_ms, group.dropping, group.changed] for group in self._ordered()]
+        return [[group.id, group.path, group.ttl_ms, group.dropping, group.changed] for group in self._ordered(True)]
 
     @classmethod
     def load(cls, dumped: Iterable[Any]) -> StorageGroups:

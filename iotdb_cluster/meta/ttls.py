@@ -12,6 +12,7 @@ from typing import Any
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import TTL_RULES_MAX
+from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.schema.paths import PathPattern, join_path, split_path
 
 BELOW = ".**"
@@ -47,6 +48,8 @@ class TtlRules:
 
     def of(self, device: str, group: str, own: int | None) -> int | None:
         """The TTL of a device in the storage group `group`, whose TTL is `own`; None: its points never expire."""
+        if is_table_path(group):
+            return own
         if device in self._rules:
             return self._rules[device]
         if device == group and own is not None:
@@ -76,6 +79,8 @@ class TtlRules:
 
     def longest(self, group: str, own: int | None) -> int | None:
         """The longest TTL that any device of the storage group may have."""
+        if is_table_path(group):
+            return own
         inside = [ttl for path, ttl in self._rules.items() if path.startswith(group + ".")]
         found = [*inside, self.of(group, group, own), self._below(split_path(group), group, own)]
         known = [ttl for ttl in found if ttl is not None]
@@ -83,6 +88,8 @@ class TtlRules:
 
     def patterns(self, group: str, own: int | None) -> dict[int, str]:
         """Return, for each finite TTL in a storage group, a regular expression for exactly the series that have it."""
+        if is_table_path(group):  # rules do not apply to tables
+            return {}
         ttls = {path: ttl for path, ttl in self if path.startswith(group + ".")}
         ttls |= {group: self.of(group, group, own), group + BELOW: self._below(split_path(group), group, own)}
         nested: dict[str, list[str]] = {}  # by `**` rule: the rules that override it

@@ -102,6 +102,14 @@ class MatchSets:
 
 
 @dataclass(frozen=True, slots=True)
+class ListTableDevices:
+    """-> `table_listing.TableListing`: the devices at or below these disjoint paths in a table's storage group."""
+
+    storage_path: str
+    prefixes: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
 class DeviceInfo:
     path: str
     storage_group: str
@@ -487,6 +495,7 @@ class ListQueries:
 Request: TypeAlias = (
     MatchSeries
     | MatchSets
+    | ListTableDevices
     | MatchDevices
     | ListStorageGroups
     | MatchChildren

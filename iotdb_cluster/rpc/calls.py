@@ -12,7 +12,7 @@ from typing import Any, Protocol, TypeVar
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import SESSIONS_PER_CONNECTION_MAX
-from iotdb_cluster.dialects import Dialect
+from iotdb_cluster.dialects import CURRENT_DIALECT, Dialect
 from iotdb_cluster.rpc.cursors import Login
 from iotdb_cluster.rpc.handler import (
     ClientHandler,
@@ -156,12 +156,14 @@ async def _opened(caller: Caller, req: Any) -> Session:
         raise CallerError(
             Status.QUERY_NOT_ALLOWED, f"too many sessions: a connection may have {SESSIONS_PER_CONNECTION_MAX}"
         )
-    if told.get("sql_dialect", "tree") != "tree":
-        raise CallerError(
-            Status.UNSUPPORTED_SQL_DIALECT, f"sql_dialect={told['sql_dialect']} is not supported: use the tree model"
-        )
+    model = told.get("sql_dialect", "tree").lower()
+    if model not in ("tree", "table"):
+        raise CallerError(Status.UNSUPPORTED_SQL_DIALECT, f"sql_dialect={model} is not supported: use tree or table")
     session = Session(caller.next_session_id(), req.username, zone, caller.address, dialect, caller.now_ms())
     session.sent_version = bool(told.get("version"))
+    session.database = told.get("db", "").lower() or None
+    if model == "table":
+        session.tables, session.dialect, session.sent_version = True, CURRENT_DIALECT, True
     caller.logins[session.id] = Login(session)
     return session
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from enum import Enum
 from typing import Literal, Protocol, TypeAlias
 
-from iotdb_cluster.common.columns import Block, Column, DataType, Int64Array, RowBatch
+from iotdb_cluster.common.columns import Block, Column, DataType, Int64Array, RowBatch, Tablet
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect, dialect_of_login
 
@@ -167,9 +167,14 @@ class ResultHeader:
 
 @dataclass(frozen=True, slots=True)
 class Done:
-    """A statement without a result set succeeded, with a message for the user."""
+    """A statement without a result set succeeded, with a message for the user.
+
+    `database` and `tables` are the session's new settings, which clients repeat when they reconnect.
+    """
 
     message: str
+    database: str | None = None
+    tables: bool | None = None
 
 
 class ResultSet(Protocol):
@@ -244,6 +249,10 @@ class ClientHandler(Protocol):
         A CallerError may have `parts`: one per row of all blocks in sequence, except for TABLETS, where there is one
         per tablet: a block of one device, or a name in `Devices.names`. Without parts the whole call has failed.
         """
+        ...
+
+    async def insert_table(self, session: Session, tablet: Tablet, categories: bytes) -> None:
+        """Write a relational tablet: its device is the name of a table, and `categories` has a code per column."""
         ...
 
     async def insert_text(

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from itertools import compress
 from typing import Any
 
+from iotdb_cluster.common.columns import Tablet
 from iotdb_cluster.common.errors import CallerError, Status, check
 from iotdb_cluster.common.outcomes import most_severe
 from iotdb_cluster.rpc.calls import Caller, login_of, require_equal
@@ -50,6 +51,11 @@ async def insert_string_records(caller: Caller, req: Any) -> Any:
 async def write(caller: Caller, insert: Insert) -> Any:
     """Pass an insert to the handler. A TSStatus, or, if everything succeeded, a Redirect or None."""
     session = login_of(caller, insert.session_id).session
+    if insert.categories is not None and not insert.errors:
+        for block in insert.blocks:
+            tablet = block if isinstance(block, Tablet) else block.to_tablet()
+            await caller.handler.insert_table(session, tablet, insert.categories)
+        return None
     if session.dialect.single_write_error:
         return await _write_with_single_error(caller, session, insert)
     errors, kind = insert.errors, insert.kind

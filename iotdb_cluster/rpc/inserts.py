@@ -59,6 +59,7 @@ class _Readers:
         self.of_one_device: dict[int, Reader] = {**self.records, 2 << 8 | STRING: wire.text}
         self.tablet: dict[int, Reader] = {**session, **one, 5 << 8 | STRING: wire.blob}
         self.tablet.update({6 << 8 | LIST: codes, 7 << 8 | I32: wire.i32, **_flag(8), **_flag(11)})
+        self.tablet.update({**_flag(9), 10 << 8 | LIST: _bytes_of(wire)})
         self.tablet.update({12 << 8 | LIST: _bytes_of(wire), 13 << 8 | BYTE: lambda frame, at: (frame[at], at + 1)})
         self.tablets: dict[int, Reader] = {**session, **many, 5 << 8 | LIST: lists.extents}
         self.tablets.update({6 << 8 | LIST: code_lists, 7 << 8 | LIST: lists.i32s, **_flag(8)})
@@ -158,8 +159,11 @@ class InsertDecoder:
 
     def _tablet(self, wire: Wire, frame: Buffer, at: int) -> Insert:
         fields = _fields(wire, self._readers[wire].tablet, frame, at, 7, optional=6)
-        _, session, device, names, values, times, codes, size, aligned, _, _, packed, encodings, compressor = fields
+        _, session, device, names, values, times, codes, size, aligned = fields[:9]
+        to_table, categories, packed, encodings, compressor = fields[9:]
         insert = Insert(session, InsertKind.TABLET, 1, bool(aligned))
+        if to_table:
+            insert.categories = categories or b""
         if not packed:
             add_tablet(insert, 0, frame, device, names, codes, values, times, size)
             return insert

@@ -61,7 +61,7 @@ async def _answer_query(
         answer.ignoreTimeStamp = bool(header.ignore_time)
         answer.queryResult = [block] if has_rows else []
         answer.moreData = not cursor.ended
-        answer.tableModel = False
+        answer.tableModel = login.session.tables and bool(header.ignore_time)
     elif header.non_align:
         answer.nonAlignQueryDataSet = block
     else:
@@ -89,7 +89,10 @@ async def _execute(caller: Caller, login: Login, req: Any, text: str, kind: Stat
             login.session, text, kind, fetch_rows=rows, timeout_ms=timeout_ms, query_id=query_id
         )
         if result is None or isinstance(result, Done):
-            return client().TSExecuteStatementResp(done(result), query_id)
+            response = client().TSExecuteStatementResp(done(result), query_id)
+            if result is not None:
+                response.database, response.tableModel = result.database, result.tables
+            return response
         answer = _answer_query(caller, login, query_id, req.statementId, result, rows, blocks)
         return await (answer if kind == "query" else in_time(timeout_ms, answer))
 

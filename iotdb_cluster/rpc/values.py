@@ -71,6 +71,7 @@ class Insert:
     row_items: list[int] = field(default_factory=list)
     errors: dict[int, CallerError] = field(default_factory=dict)
     rest: Callable[[], None] | None = None  # long work that completes it, for a worker thread
+    categories: bytes | None = None  # of the columns of a relational tablet
 
 
 # --- tablets ----------------------------------------------------------------------------------------------------------

@@ -10,6 +10,7 @@ from typing import Any, NoReturn, Self
 from iotdb_cluster.common.columns import Compressor, DataType, Encoding
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.limits import TAG_BYTES_MAX
+from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.common.packing import typed
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
 from iotdb_cluster.schema.paths import split_device
@@ -154,7 +155,7 @@ def check_spec(spec: SeriesSpec) -> None:
 def check_tag_bytes(path: str, tags: Mapping[str, str], attributes: Mapping[str, str]) -> None:
     """303 where they take too much room."""
     taken = sum(len(part.encode()) for items in (tags, attributes) for pair in items.items() for part in pair)
-    if taken > TAG_BYTES_MAX:
+    if taken > TAG_BYTES_MAX and not is_table_path(path):  # tables have their own limit
         raise CallerError(
             Status.METADATA_ERROR,
             f"the tags and attributes of TimeSeries [{path}] take {taken} bytes, the limit is {TAG_BYTES_MAX}",

@@ -9,7 +9,7 @@ from sys import intern
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.schema.checkpoint import decode_schema
 from iotdb_cluster.schema.device_index import ALL_DEVICES, DeviceIndex, Page, Span
-from iotdb_cluster.schema.facts import Facts, Labels, facts_of, labels_of
+from iotdb_cluster.schema.facts import Facts, Labels, Pairs, interned_labels, facts_of, labels_of
 from iotdb_cluster.schema.measurement_sets import (
     NO_LABELS,
     NO_MEASUREMENTS,
@@ -163,6 +163,14 @@ class SchemaTree(SchemaView):
                 raise CallerError(Status.METADATA_ERROR, "The alias already exists.")
             facts = facts._replace(alias=change.alias)
         return self._put(device, name, facts, labels_of(tags, attributes))
+
+    def put_attributes(self, measurement: str, attributes: Mapping[str, Pairs]) -> None:
+        """Store the first result of `changed_attributes`."""
+        self._begin_change()
+        for device, pairs in attributes.items():
+            measurements, labels = self._index.get(device)
+            new = interned_labels((), pairs) if pairs else None
+            self._index.put(device, measurements, self._changed_labels(labels, {measurement: new}, 1))
 
     def delete(self, pattern: PathPattern, span: Span = ALL_DEVICES) -> int:
         """Delete the matching series of the devices in a span; return their number."""

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from itertools import chain, islice
 
-from iotdb_cluster.common.limits import PATH_NODES_MAX
+from iotdb_cluster.common.limits import PATH_NODES_MAX, TABLE_ATTRIBUTE_BYTES_MAX
 from iotdb_cluster.schema.checkpoint import encode_schema
 from iotdb_cluster.schema.choice import EVERYTHING, Aliases, Choice
 from iotdb_cluster.schema.device_index import PAGE_DEVICES_MAX, DeviceIndex
@@ -20,12 +20,13 @@ from iotdb_cluster.schema.device_patterns import (
     split_prefix_pattern,
     split_series_pattern,
 )
+from iotdb_cluster.schema.facts import Pairs
 from iotdb_cluster.schema.globs import Glob
 from iotdb_cluster.schema.measurement_sets import LabelSet, MeasurementSet
 from iotdb_cluster.schema.paths import PathPattern, join_path, split_path
 from iotdb_cluster.schema.selection import Selection
 from iotdb_cluster.schema.series import Series, TagFilter
-from iotdb_cluster.schema.series_scan import SelectedSet, SeriesScan
+from iotdb_cluster.schema.series_scan import Memo, SelectedSet, SeriesScan
 
 CACHED_SELECTIONS_MAX = 16  # results of `select_sets` per version; each takes 8 bytes per device
 CACHED_DEVICES_MIN = 32  # smaller results are not worth caching
@@ -93,6 +94,40 @@ class SchemaView:
             if not exists:
                 return length
         return len(nodes)
+
+    # --- devices of tables, whose attributes are those of one measurement ---------------------------------------------
+
+    def attributes_below(self, prefixes: Sequence[str], measurement: str) -> tuple[list[str], list[int], list[Pairs]]:
+        """Return (devices at or below these disjoint paths, the number of each one's attributes, those attributes)."""
+        distinct: Memo[Pairs, int] = Memo(lambda _: len(distinct))
+        numbers: Memo[LabelSet, int] = Memo(lambda labels: distinct[labels.items.get(measurement, ((), ()))[1]])
+        devices: list[str] = []
+        numbered: list[int] = []
+        for prefix in prefixes:
+            for page in self._index.scan(DevicePattern(prefix, (), True)):
+                devices += page.paths
+                numbered += map(numbers.__getitem__, page.labels)
+        return devices, numbered, list(distinct)
+
+    def changed_attributes(
+        self, measurement: str, values: Mapping[str, Mapping[str, str | None]]
+    ) -> tuple[dict[str, Pairs], list[str]]:
+        """Compare values by key and device with the stored attributes; None is no value.
+
+        Return all attributes of each device that they would change, and the devices for which they are too large.
+        """
+        changed, oversized = {}, []
+        for device in dict.fromkeys(chain.from_iterable(values.values())):
+            measurements, labels = self._index.get(device)
+            old = labels.items.get(measurement, ((), ()))[1]
+            merged = dict(old) | {key: by_device[device] for key, by_device in values.items() if device in by_device}
+            new = tuple(sorted([(key, value) for key, value in merged.items() if value is not None]))
+            if new != old and measurement in measurements.items:
+                if len("".join(chain.from_iterable(new)).encode()) > TABLE_ATTRIBUTE_BYTES_MAX:
+                    oversized.append(device)
+                else:
+                    changed[device] = new
+        return changed, oversized
 
     # --- patterns of the tree dialect ---------------------------------------------------------------------------------
 

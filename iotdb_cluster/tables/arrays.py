@@ -5,6 +5,9 @@ TIMESTAMP is int64 in the cluster's precision, DATE is date32, BLOB is large_bin
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from typing import Any
+
 import numpy as np
 import pyarrow as pa
 
@@ -45,6 +48,15 @@ def to_arrow(column: Column, kind: ClientType) -> pa.Array:
     else:
         buffers = [pa.py_buffer(days_of_dates(values) if kind is ClientType.DATE else values)]
     return pa.Array.from_buffers(ARROW_TYPES[kind], len(column), [validity, *buffers])
+
+
+def array_of(cells: Sequence[Any], kind: ClientType) -> pa.Array:
+    """Return Python values, None for null, as an array. Unlike `pa.array`, this does not import pandas."""
+    return to_arrow(Column.of(kind.kept, cells), kind)
+
+
+def integers(values: Array, kind: ClientType = ClientType.INT64) -> pa.Array:
+    return to_arrow(Column(kind.kept, values.astype(kind.kept.dtype, copy=False)), kind)
 
 
 def from_arrow(array: pa.Array | pa.ChunkedArray, kind: ClientType) -> Column:

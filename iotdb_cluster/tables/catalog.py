@@ -8,6 +8,7 @@ from functools import cached_property
 import msgspec
 
 from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.common.table_paths import TABLE_PATH_PREFIX
 
 INFORMATION_SCHEMA = "information_schema"
 TIME_COLUMN = "time"
@@ -43,7 +44,7 @@ class TreeSource(msgspec.Struct, frozen=True, array_like=True):
 class Table(msgspec.Struct, frozen=True, array_like=True, dict=True):
     """A table, a view over the tree (`view` is set), or a table of information_schema.
 
-    `id` is never reused; a table's rows are in the hidden storage group with that id. `ttl_ms` None means no limit.
+    `id` is never reused; it names the hidden storage group with a table's rows. `ttl_ms` None means no limit.
     """
 
     database: str
@@ -58,6 +59,10 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True):
     @property
     def full_name(self) -> str:
         return f"{self.database}.{self.name}"
+
+    @property
+    def storage_path(self) -> str:
+        return f"{TABLE_PATH_PREFIX}{self.id}"
 
     @property
     def is_system(self) -> bool:

@@ -23,6 +23,7 @@ from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog
 from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
 from iotdb_cluster.cluster.coordinator.schema.metadata import Metadata
 from iotdb_cluster.cluster.coordinator.statements import Statements
+from iotdb_cluster.cluster.coordinator.tables.statements import TableStatements
 from iotdb_cluster.cluster.coordinator.write.service import WriteService
 from iotdb_cluster.cluster.coordinator.write.writer import Writer
 from iotdb_cluster.cluster.maintenance import Maintenance
@@ -75,9 +76,12 @@ class Coordinator:
         )
         self.audit = audit = Audit(node.settings)
         statements = Statements(node, writes, changes, queries, *others, continuous, audit)
+        self.tables = tables = TableStatements(
+            services, queries, changes, writes, statements, privileges, audit, lambda: self.port.service.next_query_id()
+        )
         self.logins = Logins(node, audit)
         calls = ClientCalls(
-            node, writer, writes, Metadata(services), changes, queries, statements, privileges, self.logins
+            node, writer, writes, Metadata(services), changes, queries, statements, tables, privileges, self.logins
         )
         self.port = ClientPort(node, calls, audit)
         self.loops = [continuous.run]

@@ -12,6 +12,7 @@ from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
 from iotdb_cluster.cluster.coordinator.schema.metadata import Metadata
 from iotdb_cluster.cluster.coordinator.schema.series_specs import lossless_notice, paced, parse_request, series_spec
 from iotdb_cluster.cluster.coordinator.statements import Statements
+from iotdb_cluster.cluster.coordinator.tables.statements import TableStatements
 from iotdb_cluster.cluster.coordinator.write.names import parse_blocks
 from iotdb_cluster.cluster.coordinator.write.parts import Failure
 from iotdb_cluster.cluster.coordinator.write.service import WriteService
@@ -19,7 +20,7 @@ from iotdb_cluster.cluster.coordinator.write.writer import Writer
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.addresses import place_text
-from iotdb_cluster.common.columns import Block
+from iotdb_cluster.common.columns import Block, Tablet
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.outcomes import outcome_of
 from iotdb_cluster.dialects import DIALECTS_BY_NAME
@@ -42,6 +43,7 @@ from iotdb_cluster.sql.ast.expressions import Binary, Constant, ConstantKind, Pa
 from iotdb_cluster.sql.ast.queries import Item, Query
 from iotdb_cluster.sql.ast.statements import Delete, DeleteStorageGroups, DeleteTimeseries, SetStorageGroup
 from iotdb_cluster.sql.request_names import parse_path, parse_series_path
+from iotdb_cluster.tables.parsing.parser import is_of_any_session
 
 
 class ClientCalls:
@@ -56,6 +58,7 @@ class ClientCalls:
         changes: SchemaChanges,
         queries: Queries,
         statements: Statements,
+        tables: TableStatements,
         privileges: Privileges,
         logins: Logins,
     ) -> None:
@@ -66,6 +69,7 @@ class ClientCalls:
         self._changes = changes
         self._queries = queries
         self._statements = statements
+        self._tables = tables
         self._privileges = privileges
         self._logins = logins
 
@@ -104,10 +108,12 @@ class ClientCalls:
         query_id: int,
     ) -> ResultSet | Done | None:
         call = StatementCall(session, statement, zone_info(session.zone), fetch_rows, timeout_ms, query_id)
+        if session.tables or (session.dialect.ts_blocks and is_of_any_session(statement)):
+            return await self._tables.execute(call, kind)
         return await self._statements.execute(call, kind)
 
     async def execute_batch(self, session: Session, statements: Sequence[str]) -> Sequence[CallerError | None]:
-        return await self._statements.batch(session, statements)
+        return await (self._tables if session.tables else self._statements).batch(session, statements)
 
     async def raw_query(
         self,
@@ -138,6 +144,9 @@ class ClientCalls:
         if failures:
             raise request_error(failures, blocks, kind)
         return self._redirect(batch.blocks[0]) if kind.one_device else None
+
+    async def insert_table(self, session: Session, tablet: Tablet, categories: bytes) -> None:
+        await self._tables.insert_tablet(session, tablet, categories)
 
     async def insert_text(
         self, session: Session, rows: Sequence[TextRow], kind: InsertKind, *, aligned: bool = False

@@ -37,7 +37,8 @@ class Contents:
         deadline = self._node.deadline(CONTENT_MS)
         await self._node.meta.barrier(deadline)
         state = self._node.meta.state
-        groups, paths = [group.id for group in state.groups], {one.id: one.path for one in state.storage_groups()}
+        groups = [group.id for group in state.groups]
+        paths = {database.id: database.path for database in state.storage_groups(hidden=True)}
         contents = await asyncio.gather(*(self._ask(group, deadline) for group in groups))
         spread: dict[tuple[int, int], list[ReadDigestPage]] = {}
         for group, content in zip(groups, contents, strict=True):

@@ -84,7 +84,7 @@ class Expiry:
     def _due(self, group: Group) -> list[tuple[StorageGroup, Expire | ExpirePaths]]:
         """Return the entries that would free space under the current TTLs, each with its storage group."""
         state, clock = self._node.meta.state, self._gossip.median_clock_ms(group.nodes.values())
-        databases = [one for one in state.storage_groups() if state.ttl_rules or one.ttl_ms is not None]
+        databases = [one for one in state.storage_groups(hidden=True) if state.ttl_rules or one.ttl_ms is not None]
         if clock is None or state.restoring or not databases:
             return []
         store, all_units = self._node.machines[group.id].data.store, self._units(group)

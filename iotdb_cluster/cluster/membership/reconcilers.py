@@ -96,7 +96,8 @@ class Reconcilers:
         steps: list[tuple[_Key, Callable[[], Coroutine[Any, Any, bool]]]] = [(("member", 0), self._membership)]
         if self._node.meta.state.bootstrapped:
             if self._node.meta.leads:
-                dropping = [one for one in self._node.meta.state.storage_groups(dropping=True) if one.dropping]
+                databases = self._node.meta.state.storage_groups(dropping=True, hidden=True)
+                dropping = [one for one in databases if one.dropping]
                 steps += [(("drop", one.id), partial(self._drop, one)) for one in dropping]
             for group in [group for group in self._node.driver.groups.values() if group.id and group.leads_applied]:
                 if self._node.machines[group.id].slots_synced != self._slot_version(group):

@@ -103,7 +103,7 @@ class Load:
         """By storage group, in the unit of the timestamps."""
         state, precision = self._node.meta.state, self._node.settings.timestamp_precision
         found: dict[int, int | None] = {}
-        for group in state.storage_groups():
+        for group in state.storage_groups(hidden=True):
             ttl_ms = state.ttl_rules.longest(group.path, state.ttl_in_force(group.ttl_ms))
             found[group.id] = None if ttl_ms is None else from_ms(ttl_ms, precision)
         return found

@@ -32,6 +32,7 @@ from iotdb_cluster.common.columns import DataType, Devices, Tablet, shape_of
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, SNAPSHOT_PIECE_BYTES
 from iotdb_cluster.common.precision import PER_SECOND
+from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.data import DataGroup, PinnedContent, digests_of, merged_digests
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.runtime.tasks import cancelled
@@ -101,7 +102,7 @@ class Restore:
         try:
             metadata = MetadataRestore(self._node, source.meta, self._deadline)
             await metadata.begin(source.fingerprint)
-            series = await self._restore_schema(source, job)
+            series = await self._restore_schema(source, metadata, job)
             points = _Points(self._node.world, self._writer, source, job)
             await points.restore()
             await metadata.install_definitions()
@@ -171,7 +172,7 @@ class Restore:
             if opened.store.corrupt:
                 raise CorruptData(f"group {group['group']} of the backup is damaged: {opened.store.corrupt}")
         fingerprint = hashlib.sha256(json.dumps(description, sort_keys=True).encode()).hexdigest()
-        return _Source(fingerprint, state, groups, {one.id: one.path for one in state.storage_groups()})
+        return _Source(fingerprint, state, groups, {one.id: one.path for one in state.storage_groups(hidden=True)})
 
     def _compare_settings(self, theirs: Mapping[str, Any]) -> None:
         """Timestamps must have the same unit. Partitions may be joined, not cut: so the content can be compared."""
@@ -189,21 +190,23 @@ class Restore:
 
     # --- schema -------------------------------------------------------------------------------------------------------
 
-    async def _restore_schema(self, source: _Source, job: Job) -> int:
+    async def _restore_schema(self, source: _Source, metadata: MetadataRestore, job: Job) -> int:
         """Create storage groups and series, except those of an earlier attempt; the number of series."""
         trees = {number: source.tree_of(number) for number in source.paths}
         total = sum(len(tree) for tree in trees.values() if tree is not None)
         job.enter("creates series", total, "series")
         for number, path in sorted(source.paths.items(), key=lambda item: item[1]):
             existing = self._node.meta.state.storage_group_of(path)
-            if existing is None or existing.path != path or existing.dropping:
+            if is_table_path(path):
+                await metadata.create_table_storage(path)
+            elif existing is None or existing.path != path or existing.dropping:
                 await self._changes.set_storage_group(path, self._deadline())
             tree = trees[number]
             if tree is None:
                 continue
             batches = _specs(tree)
             while (specs := await self._node.world.workers.run(next, batches, None)) is not None:
-                outcomes = await self._changes.create_series(specs, self._deadline())
+                outcomes = await self._changes.create_series(specs, self._deadline(), hidden=True)
                 for error in outcomes:
                     # A series that exists with another definition fails the final comparison.
                     if error is not None and error.code not in _EXISTS:

@@ -11,6 +11,7 @@ from weakref import ref
 import msgspec
 
 from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader
+from iotdb_cluster.cluster.serving.tables import TABLE_QUESTIONS, is_quick_for_table
 from iotdb_cluster.cluster.transport import Deadline, packed
 from iotdb_cluster.cluster.transport.messages import SCHEMA, SchemaAnswer, SchemaQuestion
 from iotdb_cluster.common.cache import Cache
@@ -41,14 +42,15 @@ class SchemaServing:
 
     async def answer(self, asked: SchemaQuestion, deadline: Deadline) -> list[SchemaAnswer] | Buffer:
         node = self._node
-        if asked.question not in _QUESTIONS and asked.question != SETS:
+        if asked.question not in _QUESTIONS and asked.question != SETS and asked.question not in TABLE_QUESTIONS:
             raise CallerError(
                 Status.UNSUPPORTED_OPERATION,
                 f"node {node.id} does not know the request {asked.question!r}: finish the upgrade of all nodes",
             )
         await barrier_at_leader(node.driver, asked.group, asked.consistency, deadline, node.settings.read_lag_max)
         data = node.machines[asked.group].data
-        items = [_Item.of(data, *item) for item in asked.storage_groups]
+        generation = node.driver.groups[asked.group].generation
+        items = [_Item.of(data, generation, *item) for item in asked.storage_groups]
         quick = all(item.is_quick(asked) for item in items)
         if asked.question == SETS:
             return await self._select_sets(items, asked, quick)
@@ -88,13 +90,15 @@ class _Item:
     epoch: int
     partitions: list[int]
     shards: ShardMap | None = None
+    version: str = "empty"  # the same only for the same content, on any replica and after moves
 
     @classmethod
-    def of(cls, data: DataGroup, identifier: int, path: str, slot: int, epoch: int) -> _Item:
+    def of(cls, data: DataGroup, generation: int, identifier: int, path: str, slot: int, epoch: int) -> _Item:
         known = data.schema(identifier, slot, epoch)
         if known is None:
             return cls(SchemaTree(path), 0, [])
-        return cls(known.tree, known.epoch, known.partitions(), known.sharding.shard_map())
+        version = f"{epoch}.{generation}.{known.changed}"
+        return cls(known.tree, known.epoch, known.partitions(), known.sharding.shard_map(), version)
 
     def response(self, value: Any) -> SchemaAnswer:
         return SchemaAnswer(self.epoch, self.partitions, value, self.shards)
@@ -103,6 +107,8 @@ class _Item:
         return self.tree.snapshot() if isinstance(self.tree, SchemaTree) else self.tree
 
     def is_quick(self, asked: SchemaQuestion) -> bool:
+        if asked.question in TABLE_QUESTIONS:
+            return is_quick_for_table(self.tree, self.version, asked)
         if asked.question == "is tag":
             return True
         patterns = list(filter(None, asked.patterns)) or [asked.pattern]
@@ -114,8 +120,13 @@ class _Item:
 
 
 def _answered(items: Sequence[_Item], asked: SchemaQuestion) -> list[SchemaAnswer]:
-    question = _QUESTIONS[asked.question]
-    return [item.response(question(item.tree, asked)) for item in items]
+    return [item.response(_value(item, asked)) for item in items]
+
+
+def _value(item: _Item, asked: SchemaQuestion) -> Any:
+    if asked.question in TABLE_QUESTIONS:
+        return TABLE_QUESTIONS[asked.question](item.tree, item.version, asked)
+    return _QUESTIONS[asked.question](item.tree, asked)
 
 
 # --- the questions ----------------------------------------------------------------------------------------------------

@@ -31,6 +31,7 @@ from iotdb_cluster.query.requests import (
     Aggregate,
     AggregateDevices,
     ListQueries,
+    ListTableDevices,
     MatchSets,
     Pull,
     Request,
@@ -47,7 +48,7 @@ T = TypeVar("T")
 
 REPLANS_MAX = 5  # attempts to plan a statement while slots are moving or series are being deleted
 # Processing the answers to these requests may take long: it runs on a worker thread, ...
-HEAVY = (Pull, Aggregate, MatchSets, ScanDevices, AggregateDevices)
+HEAVY = (Pull, Aggregate, MatchSets, ListTableDevices, ScanDevices, AggregateDevices)
 ITEMS_INLINE_MAX = 500  # ... like processing an answer with more series, devices or points than this
 CHECKED_INLINE_MAX = 500  # series whose privileges are checked before yielding to the event loop
 STATEMENT_INLINE_CHARS = 4_096  # longer statements are planned on a worker thread

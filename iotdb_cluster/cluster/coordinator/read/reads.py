@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
@@ -23,8 +23,9 @@ from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog, Place, ref
 from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef, places_by_storage_group
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, messages
+from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.common.limits import INT64_MAX, MIB
 from iotdb_cluster.common.packing import typed
 from iotdb_cluster.query import codec
 from iotdb_cluster.query.device_pages import Page, merge_scans, parts_by_database
@@ -46,6 +47,7 @@ from iotdb_cluster.query.requests import (
     Last,
     ListQueries,
     ListStorageGroups,
+    ListTableDevices,
     MatchChildren,
     MatchDevices,
     MatchSeries,
@@ -64,6 +66,7 @@ from iotdb_cluster.query.requests import (
     Stream,
     Write,
 )
+from iotdb_cluster.query.table_listing import TableListing
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.schema import Choice, Glob, PathPattern, Series, split_path
@@ -73,6 +76,8 @@ DEVICES_INLINE_MAX = 30_000  # of a match that is processed on the event loop, .
 SET_WEIGHT = 300  # ... where a set or TTL rule counts as so many devices
 ROUTED_INLINE_MAX = 10_000  # devices that are divided by shard on the event loop, with the same weight of a set
 PARTS_INLINE_MAX = 50  # pages that are decoded on the event loop
+TABLE_LISTINGS_BYTES_MAX = 64 * MIB  # cached devices of tables, about 300,000
+TABLE_LISTINGS_MAX = 4_096
 PATTERNS_INLINE_MAX = 200  # patterns that are looked up before yielding to the event loop
 
 
@@ -86,6 +91,11 @@ class ReadServices:
     flushing: Callable[[Deadline], Awaitable[FlushTasksInfo]]  # of all nodes
     merging: Callable[[], list[MergeInfo]]  # of this node
     write: Callable[[Write, Deadline], Awaitable[None]]
+    table_listings: Cache[tuple[int, tuple[str, ...]], TableListing] = field(
+        default_factory=lambda: Cache(
+            "table_devices", entries_max=TABLE_LISTINGS_MAX, bytes_max=TABLE_LISTINGS_BYTES_MAX
+        )
+    )
 
 
 class StatementReads:
@@ -252,6 +262,24 @@ class StatementReads:
             rules
         )
         return join() if size <= DEVICES_INLINE_MAX else await self._node.world.workers.run(join, pool=Pool.LONG)
+
+    async def _list_table_devices(self, request: ListTableDevices) -> TableListing:
+        group = self._s.catalog.table_storage(request.storage_path)
+        self._groups[group.id] = group
+        cache, key = self._s.table_listings, (group.id, request.prefixes)
+        cached = cache.get(key)
+        version = "" if cached is None else cached.version
+        (response,) = await self.ask([group], "table devices", patterns=request.prefixes, key=version)
+        if cached is not None and response is None:
+            return cached
+
+        def decoded() -> TableListing:
+            listing = TableListing.of(group.id, response)
+            cache.put(key, listing, listing.estimated_bytes())
+            return listing
+
+        is_small = sum(map(len, response[1])) <= DECODE_INLINE_BYTES
+        return decoded() if is_small else await self._node.world.workers.run(decoded, pool=Pool.LONG)
 
     async def _match_devices(self, request: MatchDevices) -> list[DeviceInfo]:
         groups = self._touched(PathPattern.parse(request.pattern))
@@ -498,6 +526,7 @@ _HANDLERS: dict[type, Any] = {
     **SELECTIONS,
     MatchSeries: StatementReads._match_series,
     MatchSets: StatementReads._match_sets,
+    ListTableDevices: StatementReads._list_table_devices,
     ScanDevices: StatementReads._read_devices,
     AggregateDevices: StatementReads._read_devices,
     MatchDevices: StatementReads._match_devices,

@@ -34,6 +34,7 @@ from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.columns import ClientType, Shape
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.request_ids import RequestId
+from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.templates import Template
@@ -93,7 +94,7 @@ class AutoCreation:
     ) -> StorageGroupRef:
         """Return the database of a device, creating it if necessary. Raises CallerError for a malformed path."""
         await self.authorize_database(device, names, user, deadline)
-        return await self._catalog.storage_group(device, deadline)
+        return await self._catalog.storage_group(device, deadline, hidden=user is None)
 
     # --- typed writes -------------------------------------------------------------------------------------------------
 
@@ -241,7 +242,7 @@ class AutoCreation:
     ) -> Known:
         known = await self._catalog.look_up(group, self._with_template_names(devices), deadline)
         refused: Refusals = {}
-        if self._node.meta.state.templates.paths:
+        if self._node.meta.state.templates.paths and not is_table_path(group.path):
             known, refused = await self._apply_templates(group, devices, known, options, deadline)
         errors: dict[str, Mapping[str, CallerError]] = {}
         creations: list[Creation] = []
@@ -262,7 +263,7 @@ class AutoCreation:
                 if facts and len(denied) < len(alike):
                     creations.append((facts, [device for device in alike if device not in denied]))
         known = replace(known, errors=errors, refused=refused)
-        if not creations or not self._node.settings.auto_create_schema:
+        if not creations or not (self._node.settings.auto_create_schema or is_table_path(group.path)):
             return known
         return known.joined(await self._catalog.ensure(group, creations, deadline))
 

@@ -22,6 +22,7 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry, messages
 from iotdb_cluster.common.errors import CallerError, Moved, Status
 from iotdb_cluster.common.packing import typed
+from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.data import Body, EnsureSets, Header, SetLookup, encode
 from iotdb_cluster.meta import FLEET_LEVEL, StorageGroup, commands
 from iotdb_cluster.query.requests import SeriesInfo
@@ -122,8 +123,17 @@ class Catalog:
         """Bring this node's replica of meta up to date."""
         await self._node.meta.barrier(deadline)
 
-    async def storage_group(self, device: str, deadline: Deadline) -> StorageGroupRef:
-        """The storage group of a device; created if it is missing and that is allowed."""
+    def table_storage(self, path: str) -> StorageGroupRef:
+        """Return the hidden storage group of a path within a table."""
+        group = self._node.meta.state.table_storage(path)
+        if group is None or group.dropping:
+            raise CallerError(Status.STORAGE_GROUP_NOT_READY, "the table was dropped or is being restored: try again")
+        return reference(group)
+
+    async def storage_group(self, device: str, deadline: Deadline, *, hidden: bool = False) -> StorageGroupRef:
+        """Return the storage group of a device, creating it if that is allowed. `hidden`: it may be a table's."""
+        if hidden and is_table_path(device):
+            return self.table_storage(device)
         found = self._node.meta.state.storage_group_of(device)
         if found is None:
             await self._node.meta.barrier(deadline)

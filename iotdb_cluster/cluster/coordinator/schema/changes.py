@@ -142,13 +142,13 @@ class SchemaChanges:
     # --- series -------------------------------------------------------------------------------------------------------
 
     async def create_series(
-        self, specs: Sequence[SeriesSpec | CallerError], deadline: Deadline
+        self, specs: Sequence[SeriesSpec | CallerError], deadline: Deadline, *, hidden: bool = False
     ) -> list[CallerError | None]:
-        """Create series; the error or None for each. An error in place of a spec is passed through."""
+        """Create series, with `hidden` also in tables. Return an error or None for each; errors are passed through."""
         outcomes: list[CallerError | None] = [spec if isinstance(spec, CallerError) else None for spec in specs]
         wanted = {place: spec for place, spec in enumerate(specs) if not isinstance(spec, CallerError)}
         while True:
-            await self._create_all(wanted, outcomes, deadline)
+            await self._create_all(wanted, outcomes, deadline, hidden)
             # The storage group that this node knew has been deleted: try again with a new one.
             failed = compress(count(), outcomes)
             wanted = {place: wanted[place] for place in failed if place in wanted and _is_gone(outcomes[place])}
@@ -234,7 +234,7 @@ class SchemaChanges:
                 await self._catalog.ensure(group, [(measurements, members)], deadline)
 
     async def _create_all(
-        self, wanted: Mapping[int, SeriesSpec], outcomes: list[CallerError | None], deadline: Deadline
+        self, wanted: Mapping[int, SeriesSpec], outcomes: list[CallerError | None], deadline: Deadline, hidden: bool
     ) -> None:
         batches: dict[int, _Batch] = {}
         async for step in _steps(wanted.items()):
@@ -245,7 +245,7 @@ class SchemaChanges:
                     check_series_path(spec.path)
                     device = split_device(spec.path)[0]
                     if device not in groups:
-                        groups[device] = await self._catalog.storage_group(device, deadline)
+                        groups[device] = await self._catalog.storage_group(device, deadline, hidden=hidden)
                 except CallerError as error:
                     outcomes[place] = error
                     continue
@@ -335,7 +335,7 @@ class SchemaChanges:
             for attempts_left in reversed(range(DELETE_ATTEMPTS_MAX)):
                 try:
                     async for intent in self._intents(reference(group), glob, choice, kind, times, deadline):
-                        found |= await self._delete_in(reference(group), intent, deadline)
+                        found |= await self.delete_in(reference(group), intent, deadline)
                     break
                 except CallerError as error:
                     if error.code != Status.METADATA_ERROR or not attempts_left:
@@ -354,7 +354,7 @@ class SchemaChanges:
         """Yield the deletes for the chosen series. Below the fleet level they name every series."""
         patterns: Iterator[tuple[str, ...]]
         if self._catalog.has_sets:
-            covering = await self._ask(group, "selected patterns", deadline, pattern=str(glob), choice=choice)
+            covering = await self.ask(group, "selected patterns", deadline, pattern=str(glob), choice=choice)
             patterns, template = map(tuple, covering), choice.template
         else:
             (paths,) = await self._selected(group, [str(glob)], deadline, choice=choice)
@@ -366,7 +366,7 @@ class SchemaChanges:
         """Return (path, whether it is aligned, its template) of the devices that match a glob."""
         glob = Glob.parse(pattern)
         groups = [group for group in self._node.meta.state.storage_groups() if glob.touches(split_path(group.path))]
-        found = [await self._ask(reference(group), "selected devices", deadline, pattern=pattern) for group in groups]
+        found = [await self.ask(reference(group), "selected devices", deadline, pattern=pattern) for group in groups]
         return [device for devices in found for device in devices]
 
     async def select(self, pattern: str, choice: Choice, deadline: Deadline, limit: int | None = None) -> list[str]:
@@ -389,10 +389,12 @@ class SchemaChanges:
         choice: Choice = EVERYTHING,
     ) -> list[list[str]]:
         """For each pattern of the tree dialect the paths of the storage group's series that match."""
-        matches = await self._ask(group, "selected series", deadline, patterns=patterns, limit=limit, choice=choice)
+        matches = await self.ask(group, "selected series", deadline, patterns=patterns, limit=limit, choice=choice)
         return [[series[0] for series in matching] for matching in matches]
 
-    async def _ask(self, group: StorageGroupRef, question: str, deadline: Deadline, **details: Any) -> Any:
+    async def ask(self, group: StorageGroupRef, question: str, deadline: Deadline, **details: Any) -> Any:
+        """Return the response of the schema slot's leader to a `SchemaQuestion`."""
+
         async def ask() -> Any:
             place = self._catalog.schema_place(group)
             item = (group.id, group.path, place.slot, place.epoch)
@@ -424,16 +426,17 @@ class SchemaChanges:
     async def _delete_matching(
         self, group: StorageGroupRef, pattern: PathPattern, intent: DeleteIntent, deadline: Deadline
     ) -> bool:
-        """As `_delete_in`. Series that a wildcard pattern finds by alias go first: it does not match their points."""
+        """As `delete_in`. Series that a wildcard pattern finds by alias go first: it does not match their points."""
         found = False
         may_name_aliases = pattern.has_wildcard and not pattern.is_wildcard(pattern.nodes[-1])
         if intent.intent is IntentKind.TIMESERIES and may_name_aliases and self._catalog.has_sets:
-            paths = iter(await self._ask(group, "aliased series", deadline, pattern=pattern.text))
+            paths = iter(await self.ask(group, "aliased series", deadline, pattern=pattern.text))
             while step := tuple(map(PathPattern.exact, islice(paths, PATTERNS_PER_DELETE))):
-                found |= await self._delete_in(group, DeleteIntent(IntentKind.TIMESERIES, step), deadline)
-        return await self._delete_in(group, intent, deadline) or found
+                found |= await self.delete_in(group, DeleteIntent(IntentKind.TIMESERIES, step), deadline)
+        return await self.delete_in(group, intent, deadline) or found
 
-    async def _delete_in(self, group: StorageGroupRef, intent: DeleteIntent, deadline: Deadline) -> bool:
+    async def delete_in(self, group: StorageGroupRef, intent: DeleteIntent, deadline: Deadline) -> bool:
+        """Execute a delete in one storage group; return whether any series matched."""
         try:
             value = await self._catalog.at_schema_slot(group, intent, deadline)
         except CallerError as error:

@@ -8,6 +8,7 @@ from typing import NamedTuple, TypeVar
 
 from iotdb_cluster.common.columns import ClientType, Shape
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.dialects import CURRENT_DIALECT, DEFAULT_DIALECT, Dialect
 from iotdb_cluster.query.requests import SeriesInfo
 from iotdb_cluster.schema import takes
@@ -30,7 +31,7 @@ class WriteOptions(NamedTuple):
 
     dialect: Dialect = DEFAULT_DIALECT
     aligned: bool = False  # the client says that the device's series are aligned
-    user: str | None = None  # who must be allowed to create missing series; None: no check
+    user: str | None = None  # who must be allowed to create missing series; None: no check, and tables are writable
     widens: bool = False  # accept a narrower numeric type as for 1.0+ clients, whatever the dialect
     lenient: bool = False
 
@@ -55,6 +56,8 @@ class Resolved:
 
     def holds_for(self, options: WriteOptions) -> bool:
         """Whether a write may use this cached result, which another client may have produced."""
+        if options.user is not None and is_table_path(self.group.path):
+            return False
         if options.dialect.extended_types:
             return True
         if self.casts is not None and not (options.widens and ClientType.BLOB not in self.casts):

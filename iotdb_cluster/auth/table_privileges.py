@@ -1,0 +1,85 @@
+"""Privileges on the databases and tables of the table model. They are independent of the privileges on paths."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from enum import StrEnum
+from typing import Any, NamedTuple
+
+
+class TablePrivilege(StrEnum):
+    CREATE = "CREATE"
+    DROP = "DROP"
+    ALTER = "ALTER"
+    SELECT = "SELECT"
+    INSERT = "INSERT"  # also allows UPDATE
+    DELETE = "DELETE"
+
+
+class Scope(NamedTuple):
+    """A table, a whole database (`table` is empty), or every database (both are empty). It need not exist."""
+
+    database: str = ""
+    table: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.database or '*'}.{self.table or '*'}"
+
+    def covers(self, other: Scope) -> bool:
+        return self.database in ("", other.database) and self.table in ("", other.table)
+
+
+class TableGrants:
+    """The grants of one user or role."""
+
+    def __init__(self) -> None:
+        self._scopes: dict[tuple[str, str], dict[TablePrivilege, bool]] = {}  # the value is the grant option
+
+    def __bool__(self) -> bool:
+        return bool(self._scopes)
+
+    def allows(self, privilege: TablePrivilege, scope: Scope, *, to_grant: bool = False) -> bool:
+        for key in (scope, (scope.database, ""), ("", "")):
+            option = self._scopes.get(key, {}).get(privilege)
+            if option or (option is not None and not to_grant):
+                return True
+        return False
+
+    def touches(self, scope: Scope) -> bool:
+        """Return whether any privilege is granted on this scope, on one that covers it, or on one within it."""
+        if any(key in self._scopes for key in (scope, (scope.database, ""), ("", ""))):
+            return True
+        return not scope.table and any(database == scope.database for database, _ in self._scopes)
+
+    def grant(self, privileges: Iterable[TablePrivilege], scope: Scope, option: bool) -> None:
+        for privilege in privileges:
+            granted = self._scopes.setdefault((scope.database, scope.table), {})
+            granted[privilege] = option or granted.get(privilege, False)
+
+    def revoke(self, privileges: Iterable[TablePrivilege], scope: Scope, only_option: bool) -> None:
+        """Revoke the privileges, or only their grant option, on the scope and on everything within it."""
+        revoked = set(privileges)
+        for key in [key for key in self._scopes if scope.covers(Scope(*key))]:
+            granted = self._scopes[key]
+            for privilege in revoked & granted.keys():
+                if only_option:
+                    granted[privilege] = False
+                else:
+                    del granted[privilege]
+            if not granted:
+                del self._scopes[key]
+
+    def rows(self) -> Iterator[tuple[Scope, TablePrivilege, bool]]:
+        """Yield (scope, privilege, grant option) in a fixed order."""
+        for key, granted in sorted(self._scopes.items()):
+            yield from ((Scope(*key), name, granted[name]) for name in TablePrivilege if name in granted)
+
+    def dump(self) -> list[Any]:
+        return [[*scope, privilege.value, option] for scope, privilege, option in self.rows()]
+
+    @classmethod
+    def load(cls, dumped: Iterable[Any]) -> TableGrants:
+        grants = cls()
+        for database, table, privilege, option in dumped:
+            grants.grant([TablePrivilege(privilege)], Scope(database, table), option)
+        return grants

@@ -1,0 +1,84 @@
+"""The table catalog as one user sees it, in this node's replica of meta."""
+
+from __future__ import annotations
+
+from iotdb_cluster.auth.table_privileges import Scope, TablePrivilege
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA, Database, Table
+from iotdb_cluster.tables.errors import semantic_error, unknown_database, unknown_table
+from iotdb_cluster.tables.information_schema import SYSTEM_TABLES, Row, database_row
+
+
+def denial(privilege: str, scope: Scope) -> str:
+    return f"No permissions for this operation, please add privilege {privilege} ON {scope}"
+
+
+class TableAccess:
+    """Privileges are checked before existence, so that a user cannot probe for names."""
+
+    def __init__(self, node: NodeContext, user: str) -> None:
+        self._node = node
+        self._user = user
+
+    def permits(self, privilege: TablePrivilege, scope: Scope) -> bool:
+        return self._node.meta.state.auth.permits_table(self._user, privilege, scope)
+
+    def require(self, privilege: TablePrivilege, scope: Scope) -> None:
+        if scope.database == INFORMATION_SCHEMA:
+            if privilege is not TablePrivilege.SELECT:
+                raise semantic_error(f"the database '{INFORMATION_SCHEMA}' can only be queried")
+        elif not self.permits(privilege, scope):
+            raise CallerError(Status.NO_PERMISSION, denial(privilege, scope))
+
+    def _sees(self, scope: Scope) -> bool:
+        return scope.database == INFORMATION_SCHEMA or self._node.meta.state.auth.sees_table(self._user, scope)
+
+    def _require_any(self, scope: Scope) -> None:
+        if not self._sees(scope):
+            raise CallerError(
+                Status.NO_PERMISSION, f"No permissions for this operation: you have no privilege on {scope}"
+            )
+
+    def database(self, name: str) -> Database:
+        """Return a database in which the user has some privilege."""
+        self._require_any(Scope(name))
+        database = Database(name) if name == INFORMATION_SCHEMA else self._node.meta.state.tables.database(name)
+        if database is None:
+            raise unknown_database(name)
+        return database
+
+    def table(self, scope: Scope, privilege: TablePrivilege | None) -> Table:
+        """Return a table or view on which the user has this privilege; with None, any privilege."""
+        if privilege is None:
+            self._require_any(scope)
+        else:
+            self.require(privilege, scope)
+        is_system = scope.database == INFORMATION_SCHEMA
+        table = SYSTEM_TABLES.get(scope.table) if is_system else self._node.meta.state.tables.get(*scope)
+        if table is None:
+            raise unknown_table(*scope)
+        return table
+
+    def stored_table(self, scope: Scope, privilege: TablePrivilege) -> Table:
+        """As `table`, for a statement that changes rows."""
+        table = self.table(scope, privilege)
+        if table.view is not None:
+            raise semantic_error(f"'{table.full_name}' is a view and can only be queried: change its data in the tree")
+        return table
+
+    def databases(self) -> list[Database]:
+        known = [Database(INFORMATION_SCHEMA), *self._node.meta.state.tables.databases()]
+        return sorted((item for item in known if self._sees(Scope(item.name))), key=lambda item: item.name)
+
+    def database_rows(self) -> list[Row]:
+        state = self._node.meta.state
+        placement = state.replication, state.partition_interval, len(state.groups)
+        return [database_row(database, *placement) for database in self.databases()]
+
+    def tables(self, database: str) -> list[Table]:
+        if database == INFORMATION_SCHEMA:
+            return list(SYSTEM_TABLES.values())
+        return [
+            item for item in self._node.meta.state.tables.tables(database) if self._sees(Scope(database, item.name))
+        ]

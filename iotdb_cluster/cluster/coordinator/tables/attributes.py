@@ -1,0 +1,116 @@
+"""Writes the attributes of devices, but only those that change."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import TypeAlias
+
+import msgspec
+
+from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog
+from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
+from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
+from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.common.cache import Cache
+from iotdb_cluster.common.limits import KIB, MIB, TABLE_ATTRIBUTE_BYTES_MAX
+from iotdb_cluster.data import SetAttributes
+from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.layout import ROW_MARKER
+
+KNOWN_BYTES_MAX = 64 * MIB
+VALUE_BYTES = 100  # of a cached or sent value, besides its characters and those of its device
+ENTRY_BYTES = 64 * KIB  # about 500 values, which are applied in a few milliseconds
+COMPARED_BYTES = 512 * KIB
+
+Values: TypeAlias = dict[str, dict[str, str | None]]  # by attribute key and device
+
+
+@dataclass(slots=True)
+class _Known:
+    """Values that the schema has in `version`. Other nodes may change them, so every write checks the version."""
+
+    version: str = ""
+    values: dict[str, dict[str, bytes]] = field(default_factory=dict)
+    size: int = 0
+
+
+def _pieces(values: Values, size_max: int) -> Iterator[Values]:
+    """Split the values by device. There is at least one piece."""
+    piece: Values = {}
+    size = 0
+    for device in dict.fromkeys(device for by_device in values.values() for device in by_device):
+        if size > size_max:
+            yield piece
+            piece, size = {}, 0
+        for key, by_device in values.items():
+            if device in by_device:
+                value = piece.setdefault(key, {})[device] = by_device[device]
+                size += VALUE_BYTES + len(device) + len(value or "")
+    yield piece
+
+
+def _decoded(values: Mapping[str, Mapping[str, bytes]]) -> Values:
+    return {key: dict(zip(own, map(bytes.decode, own.values()), strict=True)) for key, own in values.items()}
+
+
+def _too_large() -> Exception:
+    return semantic_error(
+        f"the attributes of a device would exceed {TABLE_ATTRIBUTE_BYTES_MAX} bytes: store long texts in a field"
+    )
+
+
+class AttributeWriter:
+    """Attributes are stored in the schema slot of their table."""
+
+    def __init__(self, catalog: Catalog, changes: SchemaChanges) -> None:
+        self._catalog = catalog
+        self._changes = changes
+        self._known = Cache[int, _Known]("table_attributes", bytes_max=KNOWN_BYTES_MAX)
+
+    async def write(self, group: StorageGroupRef, values: dict[str, dict[str, bytes]], deadline: Deadline) -> None:
+        """Set the attributes that came with some rows. If none changes, this takes one small read and no log entry."""
+        known = self._known.get(group.id) or _Known()
+        compared = {}
+        for key, own in values.items():
+            cached = known.values.get(key, {})
+            if not own.items() <= cached.items():
+                compared[key] = {device: value for device, value in own.items() if cached.get(device) != value}
+        version, changed = await self._compare(group, _decoded(compared), deadline)
+        if not version or version != known.version:
+            if sum(map(len, compared.values())) < sum(map(len, values.values())):
+                compared = values
+                version, changed = await self._compare(group, _decoded(values), deadline)
+            known = _Known(version)
+        if changed:
+            differing = {
+                key: {device: own[device] for device in changed if device in own} for key, own in values.items()
+            }
+            await self.store(group, _decoded(differing), deadline)
+        elif compared and version:
+            for key, own in compared.items():
+                known.values.setdefault(key, {}).update(own)
+                known.size += VALUE_BYTES * len(own) + sum(map(len, own)) + sum(map(len, own.values()))
+            self._known.put(group.id, known, known.size)
+
+    async def _compare(self, group: StorageGroupRef, values: Values, deadline: Deadline) -> tuple[str, list[str]]:
+        """Return the schema's version, or "" if it changed meanwhile, and the devices with other values."""
+        versions, changed = set(), []
+        for piece in _pieces(values, COMPARED_BYTES):
+            key = msgspec.json.encode(piece).decode()
+            version, devices = await self._changes.ask(group, "table attributes", deadline, key=key)
+            versions.add(version)
+            changed += devices
+        return versions.pop() if len(versions) == 1 else "", changed
+
+    async def store(self, group: StorageGroupRef, values: Values, deadline: Deadline) -> None:
+        """Set attributes of existing devices; None removes one. Devices whose values fit are set even on an error."""
+        oversized = False
+        for key, own in values.items():
+            if any(len(value or "") > TABLE_ATTRIBUTE_BYTES_MAX for value in own.values()):
+                fitting = {name: value for name, value in own.items() if len(value or "") <= TABLE_ATTRIBUTE_BYTES_MAX}
+                values, oversized = {**values, key: fitting}, True
+        for piece in filter(None, _pieces(values, ENTRY_BYTES)):
+            oversized |= bool(await self._catalog.at_schema_slot(group, SetAttributes(ROW_MARKER, piece), deadline))
+        if oversized:
+            raise _too_large()

@@ -1,0 +1,34 @@
+"""Changes the table catalog, by commands of the meta group."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from iotdb_cluster.auth.table_privileges import Scope, TablePrivilege
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.meta import FLEET_LEVEL, commands
+from iotdb_cluster.tables import changes
+from iotdb_cluster.tables.errors import TableStatus, table_error
+
+
+async def change_catalog(node: NodeContext, change: changes.AnyChange, deadline: Deadline) -> None:
+    """Apply a change whose privileges have been checked. Raises CallerError."""
+    value = await node.meta.propose_at(FLEET_LEVEL, partial(commands.change_tables, change=change), deadline)
+    if "refused" in value:
+        code, message = value["refused"]
+        raise table_error(TableStatus(code), message)
+
+
+def needed_privileges(change: changes.AnyChange) -> list[tuple[TablePrivilege, Scope]]:
+    scope = Scope(change.database, getattr(change, "table", ""))
+    match change:
+        case changes.CreateTable(replace=True):
+            return [(TablePrivilege.CREATE, scope), (TablePrivilege.DROP, scope)]
+        case changes.CreateDatabase() | changes.CreateTable():
+            return [(TablePrivilege.CREATE, scope)]
+        case changes.DropDatabase() | changes.DropTable():
+            return [(TablePrivilege.DROP, scope)]
+        case changes.RenameTable(new_name=name):  # grants belong to names, so ALTER alone could open a table to others
+            return [(TablePrivilege.DROP, scope), (TablePrivilege.CREATE, Scope(change.database, name))]
+    return [(TablePrivilege.ALTER, scope)]

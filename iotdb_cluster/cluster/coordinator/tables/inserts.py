@@ -1,0 +1,114 @@
+"""INSERT ... VALUES and INSERT ... SELECT."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+import numpy as np
+
+from iotdb_cluster.auth.table_privileges import TablePrivilege
+from iotdb_cluster.cluster.coordinator.read.queries import StatementCall
+from iotdb_cluster.cluster.coordinator.tables.access import TableAccess
+from iotdb_cluster.cluster.coordinator.tables.queries import TableQueries
+from iotdb_cluster.cluster.coordinator.tables.writer import Creates, TableWriter
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.columns import ClientType, Column, RowBatch, as_type
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
+from iotdb_cluster.common.outcomes import most_severe
+from iotdb_cluster.dialects import CURRENT_DIALECT
+from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.schema import takes
+from iotdb_cluster.sql.times import ParseContext
+from iotdb_cluster.tables.catalog import Table, TableColumn
+from iotdb_cluster.tables.errors import TableStatus, semantic_error, table_error
+from iotdb_cluster.tables.inserts import cell_of, inserted_columns, literal_rows, rows_of
+from iotdb_cluster.tables.rows import TableRows
+from iotdb_cluster.tables.statements import Cell, Insert, Literal
+
+INLINE_CHARS_MAX = 4_096  # the values of a longer statement are converted on a worker thread
+EXPRESSIONS_PER_QUERY = 100
+
+
+class TableInserts:
+    """SQL never creates tables or columns."""
+
+    def __init__(self, node: NodeContext, writer: TableWriter, queries: TableQueries) -> None:
+        self._node = node
+        self._writer = writer
+        self._queries = queries
+
+    async def execute(self, call: StatementCall, statement: Insert, context: ParseContext) -> None:
+        node = self._node
+        known = node.meta.state.tables.get(*statement.table)
+        if known is None or not known.by_name.keys() >= set(statement.columns or ()):
+            await node.meta.barrier(node.deadline(node.settings.write_timeout_ms))
+        table = TableAccess(node, call.session.user).stored_table(statement.table, TablePrivilege.INSERT)
+        columns = inserted_columns(table, statement.columns)
+        if statement.query is not None:
+            await self._copy(replace(call, text=statement.query, fetch_rows=SCAN_BATCH_ROWS), table, columns)
+            return
+        arguments = table, columns, statement.rows, await self._evaluated(call, statement.expressions), context
+        if len(call.text) <= INLINE_CHARS_MAX:
+            rows, invalid = literal_rows(*arguments)
+        else:
+            rows, invalid = await node.world.workers.run(literal_rows, *arguments, pool=Pool.SHORT)
+        await self._write(call, rows, invalid)
+
+    async def _write(self, call: StatementCall, rows: TableRows, invalid: CallerError | None = None) -> None:
+        deadline = self._node.deadline(self._node.settings.write_timeout_ms)
+        failures = await self._writer.write(call.session.user, rows, Creates.NOTHING, deadline)
+        if (error := most_severe([invalid, *(failure.error for failure in failures)])) is not None:
+            raise error
+
+    async def _evaluated(self, call: StatementCall, expressions: Sequence[str]) -> dict[Cell, Cell]:
+        """Return the literal that each expression evaluates to."""
+        values: dict[Cell, Cell] = {}
+        for start in range(0, len(expressions), EXPRESSIONS_PER_QUERY):
+            texts = expressions[start : start + EXPRESSIONS_PER_QUERY]
+            query = "SELECT " + ", ".join(f"({text})" for text in texts)
+            result = await self._queries.execute(replace(call, text=query))
+            try:
+                row = await result.fetch(call.fetch_rows)
+            finally:
+                await result.close()
+            for text, kind, column in zip(
+                texts, result.header.type_names or (), row.columns if row else (), strict=True
+            ):
+                values[Literal.EXPRESSION, text] = cell_of(column.tolist()[0], ClientType[kind])
+        return values
+
+    async def _copy(self, query: StatementCall, table: Table, columns: Sequence[TableColumn]) -> None:
+        """Write the result batch by batch; those before a failure stay."""
+        if table.time not in columns:
+            raise semantic_error(f"INSERT ... SELECT must have the column '{table.time.name}'")
+        result = await self._queries.execute(query)
+        try:
+            kinds = [ClientType[name] for name in result.header.type_names or ()]
+            if len(kinds) != len(columns):
+                raise semantic_error(f"the query returns {len(kinds)} columns for {len(columns)} columns of the table")
+            while (batch := await result.fetch(query.fetch_rows)) is not None:
+                await self._write(query, _selected_rows(table, columns, kinds, batch))
+        finally:
+            await result.close()
+
+
+def _selected_rows(
+    table: Table, columns: Sequence[TableColumn], kinds: Sequence[ClientType], batch: RowBatch
+) -> TableRows:
+    values: dict[TableColumn, Column] = {}
+    for column, kind, selected in zip(columns, kinds, batch.columns, strict=True):
+        if takes(column.type, kind, CURRENT_DIALECT):
+            values[column] = as_type(selected, kind, column.type)
+        elif selected.mask().any():
+            text = (
+                f"column '{column.name}' has the type {column.type.name}, but the query returns {kind.name}: use CAST"
+            )
+            raise table_error(TableStatus.TYPE_MISMATCH, text)
+        else:
+            values[column] = Column.nulls(column.type.kept, len(batch))
+    times = values.pop(table.time)
+    if not times.mask().all():
+        raise semantic_error(f"the query returns a null for the column '{table.time.name}'")
+    return rows_of(table, list(values), np.asarray(times.values), list(values.values()))

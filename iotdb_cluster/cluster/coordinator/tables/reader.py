@@ -1,0 +1,69 @@
+"""The `TableReader` of a statement. Importing this module loads Arrow."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+
+import pyarrow as pa
+
+from iotdb_cluster.auth.table_privileges import Scope, TablePrivilege
+from iotdb_cluster.cluster.coordinator.tables.access import TableAccess
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.limits import INT64_MIN, QUERY_IDS_PER_NODE
+from iotdb_cluster.common.precision import from_ms
+from iotdb_cluster.query.requests import ListQueries, RunningQuery, Steps
+from iotdb_cluster.rpc.handler import Session
+from iotdb_cluster.tables.arrays import array_of
+from iotdb_cluster.tables.catalog import Table
+from iotdb_cluster.tables.devices import table_devices, view_devices
+from iotdb_cluster.tables.errors import no_database_selected
+from iotdb_cluster.tables.information_schema import Row, rows_about
+from iotdb_cluster.tables.row_scans import RowCursor
+from iotdb_cluster.tables.scans import AggregateScan, BatchCursor, DeviceList, LatestScan, RowScan, TableReader
+from iotdb_cluster.tables.state_scans import AggregateCursor, LatestCursor
+
+
+def table_reader(node: NodeContext, session: Session, now_ms: int) -> TableReader:
+    """Return the reader of a statement. Its requests must go to a `StatementReads` whose reader is the same user."""
+    return _Reader(node, session, now_ms)
+
+
+class _Reader:
+    def __init__(self, node: NodeContext, session: Session, now_ms: int) -> None:
+        self._node = node
+        self._access = TableAccess(node, session.user)
+        self._database = session.database
+        self._now_ms = now_ms
+
+    def table(self, database: str | None, name: str) -> Table:
+        database = database or self._database
+        if database is None:
+            raise no_database_selected()
+        return self._access.table(Scope(database, name), TablePrivilege.SELECT)
+
+    def devices(self, table: Table, tags: Mapping[str, Collection[str]]) -> Steps[DeviceList]:
+        visible_from = max(INT64_MIN, self._node.valid_from(self._now_ms, table.ttl_ms))
+        if table.view is None:
+            return table_devices(table, tags, visible_from)
+        return view_devices(table, table.view, tags, visible_from)
+
+    def scan(self, request: RowScan | AggregateScan | LatestScan) -> BatchCursor:
+        if isinstance(request, RowScan):
+            return RowCursor(request)
+        return AggregateCursor(request) if isinstance(request, AggregateScan) else LatestCursor(request)
+
+    def system_rows(self, table: Table) -> Steps[pa.Table]:
+        if table.name == "queries":
+            rows = list(map(self._query_row, (yield ListQueries())))
+        elif table.name == "databases":
+            rows = self._access.database_rows()
+        else:
+            visible = (item for database in self._access.databases() for item in self._access.tables(database.name))
+            rows = rows_about(table.name, visible)
+        arrays = [array_of([row[index] for row in rows], column.type) for index, column in enumerate(table.columns)]
+        return pa.Table.from_arrays(arrays, list(table.by_name))
+
+    def _query_row(self, query: RunningQuery) -> Row:
+        start = from_ms(query.start_ms, self._node.settings.timestamp_precision)
+        seconds = max(0, self._now_ms - query.start_ms) / 1000
+        return str(query.id), start, query.id // QUERY_IDS_PER_NODE, seconds, query.statement

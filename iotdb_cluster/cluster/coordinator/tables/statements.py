@@ -1,0 +1,224 @@
+"""The statements and tablets of table sessions: parses them, and passes them to the parts that execute them."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import TypeVar
+
+import msgspec
+from msgspec import structs
+
+from iotdb_cluster.auth.grouped_privileges import EVERYWHERE, detailed_code
+from iotdb_cluster.auth.table_privileges import Scope
+from iotdb_cluster.cluster.coordinator.access.audit import Audit
+from iotdb_cluster.cluster.coordinator.access.privileges import Privileges
+from iotdb_cluster.cluster.coordinator.read.queries import Queries, StatementCall
+from iotdb_cluster.cluster.coordinator.read.reads import ReadServices
+from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
+from iotdb_cluster.cluster.coordinator.statements import PARSE_INLINE_CHARS, Statements
+from iotdb_cluster.cluster.coordinator.tables import results
+from iotdb_cluster.cluster.coordinator.tables.access import TableAccess
+from iotdb_cluster.cluster.coordinator.tables.attributes import AttributeWriter
+from iotdb_cluster.cluster.coordinator.tables.definitions import change_catalog, needed_privileges
+from iotdb_cluster.cluster.coordinator.tables.devices import TableDevices
+from iotdb_cluster.cluster.coordinator.tables.inserts import TableInserts
+from iotdb_cluster.cluster.coordinator.tables.queries import TableQueries
+from iotdb_cluster.cluster.coordinator.tables.writer import Creates, TableWriter
+from iotdb_cluster.cluster.coordinator.write.service import WriteService
+from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.common.columns import Tablet, only_device
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import FETCH_ROWS_DEFAULT
+from iotdb_cluster.common.outcomes import most_severe
+from iotdb_cluster.meta import FLEET_LEVEL, commands
+from iotdb_cluster.rpc.handler import Done, ResultSet, Session, StatementKind
+from iotdb_cluster.rpc.replies import EXECUTED
+from iotdb_cluster.rpc.zones import zone_info
+from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.sql import ParseContext
+from iotdb_cluster.sql.ast import statements as tree
+from iotdb_cluster.tables import changes
+from iotdb_cluster.tables import statements as st
+from iotdb_cluster.tables.catalog import Category, TableColumn
+from iotdb_cluster.tables.errors import no_database_selected, semantic_error
+from iotdb_cluster.tables.parsing.parser import is_query, needs_warm_up, parse_statement
+from iotdb_cluster.tables.rows import TableRows
+from iotdb_cluster.tables.views import view_columns
+
+T = TypeVar("T")
+_NO_PERMISSION_TO_GRANT = 817
+
+
+class TableStatements:
+    """`writer` is the entry point for other interfaces that write to tables."""
+
+    def __init__(
+        self,
+        services: ReadServices,
+        queries: Queries,
+        schema: SchemaChanges,
+        writes: WriteService,
+        shared: Statements,
+        privileges: Privileges,
+        audit: Audit,
+        next_query_id: Callable[[], int],
+    ) -> None:
+        node = self._node = services.node
+        self._shared, self._privileges, self._audit = shared, privileges, audit
+        self._next_query_id = next_query_id
+        attributes = AttributeWriter(services.catalog, schema)
+        self.writer = TableWriter(node, services.catalog, privileges, writes, attributes)
+        self._queries = TableQueries(services, queries)
+        self._inserts = TableInserts(node, self.writer, self._queries)
+        self._devices = TableDevices(services, schema, attributes, self._queries)
+
+    def _deadline(self) -> Deadline:
+        return self._node.deadline(self._node.settings.write_timeout_ms)
+
+    async def insert_tablet(self, session: Session, tablet: Tablet, codes: bytes) -> None:
+        """Write a relational tablet, whose device is the name of its table."""
+        if session.database is None:
+            raise no_database_selected()
+        if max(codes, default=0) > max(Category):
+            raise semantic_error(f"unknown column category {max(codes)}")
+        table = Scope(session.database, only_device(tablet).lower())
+        rows = TableRows(table, tablet.shape, tuple(map(Category, codes)), tablet.times, tablet.columns)
+        failures = await self.writer.write(session.user, rows, Creates.TABLE, self._deadline())
+        if (error := most_severe(failure.error for failure in failures)) is not None:
+            raise error
+
+    async def batch(self, session: Session, texts: Sequence[str]) -> list[CallerError | None]:
+        """Execute the statements in order, also after a failure; queries are refused."""
+        outcomes: list[CallerError | None] = []
+        for text in texts:
+            call = StatementCall(session, text, zone_info(session.zone), FETCH_ROWS_DEFAULT, 0, self._next_query_id())
+            try:
+                await (self.execute if session.tables else self._shared.execute)(call, "update")
+                outcomes.append(None)
+            except CallerError as error:
+                outcomes.append(most_severe(error.parts) or error)
+        return outcomes
+
+    async def execute(self, call: StatementCall, kind: StatementKind) -> ResultSet | Done | None:
+        """Execute a statement, which must be of that kind."""
+        node = self._node
+        now_ms, beyond_ns = divmod(node.world.clock.wall_ns(), 1_000_000)
+        context = ParseContext(call.zone, now_ms, node.settings.timestamp_precision, beyond_ns)
+        parse = partial(parse_statement, call.text, context, call.session.database)
+        is_quick = len(call.text) <= PARSE_INLINE_CHARS and (is_query(call.text) or not needs_warm_up())
+        statement = parse() if is_quick else await node.world.workers.run(parse, pool=Pool.SHORT)
+        if isinstance(statement, st.TreeStatement):
+            return await self._shared.execute(replace(call, text=statement.text), kind)
+        if kind != "any" and statement.is_query is not (kind == "query"):
+            negation = "" if statement.is_query else "not "
+            raise CallerError(Status.EXECUTE_STATEMENT_ERROR, f"Statement is {negation}a query statement.")
+        match statement:
+            case st.Select(text):
+                return await self._queries.execute(replace(call, text=text))
+            case st.Insert():
+                await self._inserts.execute(call, statement, context)
+                return None
+            case st.ShowCurrent(subject):
+                return results.current_result(call.session, subject, context.now)
+            case st.SetDialect(tables):
+                call.session.tables = tables
+                return Done(EXECUTED, tables=tables)
+        await node.meta.barrier(self._deadline())
+        return await self._with_catalog(call, statement, context)
+
+    async def _with_catalog(
+        self, call: StatementCall, statement: st.TableStatement, context: ParseContext
+    ) -> ResultSet | Done | None:
+        session, access = call.session, TableAccess(self._node, call.session.user)
+        match statement:
+            case st.Use(name):
+                session.database = access.database(name).name
+                return Done(EXECUTED, database=name)
+            case st.ShowDatabases() | st.ShowTables() | st.Describe() | st.ShowCreate():
+                return results.catalog_result(access, statement)
+            case st.ListPrivileges():
+                return results.privileges_result(self._node.meta.state.auth, session, statement)
+            case st.ShowDevices() | st.CountDevices():
+                return await self._devices.show(call, statement)
+            case st.Flush(databases):
+                for name in databases:
+                    access.database(name)
+                return await self._shared.update(session, tree.Flush(()))
+            case st.DeleteDevices():
+                return await self._changing(call, statement, self._devices.delete_devices, context)
+            case st.Delete():
+                await self._changing(call, statement, self._devices.delete, context)
+            case st.Update():
+                await self._changing(call, statement, self._devices.update)
+            case st.Define():
+                await self._changing(call, statement, self._define)
+            case st.Grant():
+                await self._changing(call, statement, self._grant)
+        return None
+
+    async def _changing(
+        self, call: StatementCall, statement: st.TableStatement, work: Callable[..., Awaitable[T]], *more: object
+    ) -> T:
+        """Run a statement that changes something, and record it in the audit log."""
+        self._privileges.require_writable()
+        subject: msgspec.Struct = statement.change if isinstance(statement, st.Define) else statement
+        session, operation = call.session, type(subject).__name__
+        running = work(call, statement, *more)
+        return await self._audit.of_change(session.user, session.client, operation, {"statement": call.text}, running)
+
+    async def _define(self, call: StatementCall, statement: st.Define) -> None:
+        node, change, access = self._node, statement.change, TableAccess(self._node, call.session.user)
+        for privilege, scope in needed_privileges(change):
+            access.require(privilege, scope)
+        if statement.partition_interval not in (None, node.partition_interval):
+            raise semantic_error(f"TIME_PARTITION_INTERVAL is {node.partition_interval} in this cluster: leave it out")
+        if isinstance(change, changes.CreateTable | changes.AddColumns):
+            change = structs.replace(change, columns=await self._columns(call, change, statement))
+        before = node.meta.state.tables.get(change.database, getattr(change, "table", ""))
+        deadline = self._deadline()
+        await change_catalog(node, change, deadline)
+        await node.meta.settle(deadline)  # writes use their node's catalog without a barrier
+        if isinstance(change, changes.DropColumn) and before and not before.view and change.column in before.by_name:
+            await self._devices.free_column(call, before, before.by_name[change.column])
+
+    async def _columns(
+        self, call: StatementCall, change: changes.CreateTable | changes.AddColumns, statement: st.Define
+    ) -> tuple[TableColumn, ...]:
+        specs = statement.columns
+        tags = sum(spec.category is Category.TAG for spec in specs)
+        if isinstance(change, changes.CreateTable):
+            source, all_fields = change.view, all(spec.category is not Category.FIELD for spec in specs)
+        elif (table := self._node.meta.state.tables.get(change.database, change.table)) is None:
+            return ()  # the catalog reports that the table is missing
+        else:
+            source, all_fields, tags = table.view, False, tags + len(table.tags)
+        if source is None:
+            return tuple(spec.column() for spec in specs)
+        return await self._devices.read_schema(call, view_columns(source, tags, specs, all_fields=all_fields))
+
+    async def _grant(self, call: StatementCall, grant: st.Grant) -> None:
+        meta, session, deadline = self._node.meta, call.session, self._deadline()
+        permits = partial(meta.state.auth.permits_table, session.user, scope=grant.scope, to_grant=True)
+        if not all(map(permits, grant.privileges)):
+            text = f"No permissions for this operation: you need these privileges ON {grant.scope} WITH GRANT OPTION"
+            raise CallerError(Status.NO_PERMISSION, text, detailed_code=_NO_PERMISSION_TO_GRANT)
+        if grant.global_names and grant.option and not grant.grant:
+            raise semantic_error("to remove the grant option of a global privilege, revoke it and grant it again")
+        names = grant.global_names
+        if not grant.grant and len(names) > 1:  # a group such as SYSTEM: revoke those of its members that are granted
+            rows = meta.state.auth.grouped_rows(grant.name, grant.is_role)
+            granted = {privilege for role, _, privilege, _ in rows if grant.is_role or not role}
+            names = tuple(name for name in names if name in granted)
+        if names:
+            change = tree.ChangePrivileges(grant.grant, grant.is_role, grant.name, names, (EVERYWHERE,), grant.option)
+            await self._shared.update(session, change)
+        if grant.privileges:
+            fields = grant.name, grant.is_role, grant.grant, grant.privileges, grant.scope, grant.option
+            try:
+                await meta.propose_at(FLEET_LEVEL, lambda id_: commands.change_table_privileges(id_, *fields), deadline)
+            except CallerError as error:
+                error.detailed_code = error.detailed_code or detailed_code(error.message)
+                raise
+            await meta.settle(deadline)

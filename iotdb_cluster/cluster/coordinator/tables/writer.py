@@ -1,0 +1,156 @@
+"""Writes rows to tables. Tablets, INSERT and every other interface go through `TableWriter.write`."""
+
+from __future__ import annotations
+
+from enum import IntEnum
+
+import numpy as np
+
+from iotdb_cluster.auth.table_privileges import Scope, TablePrivilege
+from iotdb_cluster.cluster.coordinator.access.privileges import Privileges
+from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog
+from iotdb_cluster.cluster.coordinator.tables.access import TableAccess, denial
+from iotdb_cluster.cluster.coordinator.tables.attributes import AttributeWriter
+from iotdb_cluster.cluster.coordinator.tables.definitions import change_catalog
+from iotdb_cluster.cluster.coordinator.write.parts import Failure
+from iotdb_cluster.cluster.coordinator.write.service import WriteService
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.common.cache import Cache
+from iotdb_cluster.common.columns import Shape
+from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
+from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.tables import changes
+from iotdb_cluster.tables.catalog import Category, Table
+from iotdb_cluster.tables.errors import TableStatus, unknown_column, unknown_database, unknown_table
+from iotdb_cluster.tables.rows import TableRows, WritePlan, declared_columns, write_plan
+
+PLANS_MAX = 4_096
+INLINE_ROWS_MAX = 12_000  # the devices of more rows are computed on a worker thread
+ATTEMPTS_MAX = 3  # of a write during which its table or columns are dropped
+
+
+class Creates(IntEnum):
+    """What a write creates if it is missing, provided that `enable_auto_create_schema` and privileges allow it."""
+
+    NOTHING = 0
+    TABLE = 1  # and columns
+    DATABASE = 2  # and tables and columns
+
+
+class TableWriter:
+    """Checks privileges and the read-only mode. Rows without a failure are durable, with their attributes."""
+
+    def __init__(
+        self,
+        node: NodeContext,
+        catalog: Catalog,
+        privileges: Privileges,
+        writes: WriteService,
+        attributes: AttributeWriter,
+    ) -> None:
+        self._node = node
+        self._catalog = catalog
+        self._privileges = privileges
+        self._writes = writes
+        self._attributes = attributes
+        # A plan keeps its table alive, so the table's identity is a safe key.
+        self._plans = Cache[tuple[int, Shape, tuple[Category, ...]], WritePlan]("table_writes", entries_max=PLANS_MAX)
+
+    async def write(self, user: str, rows: TableRows, creates: Creates, deadline: Deadline) -> list[Failure]:
+        """Return the failures of some rows; see `outcomes.outcome_of`. Raises CallerError if all of them fail."""
+        access = TableAccess(self._node, user)
+        access.require(TablePrivilege.INSERT, rows.table)
+        self._privileges.require_writable()
+        if not len(rows.times):
+            return []
+        for _ in range(ATTEMPTS_MAX):
+            plan = self._current_plan(rows) or await self._prepared(access, rows, creates, deadline)
+            failures = await self._write(plan, rows, deadline)
+            current = self._node.meta.state.tables.get(*rows.table)
+            if current is plan.table or (current is not None and _has_columns_of(current, plan.table)):
+                return failures
+        raise CallerError(Status.STORAGE_GROUP_NOT_READY, f"the table {rows.table} keeps changing: try again")
+
+    def _plan(self, table: Table, rows: TableRows) -> WritePlan:
+        key = id(table), rows.shape, rows.categories
+        plan = self._plans.get(key)
+        if plan is None:
+            self._plans.put(key, plan := write_plan(table, rows.shape, rows.categories))
+        return plan
+
+    def _current_plan(self, rows: TableRows) -> WritePlan | None:
+        """Return the plan if this node's catalog takes the rows as they are."""
+        table = self._node.meta.state.tables.get(*rows.table)
+        if table is None or table.view is not None:
+            return None
+        plan = self._plans.get((id(table), rows.shape, rows.categories))
+        return None if plan is None or plan.missing or plan.error else plan
+
+    async def _prepared(self, access: TableAccess, rows: TableRows, creates: Creates, deadline: Deadline) -> WritePlan:
+        """Plan the write with the newest catalog, after creating what is missing."""
+        node, scope = self._node, rows.table
+        creates = creates if node.settings.auto_create_schema else Creates.NOTHING
+        await node.meta.barrier(deadline)
+        if node.meta.state.tables.get(*scope) is None:
+            await self._create_table(access, rows, creates, deadline)
+        plan = self._plan(access.stored_table(scope, TablePrivilege.INSERT), rows)
+        if plan.missing and creates:
+            if not access.permits(TablePrivilege.ALTER, scope):
+                _require_creation(access, scope)
+            columns = tuple(plan.missing)
+            added = changes.AddColumns(scope.database, table=scope.table, columns=columns, if_column_not_exists=True)
+            await self._change(added, deadline)
+            plan = self._plan(access.stored_table(scope, TablePrivilege.INSERT), rows)
+        if plan.missing:
+            raise unknown_column(plan.missing[0].name)
+        return plan
+
+    async def _create_table(self, access: TableAccess, rows: TableRows, creates: Creates, deadline: Deadline) -> None:
+        scope, columns = rows.table, tuple(declared_columns(rows.shape, rows.categories))
+        if self._node.meta.state.tables.database(scope.database) is None:
+            if creates < Creates.DATABASE:
+                raise unknown_database(scope.database)
+            _require_creation(access, Scope(scope.database))
+            await self._change(changes.CreateDatabase(scope.database, if_not_exists=True), deadline)
+        if not creates:
+            raise unknown_table(*scope)
+        _require_creation(access, scope)
+        await self._change(changes.CreateTable(*scope, columns, if_not_exists=True), deadline)
+
+    async def _change(self, change: changes.AnyChange, deadline: Deadline) -> None:
+        try:
+            await change_catalog(self._node, change, deadline)
+        except CallerError as error:
+            if error.detailed_code == TableStatus.COLUMN_ALREADY_EXISTS:  # only the time column is added implicitly
+                raise CallerError(error.code, error.message, detailed_code=TableStatus.CATEGORY_MISMATCH) from None
+            raise
+        await self._node.meta.barrier(deadline)  # without it, a node that lags would report a final error
+
+    async def _write(self, plan: WritePlan, rows: TableRows, deadline: Deadline) -> list[Failure]:
+        is_long, run = len(rows.times) > INLINE_ROWS_MAX, self._node.world.workers.run
+        tablet = await run(plan.tablet, rows, pool=Pool.SHORT) if is_long else plan.tablet(rows)
+        failures = await self._writes.write_table_rows(tablet, deadline)
+        if plan.attributes:
+            stored = np.ones(len(tablet), np.bool_)
+            for failure in failures:
+                stored[slice(None) if failure.rows is None else failure.rows] = False
+            arguments = rows, tablet, stored
+            values = await run(plan.attribute_values, *arguments) if is_long else plan.attribute_values(*arguments)
+            try:
+                if any(values.values()):
+                    await self._attributes.write(self._catalog.table_storage(plan.table.storage_path), values, deadline)
+            except CallerError as error:
+                failures = [*failures, Failure(0, None, error)]
+        return failures if plan.error is None else [*failures, Failure(0, None, plan.error)]
+
+
+def _has_columns_of(current: Table, earlier: Table) -> bool:
+    return current.id == earlier.id and {column.id for column in current.columns}.issuperset(
+        column.id for column in earlier.columns
+    )
+
+
+def _require_creation(access: TableAccess, scope: Scope) -> None:
+    if not access.permits(TablePrivilege.CREATE, scope):
+        raise CreationDenied(denial(TablePrivilege.CREATE, scope))

@@ -1,0 +1,262 @@
+"""The databases, tables and views of the table model. An operation that raises has changed nothing."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any
+
+import msgspec
+from msgspec import structs
+
+from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.common.limits import (
+    TABLE_COLUMNS_MAX,
+    TABLE_COMMENT_CHARS_MAX,
+    TABLE_NAME_CHARS_MAX,
+    TABLE_TAGS_MAX,
+    TABLES_MAX,
+)
+from iotdb_cluster.tables import changes
+from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA, TIME_COLUMN, Category, Database, Table, TableColumn
+from iotdb_cluster.tables.errors import (
+    TableStatus,
+    semantic_error,
+    table_error,
+    unknown_column,
+    unknown_database,
+    unknown_table,
+)
+
+DATABASE_NAME_CHARS_MAX = 64
+_DATABASE_NAME = re.compile(rf"[\w\-]{{1,{DATABASE_NAME_CHARS_MAX}}}")
+
+
+class TableCatalog:
+    """Definitions only: `meta.table_storage` keeps the hidden storage groups in step with them."""
+
+    def __init__(self) -> None:
+        self._databases: dict[str, Database] = {}
+        self._tables: dict[str, dict[str, Table]] = {}  # by database and name
+        self._last_id = 0
+
+    def __bool__(self) -> bool:
+        return bool(self._databases or self._last_id)
+
+    # --- reading ------------------------------------------------------------------------------------------------------
+
+    def databases(self) -> list[Database]:
+        return [database for _, database in sorted(self._databases.items())]
+
+    def database(self, name: str) -> Database | None:
+        return self._databases.get(name)
+
+    def tables(self, database: str) -> list[Table]:
+        """Return the tables and views of a database, by name."""
+        return [table for _, table in sorted(self._tables.get(database, {}).items())]
+
+    def all_tables(self) -> Iterator[Table]:
+        for database in sorted(self._databases):
+            yield from self.tables(database)
+
+    def get(self, database: str, name: str) -> Table | None:
+        tables = self._tables.get(database)
+        return None if tables is None else tables.get(name)
+
+    # --- changing -----------------------------------------------------------------------------------------------------
+
+    def apply(self, change: changes.AnyChange) -> tuple[list[Table], Table | None]:
+        """Apply a change. Return the definitions that it removed or replaced, and the one that it stored."""
+        if change.database == INFORMATION_SCHEMA:
+            raise semantic_error(f"the database '{INFORMATION_SCHEMA}' can only be queried")
+        if isinstance(change, changes.CreateTable):
+            return self._create_table(change)
+        if isinstance(change, changes.TableChange):
+            return self._change_table(change)
+        return self._change_database(change), None
+
+    def _change_database(
+        self, change: changes.CreateDatabase | changes.AlterDatabase | changes.DropDatabase
+    ) -> list[Table]:
+        name, exists = change.database, change.database in self._databases
+        if isinstance(change, changes.CreateDatabase):
+            if exists and not change.if_not_exists:
+                raise table_error(TableStatus.DATABASE_ALREADY_EXISTS, f"database '{name}' already exists")
+            if not exists:
+                self._check_new_database(name)
+                self._databases[name], self._tables[name] = Database(name, change.ttl_ms), {}
+        elif not exists:
+            if not change.if_exists:
+                raise unknown_database(name)
+        elif isinstance(change, changes.AlterDatabase):
+            self._databases[name] = Database(name, self._ttl(name, change.ttl_ms, False))
+        else:
+            del self._databases[name]
+            return [table for _, table in sorted(self._tables.pop(name).items())]
+        return []
+
+    def _check_new_database(self, name: str) -> None:
+        if not _DATABASE_NAME.fullmatch(name):
+            raise table_error(
+                TableStatus.ILLEGAL_NAME,
+                f"'{name[:100]}' is not a valid database name: use up to {DATABASE_NAME_CHARS_MAX} letters, digits, "
+                "underscores and hyphens",
+            )
+        if len(self._databases) >= TABLES_MAX:
+            raise semantic_error(f"the limit of {TABLES_MAX} databases is reached: drop some")
+
+    def _create_table(self, change: changes.CreateTable) -> tuple[list[Table], Table | None]:
+        if change.database not in self._databases:
+            raise unknown_database(change.database)
+        old = self.get(change.database, change.table)
+        if old is not None and change.if_not_exists:
+            return [], None
+        if old is not None and not (change.replace and old.view is not None):
+            raise _exists(old)
+        _check_name(change.table, "table")
+        _check_comment(change.comment)
+        if old is None and sum(map(len, self._tables.values())) >= TABLES_MAX:
+            raise semantic_error(f"the limit of {TABLES_MAX} tables and views is reached: drop some")
+        columns = change.columns
+        if len({column.name for column in columns}) < len(columns):
+            raise semantic_error("the columns of a table must have different names")
+        if all(column.category is not Category.TIME for column in columns):
+            columns = (TableColumn(TIME_COLUMN, ClientType.TIMESTAMP, Category.TIME), *columns)
+        # The data of a view has the TTLs of the tree, so a view does not inherit its database's.
+        ttl_ms = self._ttl(change.database, change.ttl_ms, change.view is not None)
+        empty = Table(change.database, change.table, (), self._last_id + 1, ttl_ms, change.comment, change.view)
+        table = self._tables[change.database][change.table] = _with_columns(empty, columns)
+        self._last_id = table.id
+        return [] if old is None else [old], table
+
+    def _ttl(self, database: str, ttl_ms: int | None, is_view: bool) -> int | None:
+        if ttl_ms != changes.DEFAULT_TTL:
+            return ttl_ms
+        return None if is_view else self._databases[database].ttl_ms
+
+    def _change_table(self, change: changes.TableChange) -> tuple[list[Table], Table | None]:
+        old = self.get(change.database, change.table)
+        if old is None:
+            if change.if_exists:
+                return [], None
+            if change.database not in self._databases:
+                raise unknown_database(change.database)
+            raise unknown_table(change.database, change.table)
+        if change.only_view and old.view is None:
+            raise semantic_error(f"'{old.full_name}' is a table, not a view")
+        new = None if isinstance(change, changes.DropTable) else self._changed(old, change)
+        del self._tables[old.database][old.name]
+        if new is not None:
+            self._tables[new.database][new.name] = new
+        return [old], new
+
+    def _changed(self, table: Table, change: changes.TableChange) -> Table:
+        match change:
+            case changes.RenameTable(new_name=name):
+                if (other := self.get(table.database, name)) is not None:
+                    raise _exists(other)
+                _check_name(name, "table")
+                return structs.replace(table, name=name)
+            case changes.SetTableTtl(ttl_ms=ttl_ms):
+                return structs.replace(table, ttl_ms=self._ttl(table.database, ttl_ms, table.view is not None))
+            case changes.AddColumns(columns=columns, if_column_not_exists=skips):
+                return _with_columns(table, [new for new in columns if not (skips and new.name in table.by_name)])
+            case changes.SetComment(column=None, comment=comment):
+                _check_comment(comment)
+                return structs.replace(table, comment=comment)
+            case changes.DropColumn() | changes.RenameColumn() | changes.SetComment():
+                return _with_changed_column(table, change)
+        raise semantic_error(f"{type(change).__name__} does not apply to a table")
+
+    # --- snapshots ----------------------------------------------------------------------------------------------------
+
+    def dump(self) -> dict[str, Any]:
+        """Return a JSON value, which is equal for equal catalogs."""
+        state = {"databases": self.databases(), "tables": list(self.all_tables()), "last_id": self._last_id}
+        dumped: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(state))
+        return dumped
+
+    @classmethod
+    def load(cls, databases: Iterable[Any] = (), tables: Iterable[Any] = (), last_id: int = 0) -> TableCatalog:
+        """Invert `dump`. Raises KeyError or ValueError for malformed items."""
+        catalog = cls()
+        try:
+            for database in msgspec.convert(list(databases), list[Database]):
+                catalog._databases[database.name], catalog._tables[database.name] = database, {}
+            for table in msgspec.convert(list(tables), list[Table]):
+                catalog._tables[table.database][table.name] = table
+                last_id = max(last_id, table.id)
+        except msgspec.ValidationError as error:
+            raise ValueError(str(error)) from None
+        catalog._last_id = last_id
+        return catalog
+
+
+def _exists(table: Table) -> Exception:
+    kind = "table" if table.view is None else "view"
+    return table_error(TableStatus.TABLE_ALREADY_EXISTS, f"{kind} '{table.full_name}' already exists")
+
+
+def _column_exists(name: str) -> Exception:
+    return table_error(TableStatus.COLUMN_ALREADY_EXISTS, f"column '{name}' already exists")
+
+
+def _check_name(name: str, kind: str) -> None:
+    if not 0 < len(name) <= TABLE_NAME_CHARS_MAX:
+        raise semantic_error(f"a {kind} name must have 1 to {TABLE_NAME_CHARS_MAX} characters, not {len(name)}")
+
+
+def _check_comment(comment: str | None) -> None:
+    if comment is not None and len(comment) > TABLE_COMMENT_CHARS_MAX:
+        raise semantic_error(f"a comment may have at most {TABLE_COMMENT_CHARS_MAX} characters")
+
+
+def _check_column(table: Table, column: TableColumn) -> None:
+    _check_name(column.name, "column")
+    _check_comment(column.comment)
+    category = column.category
+    required = {Category.FIELD: column.type, Category.TIME: ClientType.TIMESTAMP}.get(category, ClientType.STRING)
+    if column.type is not required:
+        raise semantic_error(f"the {category.name} column '{column.name}' must have the type {required.name}")
+    if table.view is not None and category is Category.ATTRIBUTE:
+        raise semantic_error(f"a view cannot have the ATTRIBUTE column '{column.name}'")
+    if column.source is not None and (table.view is None or category is not Category.FIELD):
+        raise semantic_error(f"column '{column.name}' cannot have FROM: only the fields of a view can")
+    if column.source is None and table.view is not None and category is Category.FIELD:
+        raise semantic_error(f"'{table.full_name}' is a view: add its fields with ALTER VIEW")
+
+
+def _with_columns(table: Table, added: Sequence[TableColumn]) -> Table:
+    names = set(table.by_name)
+    for column in added:
+        if column.name in names:
+            raise _column_exists(column.name)
+        names.add(column.name)
+        _check_column(table, column)
+    numbered = (structs.replace(column, id=number) for number, column in enumerate(added, table.next_column_id))
+    new = structs.replace(table, columns=(*table.columns, *numbered), next_column_id=table.next_column_id + len(added))
+    if sum(column.category is Category.TIME for column in new.columns) > 1:
+        raise semantic_error("a table can have only one TIME column")
+    if len(new.columns) > TABLE_COLUMNS_MAX or len(new.tags) > TABLE_TAGS_MAX:
+        raise semantic_error(f"a table may have at most {TABLE_COLUMNS_MAX} columns, {TABLE_TAGS_MAX} of them tags")
+    return new
+
+
+def _with_changed_column(table: Table, change: changes.DropColumn | changes.RenameColumn | changes.SetComment) -> Table:
+    old = table.by_name.get(change.column or "")
+    if old is None:
+        if isinstance(change, changes.SetComment) or not change.if_column_exists:
+            raise unknown_column(change.column or "")
+        return table
+    if isinstance(change, changes.DropColumn):
+        if old.category in (Category.TAG, Category.TIME):
+            raise semantic_error(f"the {old.category.name} column '{old.name}' cannot be dropped")
+        return structs.replace(table, columns=tuple(column for column in table.columns if column is not old))
+    if isinstance(change, changes.SetComment):
+        new = structs.replace(old, comment=change.comment)
+    elif change.new_name in table.by_name:
+        raise _column_exists(change.new_name)
+    else:
+        new = structs.replace(old, name=change.new_name)
+    _check_column(table, new)
+    return structs.replace(table, columns=tuple(new if column is old else column for column in table.columns))

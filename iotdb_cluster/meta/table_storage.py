@@ -1,0 +1,60 @@
+"""Applies changes of the table catalog together with those of the tables' hidden storage groups."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from typing import Any
+
+import msgspec
+
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.meta.fields import Fields
+from iotdb_cluster.meta.storage_groups import StorageGroups
+from iotdb_cluster.meta.table_catalog import TableCatalog
+from iotdb_cluster.tables.changes import AnyChange, CreateTable, DropTable
+
+
+def change_tables(
+    catalog: TableCatalog,
+    groups: StorageGroups,
+    index: int,
+    fields: Fields,
+    restoring: bool,
+    stored_ttl: Callable[[int | None], int | None],
+) -> Any:
+    """Apply the command `change_tables`. A refusal is part of the value, which unlike an error keeps its 2.0 code."""
+    try:
+        change = msgspec.convert(fields.mapping("change"), AnyChange)
+    except msgspec.ValidationError as error:
+        raise CallerError(
+            Status.INTERNAL_SERVER_ERROR, f"a change of the table catalog is malformed: {error}"
+        ) from None
+    if restoring and isinstance(change, CreateTable):  # its id may be that of a table in the backup
+        raise CallerError(Status.STORAGE_GROUP_NOT_READY, "a restore is incomplete: create the table when it is done")
+    try:
+        removed, stored = catalog.apply(change)
+    except CallerError as error:
+        return {"refused": [error.detailed_code, error.message]}
+    dropped = [table.storage_path for table in removed if stored is None or stored.id != table.id]
+    groups.begin_drop([path for path in dropped if groups.by_path(path)], index, hidden=True)
+    if stored is not None and stored.view is None:
+        if not removed:
+            groups.create_hidden(stored.storage_path, index)
+        if not removed or removed[0].ttl_ms != stored.ttl_ms:
+            groups.set_ttl(stored.storage_path, stored_ttl(stored.ttl_ms), index, hidden=True)
+    return {}
+
+
+def restore_storage(catalog: TableCatalog, groups: StorageGroups, index: int, path: str) -> None:
+    """Create the storage group of a restored table, unless an earlier attempt did."""
+    if all(table.storage_path != path for table in catalog.all_tables()):
+        raise CallerError(Status.METADATA_ERROR, f"the table of {path} was dropped or renamed during the restore")
+    if groups.by_path(path) is None:
+        groups.create_hidden(path, index)
+
+
+def drop_lost_tables(catalog: TableCatalog, paths: Collection[str]) -> None:
+    """Remove the tables whose storage groups are dropped because their schema was lost."""
+    for table in list(catalog.all_tables()):
+        if table.storage_path in paths:
+            catalog.apply(DropTable(table.database, table=table.name))

@@ -1,0 +1,103 @@
+"""Changes to the table catalog: the parser produces them, and the meta group's log stores them as JSON."""
+
+from __future__ import annotations
+
+from typing import TypeAlias
+
+import msgspec
+
+from iotdb_cluster.tables.catalog import TableColumn, TreeSource
+
+DEFAULT_TTL = -1  # in place of a TTL: the current TTL of the table's database
+
+
+class Change(msgspec.Struct, frozen=True, tag=True):
+    """The class names and field names are stored: do not change them."""
+
+    database: str
+
+
+class CreateDatabase(Change, frozen=True):
+    ttl_ms: int | None = None
+    if_not_exists: bool = False
+
+
+class AlterDatabase(Change, frozen=True):
+    """`DEFAULT_TTL` keeps the TTL."""
+
+    ttl_ms: int | None = None
+    if_exists: bool = False
+
+
+class DropDatabase(Change, frozen=True):
+    if_exists: bool = False
+
+
+class CreateTable(Change, frozen=True):
+    """Create a table, or a view if `view` is set. Only a view can `replace` another view."""
+
+    table: str
+    columns: tuple[TableColumn, ...]
+    ttl_ms: int | None = DEFAULT_TTL
+    comment: str | None = None
+    view: TreeSource | None = None
+    if_not_exists: bool = False
+    replace: bool = False
+
+
+class TableChange(Change, frozen=True, kw_only=True):
+    """A change to an existing table or view. `only_view`: the statement said VIEW, so a table is refused."""
+
+    table: str
+    if_exists: bool = False
+    only_view: bool = False
+
+
+class DropTable(TableChange, frozen=True, kw_only=True):
+    pass
+
+
+class RenameTable(TableChange, frozen=True, kw_only=True):
+    new_name: str
+
+
+class SetTableTtl(TableChange, frozen=True, kw_only=True):
+    ttl_ms: int | None
+
+
+class AddColumns(TableChange, frozen=True, kw_only=True):
+    columns: tuple[TableColumn, ...]
+    if_column_not_exists: bool = False
+
+
+class DropColumn(TableChange, frozen=True, kw_only=True):
+    column: str
+    if_column_exists: bool = False
+
+
+class RenameColumn(TableChange, frozen=True, kw_only=True):
+    column: str
+    new_name: str
+    if_column_exists: bool = False
+
+
+class SetComment(TableChange, frozen=True, kw_only=True):
+    """Set or remove the comment of a column, or of the table if `column` is None."""
+
+    column: str | None
+    comment: str | None
+
+
+AnyChange: TypeAlias = (
+    CreateDatabase
+    | AlterDatabase
+    | DropDatabase
+    | CreateTable
+    | DropTable
+    | RenameTable
+    | SetTableTtl
+    | AddColumns
+    | DropColumn
+    | RenameColumn
+    | SetComment
+)

@@ -1,0 +1,33 @@
+"""Column definitions as a statement gives them."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.tables.catalog import Category, TableColumn
+from iotdb_cluster.tables.errors import semantic_error
+
+
+@dataclass(frozen=True, slots=True)
+class ColumnSpec:
+    """`spelling` is the name in its original case. `type` and `source` are None if the statement leaves them out."""
+
+    spelling: str
+    type: ClientType | None
+    category: Category
+    source: str | None = None
+    comment: str | None = None
+
+    @property
+    def name(self) -> str:
+        return self.spelling.lower()
+
+    def column(self) -> TableColumn:
+        """Return the definition, for any column except the field of a view."""
+        kind = self.type
+        if kind is None and self.category is Category.FIELD:
+            raise semantic_error(f"the FIELD column '{self.name}' needs a type")
+        if kind is None:
+            kind = ClientType.TIMESTAMP if self.category is Category.TIME else ClientType.STRING
+        return TableColumn(self.name, kind, self.category, comment=self.comment, source=self.source)

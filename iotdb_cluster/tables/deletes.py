@@ -1,0 +1,97 @@
+"""Translates the condition of a DELETE into time ranges and patterns over a table's storage group."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import NamedTuple
+
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.query.intervals import EVER, Intervals, complement, intersect
+from iotdb_cluster.schema import PathPattern, split_path
+from iotdb_cluster.sql.times import ParseContext
+from iotdb_cluster.tables.catalog import Category, Table, TableColumn
+from iotdb_cluster.tables.errors import semantic_error, unknown_column
+from iotdb_cluster.tables.layout import NULL_NODE, measurement_name, tag_node
+from iotdb_cluster.tables.parsing.values import date_time
+from iotdb_cluster.tables.statements import Comparison, Condition
+
+TERMS_MAX = 2_000  # of a condition, once AND is multiplied out over OR
+
+
+class _Term(NamedTuple):
+    """Rows within the intervals whose tags, by position, have these nodes."""
+
+    nodes: Mapping[int, str]
+    intervals: Intervals
+
+
+def _times(operator: str, time: int) -> Intervals:
+    low = {">": time + 1, "<": INT64_MIN, "<=": INT64_MIN}.get(operator, time)
+    high = {"<": time - 1, ">": INT64_MAX, ">=": INT64_MAX}.get(operator, time)
+    low, high = max(low, INT64_MIN), min(high, INT64_MAX)
+    intervals = ((low, high),) if low <= high else ()
+    return complement(intervals) if operator == "!=" else intervals
+
+
+def _term(table: Table, comparison: Comparison, context: ParseContext) -> _Term:
+    name, operator, value = comparison
+    column = table.by_name.get(name)
+    if column is None:
+        raise unknown_column(name)
+    if column.category is Category.TIME and value is not None:
+        return _Term({}, _times(operator, date_time(value, context) if isinstance(value, str) else value))
+    if column.category is not Category.TAG:
+        raise semantic_error(f"DELETE can only compare the time and tags with constants, not test the column '{name}'")
+    if operator != "=" or isinstance(value, int):
+        raise semantic_error(f"DELETE can only test the tag '{name}' with = 'text', IN or IS NULL")
+    return _Term({table.tags.index(column): tag_node(value)}, EVER)
+
+
+def _terms(table: Table, condition: Condition, context: ParseContext) -> list[_Term]:
+    if isinstance(condition, Comparison):
+        return [_term(table, condition, context)]
+    terms = [_Term({}, EVER)] if condition.is_and else []
+    for part in condition.parts:
+        others = _terms(table, part, context)
+        if (len(terms) * len(others) if condition.is_and else len(terms) + len(others)) > TERMS_MAX:
+            raise semantic_error(f"the condition has more than {TERMS_MAX} alternatives: use several statements")
+        if not condition.is_and:
+            terms += others
+            continue
+        terms = [
+            _Term({**left.nodes, **right.nodes}, intersect([left.intervals, right.intervals]))
+            for left in terms
+            for right in others
+            if all(left.nodes.get(position, node) == node for position, node in right.nodes.items())
+        ]
+    return terms
+
+
+def _patterns(table: Table, nodes: Mapping[int, str]) -> Iterator[PathPattern]:
+    """Yield patterns for all series of the devices with these nodes; paths lack their trailing nulls."""
+    root = split_path(table.storage_path)
+    tags = [nodes.get(position, "*") for position in range(max(nodes, default=-1) + 1)]
+    yield PathPattern((*root, *tags, "*"))
+    while tags and tags[-1] in ("*", NULL_NODE):
+        tags.pop()
+        yield PathPattern((*root, *tags, "*"), below=False)
+
+
+def deleted_ranges(
+    table: Table, condition: Condition | None, context: ParseContext
+) -> dict[tuple[int, int], list[PathPattern]]:
+    """Return the patterns whose points are deleted in each inclusive time range. Raises CallerError."""
+    ranges: dict[tuple[int, int], dict[PathPattern, None]] = {}
+    for nodes, intervals in [_Term({}, EVER)] if condition is None else _terms(table, condition, context):
+        for interval in intervals:
+            ranges.setdefault(interval, {}).update(dict.fromkeys(_patterns(table, nodes)))
+    return {interval: list(patterns) for interval, patterns in ranges.items()}
+
+
+def device_pattern(device: str) -> PathPattern:
+    return PathPattern((*split_path(device), "*"), below=False)
+
+
+def field_patterns(table: Table, field: TableColumn) -> list[PathPattern]:
+    root, name = split_path(table.storage_path), measurement_name(field)
+    return [PathPattern((*root, *["*"] * depth, name), below=False) for depth in range(len(table.tags) + 1)]

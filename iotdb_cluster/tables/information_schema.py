@@ -1,0 +1,90 @@
+"""The tables of information_schema, and their rows. SHOW and DESC return parts of the same rows."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, TypeAlias
+
+from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.sql.names import shown_path
+from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA, Category, Database, Table, TableColumn
+
+Row: TypeAlias = tuple[Any, ...]
+STATUS = "USING"  # definitions change atomically, so there is no other
+
+_COLUMNS = {
+    "columns": "database table_name column_name | datatype category status comment",
+    "databases": "database | ttl(ms) schema_replication_factor:INT32 data_replication_factor:INT32 "
+    "time_partition_interval:INT64 schema_region_group_num:INT32 data_region_group_num:INT32",
+    "queries": "query_id | start_time:TIMESTAMP datanode_id:INT32 elapsed_time:FLOAT statement",
+    "tables": "database table_name | ttl(ms) status comment table_type",
+    "views": "database table_name | view_definition",
+}
+
+
+def _system_table(name: str, columns: str) -> Table:
+    parts = zip((Category.TAG, Category.ATTRIBUTE), columns.split(" | "), strict=True)
+    specs = [(category, *column.partition(":")) for category, names in parts for column in names.split()]
+    defined = (TableColumn(name, ClientType[kind or "STRING"], category) for category, name, _, kind in specs)
+    return Table(INFORMATION_SCHEMA, name, tuple(defined))
+
+
+SYSTEM_TABLES = {name: _system_table(name, columns) for name, columns in _COLUMNS.items()}
+
+
+def ttl_text(ttl_ms: int | None) -> str:
+    return "INF" if ttl_ms is None else str(ttl_ms)
+
+
+def database_row(database: Database, replication: int, interval: int, groups: int) -> Row:
+    if database.name == INFORMATION_SCHEMA:
+        return database.name, ttl_text(None), None, None, None, None, None
+    return database.name, ttl_text(database.ttl_ms), replication, replication, interval, groups, groups
+
+
+def table_row(table: Table) -> Row:
+    kind = "SYSTEM VIEW" if table.is_system else "BASE TABLE" if table.view is None else "VIEW FROM TREE"
+    return table.database, table.name, ttl_text(table.ttl_ms), STATUS, table.comment, kind
+
+
+def column_rows(table: Table) -> list[Row]:
+    return [
+        (table.database, table.name, column.name, column.type.name, column.category.name, STATUS, column.comment)
+        for column in table.columns
+    ]
+
+
+def rows_about(name: str, tables: Iterable[Table]) -> list[Row]:
+    """Return the rows of `tables`, `columns` or `views`."""
+    if name == "columns":
+        return [row for table in tables for row in column_rows(table)]
+    if name == "views":
+        return [(table.database, table.name, definition(table)) for table in tables if table.view is not None]
+    return list(map(table_row, tables))
+
+
+def quoted_name(name: str) -> str:
+    return '"' + name.replace('"', '""') + '"'
+
+
+def _comment(text: str | None) -> str:
+    return "" if text is None else " COMMENT '" + text.replace("'", "''") + "'"
+
+
+def ttl_clause(ttl_ms: int | None) -> str:
+    return "WITH (ttl='INF')" if ttl_ms is None else f"WITH (ttl={ttl_ms})"
+
+
+def definition(table: Table) -> str:
+    """Return the statement that creates a table or view."""
+    columns = ",".join(
+        f"{quoted_name(column.name)} {column.type.name} {column.category.name}"
+        + ("" if column.source in (None, column.name) else f" FROM {shown_path(column.source or '')}")
+        + _comment(column.comment)
+        for column in table.columns
+    )
+    head = f"{quoted_name(table.name)} ({columns}){_comment(table.comment)}"
+    if table.view is None:
+        return f"CREATE TABLE {head} {ttl_clause(table.ttl_ms)}"
+    restrict = " RESTRICT" if table.view.restrict else ""
+    return f"CREATE VIEW {head}{restrict} {ttl_clause(table.ttl_ms)} AS {shown_path(table.view.prefix)}.**"

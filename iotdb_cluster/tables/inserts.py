@@ -1,0 +1,164 @@
+"""Converts the values of an INSERT statement to the types of their columns."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping, Sequence
+from datetime import date
+from typing import Any
+
+import numpy as np
+
+from iotdb_cluster.auth.table_privileges import Scope
+from iotdb_cluster.common.columns import ClientType, Column, client_shape
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.sql.source import shown
+from iotdb_cluster.sql.times import ParseContext, integer_of
+from iotdb_cluster.tables.catalog import Category, Table, TableColumn
+from iotdb_cluster.tables.errors import TableStatus, semantic_error, table_error, unknown_column
+from iotdb_cluster.tables.parsing.lexer import NUMBER
+from iotdb_cluster.tables.parsing.values import date_time
+from iotdb_cluster.tables.rows import TableRows
+from iotdb_cluster.tables.statements import Cell, Literal
+
+_FLOAT = re.compile(rf"[+-]?(?:{NUMBER}|NaN|Infinity|nan|inf)")
+_DAY = re.compile(r"([0-9]{4})[-/.]([0-9]{1,2})[-/.]([0-9]{1,2})")
+_BOOLEANS = {"true": True, "1": True, "false": False, "0": False}
+_FLOAT_LIMITS = {ClientType.FLOAT: 2.0**128 - 2.0**103, ClientType.DOUBLE: float("inf")}  # these round to infinity
+DATE_YEARS = range(1000, 10_000)
+
+# Each converter returns the stored value, and raises ValueError or CallerError if there is none.
+
+
+def _integer(cell: Cell, kind: ClientType, context: ParseContext) -> int:
+    literal, text = cell
+    number = context.now if literal is Literal.NOW else integer_of(text)
+    if number is None and kind is ClientType.TIMESTAMP:
+        number = date_time(text, context)
+    limit = 1 << (8 * kind.kept.width - 1)
+    if number is None or not -limit <= number < limit:
+        raise ValueError(text)
+    return number
+
+
+def _float(cell: Cell, kind: ClientType, _: ParseContext) -> float:
+    text = cell[1]
+    if not _FLOAT.fullmatch(text) or (abs(float(text)) >= _FLOAT_LIMITS[kind] and "inf" not in text.lower()):
+        raise ValueError(text)
+    return float(text)
+
+
+def _boolean(cell: Cell, _: ClientType, __: ParseContext) -> bool:
+    if cell[1].lower() not in _BOOLEANS:
+        raise ValueError(cell[1])
+    return _BOOLEANS[cell[1].lower()]
+
+
+def _date(cell: Cell, _: ClientType, __: ParseContext) -> int:
+    match = _DAY.fullmatch(cell[1])
+    if match is None or (day := date(*map(int, match.groups()))).year not in DATE_YEARS:
+        raise ValueError(cell[1])
+    return day.year * 10_000 + day.month * 100 + day.day
+
+
+def _string(cell: Cell, _: ClientType, context: ParseContext) -> str:
+    return str(context.now) if cell[0] is Literal.NOW else cell[1]
+
+
+def _blob(cell: Cell, _: ClientType, __: ParseContext) -> str:
+    literal, text = cell
+    if literal not in (Literal.BLOB, Literal.STRING):
+        raise ValueError(text)
+    return (bytes.fromhex(text) if literal is Literal.BLOB else text.encode()).decode("latin-1")
+
+
+_CONVERTERS: dict[ClientType, Callable[[Cell, ClientType, ParseContext], Any]] = {
+    **dict.fromkeys((ClientType.INT32, ClientType.INT64, ClientType.TIMESTAMP), _integer),
+    **dict.fromkeys((ClientType.FLOAT, ClientType.DOUBLE), _float),
+    **dict.fromkeys((ClientType.TEXT, ClientType.STRING), _string),
+    ClientType.BOOLEAN: _boolean,
+    ClientType.DATE: _date,
+    ClientType.BLOB: _blob,
+}
+
+
+def cell_of(value: Any, kind: ClientType) -> Cell:
+    """Return a value of `Column.tolist` as the literal that has it."""
+    if value is None:
+        return Literal.NULL, ""
+    if kind is ClientType.BLOB:
+        return Literal.BLOB, value.decode().encode("latin-1").hex()
+    if kind is ClientType.DATE:
+        return Literal.STRING, f"{value // 10_000:04}-{value // 100 % 100:02}-{value % 100:02}"
+    return (Literal.STRING, value.decode()) if isinstance(value, bytes) else (Literal.NUMBER, str(value).lower())
+
+
+def inserted_columns(table: Table, names: Sequence[str] | None) -> list[TableColumn]:
+    for name in names or ():
+        if name not in table.by_name:
+            raise unknown_column(name)
+    return list(table.columns) if names is None else [table.by_name[name] for name in names]
+
+
+def rows_of(table: Table, columns: Sequence[TableColumn], times: Any, values: Sequence[Column]) -> TableRows:
+    """Return rows with the `values` of these columns of the table, none of which is its time."""
+    shape = client_shape(tuple(column.name for column in columns), tuple(column.type for column in columns))
+    categories = tuple(column.category for column in columns)
+    return TableRows(Scope(table.database, table.name), shape, categories, np.asarray(times, np.int64), list(values))
+
+
+def _converted(column: TableColumn, cells: Sequence[Cell], context: ParseContext) -> tuple[list[Any], list[int]]:
+    """Return the values, and the rows whose value is None because their cell does not fit the type."""
+    convert, kind = _CONVERTERS[column.type], column.type
+    values: list[Any] = [None] * len(cells)
+    invalid = []
+    for row, cell in enumerate(cells):
+        if cell[0] is Literal.BLOB and kind is not ClientType.BLOB:
+            invalid.append(row)
+        elif cell[0] is not Literal.NULL:
+            try:
+                values[row] = convert(cell, kind, context)
+            except (ValueError, CallerError):
+                invalid.append(row)
+    return values, invalid
+
+
+def literal_rows(
+    table: Table,
+    columns: Sequence[TableColumn],
+    rows: Sequence[Sequence[Cell]],
+    evaluated: Mapping[Cell, Cell],
+    context: ParseContext,
+) -> tuple[TableRows, CallerError | None]:
+    """Return what can be written, and the error about the invalid values. Raises CallerError for an invalid statement.
+
+    `evaluated` has the literal of each expression.
+    A row is left out if one of its tags is invalid, or if an invalid value leaves it without any field.
+    """
+    for number, row in enumerate(rows, 1):
+        if len(row) != len(columns):
+            raise semantic_error(f"row {number} has {len(row)} values for {len(columns)} columns")
+    if table.time not in columns and len(rows) > 1:
+        raise semantic_error(f"an INSERT of several rows must have the column '{table.time.name}'")
+    if evaluated:
+        rows = [[evaluated.get(cell, cell) for cell in row] for row in rows]
+    times: list[Any] = [context.now]
+    converted: dict[TableColumn, list[Any]] = {}
+    incomplete, dropped, error = set[int](), set[int](), None
+    for column, cells in zip(columns, zip(*rows, strict=True), strict=True):
+        values, invalid = _converted(column, cells, context)
+        if column.category is Category.TIME:
+            if None in (times := values):
+                row_number = times.index(None)
+                raise semantic_error(f"row {row_number + 1}: '{shown(cells[row_number][1])}' is not a timestamp")
+            continue
+        converted[column] = values
+        (dropped if column.category is Category.TAG else incomplete).update(invalid)
+        if invalid and error is None:
+            text = f"'{shown(cells[invalid[0]][1])}' does not fit the {column.type.name} column '{column.name}'"
+            error = table_error(TableStatus.TYPE_MISMATCH, f"row {invalid[0] + 1}: {text}; valid values were written")
+    fields = [values for column, values in converted.items() if column.category is Category.FIELD]
+    dropped |= {row for row in incomplete if all(values[row] is None for values in fields)}
+    kept = np.delete(np.arange(len(rows)), sorted(dropped))
+    stored = [Column.of(column.type.kept, values)[kept] for column, values in converted.items()]
+    return rows_of(table, list(converted), np.array(times, np.int64)[kept], stored), error

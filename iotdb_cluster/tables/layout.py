@@ -1,0 +1,184 @@
+"""Maps the rows of a table to devices and series of its hidden storage group. This is a stored format.
+
+A device's path has one node per tag: `v` and the escaped value, or `n` for null. Trailing nulls are left out, so a new
+tag changes no path. A field is the series `f<column id>`. Every row also has a point in the series `ROW_MARKER`, which
+keeps rows without values, and whose attributes are those of the device, by column id.
+"""
+
+from __future__ import annotations
+
+import string
+from collections.abc import Sequence
+
+import numpy as np
+
+from iotdb_cluster.common.columns import (
+    Array,
+    BoolArray,
+    Column,
+    DataType,
+    Devices,
+    Int64Array,
+    TextColumn,
+    factorize,
+    offsets_of,
+    spread,
+)
+from iotdb_cluster.common.limits import PATH_CHARS_MAX
+from iotdb_cluster.tables.catalog import TableColumn
+from iotdb_cluster.tables.errors import semantic_error
+
+ROW_MARKER = "r"
+NULL_NODE = "n"
+STORAGE_NODES = 2  # of the storage group's own path
+DEVICE_CHARS_MAX = PATH_CHARS_MAX - 100  # leaves space for the measurement
+
+_PLAIN_BYTES = (string.ascii_letters + string.digits + " _-:/,@#+=").encode()  # all others become %XX
+_IS_ESCAPED = ~np.isin(np.arange(256), np.frombuffer(_PLAIN_BYTES, np.uint8))
+_HEX_DIGITS = np.frombuffer(b"0123456789ABCDEF", np.uint8)
+_DOT, _PERCENT, _NEWLINE, _VALUE, _NULL = b".%\nvn"
+
+
+def measurement_name(field: TableColumn) -> str:
+    return f"f{field.id}" if field.source is None else field.source
+
+
+def attribute_key(attribute: TableColumn) -> str:
+    return str(attribute.id)
+
+
+def tag_node(value: str | None) -> str:
+    if value is None:
+        return NULL_NODE
+    return "v" + _escaped(TextColumn.of([value.encode()])).packed().decode()
+
+
+# --- from tags to paths -----------------------------------------------------------------------------------------------
+
+
+def devices_of_tags(storage_path: str, tags: Sequence[Column | None], count: int) -> str | Devices:
+    """Return the devices of `count` rows. `tags` are in the table's order; None is a column of nulls."""
+    if all(column is None or _is_constant(column) for column in tags):
+        tags, count = [None if column is None else column[:1] for column in tags], 1
+    paths = _paths(storage_path, tags, count)
+    if count == 1:
+        return paths[0]
+    names, numbers = factorize(paths)
+    return Devices(names, None if len(names) == count else numbers.astype(np.int32))
+
+
+def _texts(column: Column) -> TextColumn:
+    if not isinstance(column.values, TextColumn):
+        raise TypeError("a tag must be a string")
+    return column.values
+
+
+def _is_constant(column: Column) -> bool:
+    if column.valid is not None and not column.valid.all():
+        return not column.valid.any()
+    texts = _texts(column)
+    first = texts[0]
+    return texts[-1] == first and texts.packed() == first * len(texts) and bool((texts.lengths == len(first)).all())
+
+
+def _escaped(texts: TextColumn) -> TextColumn:
+    data = texts.packed()
+    if not data.translate(None, _PLAIN_BYTES):
+        return texts
+    source = np.frombuffer(data, np.uint8)
+    special = _IS_ESCAPED[source]
+    widths = 1 + 2 * special.astype(np.int64)
+    starts, escaped = offsets_of(widths), source.repeat(widths)
+    first, codes = starts[:-1][special], source[special]
+    escaped[first], escaped[first + 1], escaped[first + 2] = _PERCENT, _HEX_DIGITS[codes >> 4], _HEX_DIGITS[codes & 15]
+    return TextColumn(starts[texts.offsets - texts.offsets[0]], escaped.tobytes())
+
+
+def _paths(storage_path: str, tags: Sequence[Column | None], count: int) -> list[str]:
+    """Assemble all paths in one buffer, each followed by a newline."""
+    nodes: list[tuple[TextColumn, BoolArray, BoolArray]] = []  # escaped values, not null, part of the path
+    needed = np.zeros(count, np.bool_)
+    lengths = np.full(count, len(storage_path) + 1)
+    for tag in reversed(tags):
+        column = Column.nulls(DataType.TEXT, count) if tag is None else tag
+        texts, valid = _texts(column), column.mask()
+        if not valid.all():
+            texts = _texts(Column(DataType.TEXT, spread(texts[valid], np.flatnonzero(valid), count)))
+        texts, needed = _escaped(texts), needed | valid
+        lengths += texts.lengths + 2 * needed
+        nodes.insert(0, (texts, valid, needed))
+    if lengths.max() > DEVICE_CHARS_MAX:
+        raise semantic_error(f"the tags of a row take more than {DEVICE_CHARS_MAX} bytes: store long texts in a field")
+    if all(valid.all() and (texts.lengths == len(texts[0])).all() for texts, valid, _ in nodes):
+        buffer = _of_equal_width(storage_path, [texts for texts, _, _ in nodes], count)
+    else:
+        buffer = _of_any_width(storage_path, nodes, offsets_of(lengths))
+    return buffer.tobytes()[:-1].decode().split("\n")
+
+
+def _of_equal_width(storage_path: str, tags: Sequence[TextColumn], count: int) -> Array:
+    first = b".v".join([storage_path.encode(), *(texts[0] for texts in tags)]) + b"\n"
+    table = np.frombuffer(bytearray(first) * count, np.uint8).reshape(count, -1)
+    start = len(storage_path)
+    for texts in tags:
+        width = len(texts[0])
+        table[:, start + 2 : start + 2 + width] = np.frombuffer(texts.packed(), np.uint8).reshape(count, width)
+        start += 2 + width
+    return table
+
+
+def _of_any_width(
+    storage_path: str, nodes: Sequence[tuple[TextColumn, BoolArray, BoolArray]], offsets: Int64Array
+) -> Array:
+    buffer = np.full(offsets[-1], _NEWLINE, np.uint8)
+    for index, byte in enumerate(storage_path.encode()):
+        buffer[offsets[:-1] + index] = byte
+    ends = offsets[:-1] + len(storage_path)
+    for texts, valid, needed in nodes:
+        heads, lengths = ends[needed], texts.lengths
+        buffer[heads], buffer[heads + 1] = _DOT, np.where(valid[needed], _VALUE, _NULL)
+        data = np.frombuffer(texts.packed(), np.uint8)
+        buffer[(ends + 2 - texts.offsets[:-1] + texts.offsets[0]).repeat(lengths) + np.arange(len(data))] = data
+        ends = ends + lengths + 2 * needed
+    return buffer
+
+
+# --- from paths to tags -----------------------------------------------------------------------------------------------
+
+
+class SplitPaths:
+    """The nodes of at least one path, none of which has quotes."""
+
+    def __init__(self, paths: Sequence[str]) -> None:
+        self._data = ("\n".join(paths) + "\n").encode()
+        self._bytes = np.frombuffer(self._data, np.uint8)
+        self._ends = np.flatnonzero((self._bytes == _DOT) | (self._bytes == _NEWLINE))
+        self._last = np.flatnonzero(self._bytes[self._ends] == _NEWLINE)  # the number of each path's last node
+        self._first = np.append(0, self._last[:-1] + 1)
+
+    def _extents(self, level: int) -> tuple[Int64Array, Int64Array, BoolArray]:
+        numbers = np.minimum(self._first + level, self._last)
+        return self._ends[numbers - 1] + 1, self._ends[numbers], self._first + level <= self._last
+
+    def nodes(self, level: int) -> Column:
+        """Return the nodes of a level above 0; null for a shorter path."""
+        starts, ends, valid = self._extents(level)
+        return Column(DataType.TEXT, TextColumn.gather(self._data, starts, (ends - starts) * valid), valid)
+
+    def tag(self, position: int) -> Column:
+        """Return the values of a table's tag."""
+        starts, ends, valid = self._extents(STORAGE_NODES + position)
+        valid &= self._bytes[starts] == _VALUE
+        texts = TextColumn.gather(self._data, starts + 1, (ends - starts - 1) * valid)
+        return Column(DataType.TEXT, _unescaped(texts), valid)
+
+
+def _unescaped(texts: TextColumn) -> TextColumn:
+    data = texts.packed()
+    if b"%" not in data:
+        return texts
+    source = np.frombuffer(data, np.uint8).copy()
+    first = np.flatnonzero(source == _PERCENT)
+    source[first] = 16 * _HEX_DIGITS.searchsorted(source[first + 1]) + _HEX_DIGITS.searchsorted(source[first + 2])
+    plain = np.delete(source, np.concatenate([first + 1, first + 2]))
+    return TextColumn(texts.offsets - 2 * first.searchsorted(texts.offsets), plain.tobytes())

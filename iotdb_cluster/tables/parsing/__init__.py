@@ -1,0 +1,1 @@
+"""Parses the statements of the table model, except queries."""

@@ -1,0 +1,192 @@
+"""The grammar rules of statements that change the catalog."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Collection
+from functools import partial
+from typing import TypeAlias
+
+from lark.lexer import Token
+
+from iotdb_cluster.auth.table_privileges import Scope
+from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.schema import join_path, split_path
+from iotdb_cluster.sql.names import node_named, unquoted
+from iotdb_cluster.sql.source import shown
+from iotdb_cluster.sql.times import integer_of
+from iotdb_cluster.tables import changes
+from iotdb_cluster.tables.catalog import TIME_COLUMN, Category, TreeSource
+from iotdb_cluster.tables.columns import ColumnSpec
+from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.parsing.common import folded, in_database
+from iotdb_cluster.tables.parsing.lexer import QUOTED_NAME, SPACE
+from iotdb_cluster.tables.statements import Define
+
+Properties: TypeAlias = dict[str, str]
+Alteration: TypeAlias = tuple[Callable[..., changes.AnyChange], tuple[ColumnSpec, ...]]
+
+_INTERVAL = "time_partition_interval"
+# All data groups hold parts of all databases, so the numbers of region groups have no effect.
+_DATABASE_PROPERTIES = ("ttl", _INTERVAL, "schema_region_group_num", "data_region_group_num")
+_NODE = re.compile(rf"\.(\w++|{QUOTED_NAME})")
+_VIEW_SOURCE = re.compile(rf"{SPACE}(?i:root)(?P<nodes>(?:{_NODE.pattern})*)\.\*\*{SPACE};?{SPACE}")
+
+
+def _check_names(properties: Properties, known: Collection[str]) -> None:
+    for name in properties:
+        if name not in known:
+            raise semantic_error(f"unknown property '{shown(name)}': use {', '.join(known)}")
+
+
+def _number(properties: Properties, name: str) -> int | None:
+    if properties.get(name, "default") == "default":
+        return None
+    number = integer_of(properties[name])
+    if number is None or not 0 <= number <= INT64_MAX:
+        raise semantic_error(f"the property '{name}' must be an integer of at least 0, not {shown(properties[name])}")
+    return number
+
+
+def _ttl(properties: Properties, default: int | None) -> int | None:
+    """Return the TTL in ms, None for no limit, or `default` if it is missing or DEFAULT."""
+    if properties.get("ttl") in ("inf", "'inf'"):
+        return None
+    ttl_ms = _number(properties, "ttl")
+    return default if ttl_ms is None else None if ttl_ms == INT64_MAX else ttl_ms
+
+
+def _table_ttl(properties: Properties) -> int | None:
+    _check_names(properties, ("ttl",))
+    return _ttl(properties, changes.DEFAULT_TTL)
+
+
+def _partition_interval(properties: Properties) -> int | None:
+    """Check the properties of a database, and return the interval that they ask for."""
+    _check_names(properties, _DATABASE_PROPERTIES)
+    return {name: _number(properties, name) for name in _DATABASE_PROPERTIES[1:]}[_INTERVAL]
+
+
+def _tree_source(text: str, restrict: bool) -> TreeSource:
+    match = _VIEW_SOURCE.fullmatch(text)
+    if match is None:
+        raise semantic_error(
+            f"a view must be defined as a path without wildcards, followed by .** (AS root.plant.**), not as "
+            f"{shown(text.strip())}"
+        )
+    nodes = [node_named(unquoted(node)) for node in _NODE.findall(match["nodes"])]
+    return TreeSource(join_path(split_path(join_path(["root", *nodes]))), restrict)
+
+
+class DefinitionRules:
+    """Databases, tables, views, columns and comments."""
+
+    def property(self, name: Token, _: Token, *value: Token) -> tuple[str, str]:
+        return folded(name), "".join(value).lower()
+
+    def properties(self, *pairs: tuple[str, str]) -> Properties:
+        if len(dict(pairs)) < len(pairs):
+            raise semantic_error("a property is given twice")
+        return dict(pairs)
+
+    def with_properties(self, properties: Properties | None = None) -> Properties:
+        return properties or {}
+
+    def create_database(self, if_not_exists: bool, name: Token, properties: Properties) -> Define:
+        interval = _partition_interval(properties)
+        return Define(changes.CreateDatabase(folded(name), _ttl(properties, None), if_not_exists), (), interval)
+
+    def alter_database(self, if_exists: bool, name: Token, properties: Properties) -> Define:
+        ttl_ms = _ttl(properties, None) if "ttl" in properties else changes.DEFAULT_TTL
+        return Define(changes.AlterDatabase(folded(name), ttl_ms, if_exists), (), _partition_interval(properties))
+
+    def drop_database(self, if_exists: bool, name: Token) -> Define:
+        return Define(changes.DropDatabase(folded(name), if_exists))
+
+    def column_type(self, name: Token | None = None) -> ClientType | None:
+        if name is not None and name.upper() not in ClientType.__members__:
+            raise semantic_error(f"unknown type {shown(name)}: use one of {', '.join(ClientType.__members__)}")
+        return None if name is None else ClientType[name.upper()]
+
+    def category(self, name: Token | None = None) -> Category | None:
+        return None if name is None else Category[name.upper()]
+
+    def source(self, name: Token | None = None) -> str | None:
+        return None if name is None else node_named(unquoted(name))
+
+    def comment(self, text: Token | None = None) -> str | None:
+        return None if text is None else unquoted(text)
+
+    new_comment = comment
+
+    def column(
+        self, name: Token, kind: ClientType | None, category: Category | None, source: str | None, comment: str | None
+    ) -> ColumnSpec:
+        if category is None:
+            is_time = folded(name) == TIME_COLUMN and kind in (None, ClientType.TIMESTAMP)
+            category = Category.TIME if is_time else Category.FIELD
+        return ColumnSpec(unquoted(name), kind, category, source, comment)
+
+    def columns(self, *columns: ColumnSpec) -> tuple[ColumnSpec, ...]:
+        categories = {column.name: column.category for column in columns}
+        if TIME_COLUMN in categories and Category.TIME not in categories.values():
+            raise semantic_error(f"the column '{TIME_COLUMN}' must be declared as TIMESTAMP TIME, or left out")
+        return columns
+
+    def create_table(
+        self,
+        if_not_exists: bool,
+        table: Scope,
+        columns: tuple[ColumnSpec, ...],
+        comment: str | None,
+        properties: Properties,
+    ) -> Define:
+        return Define(changes.CreateTable(*table, (), _table_ttl(properties), comment, None, if_not_exists), columns)
+
+    def create_view(
+        self,
+        replace: bool,
+        if_not_exists: bool,
+        table: Scope,
+        columns: tuple[ColumnSpec, ...],
+        comment: str | None,
+        restrict: bool,
+        properties: Properties,
+        source: Token,
+    ) -> Define:
+        view, ttl_ms = _tree_source(source, restrict), _table_ttl(properties)
+        return Define(changes.CreateTable(*table, (), ttl_ms, comment, view, if_not_exists, replace), columns)
+
+    def add_column(self, if_not_exists: bool, column: ColumnSpec) -> Alteration:
+        return partial(changes.AddColumns, columns=(), if_column_not_exists=if_not_exists), (column,)
+
+    def drop_column(self, if_exists: bool, name: Token) -> Alteration:
+        return partial(changes.DropColumn, column=folded(name), if_column_exists=if_exists), ()
+
+    def rename_column(self, if_exists: bool, old: Token, new: Token) -> Alteration:
+        return partial(changes.RenameColumn, column=folded(old), new_name=folded(new), if_column_exists=if_exists), ()
+
+    def rename_table(self, name: Token) -> Alteration:
+        return partial(changes.RenameTable, new_name=folded(name)), ()
+
+    def set_properties(self, properties: Properties) -> Alteration:
+        return partial(changes.SetTableTtl, ttl_ms=_table_ttl(properties)), ()
+
+    def alter_table(self, is_view: bool, if_exists: bool, table: Scope, alteration: Alteration) -> Define:
+        change, columns = alteration
+        return Define(change(table.database, table=table.table, if_exists=if_exists, only_view=is_view), columns)
+
+    def drop_table(self, is_view: bool, if_exists: bool, table: Scope) -> Define:
+        return Define(changes.DropTable(table.database, table=table.table, if_exists=if_exists, only_view=is_view))
+
+    def comment_on_table(self, is_view: bool, table: Scope, comment: str | None) -> Define:
+        database, name = table
+        return Define(changes.SetComment(database, table=name, only_view=is_view, column=None, comment=comment))
+
+    def dotted(self, *names: Token) -> tuple[Scope, str]:
+        return in_database(*names[:-1]), folded(names[-1])
+
+    def comment_on_column(self, column: tuple[Scope, str], comment: str | None) -> Define:
+        (database, table), name = column
+        return Define(changes.SetComment(database, table=table, column=name, comment=comment))

@@ -1,0 +1,223 @@
+"""The grammar rules of statements about sessions, rows, devices, listings and privileges."""
+
+from __future__ import annotations
+
+from lark.lexer import Token
+
+from iotdb_cluster.auth import GroupedPrivilege
+from iotdb_cluster.auth.grouped_privileges import OF_PATHS
+from iotdb_cluster.auth.table_privileges import Scope, TablePrivilege
+from iotdb_cluster.sql.names import unquoted
+from iotdb_cluster.sql.source import SOURCE, shown
+from iotdb_cluster.sql.times import duration_of, integer_of
+from iotdb_cluster.tables import statements as st
+from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA
+from iotdb_cluster.tables.errors import semantic_error, syntax_error
+from iotdb_cluster.tables.parsing.common import current_database, folded, in_database
+from iotdb_cluster.tables.parsing.values import date_time, value_rows
+
+_MIRRORED = {"<": ">", "<=": ">=", ">": "<", ">=": "<="}
+_GLOBAL = tuple(privilege.value for privilege in GroupedPrivilege if privilege not in OF_PATHS)
+_SECURITY = ("MANAGE_USER", "MANAGE_ROLE")
+_GLOBAL_WORDS = {
+    **{name: (name,) for name in _GLOBAL},
+    "SECURITY": _SECURITY,
+    "SYSTEM": tuple(name for name in _GLOBAL if name not in _SECURITY),
+    "ALL": _GLOBAL,
+}
+
+
+def _integer(text: str) -> int:
+    number = integer_of(text)
+    if number is None:
+        raise semantic_error(f"{shown(text)} is not an integer")
+    return number
+
+
+class CommonRules:
+    """Parts that several statements share."""
+
+    def if_exists(self, *keywords: Token) -> bool:
+        return bool(keywords)
+
+    if_not_exists = details = or_replace = restrict = with_option = option_for = if_exists
+
+    def is_view(self, keyword: Token) -> bool:
+        return keyword.upper() == "VIEW"
+
+    def table(self, *names: Token) -> Scope:
+        return in_database(*names)
+
+    def names(self, *names: Token) -> tuple[str, ...]:
+        return tuple(map(folded, names))
+
+    def where(self, text: Token | None = None) -> str | None:
+        return None if text is None else str(text)
+
+
+class SessionRules:
+    """The session, and listings."""
+
+    def use(self, name: Token) -> st.Use:
+        return st.Use(folded(name))
+
+    def set_dialect(self, _: Token, name: Token) -> st.SetDialect:
+        if folded(name) not in ("table", "tree"):
+            raise syntax_error(f"unknown SQL dialect {shown(name)}: use TABLE or TREE")
+        return st.SetDialect(folded(name) == "table")
+
+    def flush(self, databases: tuple[str, ...] = ()) -> st.Flush:
+        return st.Flush(databases)
+
+    def show_databases(self, details: bool) -> st.ShowDatabases:
+        return st.ShowDatabases(details)
+
+    def show_tables(self, details: bool, database: Token | None = None) -> st.ShowTables:
+        return st.ShowTables(current_database() if database is None else folded(database), details)
+
+    def describe(self, table: Scope, details: bool) -> st.Describe:
+        return st.Describe(table, details)
+
+    def show_create(self, is_view: bool, table: Scope) -> st.ShowCreate:
+        return st.ShowCreate(table, is_view)
+
+    def show_create_database(self, name: Token) -> st.ShowCreate:
+        return st.ShowCreate(Scope(folded(name)))
+
+    def show_current(self, _: Token, subject: Token) -> st.ShowCurrent:
+        return st.ShowCurrent(subject.upper())
+
+    def show_queries(self, clauses: Token) -> st.Select:
+        return st.Select(f"SELECT * FROM {INFORMATION_SCHEMA}.queries {clauses}")
+
+
+class RowRules:
+    """Statements about rows and devices."""
+
+    def column_list(self, names: tuple[str, ...] | None = None) -> tuple[str, ...] | None:
+        if names is not None and len(set(names)) < len(names):
+            raise semantic_error("a column is named twice in the INSERT")
+        return names
+
+    def insert_values(self, table: Scope, columns: tuple[str, ...] | None, rest: Token) -> st.Insert:
+        rows = value_rows(SOURCE.get().text, rest.start_pos or 0)
+        expressions = dict.fromkeys(text for row in rows for kind, text in row if kind is st.Literal.EXPRESSION)
+        return st.Insert(table, columns, rows, expressions=tuple(expressions))
+
+    def insert_query(self, table: Scope, columns: tuple[str, ...] | None, query: Token) -> st.Insert:
+        return st.Insert(table, columns, query=query.strip())
+
+    def assignments(self, *tokens: Token) -> tuple[tuple[str, str], ...]:
+        pairs = tuple(zip(map(folded, tokens[::3]), map(str, tokens[2::3]), strict=True))
+        if len(dict(pairs)) < len(pairs):
+            raise semantic_error("a column is set twice in the UPDATE")
+        return pairs
+
+    def update(self, table: Scope, assignments: tuple[tuple[str, str], ...], where: str | None) -> st.Update:
+        return st.Update(table, assignments, where)
+
+    def delete(self, table: Scope, where: str | None) -> st.Delete:
+        return st.Delete(table, where)
+
+    def delete_devices(self, table: Scope, where: str | None) -> st.DeleteDevices:
+        return st.DeleteDevices(table, where)
+
+    def count_devices(self, table: Scope, where: str | None) -> st.CountDevices:
+        return st.CountDevices(table, where)
+
+    def offset(self, count: Token) -> tuple[str, int | None]:
+        return "offset", _integer(count)
+
+    def limit(self, count: Token | None = None) -> tuple[str, int | None]:
+        return "limit", None if count is None else _integer(count)
+
+    def show_devices(self, table: Scope, where: str | None, *clauses: tuple[str, int | None]) -> st.ShowDevices:
+        return st.ShowDevices(table, where, dict(clauses).get("offset") or 0, dict(clauses).get("limit"))
+
+
+class ConditionRules:
+    """The conditions that DELETE supports."""
+
+    def value(self, *tokens: Token) -> int | str:
+        if tokens[0].type == "STRING":
+            return unquoted(tokens[0])
+        context, total, sign = SOURCE.get().context, 0, 1
+        for token in tokens:
+            if token.type in ("PLUS", "MINUS"):
+                sign = -1 if token.type == "MINUS" else 1
+            elif token.type == "DURATION":
+                duration = duration_of(token, context.precision, calendar_years=True)
+                if duration.months:
+                    raise semantic_error(
+                        f"{shown(token)} has no fixed length: give the duration in days, or use a date"
+                    )
+                total += sign * duration.total
+            elif token.type == "NUMBER":
+                total += sign * _integer(token)
+            else:
+                total += context.now if token.type == "NOW" else date_time(token, context)
+        return total
+
+    def comparison(self, column: Token, operator: Token, value: int | str) -> st.Condition:
+        return st.Comparison(folded(column), "!=" if operator == "<>" else str(operator), value)
+
+    def reversed_comparison(self, value: int | str, operator: Token, column: Token) -> st.Condition:
+        return self.comparison(column, Token(operator.type, _MIRRORED.get(operator, operator)), value)
+
+    def between(self, column: Token, low: int | str, high: int | str) -> st.Condition:
+        return self.all_of(st.Comparison(folded(column), ">=", low), st.Comparison(folded(column), "<=", high))
+
+    def member(self, column: Token, *values: int | str) -> st.Condition:
+        return self.any_of(*(st.Comparison(folded(column), "=", value) for value in values))
+
+    def is_null(self, column: Token) -> st.Condition:
+        return st.Comparison(folded(column), "=", None)
+
+    def all_of(self, *parts: st.Condition) -> st.Condition:
+        return parts[0] if len(parts) == 1 else st.Junction(True, parts)
+
+    def any_of(self, *parts: st.Condition) -> st.Condition:
+        return parts[0] if len(parts) == 1 else st.Junction(False, parts)
+
+
+def _grant(
+    grant: bool, words: tuple[str, ...], scope: Scope | None, holder: tuple[bool, str], option: bool
+) -> st.Grant:
+    """Without a scope the privileges are global; ALL then also includes every table privilege on ANY."""
+    privileges: list[TablePrivilege] = []
+    global_names: list[str] = []
+    for word in map(str.upper, words):
+        if word not in _GLOBAL_WORDS and word not in TablePrivilege.__members__:
+            raise syntax_error(f"unknown privilege {shown(word)}: use {', '.join((*TablePrivilege, *_GLOBAL_WORDS))}")
+        if word != "ALL" and (scope is None) is (word not in _GLOBAL_WORDS):
+            needs = "needs ON ANY, ON DATABASE or ON TABLE" if scope is None else "is global: leave out ON"
+            raise semantic_error(f"the privilege {word} {needs}")
+        privileges += [privilege for privilege in TablePrivilege if word in (privilege, "ALL")]
+        global_names += _GLOBAL_WORDS[word] if scope is None else ()
+    unique = tuple(dict.fromkeys(privileges)), scope or Scope(), tuple(dict.fromkeys(global_names))
+    return st.Grant(grant, *holder, *unique, option)
+
+
+class PrivilegeRules:
+    """GRANT, REVOKE and LIST PRIVILEGES."""
+
+    def scope(self, scope: Scope | None = None) -> Scope | None:
+        return scope
+
+    def any_scope(self) -> Scope:
+        return Scope()
+
+    def database_scope(self, name: Token) -> Scope:
+        return Scope(folded(name))
+
+    def holder(self, kind: Token, name: Token) -> tuple[bool, str]:
+        return kind.upper() == "ROLE", unquoted(name)
+
+    def grant(self, words: tuple[str, ...], scope: Scope | None, holder: tuple[bool, str], option: bool) -> st.Grant:
+        return _grant(True, words, scope, holder, option)
+
+    def revoke(self, option: bool, words: tuple[str, ...], scope: Scope | None, holder: tuple[bool, str]) -> st.Grant:
+        return _grant(False, words, scope, holder, option)
+
+    def list_privileges(self, holder: tuple[bool, str]) -> st.ListPrivileges:
+        return st.ListPrivileges(*holder)

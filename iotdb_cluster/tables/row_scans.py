@@ -1,0 +1,187 @@
+"""Reads the rows of a table or view: many devices per request, or one long device through a stream."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from typing import NamedTuple
+
+import numpy as np
+import pyarrow as pa
+
+from iotdb_cluster.common.columns import Array, Column, Int64Array, RowBatch
+from iotdb_cluster.common.limits import SCAN_BATCH_BYTES
+from iotdb_cluster.query.budget import scaled
+from iotdb_cluster.query.device_pages import Page, batch_of, device_of_rows
+from iotdb_cluster.query.device_sets import Fleet, MeasurementSet, series_of
+from iotdb_cluster.query.device_states import run_starts
+from iotdb_cluster.query.operators.basic import Scan, batch_rows_for
+from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX
+from iotdb_cluster.query.requests import DevicePart, Measurement, ScanDevices, Steps
+from iotdb_cluster.tables.arrays import ARROW_TYPES, LABEL_TYPE, integers, to_arrow
+from iotdb_cluster.tables.catalog import Category, TableColumn
+from iotdb_cluster.tables.layout import ROW_MARKER, measurement_name
+from iotdb_cluster.tables.scans import DeviceList, RowScan
+
+FIRST_DEVICES = 4_096  # of the first request; later ones follow the size of the responses
+GROWTH = 4
+FieldKey = tuple[str, str]  # a measurement and its declared type
+
+
+def field_key(field: TableColumn) -> FieldKey:
+    return measurement_name(field), field.type.name
+
+
+def key_of(measurement: Measurement) -> FieldKey:
+    return measurement.name, measurement.declared_type
+
+
+def makes_rows(devices: DeviceList, measurement: Measurement) -> bool:
+    """Return whether each point of the measurement is a row. A view has a row wherever one of its fields has a value."""
+    return devices.table.view is not None or measurement.name == ROW_MARKER
+
+
+def order_by_set(fleet: Fleet) -> Int64Array:
+    return np.argsort(fleet.set_of, kind="stable") if len(fleet.sets) > 1 else np.arange(len(fleet))
+
+
+def runs_by_set(fleet: Fleet, positions: Int64Array) -> Iterator[tuple[MeasurementSet, int, Int64Array]]:
+    """Split a part of `order_by_set`. Yield (set, index of the run's first device in `positions`, its positions)."""
+    starts = run_starts(fleet.set_of[positions]).tolist()
+    for start, stop in zip(starts, [*starts[1:], len(positions)], strict=True):
+        yield fleet.sets[fleet.set_of[positions[start]]], start, positions[start:stop]
+
+
+class Rows(NamedTuple):
+    """Row i belongs to the device at position `devices[i]`."""
+
+    devices: Array
+    times: Int64Array
+    columns: dict[FieldKey, Column]
+
+
+class RowSource:
+    """The rows of the devices at `positions`, a part of `order_by_set`, with at least the `wanted` fields."""
+
+    def __init__(
+        self,
+        devices: DeviceList,
+        positions: Int64Array,
+        wanted: Collection[FieldKey],
+        span: tuple[int, int],
+        rows_each: int = 0,
+    ) -> None:
+        self._devices, self._wanted, self._span, self._rows_each = devices, wanted, span, rows_each
+        self._unread = positions if span[0] <= span[1] else positions[:0]
+        self._chunk = FIRST_DEVICES  # 0: the next device is streamed
+        self._stream: Scan | None = None
+        self._streamed_rows = self._streamed_bytes = 0
+
+    def pull(self) -> Steps[list[Rows] | None]:
+        """Return the next rows, one item for each set; None at the end."""
+        while len(self._unread):
+            if pieces := (yield from (self._scanned() if self._chunk else self._streamed())):
+                return pieces
+        return None
+
+    def _measurements(self, members: MeasurementSet) -> tuple[Measurement, ...]:
+        return tuple(
+            item for item in members.measurements if key_of(item) in self._wanted or makes_rows(self._devices, item)
+        )
+
+    def _scanned(self) -> Steps[list[Rows]]:
+        fleet, chunk = self._devices.fleet, self._unread[: self._chunk]
+        runs, parts = list(runs_by_set(fleet, chunk)), []
+        for members, _, positions in runs:
+            read, names = self._measurements(members), fleet.names(positions)
+            parts.append(DevicePart(members.database_id, members.visible_from, names, read, returned=len(read)))
+        bytes_max = scaled(SCAN_BATCH_BYTES)
+        pages: list[Page] = yield ScanDevices(tuple(parts), (self._span,), bytes_max, self._rows_each)
+        pieces, done, size = [], 0, 0
+        for (_, _, positions), part, page in zip(runs, parts, pages, strict=True):
+            if page.rows is not None:
+                columns = dict(zip(map(key_of, part.measurements), page.rows.columns, strict=True))
+                pieces.append(Rows(positions[device_of_rows(page.rows)], page.rows.times, columns))
+                size += batch_of(page.rows).nbytes
+            done += page.done
+            if page.done < len(positions):
+                break
+        fitting = bytes_max * 3 // 4 * done // (size + 1)
+        limit = min(GROWTH * done, CHUNK_DEVICES_MAX) if done == len(chunk) else done
+        self._unread, self._chunk = self._unread[done:], min(limit, max(1, fitting))
+        return pieces
+
+    def _open(self, low: int, ascending: bool) -> Scan:
+        fleet, position = self._devices.fleet, self._unread[0]
+        members = fleet.sets[fleet.set_of[position]]
+        place = members.database, members.database_id, members.visible_from
+        series = [series_of(fleet.devices[position], item, *place) for item in self._measurements(members)]
+        rows = min(batch_rows_for(series), abs(self._rows_each)) if self._rows_each else batch_rows_for(series)
+        return Scan(series, low, self._span[1], ascending, rows)
+
+    def _start_of_last_rows(self) -> Steps[int]:
+        low, missing, newest_first = self._span[0], -self._rows_each, self._open(self._span[0], ascending=False)
+        while missing > 0 and (rows := (yield from newest_first.pull())) is not None:
+            low, missing = int(rows.times[-1]), missing - len(rows)
+        yield from newest_first.close()
+        return low
+
+    def _streamed(self) -> Steps[list[Rows]]:
+        if self._stream is None:
+            low = (yield from self._start_of_last_rows()) if self._rows_each < 0 else self._span[0]
+            self._stream, self._streamed_rows, self._streamed_bytes = self._open(low, ascending=True), 0, 0
+        rows: RowBatch | None = None
+        if not 0 < self._rows_each <= self._streamed_rows:
+            rows = yield from self._stream.pull()
+        if rows is None:
+            yield from self._stream.close()
+            is_long = self._streamed_bytes > scaled(SCAN_BATCH_BYTES) // 2  # then the next device probably is, too
+            self._stream, self._unread, self._chunk = None, self._unread[1:], 0 if is_long else GROWTH
+            return []
+        self._streamed_rows, self._streamed_bytes = self._streamed_rows + len(rows), self._streamed_bytes + rows.nbytes
+        fleet, position = self._devices.fleet, self._unread[0]
+        keys = map(key_of, self._measurements(fleet.sets[fleet.set_of[position]]))
+        return [Rows(np.full(len(rows), position), rows.times, dict(zip(keys, rows.columns, strict=True)))]
+
+
+class RowCursor:
+    """The `BatchCursor` of a `RowScan`."""
+
+    def __init__(self, scan: RowScan) -> None:
+        devices = self._devices = scan.devices
+        self._columns = [devices.table.by_name[name] for name in scan.columns]
+        wanted = {field_key(column) for column in self._columns if column.category is Category.FIELD}
+        self._source = RowSource(devices, order_by_set(devices.fleet), wanted, (scan.low, scan.high), scan.rows_each)
+        self.schema = pa.schema(
+            (column.name, LABEL_TYPE if column.name in devices.labels else ARROW_TYPES[column.type])
+            for column in self._columns
+        )
+
+    def next(self) -> Steps[pa.RecordBatch | None]:
+        pieces = yield from self._source.pull()
+        if pieces is None:
+            return None
+        devices = np.concatenate([piece.devices for piece in pieces])
+        starts = run_starts(devices)
+        runs = devices[starts], np.diff(starts, append=len(devices))
+        arrays = [
+            self._labels(column, *runs) if column.name in self._devices.labels else _values(column, pieces)
+            for column in self._columns
+        ]
+        return pa.RecordBatch.from_arrays(arrays, schema=self.schema)
+
+    def _labels(self, column: TableColumn, devices: Array, rows: Int64Array) -> pa.Array:
+        """Return a dictionary of only these devices' values, since its size is a cost of every batch."""
+        encoded = self._devices.labels[column.name].take(integers(devices)).dictionary_encode()
+        return encoded.take(integers(np.arange(len(devices)).repeat(rows)))
+
+
+def _values(column: TableColumn, pieces: list[Rows]) -> pa.Array:
+    arrays = []
+    for piece in pieces:
+        if column.category is Category.TIME:
+            arrays.append(to_arrow(Column(column.type.kept, piece.times), column.type))
+        elif (values := piece.columns.get(field_key(column))) is not None:
+            arrays.append(to_arrow(values, column.type))
+        else:
+            arrays.append(pa.nulls(len(piece.times), ARROW_TYPES[column.type]))
+    return arrays[0] if len(arrays) == 1 else pa.concat_arrays(arrays)

@@ -1,0 +1,129 @@
+"""Rows to write to a table, whichever interface they come from, and their translation to storage."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import NamedTuple
+
+import numpy as np
+
+from iotdb_cluster.auth.table_privileges import Scope
+from iotdb_cluster.common.columns import (
+    BoolArray,
+    ClientType,
+    Column,
+    DataType,
+    Int64Array,
+    Shape,
+    Tablet,
+    as_type,
+    client_shape,
+    device_numbers,
+    pick,
+)
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.dialects import CURRENT_DIALECT
+from iotdb_cluster.schema import takes
+from iotdb_cluster.tables.catalog import Category, Table, TableColumn
+from iotdb_cluster.tables.errors import TableStatus, semantic_error, table_error
+from iotdb_cluster.tables.layout import ROW_MARKER, attribute_key, devices_of_tags, measurement_name
+
+_STRINGS = (ClientType.STRING, ClientType.TEXT)
+
+
+@dataclass(frozen=True, slots=True)
+class TableRows:
+    """Rows in any order; for the same tags and time, the last value of each field wins. A null overwrites nothing.
+
+    `shape` (see `common.columns.client_shape`) has the names and types of `columns`, without the time. Case is ignored
+    in column names; `table` must be in lower case. `tables.arrays.from_arrow` makes columns from Arrow arrays.
+    """
+
+    table: Scope
+    shape: Shape
+    categories: tuple[Category, ...]
+    times: Int64Array
+    columns: list[Column]
+
+
+def declared_columns(shape: Shape, categories: tuple[Category, ...]) -> list[TableColumn]:
+    """Return the columns as a write would create them. Raises CallerError if no table can have them."""
+    if len(categories) != len(shape):
+        raise semantic_error(f"the rows have {len(shape)} columns and {len(categories)} categories")
+    columns = []
+    for name, kind, category in zip(shape.measurements, shape.client_types, categories, strict=True):
+        if category is Category.TIME:
+            raise table_error(TableStatus.CATEGORY_MISMATCH, f"column '{name}': the time is not one of the values")
+        if category is not Category.FIELD and kind not in _STRINGS:
+            text = f"the {category.name} column '{name}' must have the type STRING, not {kind.name}"
+            raise table_error(TableStatus.TYPE_MISMATCH, text)
+        columns.append(TableColumn(name.lower(), kind if category is Category.FIELD else ClientType.STRING, category))
+    if len({column.name for column in columns}) < len(columns):
+        raise semantic_error("a column is named twice in the rows; names that differ only in case are the same")
+    return columns
+
+
+class WritePlan(NamedTuple):
+    """Where the columns of some rows go in one version of a table. The numbers are positions in the rows."""
+
+    table: Table
+    missing: list[TableColumn]  # the table lacks these columns, so the plan cannot be used
+    tags: list[int | None]  # in the table's order
+    attributes: dict[str, int]  # by key
+    fields: list[int]
+    stored: Shape  # the fields' series, then the row marker
+    error: CallerError | None  # about fields that are left out because of their type
+
+    def tablet(self, rows: TableRows) -> Tablet:
+        count, written = len(rows.times), rows.shape.client_types
+        tags = [None if position is None else rows.columns[position] for position in self.tags]
+        columns = [
+            as_type(rows.columns[position], written[position], kind)
+            for position, kind in zip(self.fields, self.stored.client_types, strict=False)
+        ]
+        columns.append(Column(DataType.BOOLEAN, np.ones(count, np.bool_)))
+        return Tablet(devices_of_tags(self.table.storage_path, tags, count), self.stored, rows.times, columns)
+
+    def attribute_values(self, rows: TableRows, tablet: Tablet, stored: BoolArray) -> dict[str, dict[str, bytes]]:
+        """Return by key and device the last value that is not null, among the `stored` rows."""
+        names, numbers = device_numbers(tablet)
+        values = {}
+        for key, position in self.attributes.items():
+            column = rows.columns[position]
+            given = np.flatnonzero(stored if column.valid is None else stored & column.valid)
+            if len(names) < len(numbers):
+                given = given[::-1][np.unique(numbers[given[::-1]], return_index=True)[1]]
+            values[key] = dict(zip(pick(names, numbers[given]), column.values[given].tolist(), strict=True))
+        return values
+
+
+def write_plan(table: Table, shape: Shape, categories: tuple[Category, ...]) -> WritePlan:
+    """Match the columns of some rows with a table. Raises CallerError if none of the rows can be written."""
+    declared = declared_columns(shape, categories)
+    positions = {column.name: position for position, column in enumerate(declared)}
+    fields: list[TableColumn] = []
+    mismatches = []
+    for column in declared:
+        existing = table.by_name.get(column.name)
+        if existing is not None and existing.category is not column.category:
+            text = f"column '{column.name}' is a {existing.category.name} column, not {column.category.name}"
+            raise table_error(TableStatus.CATEGORY_MISMATCH, text)
+        if existing is None or existing.category is not Category.FIELD:
+            continue
+        if takes(existing.type, column.type, CURRENT_DIALECT):
+            fields.append(existing)
+        else:
+            mismatches.append(f"column '{column.name}' has the type {existing.type.name}, not {column.type.name}")
+    error = table_error(TableStatus.TYPE_MISMATCH, "; ".join(mismatches)) if mismatches else None
+    if error is not None and len(mismatches) == categories.count(Category.FIELD):
+        raise error  # rows that lost all their values would look like rows of nulls
+    names, types = [*map(measurement_name, fields), ROW_MARKER], [*(field.type for field in fields), ClientType.BOOLEAN]
+    return WritePlan(
+        table,
+        [column for column in declared if column.name not in table.by_name],
+        [positions.get(tag.name) for tag in table.tags],
+        {attribute_key(column): positions[column.name] for column in table.attributes if column.name in positions},
+        [positions[field.name] for field in fields],
+        client_shape(tuple(names), tuple(types)),
+        error,
+    )

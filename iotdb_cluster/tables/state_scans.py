@@ -1,0 +1,217 @@
+"""Reads partial aggregates and latest values of a table or view, computed at the data groups."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+
+import numpy as np
+import pyarrow as pa
+
+from iotdb_cluster.common.columns import Array, ClientType, Column, DataType, Int64Array, Values, spread
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.query import partials
+from iotdb_cluster.query.budget import scaled
+from iotdb_cluster.query.device_states import StateKind, States, StatesByKind, run_starts, state_kind
+from iotdb_cluster.query.operators.states import STATES_MAX
+from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX
+from iotdb_cluster.query.requests import AggregateDevices, DevicePart, Measurement, Needs, Output, Steps
+from iotdb_cluster.storage import round_values
+from iotdb_cluster.tables.arrays import ARROW_TYPES, integers, to_arrow
+from iotdb_cluster.tables.catalog import TableColumn
+from iotdb_cluster.tables.row_scans import FieldKey, RowSource, field_key, key_of, makes_rows, order_by_set, runs_by_set
+from iotdb_cluster.tables.scans import AggregateScan, DeviceList, LatestScan
+
+Outputs = Callable[[Measurement], Sequence[tuple[int, Needs]]]  # the numbers and needs of a measurement's outputs
+
+
+def _parts(devices: DeviceList, chunk: Int64Array, outputs_of: Outputs) -> tuple[DevicePart, ...]:
+    """Request output i of the chunk's device j in slot i * len(chunk) + j."""
+    parts = []
+    for members, first, positions in runs_by_set(devices.fleet, chunk):
+        read = tuple(filter(outputs_of, members.measurements))
+        outputs = tuple(
+            Output(position, needs, number * len(chunk) + first)
+            for position, measurement in enumerate(read)
+            for number, needs in outputs_of(measurement)
+        )
+        names = devices.fleet.names(positions)
+        parts.append(DevicePart(members.database_id, members.visible_from, names, read, outputs=outputs))
+    return tuple(parts)
+
+
+def _output(response: StatesByKind, kind: StateKind, number: int, cells: int) -> States:
+    """Return the states of one output, with keys from 0 to `cells` - 1."""
+    states = response.get(kind)
+    if states is None:
+        return States(np.zeros(0, np.int64), partials.empty(*kind, 0))
+    own = states.take(slice(*np.searchsorted(states.keys, (number * cells, (number + 1) * cells)).tolist()))
+    return States(own.keys - number * cells, own.partials)
+
+
+class _Aligned:
+    """Spreads the states of a field over the rows of a batch, which have the ascending keys `cells`."""
+
+    def __init__(self, states: States, cells: Int64Array) -> None:
+        rows = np.minimum(np.searchsorted(cells, states.keys), len(cells) - 1)
+        known = np.flatnonzero(cells[rows] == states.keys)  # all, except while a restore writes column by column
+        self.partials = states.partials if len(known) == len(rows) else partials.take(states.partials, known)
+        self.rows, self._count = rows[known], len(cells)
+        self.valid = spread(np.ones(len(known), np.bool_), self.rows, len(cells))
+
+    def array(self, values: Values | None, kind: ClientType) -> pa.Array:
+        if values is None or not len(self.rows):
+            return pa.nulls(self._count, ARROW_TYPES[kind])
+        if len(self.rows) == self._count:
+            return to_arrow(Column(kind.kept, values), kind)
+        return to_arrow(Column(kind.kept, spread(values, self.rows, self._count), self.valid), kind)
+
+
+def _state_columns(needs: Needs, kind: ClientType) -> Iterator[tuple[str, ClientType]]:
+    """Yield the name and type of each column of a field, after its count."""
+    if Needs.SUM in needs:
+        yield "sum", ClientType.DOUBLE
+    if Needs.EXTREMES in needs:
+        yield from (("min", kind), ("max", kind))
+    if Needs.ENDS in needs:
+        yield from (("first", kind), ("last", kind), ("first_time", ClientType.INT64), ("last_time", ClientType.INT64))
+
+
+def _state_values(states: partials.Partials, name: str) -> Values | None:
+    if name == "sum":
+        return None if states.sum_hi is None or states.sum_lo is None else states.sum_hi + states.sum_lo
+    values: Values | None = getattr(states, {"min": "low", "max": "high"}.get(name, name))
+    return values
+
+
+class AggregateCursor:
+    """The `BatchCursor` of an `AggregateScan`. Output 0 describes the rows, and output i + 1 field i."""
+
+    def __init__(self, scan: AggregateScan) -> None:
+        self._scan = scan
+        self._fields = [(scan.devices.table.by_name[name], needs) for name, needs in scan.fields]
+        self._outputs: dict[FieldKey, list[tuple[int, Needs]]] = {}
+        columns = [("device", pa.int32()), ("window", pa.int32())]
+        columns += [(name, pa.int64()) for name in ("rows", "first_time", "last_time")]
+        for index, (field, needs) in enumerate(self._fields):
+            self._outputs.setdefault(field_key(field), []).append((index + 1, needs))
+            columns.append((f"count_{index}", pa.int64()))
+            columns += [(f"{name}_{index}", ARROW_TYPES[kind]) for name, kind in _state_columns(needs, field.type)]
+        self.schema = pa.schema(columns)
+        self._requests = self._chunks()
+
+    def _chunks(self) -> Iterator[tuple[Int64Array, int, int]]:
+        """Yield (devices, first window, end of the windows) of each request."""
+        order, windows = order_by_set(self._scan.devices.fleet), len(self._scan.starts)
+        cells = max(1, scaled(STATES_MAX) // (len(self._fields) + 1))
+        size = max(1, min(CHUNK_DEVICES_MAX, cells // max(windows, 1)))
+        for first in range(0, len(order), size):
+            for window in range(0, windows, cells):
+                yield order[first : first + size], window, min(windows, window + cells)
+
+    def _outputs_of(self, measurement: Measurement) -> list[tuple[int, Needs]]:
+        rows = [(0, Needs.COUNT)] if makes_rows(self._scan.devices, measurement) else []
+        return rows + self._outputs.get(key_of(measurement), [])
+
+    def next(self) -> Steps[pa.RecordBatch | None]:
+        scan = self._scan
+        with_times = scan.row_times or any(Needs.ENDS in needs for _, needs in self._fields)
+        for chunk, first, stop in self._requests:
+            parts, windows = _parts(scan.devices, chunk, self._outputs_of), stop - first
+            starts, ends = scan.starts[first:stop], scan.ends[first:stop]
+            response: StatesByKind = yield AggregateDevices(parts, with_times, False, starts, ends)
+            cells = len(chunk) * windows
+            rows = _output(response, state_kind(DataType.INT64, Needs.COUNT), 0, cells)
+            if not len(rows):
+                continue
+            counts = rows.partials.count
+            if scan.row_counts and scan.devices.table.view and any(len(part.measurements) > 1 for part in parts):
+                counts = yield from self._counted(chunk, starts, ends, rows.keys)
+            devices, window = np.divmod(rows.keys, windows)
+            arrays = [integers(chunk[devices], ClientType.INT32), integers(window + first, ClientType.INT32)]
+            arrays += map(integers, (counts, rows.partials.first_time, rows.partials.last_time))
+            for index, (field, needs) in enumerate(self._fields):
+                states = _Aligned(_output(response, state_kind(field.type.kept, needs), index + 1, cells), rows.keys)
+                arrays.append(integers(spread(states.partials.count, states.rows, len(rows))))
+                for name, kind in _state_columns(needs, field.type):
+                    arrays.append(states.array(_state_values(states.partials, name), kind))
+            return pa.RecordBatch.from_arrays(arrays, schema=self.schema)
+        return None
+
+    def _counted(self, chunk: Int64Array, starts: Int64Array, ends: Int64Array, cells: Int64Array) -> Steps[Int64Array]:
+        """Count the rows of a view by reading them: the counts of its series do not tell which share a timestamp."""
+        source = RowSource(self._scan.devices, chunk, (), (int(starts[0]), int(ends[-1])))
+        counts, by_position = np.zeros(len(cells), np.int64), np.argsort(chunk)
+        while (pieces := (yield from source.pull())) is not None:
+            for piece in pieces:
+                windows = np.searchsorted(ends, piece.times)
+                devices = by_position[np.searchsorted(chunk, piece.devices, sorter=by_position)]
+                keys = (devices * len(starts) + windows)[piece.times >= starts[windows]]
+                first = run_starts(keys)
+                rows = np.minimum(np.searchsorted(cells, keys[first]), len(cells) - 1)
+                known = cells[rows] == keys[first]  # the others were written after the aggregation
+                counts[rows[known]] += np.diff(first, append=len(keys))[known]
+        return counts
+
+
+class LatestCursor:
+    """The `BatchCursor` of a `LatestScan`. Each measurement that it reads is one output."""
+
+    def __init__(self, scan: LatestScan) -> None:
+        devices = self._devices = scan.devices
+        self._low = scan.low
+        self._fields = [devices.table.by_name[name] for name in scan.fields]
+        of_rows = [item for members in devices.fleet.sets for item in members.measurements if makes_rows(devices, item)]
+        keys = dict.fromkeys([*map(field_key, self._fields), *map(key_of, of_rows)])
+        self._numbers = {key: number for number, key in enumerate(keys)}
+        self._row_keys = list(dict.fromkeys(map(key_of, of_rows)))
+        self._unread = order_by_set(devices.fleet)
+        columns = [("device", pa.int32()), ("last_time", pa.int64())]
+        for index, field in enumerate(self._fields):
+            columns += [(f"last_{index}", ARROW_TYPES[field.type]), (f"last_time_{index}", pa.int64())]
+        self.schema = pa.schema(columns)
+
+    def _outputs_of(self, measurement: Measurement) -> list[tuple[int, Needs]]:
+        number = self._numbers.get(key_of(measurement))
+        return [] if number is None else [(number, Needs.ENDS)]
+
+    def _states(self, response: StatesByKind, key: FieldKey, devices: int) -> States:
+        return _output(response, (ClientType[key[1]].kept, Needs.ENDS), self._numbers[key], devices)
+
+    def next(self) -> Steps[pa.RecordBatch | None]:
+        while len(self._unread):
+            size = max(1, min(CHUNK_DEVICES_MAX, scaled(STATES_MAX) // len(self._numbers)))
+            chunk, self._unread = self._unread[:size], self._unread[size:]
+            window = np.array([self._low], np.int64), np.array([INT64_MAX], np.int64)
+            response: StatesByKind = yield AggregateDevices(
+                _parts(self._devices, chunk, self._outputs_of), True, True, *window
+            )
+            times, has_rows = np.full(len(chunk), INT64_MIN), np.zeros(len(chunk), np.bool_)
+            for key in self._row_keys:
+                states = self._states(response, key, len(chunk))
+                times[states.keys] = np.maximum(times[states.keys], states.partials.last_time)
+                has_rows[states.keys] = True
+            if not len(cells := np.flatnonzero(has_rows)):
+                continue
+            arrays = [integers(chunk[cells], ClientType.INT32), integers(times[cells])]
+            for field in self._fields:
+                latest = _Aligned(self._states(response, field_key(field), len(chunk)), cells)
+                values = self._rounded(field, latest.partials.last, chunk[cells[latest.rows]])
+                arrays += [latest.array(values, field.type), latest.array(latest.partials.last_time, ClientType.INT64)]
+            return pa.RecordBatch.from_arrays(arrays, schema=self.schema)
+        return None
+
+    def _rounded(self, field: TableColumn, values: Values | None, positions: Array) -> Values | None:
+        """Round the values of a view's devices as their series declare; scans do so at the data groups."""
+        fleet, key = self._devices.fleet, field_key(field)
+        sets: dict[int, list[int]] = {}  # by the number of decimals
+        for number, members in enumerate(fleet.sets):
+            for measurement in members.measurements:
+                if measurement.decimals is not None and key_of(measurement) == key:
+                    sets.setdefault(measurement.decimals, []).append(number)
+        if not sets or values is None:
+            return values
+        rounded = np.array(values)
+        for decimals, numbers in sets.items():
+            own = np.isin(fleet.set_of[positions], numbers)
+            rounded[own] = round_values(rounded[own], decimals)
+        return rounded

@@ -1,0 +1,173 @@
+"""Parsed statements of the table model. Names are in lower case, and every table has its database."""
+
+from __future__ import annotations
+
+from enum import Enum
+from typing import ClassVar, NamedTuple, TypeAlias
+
+import msgspec
+
+from iotdb_cluster.auth.table_privileges import Scope, TablePrivilege
+from iotdb_cluster.tables.changes import AnyChange
+from iotdb_cluster.tables.columns import ColumnSpec
+
+
+class TableStatement(msgspec.Struct, frozen=True):
+    is_query: ClassVar[bool] = False
+
+
+class _WithRows(TableStatement, frozen=True):
+    is_query: ClassVar = True
+
+
+class Use(TableStatement, frozen=True):
+    database: str
+
+
+class SetDialect(TableStatement, frozen=True):
+    tables: bool
+
+
+class Define(TableStatement, frozen=True):
+    """A change of the catalog. `columns` are those of a `CreateTable` or `AddColumns`, which does not have them yet."""
+
+    change: AnyChange
+    columns: tuple[ColumnSpec, ...] = ()
+    partition_interval: int | None = None  # that a database asks for
+
+
+class Flush(TableStatement, frozen=True):
+    databases: tuple[str, ...]
+
+
+class TreeStatement(TableStatement, frozen=True):
+    """A statement that both models share, such as CREATE USER, with names quoted as the tree's grammar needs them."""
+
+    text: str
+
+
+class Select(_WithRows, frozen=True):
+    text: str
+
+
+# --- rows and devices -------------------------------------------------------------------------------------------------
+
+
+class Literal(Enum):
+    """The kind of a value in INSERT. The names are the groups of the regular expression that reads them."""
+
+    NULL = 0
+    BOOLEAN = 1
+    DATE = 2
+    NUMBER = 3
+    STRING = 4
+    BLOB = 5
+    NOW = 6
+    EXPRESSION = 7
+
+
+Cell: TypeAlias = tuple[Literal, str]  # the text is without quotes
+
+
+class Insert(TableStatement, frozen=True):
+    """`columns` is None for all of them. Either `rows` or `query` is given."""
+
+    table: Scope
+    columns: tuple[str, ...] | None
+    rows: list[list[Cell]] = []
+    query: str | None = None
+    expressions: tuple[str, ...] = ()  # the distinct values in `rows` that are not literals
+
+
+class Update(TableStatement, frozen=True):
+    """`assignments` are (column, expression). Expressions are SQL text for the query engine."""
+
+    table: Scope
+    assignments: tuple[tuple[str, str], ...]
+    where: str | None
+
+
+class Delete(TableStatement, frozen=True):
+    table: Scope
+    where: str | None
+
+
+class DeleteDevices(_WithRows, frozen=True):
+    table: Scope
+    where: str | None
+
+
+class CountDevices(_WithRows, frozen=True):
+    table: Scope
+    where: str | None
+
+
+class ShowDevices(_WithRows, frozen=True):
+    table: Scope
+    where: str | None
+    offset: int = 0
+    limit: int | None = None
+
+
+class Comparison(NamedTuple):
+    """A part of a DELETE's condition. A value is a timestamp or number, a string, or None for IS NULL."""
+
+    column: str
+    operator: str
+    value: int | str | None
+
+
+class Junction(NamedTuple):
+    is_and: bool
+    parts: tuple[Condition, ...]
+
+
+Condition: TypeAlias = Comparison | Junction
+
+
+# --- the catalog and the session --------------------------------------------------------------------------------------
+
+
+class ShowDatabases(_WithRows, frozen=True):
+    details: bool
+
+
+class ShowTables(_WithRows, frozen=True):
+    database: str
+    details: bool
+
+
+class Describe(_WithRows, frozen=True):
+    table: Scope
+    details: bool
+
+
+class ShowCreate(_WithRows, frozen=True):
+    """The definition of a table or view, or of a database if the scope has no table."""
+
+    scope: Scope
+    only_view: bool = False
+
+
+class ShowCurrent(_WithRows, frozen=True):
+    subject: str  # CURRENT_DATABASE, CURRENT_USER, CURRENT_SQL_DIALECT or CURRENT_TIMESTAMP
+
+
+# --- privileges -------------------------------------------------------------------------------------------------------
+
+
+class Grant(TableStatement, frozen=True):
+    """GRANT or REVOKE. `option`: WITH GRANT OPTION, or GRANT OPTION FOR. `global_names` are the tree's privileges."""
+
+    grant: bool
+    is_role: bool
+    name: str
+    privileges: tuple[TablePrivilege, ...]
+    scope: Scope
+    global_names: tuple[str, ...]
+    option: bool
+
+
+class ListPrivileges(_WithRows, frozen=True):
+    is_role: bool
+    name: str
