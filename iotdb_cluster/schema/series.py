@@ -10,8 +10,8 @@ from typing import Any, NoReturn, Self
 from iotdb_cluster.common.columns import Compressor, DataType, Encoding
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.limits import TAG_BYTES_MAX
-from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.common.packing import typed
+from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
 from iotdb_cluster.schema.paths import split_device
 

@@ -9,7 +9,7 @@ from sys import intern
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.schema.checkpoint import decode_schema
 from iotdb_cluster.schema.device_index import ALL_DEVICES, DeviceIndex, Page, Span
-from iotdb_cluster.schema.facts import Facts, Labels, Pairs, interned_labels, facts_of, labels_of
+from iotdb_cluster.schema.facts import Facts, Labels, Pairs, facts_of, interned_labels, labels_of
 from iotdb_cluster.schema.measurement_sets import (
     NO_LABELS,
     NO_MEASUREMENTS,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import heapq
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain, islice
 
 from iotdb_cluster.common.limits import PATH_NODES_MAX, TABLE_ATTRIBUTE_BYTES_MAX

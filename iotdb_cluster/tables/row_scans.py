@@ -36,7 +36,7 @@ def key_of(measurement: Measurement) -> FieldKey:
 
 
 def makes_rows(devices: DeviceList, measurement: Measurement) -> bool:
-    """Return whether each point of the measurement is a row. A view has a row wherever one of its fields has a value."""
+    """Return whether each point of the measurement is a row. In a view, the point of any field is."""
     return devices.table.view is not None or measurement.name == ROW_MARKER
 
 

@@ -9,7 +9,8 @@ A line that begins with '> ' is a statement; what follows, up to the next one, i
 header and rows with cells between ' | '. `# ...` is a comment. `@unordered` lets the rows of the next query come in any
 order, `@rows` compares only their number and width, `@superset` also takes an answer where the peer refused, and
 `@session key=value ...` opens a new session; with `version=V_1_0` it makes the calls of clients from 1.0 on, where the
-installed client has them. Columns under a wildcard may come in any order.
+installed client has them. Columns under a wildcard may come in any order. For tables, `@session` also takes
+`dialect=table` and `db=NAME`; `@refused` accepts any error, and `@wider` further columns after the written ones.
 
 A server whose timestamps are no milliseconds gets and gives them in its own unit (`units.py`).
 """
@@ -42,6 +43,7 @@ PER_MS = {"ms": 1, "us": 1_000, "ns": 1_000_000}
 FIXED = {
     "BOOLEAN": ">?", "INT32": ">i", "INT64": ">q", "FLOAT": ">f", "DOUBLE": ">d", "DATE": ">i", "TIMESTAMP": ">q",
 }  # fmt: skip
+LOGIN_KEYS = {"version": "version", "dialect": "sql_dialect", "db": "db"}
 BROKE = ("error 500", "error 305")  # until 0.13, since 1.0
 
 
@@ -86,7 +88,7 @@ class Peer:
         from thrift.protocol.TBinaryProtocol import TBinaryProtocolAccelerated
         from thrift.transport import TSocket, TTransport
 
-        self.types = ttypes
+        self.types, self.tables = ttypes, settings.get("dialect") == "table"
         socket = TSocket.TSocket(host, port)
         socket.setTimeout(60_000)
         self.transport = TTransport.TFramedTransport(socket)
@@ -106,7 +108,7 @@ class Peer:
                 username=settings.get("user", "root"),
                 password=settings.get("password", "root"),
                 zoneId=settings.get("zone", "UTC"),
-                configuration={"version": settings["version"]} if "version" in settings else {},
+                configuration={sent: settings[key] for key, sent in LOGIN_KEYS.items() if key in settings},
             )
         )
         self.refused = opened.status if opened.status.code not in GOOD else None
@@ -253,13 +255,17 @@ def shown_cell(kind: str, value: Any) -> str:
     return str(value).lower() if kind == "BOOLEAN" else repr(value)
 
 
-def same(case: Case, got: list[str]) -> bool:
-    """Whether an answer is as good as the one wanted."""
+def same(case: Case, got: list[str], exact_codes: bool = False) -> bool:
+    """Whether an answer is as good as the one wanted. For tables, 500 is an ordinary error: pass `exact_codes`."""
     want = case.want
     got = [line for line in got if not line.startswith("#")]
+    if "refused" in case.modes:
+        return got[0].startswith("error") and got[0] != "error 305"
+    if "wider" in case.modes:
+        got = [" | ".join(line.split(" | ")[: want[0].count(" | ") + 1]) for line in got]
     if want == got or ("superset" in case.modes and want[:1] != ["ok"]):
         return True
-    if len(want) == 1 and want[0] in BROKE:  # the peer broke: any clear refusal is as good
+    if len(want) == 1 and want[0] in BROKE and not exact_codes:  # the peer broke: any clear refusal is as good
         return got[0].startswith("error")
     if not want or len(want) != len(got) or want[0] == "ok" or want[0].startswith("error"):
         return False
@@ -267,7 +273,7 @@ def same(case: Case, got: list[str]) -> bool:
         return want[0].count(" | ") == got[0].count(" | ")
     header, names = want[0].split(" | "), got[0].split(" | ")
     if header != names:
-        if "*" not in case.statement or sorted(header) != sorted(names):
+        if exact_codes or "*" not in case.statement or sorted(header) != sorted(names):
             return False
         order = [names.index(name) for name in header]
         got = [" | ".join(line.split(" | ")[i] for i in order) for line in got]
@@ -321,7 +327,7 @@ def replay(
             peer = Peer(host, port, case.session)
         case = replace(case, statement=statement_in(case.statement, per_ms), want=answer_in(case.want, per_ms))
         got = peer.answer(case.statement)
-        if same(case, got):
+        if same(case, got, peer.tables):
             right += 1
         else:
             shown = "\n".join(f"    want {line}" for line in case.want[:6]) + "\n"

@@ -18,6 +18,7 @@ import pytest
 HERE = Path(__file__).parent
 # Those of 0.13 come last: they leave a template.
 FILES = sorted((HERE / "later").glob("*.transcript"), reverse=True)
+TABLE_FILES = sorted((HERE / "tables").glob("*.transcript"))
 CLIENT = HERE.parents[1] / "requirements" / "newest-client.txt"
 INSTALL = [sys.executable, "-m", "pip", "install", "-q", "--disable-pip-version-check", "--no-deps", "--target"]
 
@@ -44,4 +45,17 @@ def test_every_answer_is_the_one_wanted(
         )  # fmt: skip
         assert ran.returncode == 0, ran.stdout + ran.stderr
         assert ran.stdout.count(".transcript: ") == len(FILES)
+        assert cluster.complaints() == []
+
+
+@pytest.mark.timeout(600)
+def test_table_transcripts(new_cluster: Callable[..., Any], newest: Path) -> None:
+    """`make conformance` also replays them on three nodes."""
+    with new_cluster(nodes=1) as cluster:
+        ran = subprocess.run(
+            [sys.executable, str(HERE / "replay.py"), f"127.0.0.1:{cluster.ports[0]}", *map(str, TABLE_FILES)],
+            env={**os.environ, "PYTHONPATH": str(newest)}, capture_output=True, text=True, timeout=500, check=False,
+        )  # fmt: skip
+        assert ran.returncode == 0, ran.stdout + ran.stderr
+        assert ran.stdout.count(".transcript: ") == len(TABLE_FILES) > 0
         assert cluster.complaints() == []

@@ -9,16 +9,27 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.auth import GroupedPrivilege, Privilege
+from iotdb_cluster.auth.table_privileges import Scope, TablePrivilege
+from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.request_ids import NO_REQUEST
+from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.meta import MetaState, NodeAddress, commands, portable
+from iotdb_cluster.tables import changes
+from iotdb_cluster.tables.catalog import Category, TableColumn, TreeSource
 
 # To add a field to the meta state: carry it in `meta/portable.py`, give it a value in `populated` and list it here; or
 # add it to `portable.CLUSTER_SPECIFIC` with the reason.
 RESTORED = {
-    "MetaState": "_storage_groups _auth _ttls _templates _continuous",
+    "MetaState": "_storage_groups _auth _ttls _templates _continuous tables",
+    "TableCatalog": "_databases _tables",
+    "Database": "name ttl_ms",
+    "Table": "database name columns id ttl_ms comment view next_column_id",
+    "TableColumn": "name type category id comment source",
+    "TreeSource": "prefix restrict",
+    "TableGrants": "_scopes",
     "StorageGroups": "_by_path _nodes",
     "StorageGroup": "path ttl_ms",
-    "AuthState": "_users _roles _role_patterns",
+    "AuthState": "_users _roles _role_patterns _table_grants",
     "_User": "password grants roles patterns",
     "PatternGrants": "_paths",
     "TtlRules": "_rules",
@@ -29,6 +40,13 @@ RESTORED = {
     "ContinuousQuery": "name statement select user zone every boundary start_offset end_offset skips done",
 }
 QUERY = {"statement": "CREATE", "select": "SELECT", "zone": "UTC", "every": 10, "boundary": 3, "skips": 1, "done": 60}
+FIELD = TableColumn("flow", ClientType.DOUBLE, Category.FIELD, comment="l/s")
+VIEW_FIELD = TableColumn("flow", ClientType.DOUBLE, Category.FIELD, source="Flow")
+TABLE_CHANGES = (
+    changes.CreateDatabase("plant", 7_000),
+    changes.CreateTable("plant", "pumps", (FIELD,), comment="all pumps"),
+    changes.CreateTable("plant", "tree", (VIEW_FIELD,), view=TreeSource("root.plant", restrict=True)),
+)
 DATABASES = ("root.plant", "root.fleet")
 
 
@@ -63,6 +81,10 @@ def populated() -> MetaState:
         commands.place_template(NO_REQUEST, "pump", "root.plant.pumps", True),
         commands.create_continuous_query(NO_REQUEST, name="a", user="anna", start_offset=20, end_offset=5, **QUERY),
         commands.create_continuous_query(NO_REQUEST, name="b", user="root", start_offset=10, end_offset=0, **QUERY),
+        *(commands.change_tables(NO_REQUEST, change) for change in TABLE_CHANGES),
+        commands.change_table_privileges(
+            NO_REQUEST, "anna", False, True, [TablePrivilege.SELECT], Scope("plant"), True
+        ),
     ):
         apply(state, command)
     return state
@@ -74,9 +96,12 @@ def begin(target: MetaState, backup: str = "backup") -> int:
 
 def restore(source: MetaState, target: MetaState) -> int:
     attempt, items = begin(target), source.export()
+    for section in (*portable.ACCOUNTS, *portable.TABLES):
+        apply(target, commands.restore_items(NO_REQUEST, attempt, {section: items[section]}))
     for path in sorted(items["database"]):
-        apply(target, commands.create_storage_group(NO_REQUEST, path))
-    for section in (*portable.ACCOUNTS, *portable.DEFINITIONS):
+        of_table = commands.restore_table_storage(NO_REQUEST, attempt, path)
+        apply(target, of_table if is_table_path(path) else commands.create_storage_group(NO_REQUEST, path))
+    for section in portable.DEFINITIONS:
         apply(target, commands.restore_items(NO_REQUEST, attempt, {section: items[section]}))
     return attempt
 
@@ -84,6 +109,7 @@ def restore(source: MetaState, target: MetaState) -> int:
 def attributes(value: object) -> dict[str, Any]:
     slots = [name for kind in type(value).__mro__ for name in getattr(kind, "__slots__", ())]
     names = [*getattr(value, "_fields", ()), *slots, *getattr(value, "__dict__", ())]
+    names = getattr(value, "__struct_fields__", names)  # without cached properties
     return {name: getattr(value, name) for name in names}
 
 
@@ -124,7 +150,7 @@ def test_every_restored_field_has_its_value_also_after_a_restart() -> None:
     restore(source, target)
     assert leaves(target) == leaves(source)
     assert leaves(MetaState.load(target.dump())) == leaves(source)
-    assert set(source.export()) == {*portable.ACCOUNTS, *portable.DEFINITIONS}
+    assert set(source.export()) == {*portable.ACCOUNTS, *portable.TABLES, *portable.DEFINITIONS}
 
 
 @pytest.mark.parametrize(
@@ -145,6 +171,7 @@ def test_every_restored_field_has_its_value_also_after_a_restart() -> None:
         (commands.set_ttl(NO_REQUEST, "root.fleet", 1), "database root.fleet"),
         (commands.unset_path_ttl(NO_REQUEST, "root.plant.keep"), "TTL rule root.plant.keep"),
         (commands.drop_continuous_query(NO_REQUEST, "a"), "continuous query a"),
+        (commands.change_tables(NO_REQUEST, changes.DropTable("plant", table="tree")), "table plant.tree"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
@@ -193,10 +220,12 @@ def test_dropping_all_databases_abandons_a_restore() -> None:
     target = new_cluster()
     restore(populated(), target)
     states = []
-    for number in apply(target, commands.drop_storage_groups(NO_REQUEST, DATABASES))["ids"]:
-        apply(target, commands.finish_drop(NO_REQUEST, number))
+    apply(target, commands.drop_storage_groups(NO_REQUEST, DATABASES))
+    apply(target, commands.change_tables(NO_REQUEST, changes.DropDatabase("plant")))
+    for group in target.storage_groups(dropping=True, hidden=True):
+        apply(target, commands.finish_drop(NO_REQUEST, group.id))
         states.append(target.restoring)
-    assert states == [True, False]
+    assert states == [True, True, False]
 
 
 @pytest.mark.parametrize(

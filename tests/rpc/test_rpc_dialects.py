@@ -268,9 +268,9 @@ async def test_raw_queries_of_0_12_clients_have_their_own_way(served: Any, wire:
 
 async def test_the_table_model_is_refused_at_login(served: Any, wire: Wire) -> None:
     client = await served.connect(wire, login=False)
-    refused = await client.open(version="V_1_0", sql_dialect="table")
+    refused = await client.open(version="V_1_0", sql_dialect="graph")
     assert (refused.status.code, refused.sessionId) == (205, -1)
-    assert "sql_dialect=table" in refused.status.message
+    assert "sql_dialect=graph" in refused.status.message
 
 
 def properties_in(client: Any, answer: bytes) -> Any:

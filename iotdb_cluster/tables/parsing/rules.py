@@ -194,8 +194,8 @@ def _grant(
             raise semantic_error(f"the privilege {word} {needs}")
         privileges += [privilege for privilege in TablePrivilege if word in (privilege, "ALL")]
         global_names += _GLOBAL_WORDS[word] if scope is None else ()
-    unique = tuple(dict.fromkeys(privileges)), scope or Scope(), tuple(dict.fromkeys(global_names))
-    return st.Grant(grant, *holder, *unique, option)
+    (is_role, name), names = holder, tuple(dict.fromkeys(global_names))
+    return st.Grant(grant, is_role, name, tuple(dict.fromkeys(privileges)), scope or Scope(), names, option)
 
 
 class PrivilegeRules:

@@ -261,7 +261,7 @@ def test_the_table_model_is_refused_at_the_login(cluster: Any) -> None:
     transport = TTransport.TFramedTransport(TSocket.TSocket("127.0.0.1", cluster.ports[0]))
     transport.open()
     request = t.TSOpenSessionReq(
-        client_protocol=2, username="root", password="root", zoneId="UTC", configuration={"sql_dialect": "table"}
+        client_protocol=2, username="root", password="root", zoneId="UTC", configuration={"sql_dialect": "graph"}
     )
     refused = TSIService.Client(TBinaryProtocolAccelerated(transport)).openSession(request)
     transport.close()
