@@ -266,7 +266,7 @@ async def test_raw_queries_of_0_12_clients_have_their_own_way(served: Any, wire:
     assert served.handler.calls == [("raw_query", ["root.a.x"], 1, 9)]
 
 
-async def test_the_table_model_is_refused_at_login(served: Any, wire: Wire) -> None:
+async def test_an_unknown_sql_dialect_is_refused_at_login(served: Any, wire: Wire) -> None:
     client = await served.connect(wire, login=False)
     refused = await client.open(version="V_1_0", sql_dialect="graph")
     assert (refused.status.code, refused.sessionId) == (205, -1)

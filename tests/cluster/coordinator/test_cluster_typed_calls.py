@@ -257,7 +257,7 @@ def test_later_clients_delete_what_they_mean(clients: list[Client], cluster: Any
         later.close()
 
 
-def test_the_table_model_is_refused_at_the_login(cluster: Any) -> None:
+def test_an_unknown_sql_dialect_is_refused_at_login(cluster: Any) -> None:
     transport = TTransport.TFramedTransport(TSocket.TSocket("127.0.0.1", cluster.ports[0]))
     transport.open()
     request = t.TSOpenSessionReq(
@@ -265,4 +265,4 @@ def test_the_table_model_is_refused_at_the_login(cluster: Any) -> None:
     )
     refused = TSIService.Client(TBinaryProtocolAccelerated(transport)).openSession(request)
     transport.close()
-    assert (refused.status.code, "tree model" in refused.status.message) == (205, True)
+    assert (refused.status.code, "tree or table" in refused.status.message) == (205, True)
