@@ -43,6 +43,7 @@ CLIENTS, DEVICES, SENSORS = 10, 50, 10
 # Of a round, on all connections together; so many tablets that each round has its share of flushes.
 CALLS = {"record": 2_000, "records": 300, "tablet": 1_500}
 QUERIES = 400
+SLICES = 8  # of a round of queries; the commits take turns, because the speed of a shared host changes within seconds
 # ms per request that the project sets itself, on one node and on three
 AIMS = {
     "insertRecord": (0.15, 0.5),
@@ -150,21 +151,29 @@ class Cost(NamedTuple):
     per_second: float  # requests
 
 
-async def cost(
-    running: dict[str, list[int]], kind: str, rows: int, turn: int, clients: int = CLIENTS, count: int = QUERIES
-) -> Cost:
-    """`count`: of queries, on all connections together."""
+async def prepare(
+    running: dict[str, list[int]], kind: str, rows: int, turn: int, clients: int, count: int
+) -> tuple[list[Connection], list[tuple[str, list[bytes]]]]:
+    """Open the connections and encode each one's requests. `count` is the number of queries of all connections."""
     ports = running["ports"]
     connections = [await Connection.open(ports[at % len(ports)]) for at in range(clients)]
     if kind in WRITES:
         wanted = options(WRITES[kind], CALLS[WRITES[kind]], 100 + turn, clients)
-        work = [payloads(wanted, at, one.session)[:2] for at, one in enumerate(connections)]  # type: ignore[arg-type]
-    else:
-        again = kind.endswith(ASKED_AGAIN)
-        texts = statements(kind.removesuffix(ASKED_AGAIN), rows, np.random.default_rng(turn), count)
-        if again:
-            texts = texts[: count // 10] * 10
-        work = [("a query", queries(one, texts[at::clients], again=again)) for at, one in enumerate(connections)]
+        return connections, [payloads(wanted, at, one.session)[:2] for at, one in enumerate(connections)]  # type: ignore[arg-type]
+    again = kind.endswith(ASKED_AGAIN)
+    texts = statements(kind.removesuffix(ASKED_AGAIN), rows, np.random.default_rng(turn), count)
+    if again:
+        texts = texts[: count // 10] * 10
+    return connections, [
+        ("a query", queries(one, texts[at::clients], again=again)) for at, one in enumerate(connections)
+    ]
+
+
+async def cost(
+    running: dict[str, list[int]], kind: str, rows: int, turn: int, clients: int = CLIENTS, count: int = QUERIES
+) -> Cost:
+    """Measure one round on one cluster."""
+    connections, work = await prepare(running, kind, rows, turn, clients, count)
     before, began = cpu_ms(*running["pids"]), time.perf_counter()
     await send(connections, work)
     seconds, spent = time.perf_counter() - began, cpu_ms(*running["pids"]) - before
@@ -172,6 +181,23 @@ async def cost(
         one.writer.close()
     calls = sum(len(frames) for _, frames in work)
     return Cost(spent / calls, calls / seconds)
+
+
+async def query_round(clusters: dict[str, dict[str, list[int]]], kind: str, rows: int, turn: int) -> dict[str, float]:
+    """Return the CPU ms per query of one round, by commit."""
+    prepared = {name: await prepare(running, kind, rows, turn, CLIENTS, QUERIES) for name, running in clusters.items()}
+    spent = dict.fromkeys(clusters, 0.0)
+    size = QUERIES // CLIENTS // SLICES
+    for number in range(SLICES):
+        for name in list(clusters)[:: 1 if (turn + number) % 2 else -1]:
+            connections, work = prepared[name]
+            before = cpu_ms(*clusters[name]["pids"])
+            await send(connections, [(method, frames[number * size :][:size]) for method, frames in work])
+            spent[name] += cpu_ms(*clusters[name]["pids"]) - before
+    for connections, _ in prepared.values():
+        for connection in connections:
+            connection.writer.close()
+    return {name: total / QUERIES for name, total in spent.items()}
 
 
 def export(commit: str, directory: str) -> Path:
@@ -198,8 +224,12 @@ async def measure(
             continue
         spent: dict[str, list[float]] = {name: [] for name in clusters}
         for turn in range(rounds + 1):
-            for name in list(clusters)[:: 1 if turn % 2 else -1]:
-                spent[name].append((await cost(clusters[name], kind, rows, turn)).cpu_ms)
+            if kind in WRITES:
+                for name in list(clusters)[:: 1 if turn % 2 else -1]:
+                    spent[name].append((await cost(clusters[name], kind, rows, turn)).cpu_ms)
+            else:
+                for name, query_ms in (await query_round(clusters, kind, rows, turn)).items():
+                    spent[name].append(query_ms)
         found[kind] = {name: round(statistics.median(some[1:]), 3) for name, some in spent.items()}  # without the first
     return found
 
