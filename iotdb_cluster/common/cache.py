@@ -7,11 +7,12 @@ a name, such as one per replica, are reported as one. Never keep state here that
 from __future__ import annotations
 
 import functools
+import itertools
 import sys
 import threading
 import weakref
 from collections import OrderedDict, defaultdict
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Generic, Protocol, TypeVar
 
@@ -82,6 +83,17 @@ class Cache(Generic[K, V]):
             self._counters.hits += 1
             self._entries.move_to_end(key)
             return entry[0]
+
+    def get_many(self, keys: Sequence[K]) -> list[V | None]:
+        """Return what `get` returns for each key, taking the lock once."""
+        with self._lock:
+            entries = list(map(self._entries.get, keys))
+            for key in itertools.compress(keys, entries):
+                self._entries.move_to_end(key)
+            misses = entries.count(None)
+            self._counters.misses += misses
+            self._counters.hits += len(entries) - misses
+        return [None if entry is None else entry[0] for entry in entries]
 
     def peek(self, key: K) -> V | None:
         """Return the value without counting a lookup or changing the eviction order."""

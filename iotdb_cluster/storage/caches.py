@@ -57,7 +57,7 @@ class Cache:
 
     def known(self, keys: Sequence[Hashable]) -> list[Any]:
         """Return the cached value of each key, or None."""
-        return list(map(self._sections.get, keys))
+        return self._sections.get_many(keys)
 
     def put(self, values: Iterable[tuple[Hashable, Any]], size: int, *, passing: bool = False) -> None:
         """Cache (key, value) pairs of `size` bytes each. An oversized value replaces all others: reloading is slow."""

@@ -41,6 +41,17 @@ def test_a_cache_matches_a_list_in_eviction_order(seed: int) -> None:
     assert cache_statistics()[name] == expected
 
 
+def test_a_lookup_of_many_keys_counts_and_refreshes_each() -> None:
+    cache = Cache[str, int]("test_many", entries_max=3)
+    for value, key in enumerate("abc"):
+        cache.put(key, value)
+    assert cache.get_many(["b", "x", "a"]) == [1, None, 0]
+    cache.put("d", 3)
+    assert [cache.peek(key) for key in "abcd"] == [0, 1, None, 3]
+    statistics = cache_statistics()["test_many"]
+    assert (statistics.hits, statistics.misses) == (2, 1)
+
+
 def test_a_cache_needs_a_limit() -> None:
     with pytest.raises(InvariantViolation):
         Cache("unbounded")

@@ -380,15 +380,17 @@ class GroupSource:
             yield self._gathered(some, count)
 
     def known_cuts(self, ranges: Sequence[tuple[int, int]]) -> list[bytes | None]:
-        """What is remembered of the one wanted column's cells in ranges of time: a BLOCK record, b"" where none is."""
-        return self._file.cache.known([self._cut_key(*one) for one in ranges])
+        """Return the cached BLOCK record of the one wanted column in each time range; b"" if it has no cells there."""
+        column = self._column_key()
+        return self._file.cache.known([column + bounds for bounds in ranges])
 
     def keep_cuts(self, cuts: Iterable[tuple[tuple[int, int], bytes]]) -> None:
-        """Remember that of ranges."""
-        self._file.cache.put(((self._cut_key(*one), cut) for one, cut in cuts), CUT_BYTES)
+        """Cache records for `known_cuts`."""
+        column = self._column_key()
+        self._file.cache.put(((column + bounds, cut) for bounds, cut in cuts), CUT_BYTES)
 
-    def _cut_key(self, start: int, end: int) -> tuple[Any, ...]:
-        return self._file.info.path, self._group.number, self._wanted[0], start, end
+    def _column_key(self) -> tuple[Any, ...]:
+        return self._file.info.path, self._group.number, self._wanted[0]
 
     def _gathered(self, some: Sequence[tuple[int, Parts]], count: int) -> tuple[int, Int64Array, Column]:
         """As `blocks` gives it, of some blocks of some pages, `count` rows together."""

@@ -92,7 +92,9 @@ def _add_wholes(
     cut = (window <= latest) & ~answered
     if cut.any():
         several = dict.fromkeys(owner[cut].tolist())
-        answered &= ~np.isin(owner, list(several))
+        owners_cut = np.zeros(len(readers) * len(series), np.bool_)
+        owners_cut[owner[cut]] = True
+        answered &= ~owners_cut[owner]
         for one in several:
             left.setdefault(one % len(series), []).append(readers[one // len(series)])
     if not answered.all():

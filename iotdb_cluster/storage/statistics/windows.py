@@ -136,7 +136,7 @@ def _lay_out(sources: Sequence[BlockSource], low: int, high: int) -> _Layout:
             table = stored.blocks
             whole.append(np.ones(len(table), np.bool_) if stored.touched is None else ~stored.touched)
         tables.append(table)
-    blocks = np.concatenate(tables)
+    blocks = np.frombuffer(b"".join([table.tobytes() for table in tables]), BLOCK)  # concatenate is slow on records
     first, last = blocks["first_time"], blocks["last_time"]
     inside = np.flatnonzero((last >= low) & (first <= high))
     order = inside[np.argsort(first[inside], kind="stable")]
