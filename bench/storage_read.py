@@ -18,7 +18,7 @@ import numpy as np
 
 from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.runtime.world import RealFileSystem
-from iotdb_cluster.storage import Store, StoreOptions, UnitReader
+from iotdb_cluster.storage import Store, StoreOptions, UnitReader, statistics_of
 
 LIMIT_S = 300
 POINTS = 10_000_000
@@ -65,10 +65,10 @@ def read(store: Store, times: Any, values: Any) -> dict[str, float]:
         if (rows, some) != (count, 1_000):
             raise SystemExit(f"{rows} and {some} rows came back")
         one = np.array([ALL[0]]), np.array([ALL[1]])
-        whole, statistics = m.best_of(10 * REPEATS, lambda: reader.window_statistics(*SERIES, *one))
+        whole, statistics = m.best_of(10 * REPEATS, lambda: statistics_of([reader], [SERIES], *one))
         check([whole.count[0], whole.max_values[0]], [count, values.max()], "count and max")
         check(whole.sum_hi[0] / count, values.mean(), "avg")
-        hours, grouping = m.best_of(REPEATS, lambda: reader.window_statistics(*SERIES, begins, begins + HOUR - 1))
+        hours, grouping = m.best_of(REPEATS, lambda: statistics_of([reader], [SERIES], begins, begins + HOUR - 1))
         starts = np.searchsorted(times, begins)
         check(hours.max_values, np.maximum.reduceat(values, starts), "max of each hour")
         check(hours.sum_hi, np.add.reduceat(values, starts), "sum of each hour")

@@ -21,7 +21,7 @@ from typing import Any
 import measuring as m
 
 from iotdb_cluster.common.columns import DataType, Encoding
-from iotdb_cluster.schema import PathPattern, SchemaTree, SeriesSpec, TagFilter
+from iotdb_cluster.schema import Choice, Glob, SchemaTree, SeriesSpec
 
 LIMIT_S = 300
 DEVICES, SERIES = 10_000, 100
@@ -58,9 +58,9 @@ def open_in_this_process(path: str) -> None:
     del data
     gc.collect()
     memory = m.rss_mb()
-    pattern = PathPattern.parse("root.sg")
+    pattern = Glob.parse("root.sg.**")
     began = time.process_time()
-    found = tree.match(pattern, tag=TagFilter("site", "site7"), limit=1_000)
+    found = list(tree.select(pattern, Choice(("site", "site7")), 1_000))
     filtering = time.process_time() - began
     series = tree.get("root.sg.area0.d7.alias3_of_7")
     if series is None or series.tags != {"unit": "u3", "site": "site7"} or not found:

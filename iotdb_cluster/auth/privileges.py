@@ -41,16 +41,12 @@ class Privilege(IntEnum):
 # These belong to a path; the others ignore it and stand under root.
 PATH_PRIVILEGES = frozenset(Privilege(number) for number in range(6))
 
-# What an operation (by the name that a refusal shows) needs; None: the administrator alone. What stands neither here
-# nor in OPEN_OPERATIONS is the administrator's alone. A user may always change their own password, and the LIST
-# operations show nothing where the privilege is missing.
-OPERATION_PRIVILEGES: dict[str, Privilege | None] = {
+# What an operation (by the name that a refusal shows) needs. What stands neither here nor in OPEN_OPERATIONS is the
+# administrator's alone. A user may always change their own password, and the LIST operations show nothing where the
+# privilege is missing.
+OPERATION_PRIVILEGES: dict[str, Privilege] = {
     "SET_STORAGE_GROUP": Privilege.SET_STORAGE_GROUP,
-    "DELETE_STORAGE_GROUP": None,
-    "ALTER_DATABASE": None,
     "CREATE_TIMESERIES": Privilege.CREATE_TIMESERIES,
-    "CREATE_MULTI_TIMESERIES": None,
-    "ALTER_TIMESERIES": None,
     "DELETE_TIMESERIES": Privilege.DELETE_TIMESERIES,
     "DELETE": Privilege.DELETE_TIMESERIES,
     "INSERT": Privilege.INSERT_TIMESERIES,
@@ -84,31 +80,6 @@ OPERATION_PRIVILEGES: dict[str, Privilege | None] = {
     "DROP_TRIGGER": Privilege.DROP_TRIGGER,
     "START_TRIGGER": Privilege.START_TRIGGER,
     "STOP_TRIGGER": Privilege.STOP_TRIGGER,
-    "CREATE_CONTINUOUS_QUERY": None,
-    "DROP_CONTINUOUS_QUERY": None,
-    "SHOW_CONTINUOUS_QUERIES": None,
-    "FLUSH": None,
-    "MERGE": None,
-    "FULL_MERGE": None,
-    "TTL": None,
-    "CLEAR_CACHE": None,
-    "CREATE_SCHEMA_SNAPSHOT": None,
-    "DELETE_PARTITION": None,
-    "SET_SYSTEM_MODE": None,
-    "KILL": None,
-    "SHOW_NODES": None,
-    "LOAD_CONFIGURATION": None,
-    "LOAD_DATA": None,
-    "LOAD_FILES": None,
-    "REMOVE_FILE": None,
-    "MOVE_FILE": None,
-    "TRACING": None,
-    "GRANT_WATERMARK_EMBEDDING": None,
-    "REVOKE_WATERMARK_EMBEDDING": None,
-    "CREATE_TEMPLATE": None,
-    "SET_SCHEMA_TEMPLATE": None,
-    "EXTEND_TEMPLATE": None,
-    "SHOW_TEMPLATES": None,
 }
 
 # Operations that need no privilege: SHOW, whose results are filtered by grants, and statements that always fail.

@@ -168,16 +168,14 @@ class AuthState:
             user.roles.discard(name)
 
     def grant_role(self, role: str, user: str) -> None:
-        if role not in self._roles:
-            raise _refused(f"No such role : {role}")
+        self._listed_role(role)
         found = self._user(user)
         if role in found.roles:
             raise _refused(f"User {user} already has role {role}")
         found.roles.add(role)
 
     def revoke_role(self, role: str, user: str) -> None:
-        if role not in self._roles:
-            raise _refused(f"No such role : {role}")
+        self._listed_role(role)
         found = self._user(user)
         if role not in found.roles:
             raise _refused(f"User {user} does not have role {role}")

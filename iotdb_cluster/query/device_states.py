@@ -130,6 +130,13 @@ def states_of(
     return States(keys, out)
 
 
+def window_states(times: Int64Array, column: Column, starts: Int64Array, ends: Int64Array, needs: Needs) -> States:
+    """Reduce at least one point of one series by disjoint windows, whose numbers are the keys."""
+    low, high = int(np.searchsorted(ends, times[0], "left")), int(np.searchsorted(starts, times[-1], "right"))
+    part = partials.of_points(times, column, starts[low:high], ends[low:high], needs)
+    return States(np.arange(len(part)) + low, part).take(np.flatnonzero(part.count))
+
+
 def _sums(values: Array, first: Int64Array, exact: bool) -> tuple[Array, Array]:
     if exact and values.dtype == np.int64:
         return merged_sums(*partials.as_pairs(values), first)

@@ -19,6 +19,7 @@ from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.query import partials
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
 from iotdb_cluster.query.device_rows import device_batches
+from iotdb_cluster.query.device_states import Collector, dense, window_states
 from iotdb_cluster.query.operators.joining import Source, concat_rows, next_rows, row_sizes
 from iotdb_cluster.query.partials import Partials
 from iotdb_cluster.query.requests import Needs, Point, SeriesInfo
@@ -198,13 +199,13 @@ def _of_truth_values(
     units: Sequence[Unit], one: SeriesInfo, need: Needs, starts: Int64Array, ends: Int64Array
 ) -> Partials:
     """Storage keeps no sums of truth values."""
-    gathered = partials.Gatherer(one.type, need, len(starts))
+    collector, kind = Collector(), (one.type, need)
     visible = np.maximum(starts, one.visible_from)
     for unit in interruptible(units):
         low, high = max(int(visible[0]), unit.low), min(int(ends[-1]), unit.high)
         for times, values in unit.reader.read(one.device, one.measurement, one.type, low, high):
-            gathered.add(times, Column(one.type, values), visible, ends)
-    return gathered.result()
+            collector.add(kind, window_states(times, Column(one.type, values), visible, ends, need))
+    return dense(collector.result().get(kind), kind, 0, len(starts))
 
 
 def _states(

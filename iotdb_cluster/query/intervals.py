@@ -1,44 +1,11 @@
-"""Sets of time intervals."""
+"""Applies sets of time intervals to arrays of times and windows."""
 
 from __future__ import annotations
-
-from collections.abc import Sequence
-from typing import TypeAlias
 
 import numpy as np
 
 from iotdb_cluster.common.columns import BoolArray, Int64Array
-from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-
-Intervals: TypeAlias = tuple[tuple[int, int], ...]
-"""Inclusive intervals of time: ascending, disjoint, and with a gap between neighbours."""
-
-EVER: Intervals = ((INT64_MIN, INT64_MAX),)
-
-
-def unite(parts: Sequence[Intervals]) -> Intervals:
-    out: list[tuple[int, int]] = []
-    for low, high in sorted(interval for part in parts for interval in part):
-        if out and low <= out[-1][1] + 1:
-            out[-1] = (out[-1][0], max(out[-1][1], high))
-        else:
-            out.append((low, high))
-    return tuple(out)
-
-
-def complement(part: Intervals) -> Intervals:
-    out, next_low = [], INT64_MIN
-    for low, high in part:
-        if next_low < low:
-            out.append((next_low, low - 1))
-        next_low = high + 1
-    if next_low <= INT64_MAX:
-        out.append((next_low, INT64_MAX))
-    return tuple(out)
-
-
-def intersect(parts: Sequence[Intervals]) -> Intervals:
-    return complement(unite([complement(part) for part in parts]))
+from iotdb_cluster.sql.intervals import EVER, Intervals
 
 
 def _ends(intervals: Intervals) -> tuple[Int64Array, Int64Array]:

@@ -10,15 +10,16 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import Any, TypeAlias
+from typing import Any
 
 import numpy as np
-import numpy.typing as npt
 
 from iotdb_cluster.common.columns import (
+    Array,
     BoolArray,
     Column,
     DataType,
+    Float64Array,
     Int64Array,
     TextColumn,
     Values,
@@ -26,15 +27,11 @@ from iotdb_cluster.common.columns import (
     spread,
 )
 from iotdb_cluster.common.errors import check
-from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, SCAN_BATCH_BYTES
-from iotdb_cluster.query.budget import Reservation, repeated
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.query.budget import repeated
 from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.storage import merged_sums, segment_bounds
 
-Array: TypeAlias = npt.NDArray[Any]
-Float64Array: TypeAlias = npt.NDArray[np.float64]
-
-PIECES_MAX = 256  # states of single batches gathered before they are reduced
 STATE_BYTES_MAX = 72  # of one window, without the bytes of strings
 
 
@@ -108,7 +105,7 @@ def as_pairs(values: Array) -> tuple[Float64Array, Float64Array]:
 
 
 # --- the order of values ----------------------------------------------------------------------------------------------
-def _keys(values: Values) -> Array:
+def order_keys(values: Values) -> Array:
     """Integers in the order of the numbers; integers are their own."""
     numbers = np.asarray(values)
     if numbers.dtype.kind != "f":
@@ -171,8 +168,12 @@ def _merge_two(a: Partials, b: Partials) -> Partials:
     if a.sum_hi is not None and a.sum_lo is not None and b.sum_hi is not None and b.sum_lo is not None:
         out.sum_hi, out.sum_lo = _add(a.sum_hi, a.sum_lo, b.sum_hi, b.sum_lo)
     if a.low is not None and a.high is not None and b.low is not None and b.high is not None:
-        out.low = np.where(has_b & (~has_a | (_keys(b.low) < _keys(a.low))), np.asarray(b.low), np.asarray(a.low))
-        out.high = np.where(has_b & (~has_a | (_keys(b.high) > _keys(a.high))), np.asarray(b.high), np.asarray(a.high))
+        out.low = np.where(
+            has_b & (~has_a | (order_keys(b.low) < order_keys(a.low))), np.asarray(b.low), np.asarray(a.low)
+        )
+        out.high = np.where(
+            has_b & (~has_a | (order_keys(b.high) > order_keys(a.high))), np.asarray(b.high), np.asarray(a.high)
+        )
     if a.first is not None and a.last is not None and b.first is not None and b.last is not None:
         out.first = _choose(earlier, b.first, a.first)
         out.last = _choose(later, b.last, a.last)
@@ -282,43 +283,3 @@ def state_bytes(needs: Needs) -> int:
 
 def text_bytes(part: Partials) -> int:
     return sum(values.nbytes for values in (part.first, part.last) if isinstance(values, TextColumn))
-
-
-# --- batch by batch ---------------------------------------------------------------------------------------------------
-class Gatherer:
-    """The states of one series over w windows, gathered batch by batch in order of time."""
-
-    def __init__(self, kind: DataType, needs: Needs, windows: int) -> None:
-        self._kind, self._needs, self._windows = kind, needs, windows
-        self._parts: list[Partials] = []
-        self._owners: list[Int64Array] = []
-        self._texts = Reservation("aggregated strings")
-        self._reduce_at = SCAN_BATCH_BYTES
-
-    def add(self, times: Int64Array, column: Column, starts: Int64Array, ends: Int64Array) -> None:
-        low = int(np.searchsorted(ends, times[0], "left"))
-        high = max(low, int(np.searchsorted(starts, times[-1], "right")))
-        part = of_points(times, column, starts[low:high], ends[low:high], self._needs)
-        full = np.flatnonzero(part.count)
-        if len(full):
-            self._texts.add(2 * text_bytes(part))
-            self._parts.append(take(part, full))
-            self._owners.append(full + low)
-        if len(self._parts) >= PIECES_MAX or (len(self._parts) > 1 and self._texts.size > self._reduce_at):
-            self._reduce()
-
-    def _reduce(self) -> None:
-        joined, owner = concat(self._parts), np.concatenate(self._owners)
-        begin = np.flatnonzero(np.concatenate(([True], owner[1:] != owner[:-1])))
-        place = np.cumsum(np.concatenate(([0], owner[1:] != owner[:-1])))
-        self._parts = [reduce_windows(joined, place, len(begin))]
-        self._owners = [owner[begin]]
-        self._texts.resize(2 * text_bytes(self._parts[0]))
-        self._reduce_at = max(SCAN_BATCH_BYTES, 2 * self._texts.size)
-
-    def result(self) -> Partials:
-        """Return the states; the caller accounts for their memory from here on."""
-        self._texts.release()
-        if not self._parts:
-            return empty(self._kind, self._needs, self._windows)
-        return reduce_windows(concat(self._parts), np.concatenate(self._owners), self._windows)

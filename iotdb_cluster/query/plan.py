@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 import numpy as np
 
 from iotdb_cluster.common.columns import Column, DataType, RowBatch
-from iotdb_cluster.common.limits import QUERY_SERIES_MAX, RESPONSE_BYTES_MAX, RESULT_COLUMNS_MAX, SCAN_BATCH_ROWS
+from iotdb_cluster.common.limits import QUERY_SERIES_MAX, RESPONSE_BYTES_MAX, RESULT_COLUMNS_MAX
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
 from iotdb_cluster.query.operators.basic import Memory, Operator
@@ -26,14 +26,13 @@ T = TypeVar("T")
 class QueryContext:
     """What a statement's answer depends on beside the data: nothing else is asked.
 
-    `zone`: of the session, for calendar months. `precision`: the unit of the timestamps. `batch_rows`: rows of a batch.
+    `zone`: of the session, for calendar months. `precision`: the unit of the timestamps.
     `dialect`: of the client. `now_ms`: when the statement of `user` came. `device_requests`: all nodes know the
     requests for many devices.
     """
 
     zone: tzinfo = UTC
     precision: str = "ms"
-    batch_rows: int = SCAN_BATCH_ROWS
     series_max: int = QUERY_SERIES_MAX
     dialect: Dialect = DEFAULT_DIALECT
     now_ms: int = 0

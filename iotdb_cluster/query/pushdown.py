@@ -26,7 +26,7 @@ from iotdb_cluster.query.device_states import (
 )
 from iotdb_cluster.query.expressions.values import Frame
 from iotdb_cluster.query.fragments import WINDOWS_TOGETHER, Unit
-from iotdb_cluster.query.intervals import Intervals, intersect, times_within
+from iotdb_cluster.query.intervals import times_within
 from iotdb_cluster.query.operators.joining import row_sizes
 from iotdb_cluster.query.partials import Partials
 from iotdb_cluster.query.planner.conditions import condition_of, expression_from_json
@@ -39,6 +39,7 @@ from iotdb_cluster.query.requests import (
     SeriesInfo,
 )
 from iotdb_cluster.runtime.cancellation import interruptible
+from iotdb_cluster.sql.intervals import Intervals, intersect
 from iotdb_cluster.storage import DeviceRows, PointCounts, has_long_history, latest_points, round_values, scan_devices
 from iotdb_cluster.storage.device_scan import SLICE_CELLS
 

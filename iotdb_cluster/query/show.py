@@ -22,17 +22,17 @@ from iotdb_cluster.query import requests
 from iotdb_cluster.query.functions.registry import list_functions
 from iotdb_cluster.query.plan import Plan, QueryContext, header_of, in_memory
 from iotdb_cluster.query.requests import ClusterInfo, DeviceInfo, SeriesInfo, Steps, StorageGroupInfo
-from iotdb_cluster.schema import SeriesSpec, java_map_json, split_path
-from iotdb_cluster.schema.javatext import java_map_order
+from iotdb_cluster.schema import SeriesSpec, split_path
+from iotdb_cluster.schema.javatext import java_map_json, java_map_order
 from iotdb_cluster.sql.ast import show as st
 from iotdb_cluster.sql.ast.statements import Statement
+from iotdb_cluster.sql.intervals import Intervals
 from iotdb_cluster.sql.names import shown_node, shown_path
 
 SERIES_PER_REQUEST = 1_000  # whose points are counted, or whose latest points are read
 
 T = TypeVar("T")
 Rows = list[tuple[Any, ...]]
-Ranges = tuple[tuple[int, int], ...]
 # A series with its declaration, which prefix patterns do not return.
 Described = tuple[SeriesSpec | None, SeriesInfo]
 
@@ -105,7 +105,7 @@ def _with_tag(series: Sequence[Described], key: str, value: str, contains: bool)
     return [item for item, text in tagged if (value in text if contains else value == text)]
 
 
-def _with_points(series: Sequence[Described], times: Ranges) -> Steps[list[Described]]:
+def _with_points(series: Sequence[Described], times: Intervals) -> Steps[list[Described]]:
     """Return the series that have a point in one of these ranges."""
     if not times:
         return []
@@ -174,7 +174,7 @@ def _series_counts(statement: st.CountTimeseries, context: QueryContext) -> Step
 
 
 # --- devices and nodes ------------------------------------------------------------------------------------------------
-def _active_devices(path: str, times: Ranges) -> Steps[set[str]]:
+def _active_devices(path: str, times: Intervals) -> Steps[set[str]]:
     """Return the devices that have a point in one of these ranges."""
     active = yield from _with_points((yield requests.DescribeSeries(f"{path}.*")), times)
     return {info.device for _, info in active}

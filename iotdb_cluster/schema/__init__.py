@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from iotdb_cluster.schema.cells import Cell, Faults, Moment, read_binary, read_date, rules_for
+from iotdb_cluster.schema.cells import Cell, Faults, Moment, rules_for
 from iotdb_cluster.schema.choice import EVERYTHING, Aliases, Choice
 from iotdb_cluster.schema.covering import covering_patterns
 from iotdb_cluster.schema.declaration import declared, takes, template_facts, template_series
 from iotdb_cluster.schema.device_patterns import devices_reached
 from iotdb_cluster.schema.facts import Facts, facts_of, interned_facts
 from iotdb_cluster.schema.globs import Glob
-from iotdb_cluster.schema.inference import WHOLE_COLUMN_RULES, ValueClass, common_type, series_type
-from iotdb_cluster.schema.javatext import java_map_json, java_text, java_texts
 from iotdb_cluster.schema.literals import CURRENT_LITERALS, LEGACY_LITERALS, LENIENT_LITERALS, Literals
 from iotdb_cluster.schema.measurement_sets import MeasurementSet
 from iotdb_cluster.schema.paths import (
@@ -28,7 +26,7 @@ from iotdb_cluster.schema.paths import (
     storage_group_for,
 )
 from iotdb_cluster.schema.selection import Selection
-from iotdb_cluster.schema.series import HIDDEN_ALIGNED, Alter, Series, SeriesSpec, TagFilter, check_spec, check_tags
+from iotdb_cluster.schema.series import HIDDEN_ALIGNED, Alter, Series, SeriesSpec, check_spec, check_tags
 from iotdb_cluster.schema.series_scan import Memo
 from iotdb_cluster.schema.tree import SchemaTree
 from iotdb_cluster.schema.view import SchemaView, TreeSnapshot
@@ -40,7 +38,6 @@ __all__ = [
     "LEGACY_LITERALS",
     "LENIENT_LITERALS",
     "ROOT",
-    "WHOLE_COLUMN_RULES",
     "Aliases",
     "Alter",
     "Cell",
@@ -58,14 +55,11 @@ __all__ = [
     "Selection",
     "Series",
     "SeriesSpec",
-    "TagFilter",
     "TreeSnapshot",
-    "ValueClass",
     "check_measurement",
     "check_series_path",
     "check_spec",
     "check_tags",
-    "common_type",
     "covering_patterns",
     "declared",
     "devices_reached",
@@ -73,16 +67,10 @@ __all__ = [
     "interned_facts",
     "is_plain_device",
     "is_plain_measurement",
-    "java_map_json",
-    "java_text",
-    "java_texts",
     "join_path",
     "parent_path",
     "path_does_not_exist",
-    "read_binary",
-    "read_date",
     "rules_for",
-    "series_type",
     "split_device",
     "split_path",
     "storage_group_for",

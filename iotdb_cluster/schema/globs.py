@@ -8,7 +8,6 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
-from functools import cached_property
 
 from iotdb_cluster.common.cache import cached
 from iotdb_cluster.schema.paths import PathPattern, join_path, split_path
@@ -51,10 +50,6 @@ class Glob:
     def __str__(self) -> str:
         return join_path(self.nodes)
 
-    @cached_property
-    def _done(self) -> int:
-        return 1 << len(self.nodes)
-
     @property
     def reach(self) -> PathPattern:
         """A pattern of 0.12's form that matches all that this one does, and perhaps more."""
@@ -72,29 +67,20 @@ class Glob:
             return None
         return PathPattern(nodes, below)
 
-    def step(self, state: int, node: str) -> int:
-        """The state after one more node; 0 where nothing can match any more."""
-        following = 0
-        for at, pattern in enumerate(self.nodes):
-            if state >> at & 1 and _matches(pattern, node):
-                following |= 2 << at | (1 << at if pattern == ANY_DEPTH else 0)
-        return following
-
-    def accepts(self, state: int) -> bool:
-        """Whether the path that led to this state matches."""
-        return bool(state & self._done)
-
-    def after(self, nodes: Sequence[str]) -> int:
-        """The state at this path, from which a walk goes on."""
+    def _state(self, nodes: Sequence[str]) -> int:
+        """The state at this path; 0 where nothing can match any more."""
         state = 1
         for node in nodes:
-            state = self.step(state, node)
+            before, state = state, 0
+            for at, pattern in enumerate(self.nodes):
+                if before >> at & 1 and _matches(pattern, node):
+                    state |= 2 << at | (1 << at if pattern == ANY_DEPTH else 0)
         return state
 
     def matches(self, path_nodes: Sequence[str]) -> bool:
         """Whether the path with these nodes matches."""
-        return self.accepts(self.after(path_nodes))
+        return bool(self._state(path_nodes) >> len(self.nodes))
 
     def touches(self, prefix_nodes: Sequence[str]) -> bool:
         """Whether a path at or below this one can match: what a storage group or device must be asked."""
-        return self.after(prefix_nodes) != 0
+        return self._state(prefix_nodes) != 0

@@ -40,9 +40,9 @@ def _floating(value: np.float32 | np.float64) -> str:
         return "NaN"
     if np.isinf(value):
         return "Infinity" if value > 0 else "-Infinity"
+    if value == 0 or _PLAIN_MIN <= abs(float(value)) < _PLAIN_MAX:
+        return np.format_float_positional(value, unique=True, trim="0")
     sign = "-" if np.signbit(value) else ""
-    if value == 0:
-        return sign + "0.0"
     # The shortest digits that read back as the value; the exponent is that of d.ddd.
     magnitude = np.abs(value)
     text = np.format_float_scientific(magnitude, unique=True, trim="-")
@@ -52,17 +52,7 @@ def _floating(value: np.float32 | np.float64) -> str:
         # Java writes two digits at least, and then the nearest two: 4.9E-324, not 5.0E-324.
         mantissa, _, exponent = f"{float(magnitude):.1e}".partition("e")
         digits, power = mantissa.replace(".", ""), int(exponent)
-    if _PLAIN_MIN <= float(magnitude) < _PLAIN_MAX:
-        return sign + _plain(digits.rstrip("0"), power)
     return f"{sign}{digits[0]}.{digits[1:]}E{power}"
-
-
-def _plain(digits: str, power: int) -> str:
-    """d.ddd * 10^power with at least one digit on either side of the point."""
-    if power < 0:
-        return "0." + "0" * (-power - 1) + digits
-    whole = digits[: power + 1].ljust(power + 1, "0")
-    return f"{whole}.{digits[power + 1 :] or '0'}"
 
 
 def java_hash(text: str) -> int:

@@ -25,6 +25,8 @@ _SERIES_NODE = re.compile(rf"[A-Za-z0-9{_CJK}/ ,:@#$%&{{}}()*=?!~\[\]\-+_]+")
 _STORAGE_GROUP_NODE = re.compile(rf"[\w\-{_CJK}]+")
 _RESERVED = frozenset({"time", "timestamp"})
 _ONE_NODE = re.compile(_ANY_NODE, re.DOTALL)
+_FILLED_NODE = r'(?:"(?:[^"\\]++|\\.)++"|[^."]++)'
+_is_path = re.compile(rf"{_FILLED_NODE}(?:\.{_FILLED_NODE})*+", re.DOTALL).fullmatch
 _PLAIN_NODE = rf'(?:(?!(?i:time|timestamp)(?:\.|\Z)){_SERIES_NODE.pattern[:-1]}{{1,200}}+(?<!\*)|"[^"\\\n\0]{{1,200}}")'
 # Quick tests for the usual names: a plain device and a plain measurement always form a legal series path.
 is_plain_device = re.compile(rf"{ROOT}(?:\.{_PLAIN_NODE}){{1,100}}").fullmatch
@@ -49,7 +51,9 @@ def path_does_not_exist(*paths: str) -> CallerError:
 def split_path(path: str) -> tuple[str, ...]:
     """The nodes of a path or pattern; 400 where a node is empty or a quote is open, 315 where a bound is passed."""
     if '"' in path:
-        nodes = _split_quoted(path)
+        if not _is_path(path):
+            raise _malformed_path(path)
+        nodes = tuple(_ONE_NODE.findall(path))
     else:
         nodes = tuple(path.split("."))
         if "" in nodes:
@@ -57,30 +61,6 @@ def split_path(path: str) -> tuple[str, ...]:
     if len(nodes) > limits.PATH_NODES_MAX or len(path) > limits.PATH_CHARS_MAX:
         raise illegal_path(path[:200], f"A path has at most {limits.PATH_NODES_MAX} nodes.")
     return nodes
-
-
-def _split_quoted(path: str) -> tuple[str, ...]:
-    nodes = []
-    at = 0
-    while True:
-        if path.startswith('"', at):
-            end = at + 1
-            while end < len(path) and path[end] != '"':
-                end += 2 if path[end] == "\\" else 1
-            end += 1
-            if end > len(path) or end - at < 3:
-                raise _malformed_path(path)
-        else:
-            end = path.find(".", at)
-            end = len(path) if end < 0 else end
-            if end == at or '"' in path[at:end]:
-                raise _malformed_path(path)
-        nodes.append(path[at:end])
-        if end == len(path):
-            return tuple(nodes)
-        if path[end] != ".":
-            raise _malformed_path(path)
-        at = end + 1
 
 
 def join_path(nodes: Sequence[str]) -> str:
@@ -225,12 +205,7 @@ class PathPattern:
 
     def matches(self, path_nodes: Sequence[str]) -> bool:
         """Whether the path with these nodes matches."""
-        short = len(path_nodes) - len(self.nodes)
-        if short < 0 or (short > 0 and not self.below):
-            return False
-        return all(
-            _node_matches(mine, node, self.prefix_stars) for mine, node in zip(self.nodes, path_nodes, strict=False)
-        )
+        return len(path_nodes) >= len(self.nodes) and self.touches(path_nodes)
 
     def touches(self, prefix_nodes: Sequence[str]) -> bool:
         """Whether a path at or below this one can match: what a storage group or device must be asked."""

@@ -12,7 +12,7 @@ from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.limits import TAG_BYTES_MAX
 from iotdb_cluster.common.packing import typed
 from iotdb_cluster.common.table_paths import is_table_path
-from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
+from iotdb_cluster.dialects import DEFAULT_DIALECT
 from iotdb_cluster.schema.paths import split_device
 
 HIDDEN = "$"  # begins the keys of properties that clients neither set nor see: `declaration` says which
@@ -67,9 +67,9 @@ class SeriesSpec:
     properties: Mapping[str, str] = field(default_factory=dict)
 
     @classmethod
-    def default(cls, path: str, kind: DataType, dialect: Dialect = DEFAULT_DIALECT) -> SeriesSpec:
-        """As automatic creation for a client of that dialect declares it."""
-        return cls(path, kind, dialect.default_encoding(kind), dialect.default_compressor)
+    def default(cls, path: str, kind: DataType) -> SeriesSpec:
+        """As automatic creation for a client of the default dialect declares it."""
+        return cls(path, kind, DEFAULT_DIALECT.default_encoding(kind), DEFAULT_DIALECT.default_compressor)
 
     @property
     def aligned(self) -> bool:
@@ -130,11 +130,6 @@ class Series(SeriesSpec):
     def measurement(self) -> str:
         return split_device(self.path)[1]
 
-    @property
-    def shown(self) -> str:
-        """The path by which the asker knows it: through the alias where it was asked for by that."""
-        return f"{self.device}.{self.alias}" if self.by_alias else self.path
-
     def decimals(self, float_precision: int = 2) -> int | None:
         """To how many decimals its values are rounded when they are read; None: they are exact."""
         if self.type not in (DataType.FLOAT, DataType.DOUBLE) or self.encoding not in _ROUNDING:
@@ -191,19 +186,6 @@ def _check_properties(path: str, properties: Mapping[str, str]) -> None:
         refuse("SDT compression maximum time needs to be greater than compression minimum time")
 
 
-@dataclass(frozen=True, slots=True)
-class TagFilter:
-    """WHERE key = value, or key CONTAINS value; on tags alone."""
-
-    key: str
-    value: str
-    contains: bool = False
-
-    def matches(self, tags: Mapping[str, str]) -> bool:
-        found = tags.get(self.key)
-        return found is not None and (self.value in found if self.contains else self.value == found)
-
-
 _ACTIONS = ("rename", "set", "drop", "add_tags", "add_attributes", "upsert")
 
 
@@ -257,6 +239,8 @@ class Alter:
     ) -> tuple[dict[str, str], dict[str, str]]:
         """The series' new (tags, attributes); 303 with the original's texts. The alias is the tree's affair."""
         new_tags, new_attributes = dict(tags), dict(attributes)
+        if self.action in ("rename", "set") and not tags and not attributes:
+            raise _refused(f"TimeSeries [{path}] does not have any tag/attribute.")
         if self.action == "rename":
             self._rename(path, new_tags, new_attributes)
         elif self.action == "set":
@@ -288,8 +272,6 @@ class Alter:
 
     def _rename(self, path: str, tags: dict[str, str], attributes: dict[str, str]) -> None:
         key, to = self.keys
-        if not tags and not attributes:
-            raise _refused(f"TimeSeries [{path}] does not have any tag/attribute.")
         if to in tags or to in attributes:
             raise _refused(f"TimeSeries [{path}] already has a tag/attribute named [{to}].")
         holder = tags if key in tags else attributes
@@ -298,8 +280,6 @@ class Alter:
         holder[to] = holder.pop(key)
 
     def _set(self, path: str, tags: dict[str, str], attributes: dict[str, str]) -> None:
-        if not tags and not attributes:
-            raise _refused(f"TimeSeries [{path}] does not have any tag/attribute.")
         for key, value in self.values.items():
             holder = tags if key in tags else attributes
             if key not in holder:

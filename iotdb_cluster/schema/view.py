@@ -25,7 +25,7 @@ from iotdb_cluster.schema.globs import Glob
 from iotdb_cluster.schema.measurement_sets import LabelSet, MeasurementSet
 from iotdb_cluster.schema.paths import PathPattern, join_path, split_path
 from iotdb_cluster.schema.selection import Selection
-from iotdb_cluster.schema.series import Series, TagFilter
+from iotdb_cluster.schema.series import Series
 from iotdb_cluster.schema.series_scan import Memo, SelectedSet, SeriesScan
 
 CACHED_SELECTIONS_MAX = 16  # results of `select_sets` per version; each takes 8 bytes per device
@@ -161,25 +161,19 @@ class SchemaView:
 
     # --- patterns of 0.12 ---------------------------------------------------------------------------------------------
 
-    def _scans(self, pattern: PathPattern, choice: Choice = EVERYTHING) -> list[SeriesScan]:
+    def _scans(self, pattern: PathPattern) -> list[SeriesScan]:
         return [
-            SeriesScan(self._index, devices, names, choice, nodes_hide_aliases=True)
+            SeriesScan(self._index, devices, names, EVERYTHING, nodes_hide_aliases=True)
             for devices, names in split_prefix_pattern(pattern)
         ]
 
-    def match(
-        self, pattern: PathPattern, *, tag: TagFilter | None = None, limit: int | None = None, offset: int = 0
-    ) -> list[Series]:
-        """Return at most `limit` matching series, after the first `offset`.
+    def match(self, pattern: PathPattern, *, limit: int | None = None) -> list[Series]:
+        """Return at most `limit` matching series. A literal last node also finds a series by its alias."""
+        return list(islice(self.iterate(pattern), limit))
 
-        Without `tag`, a literal last node of the pattern also finds a series by its alias.
-        """
-        return list(islice(self.iterate(pattern, tag), offset, None if limit is None else offset + limit))
-
-    def iterate(self, pattern: PathPattern, tag: TagFilter | None = None) -> Iterator[Series]:
+    def iterate(self, pattern: PathPattern) -> Iterator[Series]:
         """As `match`, one by one; the schema must not change meanwhile."""
-        choice = EVERYTHING if tag is None else Choice((tag.key, tag.value), tag.contains, aliases=Aliases.NONE)
-        for path, facts, by_alias in heapq.merge(*(scan.series() for scan in self._scans(pattern, choice))):
+        for path, facts, by_alias in heapq.merge(*(scan.series() for scan in self._scans(pattern))):
             yield facts.series(path, by_alias)
 
     def count(self, pattern: PathPattern) -> int:
@@ -224,11 +218,11 @@ class SchemaView:
             counts.update(scan.count_by_level(level))
         return dict(sorted(counts.items()))
 
-    def devices(self, pattern: PathPattern, *, limit: int | None = None, offset: int = 0) -> list[str]:
+    def devices(self, pattern: PathPattern, *, limit: int | None = None) -> list[str]:
         """Return the devices whose paths match."""
         pages = self._index.scan(DevicePattern.of(prefix_nodes(pattern), pattern.below))
         paths = chain.from_iterable(page.paths for page in pages)
-        return list(islice(paths, offset, None if limit is None else offset + limit))
+        return list(islice(paths, limit))
 
     def child_paths(self, pattern: PathPattern) -> list[str]:
         """Return the nodes directly below those that the pattern matches exactly."""

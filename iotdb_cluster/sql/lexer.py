@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Container, Iterator
 from importlib.resources import files
+from itertools import islice
 from typing import Any, ClassVar
 
 from lark.common import LexerConf
@@ -21,7 +22,7 @@ from iotdb_cluster.sql.times import DATE
 # Read at import: the first statement may be parsed on an event loop, which must not open files.
 GRAMMAR = files("iotdb_cluster.sql").joinpath("grammar.lark").read_text(encoding="utf-8")
 TERMINALS = frozenset(re.findall(r"\b_?[A-Z][A-Z_]*\b", re.sub("//.*", "", GRAMMAR)))
-SYMBOLS = {
+SHARED_SYMBOLS = {  # with 0.12
     ",": "_COMMA",
     ".": "_DOT",
     "(": "_LPAR",
@@ -29,10 +30,7 @@ SYMBOLS = {
     "[": "_LSQUARE",
     "]": "_RSQUARE",
     ";": "_SEMICOLON",
-    "+": "PLUS",
     "-": "MINUS",
-    "/": "DIV",
-    "%": "MOD",
     "=": "EQ",
     "==": "EQ",
     ">": "GT",
@@ -41,6 +39,11 @@ SYMBOLS = {
     "<=": "LE",
     "!=": "NE",
     "<>": "NE",
+}
+SYMBOLS = SHARED_SYMBOLS | {
+    "+": "PLUS",
+    "/": "DIV",
+    "%": "MOD",
     "!": "_BANG",
     "&": "AND",
     "&&": "AND",
@@ -97,6 +100,12 @@ def _next(text: str, position: int) -> str:
     """Return the next word in upper case, or else the next character; "" at the end."""
     match = _NEXT.match(text, position)
     return match[1].upper() if match else ""
+
+
+def has_word(text: str, word: str, position: int) -> bool:
+    """Return whether a token from this position on is the upper-case word. Strings and quoted names are not words."""
+    tokens = islice(_TOKEN.finditer(text.rstrip(), position), STATEMENT_TOKENS_MAX)
+    return any((token["word"] or "").upper() == word for token in tokens)
 
 
 def _starts_operand(text: str, position: int) -> bool:

@@ -15,7 +15,7 @@ from iotdb_cluster.sql.ast.statements import Statement
 from iotdb_cluster.sql.cache import StatementCache
 from iotdb_cluster.sql.inserts import scan_insert
 from iotdb_cluster.sql.lalr import Builder, grammar_of, run_parser
-from iotdb_cluster.sql.lexer import GRAMMAR, TERMINALS, ContextualLexer
+from iotdb_cluster.sql.lexer import GRAMMAR, TERMINALS, ContextualLexer, has_word
 from iotdb_cluster.sql.rules.continuous import ANY_WINDOW, ContinuousRules, within_window
 from iotdb_cluster.sql.rules.data import DataRules
 from iotdb_cluster.sql.rules.legacy_select import LegacySelectRules
@@ -36,10 +36,11 @@ _CACHE = StatementCache()
 _LEGACY_STATEMENT = re.compile(
     r"\s*(?:show\s+(?:version|query|functions|triggers|(?:all\s+)?ttl|flush|lock|merge|temporary|metadata)"
     r"|(?:un)?set\s+ttl|(?:create|drop|alter)\s+(?:user|role|index|snapshot|temporary)|delete\s+partition|set\s+system"
-    r"|(?:grant|revoke)(?!\s+(?:user|role)\s+\S+\s+privileges)|list(?!\s+privileges)"
+    r"|grant|revoke|list(?!\s+privileges)"
     r"|flush|merge|full|clear|kill|tracing|load|remove|move|update|describe|debug)\b",
     re.IGNORECASE,
 )
+_GRANTEE = re.compile(r"\s*(?:grant|revoke)\s+(?:user|role)\b", re.IGNORECASE)
 # A stored continuous query does not record its dialect, and must not fail a check that was added after its creation.
 _STORED_GRAMMAR = replace(CURRENT_DIALECT.grammar, strict_names=False, into_paths=True)
 
@@ -87,9 +88,16 @@ def parse_by_grammar(text: str, context: ParseContext, dialect: Dialect = DEFAUL
     return _parse(Source(text, context, dialect))
 
 
+def _is_legacy(text: str) -> bool:
+    """Return whether a statement of 0.13 needs the grammar of 0.12."""
+    if grantee := _GRANTEE.match(text):
+        return not has_word(text, "PRIVILEGES", grantee.end())
+    return _LEGACY_STATEMENT.match(text) is not None
+
+
 def _parse(source: Source) -> Statement:
     grammar = source.grammar
-    legacy = grammar.legacy_parser or (grammar.legacy_keywords and _LEGACY_STATEMENT.match(source.text))
+    legacy = grammar.legacy_parser or (grammar.legacy_keywords and _is_legacy(source.text))
     return run_parser(legacy_parser() if legacy else current_parser(), source, Statement)
 
 

@@ -11,7 +11,7 @@ import numpy as np
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.limits import PAGE_ROWS
 from iotdb_cluster.runtime.cancellation import interruption_point
-from iotdb_cluster.storage.tables import Table, concat_optional, join, reverse
+from iotdb_cluster.storage.tables import Table, join, reverse, together
 
 GATHER_PART = 8  # pieces smaller than this part of a batch are gathered rather than handed out
 
@@ -128,19 +128,6 @@ def _alone(cursor: _Cursor) -> Iterator[Table]:
         more = cursor.advance()
         if len(table):
             yield table
-
-
-def together(tables: Sequence[Table]) -> Table:
-    """Tables that follow each other as one; at least one."""
-    if len(tables) == 1:
-        return tables[0]
-    return Table(
-        np.concatenate([table.times for table in tables]),
-        [
-            concat_optional([(len(table), table.columns[at]) for table in tables])
-            for at in range(len(tables[0].columns))
-        ],
-    )
 
 
 def in_batches(tables: Iterator[Table], rows: int) -> Iterator[Table]:

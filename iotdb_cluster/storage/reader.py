@@ -21,11 +21,10 @@ from iotdb_cluster.storage.merge import MemorySource, Source, in_batches, merged
 from iotdb_cluster.storage.shared.parts import FilePart, UnitFile, whole_file
 from iotdb_cluster.storage.snapshot import Snapshot
 from iotdb_cluster.storage.statistics.segments import Total
-from iotdb_cluster.storage.statistics.series import statistics_of
 from iotdb_cluster.storage.statistics.windows import BlockSource, StoredBlocks
 from iotdb_cluster.storage.tables import Table, finished, live_rows
 from iotdb_cluster.storage.tombstones import NOTHING_DELETED, Ranges, ranges_of
-from iotdb_cluster.storage.types import Point, Statistics, UnitId
+from iotdb_cluster.storage.types import Point, UnitId
 
 
 class UnitReader:
@@ -166,22 +165,6 @@ class UnitReader:
 
     def _times(self, table: Table, ascending: bool) -> Int64Array:
         return np.ascontiguousarray(table.times if ascending else ~table.times)
-
-    def window_statistics(
-        self,
-        device: str,
-        measurement: str,
-        kind: DataType,
-        starts: Int64Array,
-        ends: Int64Array,
-        decimals: int | None = None,
-        *,
-        values: bool = True,
-        sums: bool = True,
-    ) -> Statistics:
-        """`statistics_of` one series."""
-        series = [(device, measurement, kind)]
-        return statistics_of([self], series, starts, ends, decimals, values=values, sums=sums)
 
     def parts(self) -> Sequence[FilePart] | None:
         """See `ReadInterface.parts`."""

@@ -7,12 +7,13 @@ from typing import NamedTuple
 
 import numpy as np
 
+from iotdb_cluster.common.columns import Float64Array
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.storage.chunk.reader import ChunkFile
 from iotdb_cluster.storage.reader import UnitReader
 from iotdb_cluster.storage.shared.parts import UnitFile, whole_file
 from iotdb_cluster.storage.tombstones import Tombstone
-from iotdb_cluster.storage.types import FileInfo, Float64Array, UnitId
+from iotdb_cluster.storage.types import FileInfo, UnitId
 from iotdb_cluster.storage.unit import HiddenShare, Unit, settled_at
 
 SURVEY_UNITS_MAX = 1_024  # units that one survey pins

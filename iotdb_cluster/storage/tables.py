@@ -77,18 +77,28 @@ def concat_optional(parts: Sequence[tuple[int, Column | None]]) -> Column | None
     return concat_columns([Column.nulls(kind, count) if column is None else column for count, column in parts])
 
 
+def together(tables: Sequence[Table]) -> Table:
+    """Tables that follow each other as one; at least one."""
+    if len(tables) == 1:
+        return tables[0]
+    return Table(
+        np.concatenate([table.times for table in tables]),
+        [
+            concat_optional([(len(table), table.columns[at]) for table in tables])
+            for at in range(len(tables[0].columns))
+        ],
+    )
+
+
 def join(tables: Sequence[Table]) -> Table:
     """One table of several with the same columns, the earliest writes first: of each cell the latest stays."""
     if len(tables) == 1:
         return tables[0]
-    times = np.concatenate([table.times for table in tables])
-    columns = [
-        concat_optional([(len(table), table.columns[at]) for table in tables]) for at in range(len(tables[0].columns))
-    ]
-    if is_ascending(times):
-        return Table(times, columns)
-    order = np.argsort(times, kind="stable")
-    return collapse(times[order], [None if column is None else column[order] for column in columns])
+    rows = together(tables)
+    if is_ascending(rows.times):
+        return rows
+    order = np.argsort(rows.times, kind="stable")
+    return collapse(rows.times[order], [None if column is None else column[order] for column in rows.columns])
 
 
 def reverse(table: Table) -> Table:

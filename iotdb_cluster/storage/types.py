@@ -6,16 +6,14 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import Any, NamedTuple, TypeAlias
 
-import numpy as np
 import numpy.typing as npt
 
-from iotdb_cluster.common.columns import Int64Array, Values
+from iotdb_cluster.common.columns import Float64Array, Int64Array, Values
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import MIB
 
 Position: TypeAlias = tuple[int, int]  # (slot epoch, log index)
 Point: TypeAlias = tuple[int, Any]  # (time, value): bool, int, float (float32 widened), or bytes for TEXT
-Float64Array: TypeAlias = npt.NDArray[np.float64]
 
 
 class UnitId(NamedTuple):

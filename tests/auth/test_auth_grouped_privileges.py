@@ -8,7 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from iotdb_cluster.auth import AuthState, GroupedPrivilege, Privilege, detailed_code, named_privileges
+from iotdb_cluster.auth import AuthState, GroupedPrivilege, Privilege
+from iotdb_cluster.auth.grouped_privileges import detailed_code, named_privileges
 from iotdb_cluster.common.errors import CallerError, Status
 
 SERIES = ["root.a.d.s", "root.a.d.t", "root.a.e.s", "root.b.d.s"]

@@ -10,17 +10,9 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from iotdb_cluster.auth import (
-    AuthState,
-    Privilege,
-    VerifiedPasswords,
-    check_password,
-    hash_password,
-    no_permission,
-    privilege_of,
-    verify_password,
-)
-from iotdb_cluster.auth.privileges import OPERATION_PRIVILEGES
+from iotdb_cluster.auth import AuthState, Privilege, hash_password, verify_password
+from iotdb_cluster.auth.passwords import VerifiedPasswords, check_password
+from iotdb_cluster.auth.privileges import OPERATION_PRIVILEGES, no_permission, privilege_of
 from iotdb_cluster.common.errors import CallerError, Status
 
 READ, INSERT = Privilege.READ_TIMESERIES, Privilege.INSERT_TIMESERIES
@@ -65,8 +57,8 @@ def test_the_recorded_session() -> None:
     assert not auth.allowed("ln_user", READ, "root.other.d1.s1")
     assert not auth.allowed("ln_user", READ, "root.aux.d1")
     for operation in ("SET_STORAGE_GROUP", "CREATE_TIMESERIES", "DELETE", "DELETE_TIMESERIES", "CREATE_USER", "FLUSH"):
-        assert not auth.allowed("ln_user", OPERATION_PRIVILEGES[operation], "root.au.d1")
-        assert auth.allowed("root", OPERATION_PRIVILEGES[operation], "root.au.d1")
+        assert not auth.allowed("ln_user", OPERATION_PRIVILEGES.get(operation), "root.au.d1")
+        assert auth.allowed("root", OPERATION_PRIVILEGES.get(operation), "root.au.d1")
     auth.revoke_role("reader", "ln_user")
     assert not auth.allowed("ln_user", INSERT, "root.au.d1")
     auth.revoke_user("ln_user", [READ], "root.au")

@@ -30,6 +30,7 @@ from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
 from iotdb_cluster.data import CreateSeries, DataGroup, Header, ListPartition, OpenUnit, Own, encode, encode_insert
 from iotdb_cluster.schema import SeriesSpec
 from iotdb_cluster.simulation.disk import SimulatedDisk
+from iotdb_cluster.storage import statistics_of
 
 TESTS = Path(__file__).parents[1]
 GROUP, SLOT, ROWS = 5, 40, 3_000
@@ -183,7 +184,7 @@ def read_group(disk: SimulatedDisk) -> Any:
                         continue
                     for width in (10_000_000, 1_500_000):
                         starts = np.arange(0, 20_000_000, width)
-                        got = reader.window_statistics(device, name, kind, starts, starts + width - 1)
+                        got = statistics_of([reader], [(device, name, kind)], starts, starts + width - 1)
                         found.append((name, width, [bits(part) for part in all_parts(got)]))
         return found
     finally:

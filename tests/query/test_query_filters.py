@@ -22,6 +22,7 @@ from iotdb_cluster.query.requests import SeriesInfo
 from iotdb_cluster.sql import ParseContext, parse
 from iotdb_cluster.sql.ast.expressions import Binary, Constant, ConstantKind, Member, Path, TimeOperand, Unary, Untyped
 from iotdb_cluster.sql.ast.queries import Query
+from iotdb_cluster.sql.intervals import Intervals, complement, intersect, unite
 
 UNIVERSE = [*range(-20, 21), INT64_MIN, INT64_MIN + 1, INT64_MAX - 1, INT64_MAX]
 TIMES = np.array(sorted(UNIVERSE), np.int64)
@@ -53,24 +54,24 @@ def passing(condition: Condition, times: Any, columns: dict[Any, Column]) -> Any
 
 bound = some.sampled_from(UNIVERSE)
 intervals = some.lists(some.tuples(bound, bound).map(lambda pair: (min(pair), max(pair))), max_size=4).map(
-    lambda pairs: filters.unite([(pair,) for pair in pairs])
+    lambda pairs: unite([(pair,) for pair in pairs])
 )
 
 
 @settings(max_examples=150, deadline=None)
 @given(some.lists(intervals, min_size=1, max_size=3))
-def test_interval_algebra(parts: list[filters.Intervals]) -> None:
+def test_interval_algebra(parts: list[Intervals]) -> None:
     held = [filters.times_within(TIMES, part) for part in parts]
     for part, mask in zip(parts, held, strict=True):
         assert mask.tolist() == [any(low <= time <= high for low, high in part) for time in TIMES.tolist()]
-        assert (filters.times_within(TIMES, filters.complement(part)) == ~mask).all()
-    assert (filters.times_within(TIMES, filters.unite(parts)) == np.logical_or.reduce(held)).all()
-    assert (filters.times_within(TIMES, filters.intersect(parts)) == np.logical_and.reduce(held)).all()
+        assert (filters.times_within(TIMES, complement(part)) == ~mask).all()
+    assert (filters.times_within(TIMES, unite(parts)) == np.logical_or.reduce(held)).all()
+    assert (filters.times_within(TIMES, intersect(parts)) == np.logical_and.reduce(held)).all()
 
 
 @settings(max_examples=150, deadline=None)
 @given(intervals, some.lists(some.integers(-25, 25), min_size=2, max_size=8, unique=True))
-def test_windows_are_cut_by_intervals(part: filters.Intervals, edges: list[int]) -> None:
+def test_windows_are_cut_by_intervals(part: Intervals, edges: list[int]) -> None:
     edges = sorted(edges)
     bounds = [(low, high - 1) for low, high in zip(edges[::2], edges[1::2], strict=False)]
     starts, ends = (np.array([bound[at] for bound in bounds], np.int64) for at in (0, 1))

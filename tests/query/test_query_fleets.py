@@ -18,8 +18,8 @@ from iotdb_cluster.query.expressions import compiler
 from iotdb_cluster.query.functions.registry import AGGREGATES
 from iotdb_cluster.query.planner import by_time, device_chunks, device_last, merged_states
 from iotdb_cluster.query.planner.matching import shown_devices
-from iotdb_cluster.schema import java_text
 from iotdb_cluster.schema.java_columns import java_column
+from iotdb_cluster.schema.javatext import java_text
 from iotdb_cluster.sql import ParseContext, parse
 from iotdb_cluster.sql.names import shown_path
 from tests.query.engine import table

@@ -3,9 +3,14 @@
 from __future__ import annotations
 
 from contextlib import nullcontext
+from itertools import pairwise
+from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from iotdb_cluster.auth import AuthState
 from iotdb_cluster.auth.privileges import Privilege
@@ -14,8 +19,9 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.dialects import CURRENT_DIALECT, V0_12, V1_0
 from iotdb_cluster.query import QueryContext, drive, prepare
 from iotdb_cluster.query import requests as ask
-from iotdb_cluster.query.device_sets import is_empty_subtree
-from iotdb_cluster.query.planner import by_time
+from iotdb_cluster.query.device_sets import Fleet, is_empty_subtree
+from iotdb_cluster.query.planner import by_time, device_last
+from iotdb_cluster.query.planner.matching import interleaves
 from iotdb_cluster.schema import Glob
 from iotdb_cluster.sql import ParseContext, parse
 from tests.query.fleet_database import FleetDatabase
@@ -30,6 +36,8 @@ SELECT count(a), sum(flag), sum(b) FROM root WHERE time < 200 ALIGN BY DEVICE
 SELECT count(a), sum(flag) FROM root.a WHERE b IN (1, 2, 3) OR c > 1.5 {WINDOWS} ALIGN BY DEVICE
 SELECT LAST * FROM root
 SELECT LAST b, alpha, a, * FROM root.b.*, root.a.* WHERE time >= 100 AND time < 280
+SELECT LAST b, r, a, flag, b FROM root.b.*, root.a.*
+SELECT LAST n, c, a FROM root.a.* WHERE time >= 100 AND time < 280
 SELECT LAST * FROM root.b, root.a ORDER BY TIME DESC LIMIT 15 OFFSET 1
 SELECT count(*) FROM root GROUP BY LEVEL = 1
 SELECT count(*), max_time(*), sum(flag) FROM root.b.*, root.a.* WHERE time > 30 GROUP BY LEVEL = 1
@@ -59,6 +67,26 @@ def test_plans_by_set_agree_with_plans_by_series(
     database.requests.clear()
     assert result(database, text, device_requests=True) == expected
     assert {ask.ScanDevices, ask.AggregateDevices} & set(map(type, database.requests))
+
+
+@pytest.mark.parametrize("chunk", [7, 1_000])
+def test_last_reads_all_its_items_together(tmp_path: Path, chunk: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    database = FleetDatabase(tmp_path, seed=2, devices=0, named=[f"root.a.d{number}" for number in range(30)])
+    text = "SELECT LAST b, flag, a, b FROM root.a.d2*, root.a.*"
+    expected = result(database, text)
+    monkeypatch.setattr(device_last, "CHUNK_SERIES_MAX", chunk)
+    monkeypatch.setattr(device_last, "SCAN_BATCH_ROWS", 4)
+    database.requests.clear()
+    assert result(database, text, device_requests=True) == expected
+    requests = [request for request in database.requests if isinstance(request, ask.AggregateDevices)]
+    assert sum(len(part.devices) for request in requests for part in request.parts) == 30
+
+
+@given(st.sets(st.from_regex(r"[ab]([-./ é\n]?[ab]){0,2}", fullmatch=True), max_size=5))
+def test_devices_interleave_if_their_paths_can(names: set[str]) -> None:
+    devices, numbers = sorted(names), np.zeros(len(names), np.int64)
+    expected = any(after < f"{before}/" for before, after in pairwise(devices))
+    assert interleaves(Fleet(devices, numbers, numbers, [], frozenset())) == expected
 
 
 @pytest.mark.parametrize("pattern", ["d.**", "d.**.a", "d.ab.**", "d.ab.**.a", "d1.**.a", "d1.a.**", "**.a", "**.d.a"])

@@ -13,6 +13,7 @@ from hypothesis import strategies as some
 
 from iotdb_cluster.common.columns import Column, DataType
 from iotdb_cluster.query import partials
+from iotdb_cluster.query.device_states import Collector, dense, window_states
 from iotdb_cluster.query.functions.aggregates import SUM_OR_ZERO
 from iotdb_cluster.query.functions.registry import AGGREGATES
 from iotdb_cluster.query.requests import Needs
@@ -81,20 +82,21 @@ def test_states_of_points_are_those_of_python(kind: DataType, data: Any) -> None
     cut = data.draw(some.integers(0, len(points)))
     starts, ends = (np.array([bound[at] for bound in bounds], np.int64) for at in (0, 1))
     parts = []
-    gathered = partials.Gatherer(kind, ALL, len(bounds))
+    collector = Collector()
     for half in (points[:cut], points[cut:]):
         times = np.array([time for time, _ in half], np.int64)
         column = Column.of(kind, [value for _, value in half])
         parts.append(partials.of_points(times, column, starts, ends, ALL))
         if len(half):
-            gathered.add(times, column, starts, ends)
+            collector.add((kind, ALL), window_states(times, column, starts, ends, ALL))
+    gathered = dense(collector.result().get((kind, ALL)), (kind, ALL), 0, len(bounds))
     whole = partials.merge(parts)
     turned = partials.merge(parts[::-1])
     for function in FUNCTIONS:
         want = [
             expected(function, [(time, value) for time, value in points if low <= time <= high]) for low, high in bounds
         ]
-        for state in (whole, turned, gathered.result()):
+        for state in (whole, turned, gathered):
             got = finish(function, state).tolist()
             if function == "avg":
                 assert [value is None for value in want] == [value is None for value in got]

@@ -99,7 +99,10 @@ def test_a_last_node_that_is_written_out_may_be_an_alias() -> None:
     tree.create_series(SeriesSpec(plain.path, plain.type, plain.encoding, alias="other"))
     for pattern, shown in (("root.x.d.other", "root.x.d.other"), ("root.**.s", "root.x.d.s")):
         (series,) = tree.select(Glob.parse(pattern))
-        assert (series.path, series.shown) == ("root.x.d.s", shown)
+        assert (series.path, f"{series.device}.{series.alias}" if series.by_alias else series.path) == (
+            "root.x.d.s",
+            shown,
+        )
         assert tree.selection(Glob.parse(pattern)).count() == 1
     for pattern in ("root.x.*.othe*", "root.**.*r"):
         glob = Glob.parse(pattern)

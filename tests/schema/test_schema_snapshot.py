@@ -8,7 +8,7 @@ import pytest
 
 from iotdb_cluster.common.columns import DataType, Encoding
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.schema import Alter, PathPattern, SchemaTree, SeriesSpec, TagFilter
+from iotdb_cluster.schema import Alter, Choice, Glob, PathPattern, SchemaTree, SeriesSpec
 
 NAMES = ["a", "b", "a-b", "c"]
 
@@ -58,5 +58,6 @@ def test_tags_find_what_a_walk_finds(seed: int) -> None:
         key, value = rng.choice("klm"), rng.choice("xyz")
         pattern = rng.choice([everything, PathPattern.parse("root.sg.a"), PathPattern.parse("root.sg.*.b")])
         walked = [series.path for series in tree.match(pattern) if series.tags.get(key) == value]
-        assert [series.path for series in tree.match(pattern, tag=TagFilter(key, value))] == walked
+        globs = Glob(pattern.nodes), Glob((*pattern.nodes, "**"))
+        assert sorted(series.path for glob in globs for series in tree.select(glob, Choice((key, value)))) == walked
         assert tree.has_tag(key) == any(key in series.tags for series in tree.match(everything))

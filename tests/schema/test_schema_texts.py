@@ -14,9 +14,8 @@ from hypothesis import strategies as st
 
 from iotdb_cluster.common.columns import Column, DataType
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.schema import java_map_json, java_text, java_texts
 from iotdb_cluster.schema.inference import InferenceRules, convert, infer_type
-from iotdb_cluster.schema.javatext import java_hash, java_map_order
+from iotdb_cluster.schema.javatext import java_hash, java_map_json, java_map_order, java_text, java_texts
 
 BOOLEAN, INT32, INT64, FLOAT, DOUBLE, TEXT = DataType
 

@@ -17,11 +17,12 @@ from iotdb_cluster.common.packing import typed
 from iotdb_cluster.dialects import V0_12
 from iotdb_cluster.schema import (
     Alter,
+    Choice,
+    Glob,
     PathPattern,
     SchemaTree,
     Series,
     SeriesSpec,
-    TagFilter,
     check_spec,
     split_path,
 )
@@ -93,16 +94,17 @@ class TreeMachine(RuleBasedStateMachine):
         self.tree = SchemaTree.load(data)
         assert self.tree.dump(compact) == data
 
-    @rule(pattern=PATTERNS, offset=st.integers(0, 3), limit=st.integers(0, 3) | st.none())
-    def match(self, pattern: PathPattern, offset: int, limit: int | None) -> None:
+    @rule(pattern=PATTERNS, contains=st.booleans(), limit=st.integers(0, 6) | st.none())
+    def match(self, pattern: PathPattern, contains: bool, limit: int | None) -> None:
         expected = sorted(path for path in self.model if pattern.matches(split_path(path)))
         assert [series.path for series in self.tree.match(pattern)] == expected
         assert self.tree.count(pattern) == len(expected)
-        end = None if limit is None else offset + limit
-        assert [series.path for series in self.tree.match(pattern, limit=limit, offset=offset)] == expected[offset:end]
-        wanted = TagFilter("x", "b", contains=bool(offset))
-        expected = [path for path in expected if wanted.matches(self.model[path].tags or {})]
-        assert [series.path for series in self.tree.match(pattern, tag=wanted)] == expected
+        assert [series.path for series in self.tree.match(pattern, limit=limit)] == expected[:limit]
+        values = {path: self.model[path].tags.get("x", "") for path in expected}
+        tagged = self.tree.select(Glob.parse("root.**"), Choice(("x", "b"), contains))
+        assert [series.path for series in tagged if series.path in values] == [
+            path for path, value in values.items() if value == "b" or (contains and "b" in value)
+        ]
 
     @rule(pattern=PATTERNS, level=st.integers(0, 7))
     def levels(self, pattern: PathPattern, level: int) -> None:
@@ -124,7 +126,7 @@ class TreeMachine(RuleBasedStateMachine):
         devices = {split_path(path)[:-1] for path in self.model}
         expected = sorted(".".join(device) for device in devices if pattern.matches(device))
         assert self.tree.devices(pattern) == expected
-        assert self.tree.devices(pattern, limit=2, offset=1) == expected[1:3]
+        assert self.tree.devices(pattern, limit=2) == expected[:2]
 
     @rule(path=PATHS)
     def lookup(self, path: str) -> None:
@@ -249,7 +251,7 @@ def turbine() -> SchemaTree:
 def test_alias_finds_its_series(turbine: SchemaTree) -> None:
     found = turbine.get("root.turbine.d1.temperature")
     assert found is not None
-    assert (found.path, found.by_alias, found.shown) == ("root.turbine.d1.s1", True, "root.turbine.d1.temperature")
+    assert (found.path, found.by_alias, found.alias) == ("root.turbine.d1.s1", True, "temperature")
     by_pattern = turbine.match(PathPattern.parse("root.turbine.*.temperature"))
     assert [(series.path, series.by_alias) for series in by_pattern] == [
         ("root.turbine.d1.s1", True),
@@ -305,7 +307,7 @@ def test_alter_as_in_the_recorded_session(turbine: SchemaTree) -> None:
     assert found.tags == {"tagNew1": "newV1", "tag3": "v3new", "tag4": "v4", "tag5": "v5"}
     assert found.attributes == {"attr1": "newV1", "attr3": "v3new"}
     assert turbine.get("root.turbine.d1.temperature") is None
-    assert [series.path for series in turbine.match(PathPattern.parse("root"), tag=TagFilter("tag1", "v1"))] == [
+    assert [series.path for series in turbine.select(Glob.parse("root.**"), Choice(("tag1", "v1")))] == [
         "root.turbine.d1.s2"
     ]
     assert turbine.has_tag("tagNew1")

@@ -138,6 +138,14 @@ def test_explain_reads_a_select_and_its_errors_keep_their_place() -> None:
     assert code("EXPLAIN INSERT INTO root.b.d(time, a) VALUES (1, 1)") == 700
 
 
+@pytest.mark.parametrize("name", ["`a b`", "`a privileges`", "`a``b` "])
+@pytest.mark.parametrize("verb", ["GRANT", "REVOKE"])
+def test_a_quoted_name_does_not_decide_the_grammar_of_a_grant(verb: str, name: str) -> None:
+    statement = read(f"{verb} USER {name}PRIVILEGES READ_TIMESERIES ON root.a.**", V0_13)
+    assert isinstance(statement, PrivilegeChange)
+    assert statement == PrivilegeChange(verb == "GRANT", False, statement.name, ("READ_TIMESERIES",), "root.a")
+
+
 def test_each_release_has_its_own_form_of_grants() -> None:
     older = "GRANT USER someone PRIVILEGES INSERT_TIMESERIES, 'READ_TIMESERIES' ON root.a.**"
     assert read(older, V0_13) == PrivilegeChange(
@@ -180,7 +188,9 @@ def test_series_and_devices_are_chosen_by_the_times_of_their_points(
     assert getattr(read(f"{question} root.a.** WHERE {condition}"), "times", None) == times
 
 
-@pytest.mark.parametrize("condition", ["a > 7", "a = 7", "time = '7'", "time > 3 GROUP BY LEVEL = 1"])
+@pytest.mark.parametrize(
+    "condition", ["a > 7", "a = 7", "time = '7'", "time > 3 OR true", "time > 3 GROUP BY LEVEL = 1"]
+)
 def test_a_condition_of_show_and_count_asks_for_nothing_but_the_time(condition: str) -> None:
     assert code(f"COUNT TIMESERIES root.a.** WHERE {condition}") == 701
 

@@ -24,6 +24,7 @@ from iotdb_cluster.storage import (
     digest_of,
     latest_points,
     scan_devices,
+    statistics_of,
 )
 from iotdb_cluster.storage.types import Position
 
@@ -225,8 +226,8 @@ def check_windows(reader: ReadInterface, series: Series, points: dict[int, Any],
     if rng.random() < 0.3:
         starts, ends = [MIN], [MAX]
     with_values, with_sums = rng.random() < 0.8, rng.random() < 0.8
-    got = reader.window_statistics(
-        *series, np.array(starts, np.int64), np.array(ends, np.int64), values=with_values, sums=with_sums
+    got = statistics_of(
+        [reader], [(*series, np.array(starts, np.int64))], np.array(ends, np.int64), values=with_values, sums=with_sums
     )
     for at, (low, high) in enumerate(zip(starts, ends, strict=True)):
         want = expected_statistics(kind, points, low, high)

@@ -10,7 +10,7 @@ import pytest
 
 from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
 from iotdb_cluster.simulation import SimulatedDisk
-from iotdb_cluster.storage import Store, UnitId
+from iotdb_cluster.storage import Store, UnitId, statistics_of
 from iotdb_cluster.storage.caches import PAGE_OVERHEAD_BYTES, Cache, PageCache
 
 U = UnitId(1, 0)
@@ -66,7 +66,7 @@ def test_a_window_that_is_asked_for_again_reads_no_file(tools: Any, monkeypatch:
             ((found_times, found),) = reader.read(*SERIES, low, high)
             assert np.array_equal(found_times, times[15_000:16_000])
             assert np.array_equal(found, values[15_000:16_000])
-            part = reader.window_statistics(*SERIES, np.array([low]), np.array([high]))
+            part = statistics_of([reader], [SERIES], np.array([low]), np.array([high]))
             assert (part.count[0], part.max_values[0]) == (1_000, values[15_000:16_000].max())
 
     ask()
@@ -78,7 +78,7 @@ def test_a_window_that_is_asked_for_again_reads_no_file(tools: Any, monkeypatch:
     store.delete(U, 1, 2, r"root\.sg\.d\.a", low, high)
     with store.reader(U) as reader:
         assert list(reader.read(*SERIES, low, high)) == []
-        assert reader.window_statistics(*SERIES, np.array([low]), np.array([high])).count[0] == 0
+        assert statistics_of([reader], [SERIES], np.array([low]), np.array([high])).count[0] == 0
 
 
 def test_what_only_passes_leaves_first() -> None:

@@ -12,7 +12,7 @@ import pytest
 from iotdb_cluster.common.columns import Column, DataType, Tablet, TextColumn, shape_of
 from iotdb_cluster.common.errors import CorruptData, InvariantViolation, SystemFault
 from iotdb_cluster.simulation.disk import SimulatedDisk
-from iotdb_cluster.storage import MergeRequest, Store, StoreOptions, UnitId, round_values
+from iotdb_cluster.storage import MergeRequest, Store, StoreOptions, UnitId, round_values, statistics_of
 from iotdb_cluster.storage.compaction import choose
 from iotdb_cluster.storage.manifest import Manifest, ManifestState, manifest_bytes
 from iotdb_cluster.storage.record_file import MARK, RECORD
@@ -45,7 +45,7 @@ def points(store: Store, unit: UnitId, name: str, kind: DataType, device: str = 
 def check_windows(store: Store, unit: UnitId, name: str, kind: DataType, starts: Any, ends: Any, **how: Any) -> None:
     times, values = points(store, unit, name, kind)
     with store.reader(unit) as reader:
-        got = reader.window_statistics(DEVICE, name, kind, starts, ends, **how)
+        got = statistics_of([reader], [(DEVICE, name, kind)], starts, ends, **how)
     if how.get("decimals") is not None:
         values = round_values(values, how["decimals"])
     for at, (low, high) in enumerate(zip(starts.tolist(), ends.tolist(), strict=True)):
@@ -81,8 +81,8 @@ def test_statistics_of_large_series_equal_numpy(tools: Any) -> None:
             check_windows(store, U, name, kind, starts, starts + width - 1)
             check_windows(store, U, name, kind, starts, starts + width - 1, decimals=1 if kind is D else None)
     with store.reader(U) as reader:
-        whole = reader.window_statistics(DEVICE, "a", D, np.array([MIN]), np.array([MAX]))
-        parts = reader.window_statistics(DEVICE, "a", D, np.arange(0, 130_000, 13), np.arange(12, 130_012, 13))
+        whole = statistics_of([reader], [(DEVICE, "a", D)], np.array([MIN]), np.array([MAX]))
+        parts = statistics_of([reader], [(DEVICE, "a", D)], np.arange(0, 130_000, 13), np.arange(12, 130_012, 13))
     assert parts.sum_hi is not None
     assert parts.sum_lo is not None
     assert math.fsum([*parts.sum_hi, *parts.sum_lo]) == whole.sum_hi[0]  # to the last bit, however it was grouped
@@ -104,12 +104,12 @@ def test_aggregation_decodes_edges_only(tools: Any) -> None:
     store.write(U, 1, 1, [tablet(np.arange(200_000))])
     tools.flush(store)
     with store.reader(U) as reader:
-        reader.window_statistics(DEVICE, "a", D, np.array([0]), np.array([5]))
+        statistics_of([reader], [(DEVICE, "a", D)], np.array([0]), np.array([5]))
         before = disk.reads
-        got = reader.window_statistics(DEVICE, "a", D, np.array([MIN]), np.array([MAX]))
+        got = statistics_of([reader], [(DEVICE, "a", D)], np.array([MIN]), np.array([MAX]))
         assert disk.reads == before
         assert got.count[0] == 200_000
-        reader.window_statistics(DEVICE, "a", D, np.array([10]), np.array([199_990]))
+        statistics_of([reader], [(DEVICE, "a", D)], np.array([10]), np.array([199_990]))
         assert disk.reads <= before + 4  # time and value page at both ends
 
 
@@ -147,7 +147,7 @@ def test_large_texts(tools: Any) -> None:
         with store.reader(U) as reader:
             ((_, values),) = list(reader.read(DEVICE, "t", DataType.TEXT, MIN, MAX))
             assert values.tolist() == texts
-            got = reader.window_statistics(DEVICE, "t", DataType.TEXT, np.array([0, 2, 9]), np.array([1, 3, 9]))
+            got = statistics_of([reader], [(DEVICE, "t", DataType.TEXT)], np.array([0, 2, 9]), np.array([1, 3, 9]))
             assert got.count.tolist() == [2, 2, 0]
             assert isinstance(got.last_values, TextColumn)
             assert got.last_values.tolist() == [texts[1], texts[3], b""]

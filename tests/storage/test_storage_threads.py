@@ -18,7 +18,7 @@ from iotdb_cluster.common.limits import INLINE_SORTED_MAX
 from iotdb_cluster.runtime.cancellation import Abandoned, InlineWork, OrderlyLock, Work
 from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.simulation.disk import SimulatedDisk
-from iotdb_cluster.storage import Store, StoreOptions, UnitId, UnitReader
+from iotdb_cluster.storage import Store, StoreOptions, UnitId, UnitReader, statistics_of
 
 U = UnitId(1, 0)
 LONG = DataType.INT64
@@ -37,7 +37,7 @@ def verify(reader: UnitReader, rows: int) -> int:
                 assert (values == times * 3).all()
                 seen += len(times)
             assert seen == rows
-            got = reader.window_statistics("root.sg.d", "a", LONG, np.array([MIN]), np.array([MAX]))
+            got = statistics_of([reader], [("root.sg.d", "a", LONG)], np.array([MIN]), np.array([MAX]))
             assert int(got.count[0]) == rows
             assert int(got.sum_hi[0]) == 3 * rows * (rows - 1) // 2 if got.sum_hi is not None and rows else True
             assert len(reader.series()) == (0 if not rows else 1 if rows < 100 else 2)

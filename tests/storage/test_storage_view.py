@@ -16,7 +16,7 @@ from iotdb_cluster.common.columns import Column, DataType, Tablet, TextColumn, s
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.simulation import SimulatedDisk
-from iotdb_cluster.storage import Store, StoreOptions, UnitId, chunk_facts
+from iotdb_cluster.storage import Store, StoreOptions, UnitId, chunk_facts, statistics_of
 
 U = UnitId(1, 0)
 KINDS = tuple(DataType)
@@ -130,15 +130,15 @@ def test_reads_touch_only_the_pages_they_need(tools: Any, monkeypatch: pytest.Mo
     with reopened.reader(U) as reader:
         read.clear()
         whole = np.array([-(1 << 63)]), np.array([(1 << 63) - 1])
-        assert reader.window_statistics(*series, *whole).count[0] == rows
+        assert statistics_of([reader], [series], *whole).count[0] == rows
         assert sum(read) < info.bytes // 100  # index, head and one description
         read.clear()
         next(iter(reader.read(*series, 100_000_000, 100_999_000)))
         assert len(read) == 2  # a page of times, one of values
         assert sum(read) < info.bytes // 40
         read.clear()
-        reader.window_statistics(*series, *whole)
+        statistics_of([reader], [series], *whole)
         assert not read
         edge = np.array([1_500_000]), np.array([400_000_000])
-        assert reader.window_statistics(*series, *edge).count[0] == 398_501
+        assert statistics_of([reader], [series], *edge).count[0] == 398_501
         assert len(read) == 4  # two edge blocks, each in a page of times and one of values

@@ -25,7 +25,8 @@ from iotdb_cluster.query.expressions.values import (
     refuse,
     texts,
 )
-from iotdb_cluster.schema import java_texts, read_date
+from iotdb_cluster.schema.cells import read_date
+from iotdb_cluster.schema.javatext import java_texts
 from iotdb_cluster.sql import ParseContext
 from iotdb_cluster.sql.times import time_of
 

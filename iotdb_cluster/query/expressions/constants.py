@@ -21,7 +21,7 @@ from iotdb_cluster.query.expressions.values import (
     full,
     refuse,
 )
-from iotdb_cluster.schema import read_binary, read_date
+from iotdb_cluster.schema.cells import read_binary, read_date
 from iotdb_cluster.sql.ast.expressions import Constant, ConstantKind
 from iotdb_cluster.sql.times import integer_of
 

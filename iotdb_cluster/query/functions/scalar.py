@@ -27,7 +27,7 @@ from iotdb_cluster.query.functions.definitions import (
     literal,
     number,
 )
-from iotdb_cluster.schema import read_binary, read_date
+from iotdb_cluster.schema.cells import read_binary, read_date
 from iotdb_cluster.sql import parse_expression
 from iotdb_cluster.sql.ast.expressions import Call, Constant, Expression
 

@@ -18,7 +18,7 @@ from iotdb_cluster.query.operators.basic import Limit, Operator, Pick, SlicedSta
 from iotdb_cluster.query.operators.joining import concat_rows
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.runtime.cancellation import interruptible
-from iotdb_cluster.schema import read_date
+from iotdb_cluster.schema.cells import read_date
 from iotdb_cluster.sql.ast.expressions import Constant, ConstantKind
 from iotdb_cluster.sql.ast.queries import Fill
 from iotdb_cluster.sql.times import integer_of

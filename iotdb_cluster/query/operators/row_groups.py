@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import pairwise
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Protocol
 
 import numpy as np
-import numpy.typing as npt
 
-from iotdb_cluster.common.columns import Column, DataType, Int64Array, RowBatch, TextColumn
+from iotdb_cluster.common.columns import Array, Column, DataType, Int64Array, RowBatch, TextColumn
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.expressions.arithmetic import compare
 from iotdb_cluster.query.expressions.values import Value, compute_all, doubles
@@ -22,7 +21,6 @@ from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.sql.ast.queries import ByCondition, ByCount, BySession, ByVariation
 
-Array: TypeAlias = npt.NDArray[Any]
 DROPPED = -1
 ROW_WORK_BYTES = 100  # working memory to assign one row to its group and fold it
 _LOOK_AHEAD = 64  # rows that are compared with a group's first at once; doubled as long as they belong to it

@@ -13,6 +13,7 @@ from iotdb_cluster.query.budget import Reservation, batch_bytes
 from iotdb_cluster.query.expressions.values import text_ranks
 from iotdb_cluster.query.operators.basic import Operator, Stage, rows_for_width
 from iotdb_cluster.query.operators.joining import concat_rows
+from iotdb_cluster.query.partials import order_keys
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.runtime.cancellation import interruptible
 
@@ -116,13 +117,8 @@ def _ranks(column: Column) -> Int64Array:
     """Return integers in the order of the cells, and 0 for null. NaN is the greatest number."""
     if isinstance(column.values, TextColumn):
         ranks = text_ranks(column.values)
-    elif column.values.dtype.kind == "f":
-        numbers = column.values.astype(np.float64)
-        numbers[np.isnan(numbers)] = np.nan  # one bit pattern for all of them
-        ranks = numbers.view(np.int64)
-        ranks[ranks < 0] ^= INT64_MAX
     else:
-        ranks = column.values.astype(np.int64)
+        ranks = order_keys(column.values).astype(np.int64)
     if column.valid is not None:
         ranks[~column.valid] = 0
     return ranks

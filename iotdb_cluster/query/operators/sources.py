@@ -11,7 +11,7 @@ from iotdb_cluster.common.columns import BoolArray, RowBatch
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.query.expressions.values import Frame, Leaf, Value
 from iotdb_cluster.query.functions.series import SeriesCall
-from iotdb_cluster.query.intervals import EVER, Intervals, complement, intersect, times_within, unite
+from iotdb_cluster.query.intervals import times_within
 from iotdb_cluster.query.operators.basic import (
     BATCH_ROWS_MIN,
     Chain,
@@ -23,21 +23,9 @@ from iotdb_cluster.query.operators.basic import (
     rows_for_width,
 )
 from iotdb_cluster.query.requests import SeriesInfo, Steps
-from iotdb_cluster.sql.ast.expressions import (
-    Between,
-    Binary,
-    Constant,
-    ConstantKind,
-    Expression,
-    Member,
-    TimeOperand,
-    Unary,
-    Untyped,
-)
-from iotdb_cluster.sql.times import integer_of
+from iotdb_cluster.sql.intervals import EVER, Intervals, intersect
 
 SCANS_MAX = 8  # intervals that are scanned one by one; more are scanned as one, and the rows between them dropped
-_REVERSED = {"<": ">", "<=": ">=", ">": "<", ">=": "<=", "=": "=", "!=": "!="}
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,55 +39,6 @@ class Condition:
     def series(self) -> tuple[SeriesInfo, ...]:
         leaves = () if self.value is None else self.value.leaves
         return tuple(leaf for leaf in leaves if isinstance(leaf, SeriesInfo))
-
-
-def _moment(node: Expression) -> int | None:
-    if isinstance(node, Constant) and node.kind in (ConstantKind.NUMBER, ConstantKind.TIME):
-        time = integer_of(node.text)
-        return time if time is not None and INT64_MIN <= time <= INT64_MAX else None
-    return None
-
-
-def _related(op: str, time: int) -> Intervals:
-    if op == "=":
-        return ((time, time),)
-    if op == "!=":
-        return complement(((time, time),))
-    if op in ("<", "<="):
-        high = time - (op == "<")
-        return ((INT64_MIN, high),) if high >= INT64_MIN else ()
-    low = time + (op == ">")
-    return ((low, INT64_MAX),) if low <= INT64_MAX else ()
-
-
-def times_of(node: Expression) -> tuple[Intervals, bool]:
-    """(the times at which a condition can hold, whether it says nothing else)."""
-    match node:
-        case Constant(ConstantKind.BOOLEAN, text):
-            return (EVER if text.lower() == "true" else ()), True
-        case Untyped(child):
-            return times_of(child)
-        case Unary("!", child):
-            inside, exact = times_of(child)
-            return (complement(inside), True) if exact else (EVER, False)
-        case Binary("&" | "|" as op, left, right):
-            (a, a_exact), (b, b_exact) = times_of(left), times_of(right)
-            return (intersect([a, b]) if op == "&" else unite([a, b])), a_exact and b_exact
-        case Binary(op, TimeOperand(), right) if op in _REVERSED and (time := _moment(right)) is not None:
-            return _related(op, time), True
-        case Binary(op, left, TimeOperand()) if op in _REVERSED and (time := _moment(left)) is not None:
-            return _related(_REVERSED[op], time), True
-        case Between(TimeOperand(), low, high, negated):
-            least, most = _moment(low), _moment(high)
-            if least is not None and most is not None:
-                inside = ((least, most),) if least <= most else ()
-                return (complement(inside) if negated else inside), True
-        case Member(TimeOperand(), constants, negated):
-            times = [_moment(one) for one in constants]
-            if None not in times:
-                inside = unite([((time, time),) for time in times if time is not None])
-                return (complement(inside) if negated else inside), True
-    return EVER, False
 
 
 def frame_of(leaves: Sequence[Leaf], rows: RowBatch) -> Frame:

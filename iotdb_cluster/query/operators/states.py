@@ -9,10 +9,11 @@ import numpy as np
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.query import partials
 from iotdb_cluster.query.budget import Reservation, scaled
-from iotdb_cluster.query.intervals import Intervals, cut_windows
+from iotdb_cluster.query.intervals import cut_windows
 from iotdb_cluster.query.panes import Panes
 from iotdb_cluster.query.partials import Partials
 from iotdb_cluster.query.requests import Aggregate, Needs, SeriesInfo, Steps
+from iotdb_cluster.sql.intervals import Intervals
 
 STATES_MAX = 100_000  # states (series times windows) of one request
 WINDOWS_MAX = 10_000  # windows of one request

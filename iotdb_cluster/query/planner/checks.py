@@ -7,12 +7,12 @@ from iotdb_cluster.query.errors import refuse_statement
 from iotdb_cluster.query.expressions.compiler import aggregates_in, is_aggregate
 from iotdb_cluster.query.expressions.values import refuse
 from iotdb_cluster.query.functions.registry import LEGACY_FUNCTIONS, aggregate_of
-from iotdb_cluster.query.operators.sources import times_of
 from iotdb_cluster.query.planner.plain import END_TIME, is_aggregation, is_usual, plain_of
 from iotdb_cluster.query.planner.series import descending_by_time, is_order_word
 from iotdb_cluster.sql.ast.expressions import Call, Constant, ConstantKind, Expression, Path, children_of, has_paths
 from iotdb_cluster.sql.ast.queries import ByCondition, ByCount, ByVariation, Query
 from iotdb_cluster.sql.ast.statements import GroupByTime
+from iotdb_cluster.sql.intervals import times_of
 
 
 def check_query(query: Query, options: QueryOptions) -> None:
@@ -47,7 +47,7 @@ def check_query(query: Query, options: QueryOptions) -> None:
         raise refuse("Limit or slimit are not supported yet in GROUP BY TAGS")
     if query.tags and any(not _is_of_series(item.expression) for item in query.items):
         raise refuse("GROUP BY TAGS takes aggregations of series as they stand: expressions can't be used in it")
-    if query.tags and query.where is not None and not times_of(query.where)[1]:
+    if query.tags and not times_of(query.where)[1]:
         raise refuse("Only time filters are supported in GROUP BY TAGS query")
     _check_order(query, aggregation)
     if query.levels and query.grouping is not None and not isinstance(query.grouping, GroupByTime):

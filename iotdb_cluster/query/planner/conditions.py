@@ -14,8 +14,9 @@ from iotdb_cluster.query.expressions.compiler import Compiler, Find
 from iotdb_cluster.query.expressions.untyped import UntypedCompiler
 from iotdb_cluster.query.expressions.values import BOOLEAN, EXECUTE_ERROR, SEMANTIC_ERROR, Frame, Value, refuse
 from iotdb_cluster.query.functions.series import SeriesCall
-from iotdb_cluster.query.operators.sources import Condition, times_of
+from iotdb_cluster.query.operators.sources import Condition
 from iotdb_cluster.sql.ast.expressions import Binary, Call, Constant, ConstantKind, Expression, Untyped, children_of
+from iotdb_cluster.sql.intervals import times_of
 
 _NODES = {kind.__name__: kind for kind in get_args(Expression)}
 

@@ -19,10 +19,9 @@ from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
 from iotdb_cluster.query.device_pages import Page, batch_of, first_devices
 from iotdb_cluster.query.device_states import run_starts
 from iotdb_cluster.query.expressions.values import compute_all
-from iotdb_cluster.query.intervals import EVER, intersect
 from iotdb_cluster.query.operators.basic import Limit, Operator, Stage, rows_for_width
 from iotdb_cluster.query.operators.joining import drop_empty_rows, scatter
-from iotdb_cluster.query.operators.sources import frame_of, times_of
+from iotdb_cluster.query.operators.sources import frame_of
 from iotdb_cluster.query.operators.states import STATES_MAX
 from iotdb_cluster.query.panes import Panes
 from iotdb_cluster.query.plan import QueryContext, drive
@@ -36,6 +35,7 @@ from iotdb_cluster.query.windows import Bounds, WholeWindow, Windows, windows_of
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.statements import GroupByTime
+from iotdb_cluster.sql.intervals import intersect, times_of
 from iotdb_cluster.sql.names import shown_path
 
 GROWTH = 4  # of a chunk, and of the response for a LIMIT, from one request to the next
@@ -71,7 +71,7 @@ class DeviceChunks(Operator):
         self._query, self._context, self._layout, self._demand = query, context, layout, demand
         self._paths, self._fleet, self._plans = matched.paths, matched.fleet, plans
         self._method = max((plan.method for plan in plans.values()), default=Method.ROWS)
-        self._intervals = EVER if query.where is None else times_of(query.where)[0]
+        self._intervals = times_of(query.where)[0]
         self._run: Bounds | None = None  # all windows, if those of several devices fit in a request
         self._size_max = CHUNK_DEVICES_MAX if context.device_requests else 1
         self._position = 0  # of the first device that has not been read

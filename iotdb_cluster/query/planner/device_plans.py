@@ -27,7 +27,7 @@ from iotdb_cluster.query.expressions.compiler import Find, Named, keeps_state
 from iotdb_cluster.query.expressions.values import Leaf, compute_all
 from iotdb_cluster.query.functions.aggregates import AggregateCall
 from iotdb_cluster.query.functions.series import SeriesCall
-from iotdb_cluster.query.operators.sources import frame_of, times_of
+from iotdb_cluster.query.operators.sources import frame_of
 from iotdb_cluster.query.panes import Panes
 from iotdb_cluster.query.plan import QueryContext
 from iotdb_cluster.query.planner.conditions import condition_of, expression_to_json
@@ -41,6 +41,7 @@ from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.sql.ast.expressions import Call, Cast, Expression, Path, TimeOperand, children_of, paths_of
 from iotdb_cluster.sql.ast.queries import OrderKey, Query
 from iotdb_cluster.sql.ast.statements import GroupByTime
+from iotdb_cluster.sql.intervals import times_of
 from iotdb_cluster.sql.names import shown_node, shown_path
 from iotdb_cluster.storage import DeviceRows
 
@@ -124,7 +125,7 @@ class SetPlan:
         else:
             self.method = Method.ROWS
         self._scanned = list(dict.fromkeys([*self.series, *condition.series]))
-        exact = query.where is None or times_of(query.where)[1]
+        exact = times_of(query.where)[1]
         self._where = None if exact else settled_where(query, part.find)
 
     def request(self, devices: list[str], method: Method, first_slot: int = 0) -> DevicePart:

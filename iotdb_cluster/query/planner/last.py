@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import cache
-from itertools import repeat
-from operator import add, lt
 
 import numpy as np
 from msgspec import structs
@@ -14,22 +12,30 @@ from msgspec import structs
 from iotdb_cluster.common.columns import Column, DataType, RowBatch, TextColumn, bytes_of_text
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.query.expressions.values import refuse
-from iotdb_cluster.query.intervals import EVER, Intervals
 from iotdb_cluster.query.operators.basic import Operator
 from iotdb_cluster.query.operators.sorting import Sort, SortKey
-from iotdb_cluster.query.operators.sources import InIntervals, times_of
+from iotdb_cluster.query.operators.sources import InIntervals
 from iotdb_cluster.query.plan import Header, Plan, QueryContext, header_of
 from iotdb_cluster.query.planner.by_time import match_few
-from iotdb_cluster.query.planner.device_last import LastOfDevices
-from iotdb_cluster.query.planner.matching import Matched, in_from_order, match_sets, reads_sets, spans_devices
+from iotdb_cluster.query.planner.device_last import LastOfDevices, can_hold_items
+from iotdb_cluster.query.planner.matching import (
+    Matched,
+    in_from_order,
+    interleaves,
+    match_sets,
+    reads_sets,
+    spans_devices,
+)
 from iotdb_cluster.query.planner.parts import Chained
 from iotdb_cluster.query.planner.select_list import listed_series, sliced
 from iotdb_cluster.query.planner.series import finder, match_all, paged, rows_wanted
 from iotdb_cluster.query.requests import Aggregate, Last, Needs, Point, SeriesInfo, Steps
 from iotdb_cluster.runtime.cancellation import interruptible
-from iotdb_cluster.schema import java_text, split_path
+from iotdb_cluster.schema import split_path
+from iotdb_cluster.schema.javatext import java_text
 from iotdb_cluster.sql.ast.expressions import Path, TimeOperand
 from iotdb_cluster.sql.ast.queries import OrderKey, Query
+from iotdb_cluster.sql.intervals import Intervals, times_of
 from iotdb_cluster.sql.names import shown_path
 
 SERIES_MAX = 1_000  # of one request
@@ -40,7 +46,7 @@ def prepare_last(query: Query, context: QueryContext) -> Steps[Plan]:
     options = context.dialect.query
     if not all(isinstance(item.expression, Path) for item in query.items):
         raise refuse("Last queries can only be applied on raw time series.")
-    intervals, exact = (EVER, True) if query.where is None else times_of(query.where)
+    intervals, exact = times_of(query.where)
     if not exact:
         raise refuse("Only time filters are supported in LAST query")
     searched = ((intervals[0][0], INT64_MAX),) if options.last_filters_newest and intervals else intervals
@@ -70,9 +76,13 @@ def _last_rows(query: Query, context: QueryContext, intervals: Intervals) -> Ste
         wanted = None if query.order else rows_wanted(query)
         if not in_select_order:
             return LastOfDevices(matched, intervals, wanted, context.dialect)
+        unsorted = interleaves(matched.fleet)
+        matched = Matched(matched.paths, in_from_order(matched.fleet))
+        if wanted is None and not unsorted and can_hold_items(matched):
+            return LastOfDevices(matched, intervals, wanted, context.dialect)
         sources = (
             Sort(rows, [SortKey(0)]) if unsorted else rows
-            for part, unsorted in _by_item(matched)
+            for part in _by_item(matched, unsorted)
             for rows in [LastOfDevices(part, intervals, wanted, context.dialect)]
         )
         return Chained((DataType.TEXT,) * 3, sources)
@@ -87,12 +97,9 @@ def _last_rows(query: Query, context: QueryContext, intervals: Intervals) -> Ste
     return LastRows([(one, name) for name, one in by_name.items()], intervals)
 
 
-def _by_item(matched: Matched) -> Iterator[tuple[Matched, bool]]:
-    """Yield the series of each path that no earlier path shows, and whether they still have to be sorted by name."""
+def _by_item(matched: Matched, unsorted: bool) -> Iterator[Matched]:
+    """Yield the series of each path that no earlier path shows; if they are `unsorted`, apart for each prefix."""
     fleet = matched.fleet
-    # Paths have the order of their devices, unless the series of d1.x or d1-x sort before some of those of d1.
-    unsorted = any(map(lt, fleet.devices[1:], map(add, fleet.devices, repeat("/"))))
-    fleet = in_from_order(fleet)
     shown: list[set[tuple[int, bool]]] = [set() for _ in fleet.sets]  # by set: (measurement, whether by its alias)
     for group, path in enumerate(matched.paths):
         sets = []
@@ -107,7 +114,7 @@ def _by_item(matched: Matched) -> Iterator[tuple[Matched, bool]]:
         for origin in np.unique(fleet.origins[selected]) if unsorted else [None] * int(selected.any()):
             wanted = selected if origin is None else selected & (fleet.origins == origin)
             part = fleet if wanted.all() else fleet.take(np.flatnonzero(wanted))
-            yield Matched([path], replace(part, sets=sets)), unsorted
+            yield Matched([path], replace(part, sets=sets))
 
 
 def _key(key: OrderKey) -> SortKey:

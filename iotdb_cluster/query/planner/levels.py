@@ -19,9 +19,7 @@ from iotdb_cluster.query.device_sets import Fleet
 from iotdb_cluster.query.device_states import dense, state_kind
 from iotdb_cluster.query.expressions.compiler import SUBSTITUTES_MAX, Named, is_aggregate, too_many_substitutes
 from iotdb_cluster.query.functions.registry import AGGREGATES
-from iotdb_cluster.query.intervals import EVER
 from iotdb_cluster.query.operators.basic import Operator, Stage
-from iotdb_cluster.query.operators.sources import times_of
 from iotdb_cluster.query.partials import Partials
 from iotdb_cluster.query.plan import Plan, QueryContext
 from iotdb_cluster.query.planner.matching import Matched, in_from_order
@@ -35,6 +33,7 @@ from iotdb_cluster.schema import split_path
 from iotdb_cluster.sql.ast.expressions import Call, Expression, Path, children_of, paths_of
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.statements import GroupByTime
+from iotdb_cluster.sql.intervals import EVER, times_of
 
 NAMES_AT_ONCE = 16_384  # devices that one call of a C function processes
 
@@ -54,7 +53,7 @@ def is_reducible(query: Query) -> bool:
     """Return whether data groups can compute all aggregations, unless they compare strings."""
     if not (query.grouping is None or isinstance(query.grouping, GroupByTime)):
         return False
-    return (query.where is None or times_of(query.where)[1]) and all(
+    return times_of(query.where)[1] and all(
         AGGREGATES[call.name.upper()].is_partial and len(call.arguments) == 1 and isinstance(call.arguments[0], Path)
         for call in aggregate_calls(query)
     )

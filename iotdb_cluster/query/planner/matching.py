@@ -5,7 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from operator import itemgetter
+from itertools import repeat
+from operator import add, itemgetter, lt
 
 import numpy as np
 from msgspec import structs
@@ -27,6 +28,7 @@ from iotdb_cluster.sql.names import shown_path
 PREFIXES_MIN = 4  # a statement that names fewer devices one by one is faster series by series
 CHUNK_DEVICES_MAX = 16_384  # devices of one request
 _PLAIN_BYTES = bytes(code for code in range(128) if chr(code).isalnum()) + b"_.\n"
+_FROM_SLASH = bytes(range(ord("/"), 256))
 _QUOTED_NODE = re.compile(r"\.([0-9]+(?=[.\n])|[A-Za-z0-9_\u2e80-\u9fff]*+[^.\n]++)")
 
 
@@ -99,6 +101,16 @@ def _with_storage_types(members: MeasurementSet) -> MeasurementSet:
         return members
     measurements = tuple(structs.replace(one, declared_type=one.type.name) for one in members.measurements)
     return structs.replace(members, measurements=measurements)
+
+
+def interleaves(fleet: Fleet) -> bool:
+    """Return whether the series of a device, such as d1.x or d1-x, can sort before some of an earlier one, d1."""
+    devices = fleet.devices
+    # That needs a name with a character below "/", or devices of different depths.
+    skeleton = "\n".join([*devices, ""]).encode().translate(None, _FROM_SLASH)
+    if skeleton == skeleton[: skeleton.find(b"\n") + 1] * len(devices) and not skeleton.translate(None, b".\n"):
+        return False
+    return any(map(lt, devices[1:], map(add, devices, repeat("/"))))
 
 
 def in_from_order(fleet: Fleet) -> Fleet:

@@ -12,10 +12,11 @@ from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.query.budget import Reservation, scaled
 from iotdb_cluster.query.device_sets import Fleet
 from iotdb_cluster.query.device_states import Collector, States, StatesByKind, reduced, states_bytes
-from iotdb_cluster.query.intervals import Intervals, cut_windows
+from iotdb_cluster.query.intervals import cut_windows
 from iotdb_cluster.query.operators.states import STATES_MAX
 from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX
 from iotdb_cluster.query.requests import AggregateDevices, DevicePart, Needs, Output, Steps
+from iotdb_cluster.sql.intervals import Intervals
 
 
 def states_of_windows(

@@ -18,7 +18,6 @@ from iotdb_cluster.query.functions.aggregates import AggregateCall
 from iotdb_cluster.query.operators.basic import Memory, Operator, SlicedStage, rows_for_width
 from iotdb_cluster.query.operators.output import Calculate
 from iotdb_cluster.query.operators.sorting import Sort, SortKey
-from iotdb_cluster.query.operators.sources import times_of
 from iotdb_cluster.query.operators.states import STATES_MAX, windows_per_run
 from iotdb_cluster.query.operators.window_aggregation import WindowRows, is_direct
 from iotdb_cluster.query.plan import QueryContext
@@ -38,6 +37,7 @@ from iotdb_cluster.query.windows import WholeWindow, Windows, windows_of
 from iotdb_cluster.sql.ast.expressions import Path
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.statements import GroupByTime
+from iotdb_cluster.sql.intervals import times_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -207,7 +207,7 @@ class _Together:
         grouping = query.grouping
         if not parts or not is_aggregation(query) or query.having is not None:
             return None
-        if query.where is not None and not times_of(query.where)[1]:  # the parts have conditions of their own
+        if not times_of(query.where)[1]:  # the parts have conditions of their own
             return None
         if grouping is not None and not isinstance(grouping, GroupByTime):
             return None

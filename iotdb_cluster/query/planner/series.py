@@ -32,7 +32,6 @@ from iotdb_cluster.query.expressions.values import (
     refuse,
 )
 from iotdb_cluster.query.functions.aggregates import AggregateCall
-from iotdb_cluster.query.intervals import intersect
 from iotdb_cluster.query.operators.basic import Limit, LimitEach, Operator, Pick, Stage, WithoutNull
 from iotdb_cluster.query.operators.fill import Reread, filled, reread_all
 from iotdb_cluster.query.operators.output import Calculate
@@ -69,6 +68,7 @@ from iotdb_cluster.sql.ast.expressions import (
 )
 from iotdb_cluster.sql.ast.queries import ByCondition, ByCount, ByVariation, OrderKey, Query
 from iotdb_cluster.sql.ast.statements import GroupByTime, is_full_path
+from iotdb_cluster.sql.intervals import intersect
 from iotdb_cluster.sql.names import shown_node, shown_path
 
 _ENDS = Path(END_TIME)

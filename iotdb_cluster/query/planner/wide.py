@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from itertools import pairwise
 
 import numpy as np
 
@@ -15,15 +14,13 @@ from iotdb_cluster.query.device_states import StateKind, dense, state_kind
 from iotdb_cluster.query.expressions.values import Kind
 from iotdb_cluster.query.functions.aggregates import AggregateCall
 from iotdb_cluster.query.functions.definitions import AggregateFunction
-from iotdb_cluster.query.intervals import EVER
 from iotdb_cluster.query.operators.basic import Limit, Operator
 from iotdb_cluster.query.operators.fill import filled
-from iotdb_cluster.query.operators.sources import times_of
 from iotdb_cluster.query.operators.states import windows_per_run
 from iotdb_cluster.query.panes import Panes
 from iotdb_cluster.query.plan import Plan, QueryContext, in_memory
 from iotdb_cluster.query.planner.levels import aggregate_calls, is_reducible
-from iotdb_cluster.query.planner.matching import Matched, shown_devices
+from iotdb_cluster.query.planner.matching import Matched, interleaves, shown_devices
 from iotdb_cluster.query.planner.merged_states import Member, Merging
 from iotdb_cluster.query.planner.plain import plain_of
 from iotdb_cluster.query.planner.select_list import compiler_for
@@ -34,6 +31,7 @@ from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.sql.ast.expressions import TimeOperand, paths_of
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.statements import GroupByTime
+from iotdb_cluster.sql.intervals import times_of
 from iotdb_cluster.sql.names import shown_node
 
 COLUMN_BYTES = 500  # the name, header entries and arrays of one column
@@ -101,8 +99,7 @@ def plan_wide(query: Query, context: QueryContext, matched: Matched) -> Plan:
 
 def _path_ranks(fleet: Fleet, sources: Sequence[_Source], devices: Int64Array) -> Int64Array:
     """Return a key for each column, with which a stable sort puts the columns in the order of their series' paths."""
-    # The order of devices is the same, unless the series of d1.x or d1-x sort before some of those of d1.
-    if not any(after < f"{before}/" for before, after in pairwise(fleet.devices)):
+    if not interleaves(fleet):
         return devices
     paths: list[str] = []
     for source in interruptible(sources):
@@ -124,7 +121,7 @@ class WideRows(Operator):
         types: Sequence[DataType],
     ) -> None:
         self.types = tuple(types)
-        self._intervals = EVER if query.where is None else times_of(query.where)[0]
+        self._intervals = times_of(query.where)[0]
         self._descending = descending_by_time(query)
         windows: Windows = WholeWindow()
         if isinstance(query.grouping, GroupByTime):

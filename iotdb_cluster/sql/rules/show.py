@@ -9,12 +9,12 @@ from lark.lexer import Token
 from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.schema import Choice
 from iotdb_cluster.sql.ast import show
-from iotdb_cluster.sql.ast.expressions import Expression
+from iotdb_cluster.sql.ast.expressions import Constant, ConstantKind, Expression, children_of
 from iotdb_cluster.sql.ast.nesting import check_nesting
+from iotdb_cluster.sql.intervals import times_of
 from iotdb_cluster.sql.rules.common import Clause, fields_of
-from iotdb_cluster.sql.rules.time_ranges import time_ranges
 from iotdb_cluster.sql.source import SOURCE
-from iotdb_cluster.sql.times import int64_of, semantic_error
+from iotdb_cluster.sql.times import int64_of, integer_of, semantic_error
 
 ANYWHERE = "root.**"
 # These need MAINTAIN. DATANODES and VARIABLES do not: clients find the other nodes and the time unit through them.
@@ -33,6 +33,15 @@ def _below(parts: tuple[Any, ...]) -> Clause:
     if "times" in fields and "level" in fields:
         raise semantic_error("TIME condition and GROUP BY LEVEL cannot be used at the same time.")
     return {"path": paths[0] if paths else ANYWHERE} | fields
+
+
+def _has_truth_value(node: Expression) -> bool:
+    """Raises CallerError for an integer that is too large for a time."""
+    if not isinstance(node, Constant):
+        return any(map(_has_truth_value, children_of(node)))
+    if node.kind is ConstantKind.NUMBER and integer_of(node.text) is not None:
+        int64_of(node.text)
+    return node.kind is ConstantKind.BOOLEAN
 
 
 class ShowRules:
@@ -75,8 +84,8 @@ class ShowRules:
 
     def time_filter(self, condition: Expression) -> Clause:
         check_nesting([condition])
-        ranges = time_ranges(condition)
-        if ranges is None:
+        ranges, exact = times_of(condition)
+        if _has_truth_value(condition) or not exact:
             raise semantic_error(
                 "Value Filter can't exist in the condition of SHOW/COUNT clause, only time condition supported"
             )

@@ -15,6 +15,7 @@ from lark.lexer import Lexer, Token
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import STATEMENT_DEPTH_MAX, STATEMENT_TOKENS_MAX
+from iotdb_cluster.sql.lexer import SHARED_SYMBOLS
 from iotdb_cluster.sql.source import Source, shown, syntax_error
 
 # Read at import: the first statement may be parsed on an event loop, which must not open files.
@@ -43,28 +44,7 @@ KEYWORDS = NAME_KEYWORDS | frozenset(_RESERVED_WORDS.split())
 _WORD_TYPES = {word: f"_{word}" for word in KEYWORDS} | {"ROOT": "ROOT"}
 _WORD_TYPES |= {"G": "_GLOBAL", "&": "_AND", "&&": "_AND", "+": "PLUS"}
 
-_SYMBOLS = {
-    ",": "_COMMA",
-    ".": "_DOT",
-    "(": "_LPAR",
-    ")": "_RPAR",
-    "[": "_LSQUARE",
-    "]": "_RSQUARE",
-    ";": "_SEMICOLON",
-    "*": "STAR",
-    "-": "MINUS",
-    "=": "EQ",
-    "==": "EQ",
-    ">": "GT",
-    ">=": "GE",
-    "<": "LT",
-    "<=": "LE",
-    "!=": "NE",
-    "<>": "NE",
-    "!": "_NOT",
-    "|": "_OR",
-    "||": "_OR",
-}
+_SYMBOLS = SHARED_SYMBOLS | {"*": "STAR", "!": "_NOT", "|": "_OR", "||": "_OR"}
 # All types that a token can have; the grammar declares them.
 _LITERALS = ("NAN", "INT", "EXPONENT", "DURATION", "DATETIME", "SINGLE_QUOTED", "DOUBLE_QUOTED")
 TERMINALS = frozenset((*_WORD_TYPES.values(), *_SYMBOLS.values(), *_LITERALS, "ID", "NOW", "_LAST_AS_NAME"))

@@ -8,9 +8,8 @@ from operator import itemgetter
 from typing import Any
 
 import numpy as np
-import numpy.typing as npt
 
-from iotdb_cluster.common.columns import BoolArray, Column, DataType, Int64Array, TextColumn, concat_columns
+from iotdb_cluster.common.columns import Array, BoolArray, Column, DataType, Int64Array, TextColumn, concat_columns
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.runtime.cancellation import interruptible, interruption_point
@@ -28,8 +27,6 @@ from iotdb_cluster.storage.statistics.segments import Total, total_of_blocks, to
 from iotdb_cluster.storage.tables import Table
 from iotdb_cluster.storage.tombstones import Ranges
 from iotdb_cluster.storage.types import FileInfo, Position
-
-Array = npt.NDArray[Any]
 
 SMALL_FILE_BYTES = 64 * 1024  # a file of up to this size tells the totals of all its series together
 CUT_BYTES = 500  # memory that the statistics of a range take, with their key

@@ -15,8 +15,7 @@ from iotdb_cluster.storage.chunk.pages import PageRecord
 from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, Codec
 from iotdb_cluster.storage.codecs.numbers import Hints
 from iotdb_cluster.storage.codecs.pages import PageEncoder, encode_bits
-from iotdb_cluster.storage.merge import together
-from iotdb_cluster.storage.tables import Table
+from iotdb_cluster.storage.tables import Table, together
 
 PAGE_BYTES_MAX = 4 << 20  # a page of all columns ends early at this size in memory
 NO_PAGE: PageRecord = (0, 0, 0, 0, 0, CODEC_VERSION, 0)

@@ -8,10 +8,9 @@ from typing import Any
 
 import lz4.block
 import numpy as np
-import numpy.typing as npt
 from crc32c import crc32c
 
-from iotdb_cluster.common.columns import Column, DataType, Int64Array, TextColumn, native
+from iotdb_cluster.common.columns import Array, Column, DataType, Int64Array, TextColumn, native
 from iotdb_cluster.common.errors import SystemFault, check
 from iotdb_cluster.common.limits import PAGE_ROWS, STATISTICS_ROWS
 from iotdb_cluster.runtime.world import FileSystem
@@ -34,7 +33,6 @@ GROUP_ROWS_MAX = 1 << 20  # rows of one row group; its description is read as a 
 TABLE_ROWS_MAX = 1 << 22  # a table group ends with the device that reaches this; its head is read as a whole
 PAGE_BYTES_MAX = 32 << 20  # a page of rows that takes more memory ends early, and its row group with it
 WIDE_COLUMNS = 64  # row groups of more columns have pages of PAGE_ROWS at most
-Array = npt.NDArray[Any]
 
 
 class ChunkWriter:

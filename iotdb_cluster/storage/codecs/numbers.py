@@ -22,11 +22,11 @@ import numpy as np
 import numpy.typing as npt
 from pcodec import ChunkConfig, DeltaSpec, ModeSpec, standalone
 
+from iotdb_cluster.common.columns import Array
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.storage.codecs.compression import THOROUGH_LEVEL
 from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, Codec, Encoded, pack_nested, take_nested
 
-Array = npt.NDArray[Any]
 PCO_CELLS_MIN = 24  # below that its head outweighs what it saves
 STRIDE_CELLS_MIN = 3
 SAMPLE_CELLS = 512

@@ -13,13 +13,14 @@ from typing import TypeAlias
 
 import numpy as np
 
-from iotdb_cluster.common.columns import DataType, Int64Array, TextColumn, native
+from iotdb_cluster.common.columns import Array, DataType, Int64Array, TextColumn, native
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.storage.chunk.grouping import SeriesKey
-from iotdb_cluster.storage.chunk.reader import Array, ChunkFile
-from iotdb_cluster.storage.merge import MemorySource, Source, merged, together
+from iotdb_cluster.storage.chunk.reader import ChunkFile
+from iotdb_cluster.storage.merge import MemorySource, Source, merged
 from iotdb_cluster.storage.statistics.segments import BLOCK, Total, block_statistics
+from iotdb_cluster.storage.tables import together
 from iotdb_cluster.storage.tombstones import NOTHING_DELETED, Ranges
 from iotdb_cluster.storage.types import FileInfo
 

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 import numpy as np
 import numpy.typing as npt
 
-from iotdb_cluster.common.columns import Column, DataType, Int64Array, TextColumn
+from iotdb_cluster.common.columns import Array, Column, DataType, Int64Array, TextColumn
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.codecs.ids import pack_nested, take_nested
@@ -17,7 +17,6 @@ from iotdb_cluster.storage.statistics.sums import merged_sums, segment_sums
 
 PACKED_BLOCKS_MIN = 24  # fewer statistics blocks stand as they are
 
-Array = npt.NDArray[Any]
 
 # One statistics block. Values stand as their bits, widened to 64 with zeros; numbers a type has not are 0.
 BLOCK = np.dtype(

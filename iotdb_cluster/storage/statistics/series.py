@@ -11,14 +11,14 @@ from contextlib import suppress
 
 import numpy as np
 
-from iotdb_cluster.common.columns import DataType, Int64Array
+from iotdb_cluster.common.columns import Array, DataType, Int64Array
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.interface import ReadInterface
 from iotdb_cluster.storage.shared.parts import FilePart, SharedFile
 from iotdb_cluster.storage.statistics.scalar_totals import FEW, joined
 from iotdb_cluster.storage.statistics.segments import BLOCK
-from iotdb_cluster.storage.statistics.window_partials import Array, Partials, Plan, finish
+from iotdb_cluster.storage.statistics.window_partials import Partials, Plan, finish
 from iotdb_cluster.storage.statistics.windows import add_series
 from iotdb_cluster.storage.types import Statistics
 

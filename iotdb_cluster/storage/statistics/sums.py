@@ -9,14 +9,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from typing import Any, TypeAlias
+from typing import Any
 
 import numpy as np
 import numpy.typing as npt
 
-from iotdb_cluster.common.columns import Int64Array
-
-Float64Array: TypeAlias = npt.NDArray[np.float64]
+from iotdb_cluster.common.columns import Float64Array, Int64Array
 
 HUGE = 2.0**900  # above it the splitting constants could overflow
 SCALE = 2.0**200

@@ -12,12 +12,10 @@ from typing import Any, Self
 import numpy as np
 import numpy.typing as npt
 
-from iotdb_cluster.common.columns import DataType, Int64Array, TextColumn, Values, concat_values, spread
+from iotdb_cluster.common.columns import Array, DataType, Int64Array, TextColumn, Values, concat_values, spread
 from iotdb_cluster.storage.statistics.segments import from_bits, largest_of, segment_bounds, smallest_of
 from iotdb_cluster.storage.statistics.sums import merged_sums, round_values, segment_sums
 from iotdb_cluster.storage.types import Statistics
-
-Array = npt.NDArray[Any]
 
 
 @dataclass(frozen=True, slots=True)

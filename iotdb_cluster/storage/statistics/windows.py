@@ -9,20 +9,16 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Protocol
 
 import numpy as np
-import numpy.typing as npt
 
-from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, TextColumn, Values, concat_values, native
+from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, TextColumn, Values, concat_values, native
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.storage.merge import MemorySource, Source, merged
 from iotdb_cluster.storage.statistics.segments import BLOCK, block_statistics
 from iotdb_cluster.storage.statistics.window_partials import Partials, Plan
 from iotdb_cluster.storage.tables import Table
-
-Array = npt.NDArray[Any]
-
 
 REDUCED_ROWS = 65_536  # points that were read are brought to partial results when there are so many
 CUTS_MAX = 512  # parts of blocks that are remembered, of one series and query; a query of more reads their points

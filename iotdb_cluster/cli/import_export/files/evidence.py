@@ -11,7 +11,7 @@ import pyarrow.compute as pc
 
 from iotdb_cluster.cli.import_export.files.records import MARK
 from iotdb_cluster.cli.import_export.files.values import NO_VALUE, Reading, bare, cast, plain_numbers, trimmed, without
-from iotdb_cluster.schema import ValueClass
+from iotdb_cluster.schema.inference import ValueClass
 
 ODD_WORDS_MAX = 50  # different ones that are remembered of a column
 _CERTAIN_POINT = (

@@ -16,7 +16,8 @@ from iotdb_cluster.cli.import_export.files.tables import Part, Progress, Table
 from iotdb_cluster.cli.import_export.files.tags import Key, TagColumns
 from iotdb_cluster.cli.import_export.files.values import Reading
 from iotdb_cluster.common.columns import ClientType
-from iotdb_cluster.schema import common_type, join_path, split_device
+from iotdb_cluster.schema import join_path, split_device
+from iotdb_cluster.schema.inference import common_type
 from iotdb_cluster.sql.names import shown_path
 
 # What the server knows about a device: measurement or alias -> (measurement, type).

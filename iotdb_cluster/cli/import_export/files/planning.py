@@ -29,7 +29,8 @@ from iotdb_cluster.cli.import_export.files.time_rules import check_times, needs_
 from iotdb_cluster.cli.import_export.files.values import Reading
 from iotdb_cluster.cli.import_export.files.zones import default_zone, zone_place
 from iotdb_cluster.common.columns import ClientType
-from iotdb_cluster.schema import ROOT, WHOLE_COLUMN_RULES, ValueClass, join_path, series_type, split_device
+from iotdb_cluster.schema import ROOT, join_path, split_device
+from iotdb_cluster.schema.inference import WHOLE_COLUMN_RULES, ValueClass, series_type
 
 _PASSES_MAX = 4  # over a file whose numbers or times turn out to be written differently from its first part
 

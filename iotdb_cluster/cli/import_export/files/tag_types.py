@@ -12,7 +12,7 @@ from iotdb_cluster.cli.import_export.files.evidence import CODE
 from iotdb_cluster.cli.import_export.files.records import MARK
 from iotdb_cluster.cli.import_export.files.values import Reading, bare, cast, flags, plain_numbers
 from iotdb_cluster.common.columns import BoolArray, Int64Array
-from iotdb_cluster.schema import ValueClass
+from iotdb_cluster.schema.inference import ValueClass
 
 _CELLS, _NUMBERS, _DECIMALS, _LONG, _BOOLEANS, _CODES, _QUOTED = _COUNTERS = range(7)
 _INT32_MAX = (1 << 31) - 1

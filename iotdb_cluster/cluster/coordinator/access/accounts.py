@@ -8,7 +8,10 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from iotdb_cluster.auth import SALT_BYTES, check_password, detailed_code, hash_password, named_privileges, privilege_of
+from iotdb_cluster.auth import SALT_BYTES, hash_password
+from iotdb_cluster.auth.grouped_privileges import detailed_code, named_privileges
+from iotdb_cluster.auth.passwords import check_password
+from iotdb_cluster.auth.privileges import privilege_of
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status

@@ -7,7 +7,8 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.auth import AuthState, detailed_code, no_grouped_permission
+from iotdb_cluster.auth import AuthState
+from iotdb_cluster.auth.grouped_privileges import detailed_code, no_grouped_permission
 from iotdb_cluster.cluster.coordinator.read.buffered_result import BufferedResult
 from iotdb_cluster.common.columns import Column, DataType, RowBatch
 from iotdb_cluster.common.errors import CallerError, Status

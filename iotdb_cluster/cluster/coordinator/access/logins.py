@@ -12,7 +12,7 @@ import ipaddress
 import logging
 from typing import TypeAlias
 
-from iotdb_cluster.auth import VerifiedPasswords
+from iotdb_cluster.auth.passwords import VerifiedPasswords
 from iotdb_cluster.cluster.coordinator.access.audit import Audit
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status

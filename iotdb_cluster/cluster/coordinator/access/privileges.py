@@ -8,7 +8,8 @@ from itertools import compress, repeat
 from operator import not_
 from typing import Any
 
-from iotdb_cluster.auth import OPEN_OPERATIONS, named_privileges, no_grouped_permission, no_permission
+from iotdb_cluster.auth.grouped_privileges import named_privileges, no_grouped_permission
+from iotdb_cluster.auth.privileges import OPEN_OPERATIONS, no_permission
 from iotdb_cluster.cluster.coordinator.schema.series_specs import paced
 from iotdb_cluster.cluster.replicas import MetaAccess
 from iotdb_cluster.cluster.transport import Deadline

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
-from iotdb_cluster.auth import AuthState, no_permission
+from iotdb_cluster.auth import AuthState
+from iotdb_cluster.auth.privileges import no_permission
 from iotdb_cluster.cluster.coordinator.access.visible_schema import VisibleSchema
 from iotdb_cluster.cluster.coordinator.read.reads import StatementReads
 from iotdb_cluster.dialects import Dialect

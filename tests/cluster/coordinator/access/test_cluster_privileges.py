@@ -163,7 +163,7 @@ def test_every_statement_and_every_rpc_has_a_row(rows: ModuleType) -> None:
 
 
 def test_the_rows_are_what_they_say_and_agree_with_the_programs_table(rows: ModuleType) -> None:
-    operations = {"CREATE_TEMPLATE", "SET_SCHEMA_TEMPLATE", "CREATE_MULTI_TIMESERIES"}  # of typed calls alone
+    operations: set[str] = set()
     for row in rows.STATEMENTS:
         statement = parse(row.text, ParseContext(), CURRENT_DIALECT if row.later else DEFAULT_DIALECT)
         assert type(statement).__name__ == row.kind
@@ -173,10 +173,10 @@ def test_the_rows_are_what_they_say_and_agree_with_the_programs_table(rows: Modu
         if row.needs == ("everybody",):
             assert operation in OPEN_OPERATIONS, row.name
         elif row.needs == ("administrator",):
-            assert OPERATION_PRIVILEGES[operation] is None, row.name
+            assert operation not in {*OPERATION_PRIVILEGES, *OPEN_OPERATIONS}, row.name
+            operations.remove(operation)
         else:
             privilege = OPERATION_PRIVILEGES[operation]
-            assert privilege is not None, row.name
             wanted = {privilege.name, ALTERNATIVES.get(privilege, privilege).name}
             assert set(row.needs) == wanted, row.name
     unused = {"UPDATE", "DESCRIBE", "DROP_INDEX", "QUERY_INDEX", "GROUP_BY_FILL"}  # rows of their kind are there
