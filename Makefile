@@ -138,3 +138,4 @@ agree: env       ## N random queries: a naive model, one node and two sharded cl
 
 conformance: env ## every transcript of a real 0.12.5 through every node, also with everything flushed in between; PRECISION=us, ns
 	$(PY) tests/conformance/run.py --long --precision $(PRECISION)
+	TABLE_NODES=3 $(PY) -m pytest -q tests/conformance/test_conformance_later.py -k table_transcripts

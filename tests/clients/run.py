@@ -1,6 +1,6 @@
 """Stock clients against a cluster of real processes: those of 0.12, and the newest ones.
 
-    python tests/clients/run.py [java] [go] [python] [newest-java] [newest-go] [newest-python] [documents]
+    python tests/clients/run.py [java] [go] [python] [newest-java] [java-tables] [newest-go] [newest-python] [documents]
 
 starts three nodes on free ports, builds the programs of this directory outside the repository (Java needs a JDK, Maven
 and its repository, Go its module proxy, the newest Python client an environment of its own), runs each against all
@@ -80,7 +80,9 @@ def run_python(cluster: Processes, scratch: Path) -> dict[str, Any]:
 
 
 def run_newest_python(cluster: Processes, scratch: Path) -> dict[str, Any]:
-    return run([str(newest_python(scratch)), str(HERE / "newest_python.py"), HOST, ports(cluster)], cluster)
+    python = str(newest_python(scratch))
+    tree = run([python, str(HERE / "newest_python.py"), HOST, ports(cluster)], cluster)
+    return run([python, str(HERE / "newest_python_tables.py"), HOST, ports(cluster)], cluster) if tree["ok"] else tree
 
 
 def run_documents(cluster: Processes, scratch: Path) -> dict[str, Any]:
@@ -161,6 +163,7 @@ TARGETS: dict[str, Callable[[Processes, Path], dict[str, Any]]] = {
     "go": partial(run_go, "go"),
     "python": run_python,
     "newest-java": partial(run_java, "newest_java", "Newest", []),
+    "java-tables": partial(run_java, "newest_java", "Tables", []),
     "newest-go": partial(run_go, "newest_go"),
     "newest-python": run_newest_python,
     "documents": run_documents,

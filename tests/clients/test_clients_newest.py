@@ -69,6 +69,12 @@ def test_the_newest_client_and_the_programs_of_the_documents(cluster: Any, newes
         assert run.differences(program, [newest, "-c", program.text]) == []
 
 
+def test_the_table_session(cluster: Any, newest: str) -> None:
+    run = runner()
+    outcome = run.run([newest, str(HERE / "newest_python_tables.py"), run.HOST, run.ports(cluster)], cluster)
+    assert outcome["ok"], "\n".join(outcome["said"])
+
+
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="openssl is not installed")
 def test_the_documented_tls_session(new_cluster: Callable[..., Any], newest: str, tmp_path: Path) -> None:
     make_authority(tmp_path)

@@ -51,9 +51,10 @@ def test_every_answer_is_the_one_wanted(
 @pytest.mark.timeout(600)
 def test_table_transcripts(new_cluster: Callable[..., Any], newest: Path) -> None:
     """`make conformance` also replays them on three nodes."""
-    with new_cluster(nodes=1) as cluster:
+    with new_cluster(nodes=int(os.environ.get("TABLE_NODES", "1"))) as cluster:
+        address = f"127.0.0.1:{','.join(map(str, cluster.ports))}"
         ran = subprocess.run(
-            [sys.executable, str(HERE / "replay.py"), f"127.0.0.1:{cluster.ports[0]}", *map(str, TABLE_FILES)],
+            [sys.executable, str(HERE / "replay.py"), address, *map(str, TABLE_FILES)],
             env={**os.environ, "PYTHONPATH": str(newest)}, capture_output=True, text=True, timeout=500, check=False,
         )  # fmt: skip
         assert ran.returncode == 0, ran.stdout + ran.stderr

@@ -158,6 +158,7 @@ func main() {
 		same("delete series", nil, session.DeleteTimeseries([]string{group + ".s.*"}))
 		same("end", nil, session.DeleteStorageGroups(group))
 		same("close", nil, session.Close())
+		tables(os.Args[1], port)
 	}
 	fmt.Println("checks", checks, "failures", failures)
 	if failures > 0 {

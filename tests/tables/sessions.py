@@ -1,0 +1,66 @@
+"""Sessions on simulated nodes, through the handler that the client service calls."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import numpy as np
+import pytest
+
+from iotdb_cluster.common.columns import ClientType, Column, Tablet, client_shape
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.dialects import CURRENT_DIALECT, Dialect
+from iotdb_cluster.rpc.handler import Done, Session
+from iotdb_cluster.tables.catalog import Category
+from tests.cluster.trial import Trial
+
+TAG, FIELD, ATTRIBUTE = Category.TAG, Category.FIELD, Category.ATTRIBUTE
+
+
+class SqlSession:
+    """Calling it executes a statement and returns its rows, with strings decoded."""
+
+    def __init__(
+        self,
+        trial: Trial,
+        node: int = 1,
+        user: str = "root",
+        *,
+        tables: bool = True,
+        dialect: Dialect = CURRENT_DIALECT,
+    ) -> None:
+        self._trial, self._node = trial, node
+        self.session = Session(1, user, "Z", "test", dialect, tables=tables, database="plant")
+
+    @property
+    def service(self) -> Any:
+        return self._trial.nodes[self._node].coordinator.port.service
+
+    def __call__(self, text: str) -> list[tuple[Any, ...]]:
+        return list(self._trial.run(self._rows(text)))
+
+    async def _rows(self, text: str) -> list[tuple[Any, ...]]:
+        options = {"fetch_rows": 5_000, "timeout_ms": 0, "query_id": self.service.next_query_id()}
+        result = await self.service.handler.execute(self.session, text, "any", **options)
+        rows: list[tuple[Any, ...]] = []
+        if result is None or isinstance(result, Done):
+            return rows
+        while (batch := await result.fetch(5_000)) is not None:
+            rows += zip(*(column.tolist() for column in batch.columns), strict=True)
+        await result.close()
+        return [tuple(cell.decode() if isinstance(cell, bytes) else cell for cell in row) for row in rows]
+
+    def code(self, text: str) -> int:
+        """Return the status code of a statement that must fail."""
+        with pytest.raises(CallerError) as failure:
+            self(text)
+        return self.session.dialect.status.code(failure.value)
+
+    def insert(self, table: str, columns: Sequence[tuple[str, ClientType, Category]], rows: Sequence[tuple]) -> None:
+        """Write a relational tablet; each row begins with its time."""
+        names, kinds, categories = zip(*columns, strict=True)
+        times, *cells = zip(*rows, strict=True)
+        values = [Column.of(kind.kept, own) for kind, own in zip(kinds, cells, strict=True)]
+        tablet = Tablet(table, client_shape(names, kinds), np.array(times, np.int64), values)
+        self._trial.run(self.service.handler.insert_table(self.session, tablet, bytes(categories)))

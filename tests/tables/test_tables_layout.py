@@ -1,0 +1,52 @@
+"""Tags become paths and come back unchanged, and the patterns of a DELETE match exactly the selected devices."""
+
+from itertools import product
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from iotdb_cluster.common.columns import ClientType, Column, DataType
+from iotdb_cluster.schema import check_series_path
+from iotdb_cluster.sql import ParseContext
+from iotdb_cluster.tables.catalog import Category, Table, TableColumn
+from iotdb_cluster.tables.deletes import deleted_ranges
+from iotdb_cluster.tables.layout import SplitPaths, devices_of_tags, tag_node
+from iotdb_cluster.tables.parsing.parser import parse_condition
+
+VALUES = st.none() | st.sampled_from(["", "a", "b", "n", "*", "time", "a.b", "%41", '"', "\n\0"]) | st.text(max_size=4)
+
+
+def paths_of(rows: list[tuple[str | None, ...]]) -> list[str]:
+    devices = devices_of_tags("root.$1", [Column.of(DataType.TEXT, tag) for tag in zip(*rows, strict=True)], len(rows))
+    if isinstance(devices, str):
+        return [devices] * len(rows)
+    return list(devices.names) if devices.index is None else [devices.names[number] for number in devices.index]
+
+
+@given(st.lists(st.tuples(VALUES, VALUES, VALUES), min_size=1, max_size=8))
+def test_tags_survive_the_round_trip(rows: list[tuple[str | None, ...]]) -> None:
+    paths = paths_of(rows)
+    for row, path in zip(rows, paths, strict=True):
+        length = max((position + 1 for position, value in enumerate(row) if value is not None), default=0)
+        assert check_series_path(f"{path}.r") == ("root", "$1", *map(tag_node, row[:length]), "r")
+    decoded = zip(*(SplitPaths(paths).tag(position).tolist() for position in range(3)), strict=True)
+    assert [tuple(value if value is None else value.decode() for value in row) for row in decoded] == rows
+
+
+def test_the_stored_form_is_fixed() -> None:
+    assert paths_of([("a.é", None, "", None)]) == ["root.$1.va%2E%C3%A9.n.v"]
+
+
+def test_delete_patterns_match_the_selected_devices() -> None:
+    table = Table("d", "t", tuple(TableColumn(name, ClientType.STRING, Category.TAG) for name in "abc"), 1)
+    rows = list(product([None, "x", "*"], repeat=3))
+    for wanted in product([..., None, "x", "*"], repeat=3):
+        tests = {name: value for name, value in zip("abc", wanted, strict=True) if value is not ...}
+        text = " AND ".join(
+            f"{name} IS NULL" if value is None else f"{name} = '{value}'" for name, value in tests.items()
+        )
+        condition = parse_condition(text, ParseContext()) if text else None
+        (patterns,) = deleted_ranges(table, condition, ParseContext()).values()
+        for row, path in zip(rows, paths_of(rows), strict=True):
+            matched = any(pattern.matches([*path.split("."), "f1"]) for pattern in patterns)
+            assert matched == all(row["abc".index(name)] == value for name, value in tests.items()), (text, row)

@@ -1,0 +1,138 @@
+"""Rows of tables against a model: through power cuts, slot moves, a restore, and scans that need many requests."""
+
+import random
+from typing import Any
+from unittest.mock import patch
+
+import pytest
+
+from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.schema import SchemaTree
+from tests.cluster.operations.test_cluster_restore import SETTINGS, files_below, run_job, target_with
+from tests.cluster.trial import Trial
+from tests.tables.sessions import ATTRIBUTE, FIELD, TAG, SqlSession
+
+WEEK_MS = SETTINGS["partition_interval_ms"]
+STRING = ClientType.STRING
+COLUMNS = [("v", ClientType.INT64, FIELD), ("site", STRING, TAG), ("model", STRING, ATTRIBUTE), ("unit", STRING, TAG)]
+
+
+class Model:
+    """What was acknowledged in the table `m`."""
+
+    def __init__(self) -> None:
+        self.random = random.Random(1)
+        self.values: dict[tuple[Any, ...], int | None] = {}
+        self.models: dict[tuple[Any, ...], str] = {}
+
+    def write(self, sql: SqlSession, count: int = 150) -> None:
+        choice = self.random.choice
+        tags = [(choice(["a", "b.c", "", None]), choice(["1", "温", None])) for _ in range(count)]
+        times = [choice(range(4)) * WEEK_MS + choice(range(count // 10)) for _ in tags]
+        cells = [(choice([None, *range(5)]), choice([None, "x", "y" * 800])) for _ in tags]
+        rows = [(time, v, site, model, unit) for time, (site, unit), (v, model) in zip(times, tags, cells, strict=True)]
+        sql.insert("m", COLUMNS, rows)
+        for time, value, site, model, unit in rows:
+            self.values[time, site, unit] = self.values.get((time, site, unit)) if value is None else value
+            if model is not None:
+                self.models[site, unit] = model
+
+    def fill(self, sql: SqlSession) -> None:
+        sql("CREATE DATABASE plant")
+        self.write(sql)
+        sql("FLUSH")
+        sql("DELETE FROM m WHERE (site = 'a' OR unit IS NULL) AND time < 9")
+        self.values = {
+            key: v for key, v in self.values.items() if key[0] >= 9 or (key[1] != "a" and key[2] is not None)
+        }
+        self.write(sql)
+
+    def check(self, sql: SqlSession) -> None:
+        expected = [(*key, value, self.models.get(key[1:])) for key, value in self.values.items()]
+        assert sorted(sql("SELECT time, site, unit, v, model FROM m"), key=repr) == sorted(expected, key=repr)
+        values = [value for value in self.values.values() if value is not None]
+        assert sql("SELECT count(*), count(v), sum(v) FROM m") == [(len(expected), len(values), sum(values))]
+
+
+def test_tables_move_to_new_nodes_and_survive_a_power_cut() -> None:
+    model = Model()
+    with Trial(1, nodes=1, replication=1, partition_interval_ms=WEEK_MS) as trial:
+        model.fill(SqlSession(trial))
+        for number in (2, 3):
+            trial.add(number)
+            trial.numbers.append(number)
+            trial.until_serving()
+            while trial.ask(1, "migration")["change"] is not None:
+                model.write(SqlSession(trial), 20)
+                trial.simulation.run_until(500)
+        groups = [group for node in trial.numbers for group in trial.machines(node).values()]
+        assert sum(bool(group.data.store.units()) for group in groups) > 1
+        for node in trial.numbers:
+            model.write(SqlSession(trial, node))
+            model.check(SqlSession(trial, node % 3 + 1))
+        trial.restart_all()
+        model.check(SqlSession(trial, 2))
+        SqlSession(trial)("DROP TABLE m")
+        trial.until(lambda: not trial.state().storage_groups(dropping=True, hidden=True))
+
+
+def test_a_restore_carries_tables_views_and_grants() -> None:
+    model = Model()
+    listings = ("SHOW TABLES DETAILS", "DESC m DETAILS", "SHOW CREATE VIEW v", "LIST PRIVILEGES OF USER anna")
+    with Trial(1, nodes=1, replication=1, partition_interval_ms=WEEK_MS) as source:
+        sql = SqlSession(source)
+        model.fill(sql)
+        sql("CREATE TABLE brief (v INT32) COMMENT 'empty' WITH (TTL=1000)")
+        sql("CREATE VIEW v (k TAG, x DOUBLE FIELD) AS root.p.**")
+        sql("CREATE USER anna 'secret'")
+        sql("GRANT SELECT ON m TO USER anna")
+        expected = list(map(sql, listings))
+        assert not run_job(source, "backup")["failure"]
+        backup = dict(files_below(source.disk(1), "/backup"))
+    with target_with(backup, nodes=2) as target:
+        assert not run_job(target, "restore")["failure"]
+        sql = SqlSession(target, 2)
+        assert list(map(sql, listings)) == expected
+        assert sql.code("INSERT INTO brief(time, v) VALUES (1, 1)") == 607
+        sql("CREATE TABLE later (site TAG, unit TAG, v INT64)")
+        model.write(sql)
+        sql("INSERT INTO later SELECT time, site, unit, v FROM m")
+        assert sql("SELECT count(*) FROM later") == [(len(model.values),)]
+        model.check(SqlSession(target, 1, "anna"))
+
+
+def test_attributes_are_logged_only_when_they_change_on_any_node() -> None:
+    with Trial(1, nodes=2, replication=1) as trial:
+        first, second = SqlSession(trial, 1), SqlSession(trial, 2)
+        first("CREATE DATABASE plant")
+        with patch.object(SchemaTree, "put_attributes", autospec=True, side_effect=SchemaTree.put_attributes) as puts:
+            for time, (sql, name) in enumerate([(first, "x")] * 3 + [(second, "x"), (second, "y"), (first, "x")]):
+                sql.insert("m", COLUMNS, [(time, 1, "a", name, "1")])
+                assert second("SHOW DEVICES FROM m") == [("a", name, "1")]
+        assert puts.call_count == 3
+        with pytest.raises(CallerError, match="would exceed"):
+            first.insert("m", COLUMNS, [(9, 1, "a", "z" * 70_000, "1"), (9, 1, "b", "fits", "1")])
+        assert first("SHOW DEVICES FROM m") == [("a", "x", "1"), ("b", "fits", "1")]
+        assert first("DELETE DEVICES FROM m WHERE model LIKE 'f%'") == [("1",)]
+        first("ALTER TABLE m DROP COLUMN model")
+        second("INSERT INTO m(time, site, v) VALUES (1 + 2, upper('c'), -(4))")
+        assert first("SELECT * FROM m WHERE site <> 'a'") == [(3, -4, "C", None)]
+
+
+@pytest.mark.parametrize("response_bytes", [500, 4_000])
+def test_scans_continue_across_requests_and_stream_long_devices(response_bytes: int) -> None:
+    model = Model()
+    with Trial(1, nodes=1, replication=1, partition_interval_ms=WEEK_MS) as trial:
+        sql = SqlSession(trial)
+        model.fill(sql)
+        model.write(sql, 1_000)
+        with (
+            patch("iotdb_cluster.tables.row_scans.SCAN_BATCH_BYTES", response_bytes),
+            patch("iotdb_cluster.tables.state_scans.STATES_MAX", 8),
+        ):
+            model.check(sql)
+            times = sorted(time for time, site, _ in model.values if site == "a")
+            assert sql("SELECT time FROM m WHERE site = 'a' ORDER BY time LIMIT 70") == [(t,) for t in times[:70]]
+            newest = sql("SELECT time FROM m WHERE site = 'a' ORDER BY time DESC LIMIT 70")
+            assert newest == [(time,) for time in times[::-1][:70]]
