@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Hashable, Mapping, Sequence
+from collections.abc import Hashable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 import numpy as np
@@ -66,6 +66,7 @@ class Execution:
     def __init__(self, connection: Connection, reader: TableReader, options: QueryOptions, read: Read | None) -> None:
         self.columns: Sequence[tuple[str, ClientType]] = ()
         self._connection, self._reader, self._options, self._read = connection, reader, options, read
+        self._batches: Iterator[pa.RecordBatch] = iter(connection.next, None)
         self._pending: pa.Table | None = None
         self._is_drained = False
 
@@ -85,7 +86,11 @@ class Execution:
         if statement.analyze or not statement.explain:
             yield ClusterRead(_read_ahead(inputs, math.inf if self._read is None else READ_AHEAD_BYTES))
             sources = {name: opened.as_input(self._read) for name, opened in inputs.items()}
-            self._connection.start(query.sql, sources, _batch_rows(query, inputs))
+            direct, first = query.direct, next(iter(inputs.values()), None)
+            if direct is not None and first is not None and (first.devices <= 1 or not direct.by_time):
+                self._batches = (batch.select(direct.columns) for batch in sources[first.plan.name].batches())
+            else:
+                self._connection.start(query.sql, sources, _batch_rows(query, inputs))
         if statement.explain:
             self._explain(query, inputs)
         return self.fetch(rows)
@@ -95,7 +100,7 @@ class Execution:
         parts = [] if self._pending is None else [self._pending]
         count, size = sum(part.num_rows for part in parts), sum(part.nbytes for part in parts)
         while not self._is_drained and count <= rows and size < BATCH_BYTES:  # one row more shows that it has not ended
-            batch = self._connection.next()
+            batch = next(self._batches, None)
             if batch is None:
                 self._is_drained = True
                 self._connection.close()
@@ -133,7 +138,7 @@ class Execution:
         return inputs
 
     def _explain(self, query: Translation, inputs: Mapping[str, OpenInput]) -> None:
-        rows = sum(batch.num_rows for batch in iter(self._connection.next, None)) if query.statement.analyze else None
+        rows = sum(batch.num_rows for batch in self._batches) if query.statement.analyze else None
         self._connection.close()
         lines = Column.of(DataType.TEXT, list(explanation(query, inputs, self._options.times.precision, rows)))
         self.columns = [("distribution plan" if rows is None else "Explain Analyze", TEXT)]
@@ -149,7 +154,12 @@ def _batch_rows(query: Translation, inputs: Mapping[str, OpenInput]) -> int:
     """Return the rows per result batch. DuckDB's limit does not cover a batch, so long strings get short ones."""
     strings = sum(not kind.kept.width for _, kind in query.columns)
     lengths = [len(literal.text) for literal in query.statement.literals]
-    lengths += [batch.nbytes // batch.num_rows for opened in inputs.values() for batch in opened.ahead if len(batch)]
+    lengths += [
+        batch.get_total_buffer_size() // len(batch)
+        for opened in inputs.values()
+        for batch in opened.ahead
+        if len(batch)
+    ]
     row_bytes = 8 * len(query.columns) + strings * max(lengths, default=0)
     return max(1, min(BATCH_ROWS_MAX, BATCH_BYTES // row_bytes))
 

@@ -36,9 +36,20 @@ class Partials:
     latest: bool = False
 
 
+@dataclass(frozen=True, slots=True)
+class DirectRead:
+    """A query that returns these columns of its only scan, and so does not need DuckDB.
+
+    If the rows must be ordered `by_time`, that is true only for a single device.
+    """
+
+    columns: tuple[str, ...]
+    by_time: bool
+
+
 @dataclass(eq=False, slots=True)
 class ScanPlan:
-    """One mention of a table. DuckDB tests all conditions again, so these only narrow what is read.
+    """One mention of a table. The scan must apply the time range and `choices` exactly; the rest only saves work.
 
     `columns` are by their names in the SQL. `choices` are the possible values of tags and attributes. The time range
     of each scan in `joined_on_time` also applies to this one. For `rows_each`, see `scans.RowScan`.

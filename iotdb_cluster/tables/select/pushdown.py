@@ -66,15 +66,17 @@ def is_per_device(sql: str, origins: Mapping[str, Origin]) -> bool:
     return all(name in origins and origins[name].is_label for name in names_in(sql))
 
 
+def is_enforced(test: Value, origins: Mapping[str, Origin]) -> bool:
+    """Return whether the scans return only rows that satisfy a condition, once it has been pushed."""
+    facts = test.facts
+    times = all(name in origins and origins[name].is_time for name in facts.ranges)
+    return facts.exact and times and all(name in origins and origins[name].is_label for name in facts.choices)
+
+
 def is_fully_pushed(source: Relation, conditions: Sequence[Value]) -> bool:
     """Return whether the conditions keep either all or none of the rows that a table's scan returns for a device."""
-
-    def is_time_range(test: Value) -> bool:
-        names = names_in(test.sql)
-        return test.facts.exact and all(name in source.origins and source.origins[name].is_time for name in names)
-
     return source.scan is not None and all(
-        is_time_range(test) or is_per_device(test.sql, source.origins) for test in conditions
+        is_enforced(test, source.origins) or is_per_device(test.sql, source.origins) for test in conditions
     )
 
 

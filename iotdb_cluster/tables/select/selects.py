@@ -16,7 +16,8 @@ from iotdb_cluster.tables.select.expressions import Compiler, Findings, calls_in
 from iotdb_cluster.tables.select.fill import filled
 from iotdb_cluster.tables.select.grouping import Grouping, times_last
 from iotdb_cluster.tables.select.operators import all_of
-from iotdb_cluster.tables.select.pushdown import is_fully_pushed, is_per_device, push_condition, push_limit
+from iotdb_cluster.tables.select.plans import DirectRead
+from iotdb_cluster.tables.select.pushdown import is_enforced, is_fully_pushed, is_per_device, push_condition, push_limit
 from iotdb_cluster.tables.select.scopes import Field, Ordering, Relation, Scope, only_field, order_by, qualifier_of
 from iotdb_cluster.tables.select.values import Value, names_in, substituted
 from iotdb_cluster.tables.select.windows import direction_of, named_windows
@@ -109,9 +110,13 @@ class Select:
         if any(function.name == "diff" for function, _ in calls_in(where)):  # it sees all rows of the selected devices
             pushed = [(node, test) for node, test in tests if is_per_device(test.sql, source.origins)]
             body = self._with_differences(f"{body} WHERE {all_of([test for _, test in pushed]).sql}")
+        enforced = set()
         for node, test in pushed if self._workspace.pushdown else ():
             push_condition(node, test, source.origins)
-        return f"{body} WHERE {all_of(self._conditions).sql}"
+            if is_enforced(test, source.origins):
+                enforced.add(test.sql)
+        remaining = [test for test in self._conditions if test.sql not in enforced]
+        return f"{body} WHERE {all_of(remaining).sql}" if remaining else body
 
     def _with_differences(self, body: str) -> str:
         for sql, name in self._findings.differences.items():
@@ -227,7 +232,19 @@ class Select:
             Field(field.label, column, is_time=field.value.sql in times)
             for field, column in zip(fields, columns, strict=True)
         ]
-        return Relation(f"({sql})", results, kept_order, origins)
+        is_scan = source.scan is not None and body == f"FROM {source.sql}" and takes_first_rows and is_transparent
+        return Relation(
+            f"({sql})", results, kept_order, origins, direct=self._direct(values, order) if is_scan else None
+        )
+
+    def _direct(self, values: Sequence[Value], order: Sequence[Ordering]) -> DirectRead | None:
+        origins = self._source.origins
+        by_time = (
+            len(order) == 1 and not order[0].direction and order[0].sql in origins and origins[order[0].sql].is_time
+        )
+        if (order and not by_time) or not all(value.sql in origins for value in values):
+            return None
+        return DirectRead(tuple(value.sql for value in values), by_time)
 
     def _check_distinct(self, order: Sequence[Ordering], names: dict[str, str]) -> None:
         allow_only(self._node.args["distinct"])

@@ -16,7 +16,7 @@ from iotdb_cluster.tables.select.errors import shortened, too_complex, unsupport
 from iotdb_cluster.tables.select.expressions import Compiler
 from iotdb_cluster.tables.select.joins import cross_join, join
 from iotdb_cluster.tables.select.literals import Statement
-from iotdb_cluster.tables.select.plans import ScanPlan
+from iotdb_cluster.tables.select.plans import DirectRead, ScanPlan
 from iotdb_cluster.tables.select.pushdown import finish_scans
 from iotdb_cluster.tables.select.scopes import Field, Ordering, Origin, Relation, Scope, Workspace
 from iotdb_cluster.tables.select.selects import Select
@@ -44,6 +44,7 @@ class Translation:
     tables: Mapping[TableName, Table]
     operations: Sequence[str]
     uses_now: bool
+    direct: DirectRead | None
 
 
 @dataclass(slots=True)
@@ -79,7 +80,9 @@ def translate(workspace: Workspace, lookup: Callable[[str | None, str], Table]) 
         for index, field in enumerate(result.fields)
     ]
     operations = tuple(workspace.operations)
-    return Translation(workspace.statement, sql, columns, scans, translator.tables, operations, workspace.uses_now)
+    return Translation(
+        workspace.statement, sql, columns, scans, translator.tables, operations, workspace.uses_now, result.direct
+    )
 
 
 class _Translator:

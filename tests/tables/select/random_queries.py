@@ -82,7 +82,7 @@ class Queries:
         pick = self.rng.choice
         columns = ", ".join(self.rng.sample(("time", "site", "model", *FIELDS, "i + d"), self.rng.randint(1, 4)))
         order = pick(("time, site, unit", "time DESC, site, unit", "site, time DESC, unit", "d, time, site, unit"))
-        limit = pick(("", f" ORDER BY {order} LIMIT {pick((0, 1, 5))} OFFSET {pick((0, 0, 3))}"))
+        limit = pick(("", " ORDER BY time", f" ORDER BY {order} LIMIT {pick((0, 1, 5))} OFFSET {pick((0, 0, 3))}"))
         return f"SELECT {pick((columns, columns, '*'))} FROM m{self.where()}{limit}"
 
     def aggregate(self, only_last: bool) -> str:

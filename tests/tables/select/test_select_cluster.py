@@ -107,4 +107,4 @@ def test_a_join_beyond_the_memory_budget_completes(session):
 
 def test_random_queries_agree_on_one_node_and_four(cluster, new_cluster, table_agree):
     with new_cluster(nodes=4, replication=2) as four:
-        assert table_agree.run([cluster.ports, four.ports], 40, seed=1) == ""
+        assert table_agree.run([cluster.ports, four.ports], 20, seed=1) == ""

@@ -34,7 +34,7 @@ def test_random_queries_agree_with_pushdown_on_and_off(db, random_queries, monke
 # fmt: off
 PLANS = {
     "SELECT i FROM m WHERE time > 5 AND time < 1h AND site IN ('south', 'north') AND model LIKE 'A%' AND d > 0": [
-        "columns: time, site, model, i, d", "time range: time >= 6 AND time <= 3599999",
+        "columns: model, i, d", "time range: time >= 6 AND time <= 3599999",
         "device filter: site IN ('north', 'south') AND (model LIKE 'A%')",
     ],
     "WITH q AS (SELECT *, d + l AS x FROM m) SELECT i FROM q WHERE time = 7 OR time = 9": [

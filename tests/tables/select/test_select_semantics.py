@@ -86,6 +86,8 @@ EXPRESSIONS = {
 }
 QUERIES = {
     "TABLE sample LIMIT 1;": [(1, -0.5, 4, "pump")],
+    "SELECT time, k, k FROM e WHERE k = 'b' ORDER BY time": [(5, "b", "b"), (30, "b", "b")],
+    "SELECT code FROM e WHERE time > 0 ORDER BY time": [(300,), (100,), (200,)],
     "VALUES (1, 'a'), (2.5, null)": [(1.0, "a"), (2.5, None)],
     "SELECT y FROM (VALUES (1, 2), (3, 4)) AS t(x, y) WHERE t.x > 1": [(4,)],
     "SELECT count(\"values\"), max(lock), max(range), max(fill), max(date), max(value) FROM words fill":
