@@ -36,6 +36,7 @@ from iotdb_cluster.cli.client.connection import Connection, Refused  # noqa: E40
 from iotdb_cluster.rpc.idl import client  # noqa: E402
 
 QUERIES_PER_DATABASE = 200
+RESPONSE_TIMEOUT_S = 240
 ZONE = "Europe/Berlin"
 
 
@@ -44,6 +45,7 @@ class TableClient:
 
     def __init__(self, port: int, database: str | None = None) -> None:
         self.connection = Connection("127.0.0.1", port)
+        self.connection.socket.settimeout(RESPONSE_TIMEOUT_S)
         settings = {"version": "V_1_0", "sql_dialect": "table", **({"db": database} if database else {})}
         login = client().TSOpenSessionReq(2, zoneId=ZONE, username="root", password="root", configuration=settings)
         self.session = self.call("openSession", login).sessionId

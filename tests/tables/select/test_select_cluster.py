@@ -1,5 +1,6 @@
 """Table queries on real nodes: streaming, timeouts, KILL QUERY, cleanup, memory limits, and one node against four."""
 
+import re
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -17,13 +18,13 @@ pytestmark = pytest.mark.parametrize("cluster", [{"nodes": 1, "query_memory_mb":
 
 @pytest.fixture(scope="module")
 def connect(cluster, table_agree):
-    with closing(table_agree.TableClient(cluster.ports[0], "plant")) as session:
-        session.start("CREATE DATABASE plant")
+    with closing(table_agree.TableClient(cluster.ports[0], "fleet")) as session:
+        session.start("CREATE DATABASE fleet")
         for device in range(DEVICES):
             values = np.arange(POINTS) + device * POINTS
             session.insert_doubles("big", [f"d{device}"], np.arange(POINTS), {"v": values})
         session.insert_doubles("small", ["d0", "d1"], np.arange(5), {"v": np.arange(10)})
-    return lambda: closing(table_agree.TableClient(cluster.ports[0], "plant"))
+    return lambda: closing(table_agree.TableClient(cluster.ports[0], "fleet"))
 
 
 @pytest.fixture
@@ -103,6 +104,14 @@ def test_an_open_result_spills_and_is_freed(cluster, connect, session, ending):
 def test_a_join_beyond_the_memory_budget_completes(session):
     text = "SELECT count(*), sum(b.v - a.v) FROM big a JOIN big b ON a.v + 1 = b.v AND a.device = b.device"
     assert session.query(text)[1] == [(DEVICES * (POINTS - 1), DEVICES * (POINTS - 1.0))]
+
+
+def test_the_examples_of_the_manual(session):
+    page = (Path(__file__).parents[3] / "docs" / "table-queries.md").read_text()
+    for statement in "".join(re.findall(r"```sql\n(.*?)```", page, re.DOTALL)).splitlines():
+        header, rows = session.query(statement)
+        assert rows or not header, statement
+    assert "```text\n" + "".join(f"{line}\n" for (line,) in rows) + "```" in page  # the last one is EXPLAIN
 
 
 def test_random_queries_agree_on_one_node_and_four(cluster, new_cluster, table_agree):
