@@ -136,6 +136,10 @@ agree: env       ## N random queries: a naive model, one node and two sharded cl
 	$(PY) tests/query/agree.py --queries $(N) --seed $(SEED) --precision $(PRECISION) $(if $(FLEETS),--fleets)
 	$(if $(FLEETS),,$(PY) tests/tables/select/agree.py --queries $$(($(N) / 10)) --seed $(SEED))
 
+.PHONY: migration-check
+migration-check: env ## fill the empty IoTDB 2.0 at SOURCE=HOST:PORT with POINTS, migrate it, import its directory DATA, compare queries
+	$(PY) tests/cli/migrate/check_real.py --source $(SOURCE) --data $(DATA) --points $(or $(POINTS),20000000)
+
 conformance: env ## every transcript of a real 0.12.5 through every node, also with everything flushed in between; PRECISION=us, ns
 	$(PY) tests/conformance/run.py --long --precision $(PRECISION)
 	TABLE_NODES=3 $(PY) -m pytest -q tests/conformance/test_conformance_later.py -k table_transcripts

@@ -26,6 +26,7 @@ COMMANDS = {
     "cli": ("shell.cli_command:main", "The same shell with the dialect and options of IoTDB 0.12"),
     "import": ("import_export.import_command:import_command", "Import files into time series"),
     "export": ("import_export.export_command:export_command", "Write the result of a query to a file"),
+    "migrate": ("migrate.command:migrate", "Copy a running Apache IoTDB to this cluster"),
     "nodetool": ("nodetool.commands:run", "Inspect, back up, restore or rebalance a running cluster"),
     "node": ("foreground:node", "Run a node in the foreground, or one per core"),
     "add": ("foreground:add", "Add a node or a machine to a running cluster"),

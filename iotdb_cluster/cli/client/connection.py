@@ -95,11 +95,11 @@ class Login:
     compact: bool = False
     tls: ssl.SSLContext | None = None
 
-    def connect(self, dialect: Dialect) -> Connection:
+    def connect(self, dialect: Dialect, tables: bool = False) -> Connection:
         """Open a connection and log in. Raises Disconnected or Refused."""
         connection = Connection(self.host, self.port, compact=self.compact, tls=self.tls)
         try:
-            connection.open(self.user, self.password, self.zone, dialect)
+            connection.open(self.user, self.password, self.zone, dialect, tables)
         except BaseException:
             connection.abandon()
             raise
@@ -121,6 +121,7 @@ class Connection:
         self.statement = 0
         self.fetch_rows = 1_000
         self.timeout_ms = 0
+        self.cancels_queries = True  # on Ctrl-C; otherwise that raises KeyboardInterrupt at once
         self.properties: Any = None  # of the server, once the session is open
         try:
             plain = socket.create_connection((plain_host(host), port), CONNECT_TIMEOUT_S)
@@ -186,11 +187,14 @@ class Connection:
 
     # --- the session --------------------------------------------------------------------------------------------------
 
-    def open(self, user: str, password: str, zone: str, dialect: Dialect = DEFAULT_DIALECT) -> None:
+    def open(
+        self, user: str, password: str, zone: str, dialect: Dialect = DEFAULT_DIALECT, tables: bool = False
+    ) -> None:
         """Log in. `dialect` selects the SQL dialect, the path rules, the data types and the status codes."""
         self.properties = self.call("getProperties")  # a port of another kind is known by its silence
         self.socket.settimeout(LOGIN_TIMEOUT_S)
-        request = client().TSOpenSessionReq(PROTOCOL_V3, zone, user, password, {"version": dialect.login_name})
+        configuration = {"version": dialect.login_name} | ({"sql_dialect": "table"} if tables else {})
+        request = client().TSOpenSessionReq(PROTOCOL_V3, zone, user, password, configuration)
         answer = self.call("openSession", request)
         self.socket.settimeout(None)
         self.dialect, self._login = dialect, (user, password, zone)
@@ -198,9 +202,9 @@ class Connection:
         self.session = answer.sessionId
         self.statement = self.call("requestStatementId", self.session)
 
-    def open_another(self, dialect: Dialect) -> Connection:
+    def open_another(self, dialect: Dialect, tables: bool = False) -> Connection:
         """Open a second connection to the same server, logged in as the same user."""
-        return Login(self.host, self.port, *self._login, self._wire is COMPACT, self._tls).connect(dialect)
+        return Login(self.host, self.port, *self._login, self._wire is COMPACT, self._tls).connect(dialect, tables)
 
     def require(self, status: Any) -> None:
         """Raise Refused unless the status is a success for this session's dialect."""
@@ -251,6 +255,8 @@ class Connection:
 
         A second Ctrl-C gives the connection up (Disconnected): the answers that are on their way belong to nobody.
         """
+        if not self.cancels_queries:
+            return self.call(method, request)
         cancel = client().TSCancelOperationReq(self.session, query_id)
         interrupts = _Interrupts(lambda: self.send("cancelOperation", cancel))
         try:
@@ -276,6 +282,8 @@ class Connection:
         return answer
 
     def close_query(self, query_id: int) -> None:
+        if self.socket.fileno() < 0:  # the query ended with the connection
+            return
         self.require(self.call("closeOperation", client().TSCloseOperationReq(self.session, query_id, self.statement)))
 
 

@@ -8,7 +8,11 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.common.columns import BoolArray, ClientType, Column, DataType, Int64Array
+from iotdb_cluster.common.columns import BoolArray, ClientType, Column, DataType, Int64Array, TextColumn, spread
+from iotdb_cluster.rpc.lists import unaligned
+
+_REPEATED = 4  # the encoding of a TsBlock column with one value for all rows; lower ones follow from the type
+_LENGTH = struct.Struct(">I").unpack_from
 
 
 def decode_data_set(block: Any, types: Sequence[DataType]) -> tuple[Int64Array, list[Column]]:
@@ -25,35 +29,47 @@ def decode_ts_block(block: bytes) -> tuple[Int64Array, list[Column]]:
     (width,) = struct.unpack_from(">i", block)
     types = [ClientType(code).kept for code in block[4 : 4 + width]]
     (rows,) = struct.unpack_from(">i", block, 4 + width)
-    offset = 4 + width + 4 + 1 + width  # the encodings follow from the types
-    bitmap_bytes = (rows + 7) // 8
+    offset = 4 + width + 4 + 1 + width
     columns = []
-    for kind in (DataType.INT64, *types):
-        has_nulls = block[offset] != 0
-        valid = ~_bits(block, offset + 1, rows) if has_nulls else np.ones(rows, np.bool_)
-        offset += 1 + has_nulls * bitmap_bytes
-        if kind is DataType.BOOLEAN:
-            column = Column(kind, _bits(block, offset, rows), None if valid.all() else valid)
-            offset += bitmap_bytes
+    for kind, encoding in zip((DataType.INT64, *types), block[offset - 1 - width : offset], strict=True):
+        if encoding > _REPEATED:
+            raise ValueError(f"a result column has the unknown encoding {encoding}")
+        if encoding == _REPEATED:
+            cell, offset = _decode_column(kind, block, offset + 1, 1)
+            column = cell[np.zeros(rows, np.int64)]
         else:
-            column, offset = decode_values(kind, block, valid, offset)
+            column, offset = _decode_column(kind, block, offset, rows)
         columns.append(column)
     return np.asarray(columns[0].values), columns[1:]
 
 
+def _decode_column(kind: DataType, block: bytes, offset: int, rows: int) -> tuple[Column, int]:
+    bitmap_bytes, has_nulls = (rows + 7) // 8, block[offset] != 0
+    valid = ~_bits(block, offset + 1, rows) if has_nulls else np.ones(rows, np.bool_)
+    offset += 1 + has_nulls * bitmap_bytes
+    if kind is DataType.BOOLEAN:
+        return Column(kind, _bits(block, offset, rows), None if valid.all() else valid), offset + bitmap_bytes
+    return decode_values(kind, block, valid, offset)
+
+
+def _decode_strings(data: bytes, offset: int, count: int) -> tuple[TextColumn, int]:
+    """Decode strings that each follow their length. Strings of one length, as device names often are, need no loop."""
+    step = 4 + _LENGTH(data, offset)[0] if count else 4
+    bounds = offset + step * np.arange(count + 1)
+    if bounds[-1] > len(data) or (unaligned(data, ">u4")[bounds[:-1]] != step - 4).any():
+        ends = [offset := offset + 4 + _LENGTH(data, offset)[0] for _ in range(count)]
+        bounds[1:] = ends
+    return TextColumn.gather(data, bounds[:-1] + 4, np.diff(bounds) - 4), int(bounds[-1])
+
+
 def decode_values(kind: DataType, data: bytes, valid: BoolArray, offset: int = 0) -> tuple[Column, int]:
     """Spread the non-null values that start at `offset` over all rows. Return the column and the end offset."""
-    if kind is DataType.TEXT:
-        strings: list[bytes | None] = []
-        for has_value in valid.tolist():
-            if has_value:
-                (length,) = struct.unpack_from(">i", data, offset)
-                offset += 4 + length
-                strings.append(data[offset - length : offset])
-            else:
-                strings.append(None)
-        return Column.of(kind, strings), offset
     count = int(np.count_nonzero(valid))
+    if kind is DataType.TEXT:
+        strings, offset = _decode_strings(data, offset, count)
+        if count == len(valid):
+            return Column(kind, strings), offset
+        return Column(kind, spread(strings, np.flatnonzero(valid), len(valid)), valid), offset
     values = np.zeros(len(valid), kind.dtype)
     values[valid] = np.frombuffer(data, kind.wire_dtype, count, offset)
     return Column(kind, values, None if count == len(valid) else valid), offset + count * kind.width

@@ -18,6 +18,7 @@ from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE, INTERRUPTED, UNREACHABLE
 from iotdb_cluster.server.local_zone import machine_zone, zone_of
 
+TSFILE_OPTIONS = ("source_version",)
 RESUME = "run the same command again to resume"
 
 
@@ -80,6 +81,7 @@ def progress_bar(title: str, size: int) -> Iterator[Callable[[int], None]]:
 @click.option("--type", "types", multiple=True, metavar="COLUMN=TYPE", help="`*=DOUBLE` applies to all other columns.")
 @click.option("--rename", multiple=True, metavar="COLUMN=NAME", help="Measurement or path; `COLUMN=` excludes it.")
 @click.option("--last-wins", is_flag=True, help="Keep only the last of several values for one series and time.")
+@click.option("--source-version", metavar="VERSION", help="IoTDB release that wrote the TsFiles, such as 0.12.")
 @click.option("--state", type=click.Path(path_type=Path, file_okay=False), help="Folder for the resume position.")
 @click.option(
     "--retry-seconds",
@@ -107,12 +109,9 @@ def import_command(
     compact: bool,
     **as_given: object,
 ) -> None:
-    """Import CSV, JSON, Parquet or .xlsx files, compressed or not. FILE can be a folder, or - for standard input."""
-    from iotdb_cluster.cli.import_export.files import (  # its libraries take a while to load
-        TIME_FORMATS,
-        Options,
-        Unclear,
-    )
+    """Import CSV, JSON, Parquet, .xlsx or TsFile files. FILE can be a folder, or - for standard input."""
+    from iotdb_cluster.cli.import_export.files import TIME_FORMATS, Options, Unclear  # slow to load
+    from iotdb_cluster.cli.import_export.import_tsfiles import import_if_tsfiles
     from iotdb_cluster.cli.import_export.importer import Screen, import_files
 
     if time_format not in (None, *TIME_FORMATS) and "%" not in str(time_format):
@@ -130,6 +129,8 @@ def import_command(
         first = connect()
         precision = first.properties.timestampPrecision
         first.close()
+        if (good := import_if_tsfiles(connect, screen, precision, click.get_current_context())) is not None:
+            sys.exit(DONE if good else BAD_ARGUMENTS)
         options = Options(
             time=tuple(time.split(",")) if time else (),
             time_format=time_format,
@@ -141,7 +142,7 @@ def import_command(
             types=_types(types),
             rename=_pairs(rename, "--rename"),
             precision=precision,
-            **as_given,  # type: ignore[arg-type]
+            **{key: value for key, value in as_given.items() if key not in TSFILE_OPTIONS},  # type: ignore[arg-type]
         )
         good = import_files(
             connect, files, options, screen, dry_run=dry_run, state_directory=state, retry_s=retry_seconds

@@ -10,13 +10,15 @@ from typing import Any, TypeVar
 from thriftpy2.thrift import TApplicationException
 
 from iotdb_cluster.cli.client.connection import Connection, Disconnected, Refused, Results, first_bad
-from iotdb_cluster.common.outcomes import outcome_of_code
-from iotdb_cluster.dialects import CURRENT_DIALECT
+from iotdb_cluster.common.outcomes import Outcome, outcome_of_code
+from iotdb_cluster.dialects import CURRENT_DIALECT, Dialect
+from iotdb_cluster.rpc.idl import client
 
 RETRY_S_DEFAULT = 60.0
 RESPONSE_S_MAX = 120.0  # the server answers within its own timeouts, so a longer silence means that it hangs
 _FIRST_PAUSE_S, _PAUSE_S_MAX = 0.1, 5.0
 CONNECTION_ERRORS = (Disconnected, TApplicationException)
+_REFUSALS = frozenset({300, *range(500, 600), *range(803, 820)})  # unsupported; schema errors; account errors
 _Result = TypeVar("_Result")
 
 
@@ -26,6 +28,12 @@ class Unconfirmed(Exception):
 
 class _Transient(Exception):
     """A response that is not final."""
+
+
+def is_refusal(code: int, dialect: Dialect, message: str | None) -> bool:
+    """Return whether a request that is not a write of points would fail again in the same way."""
+    outcome = outcome_of_code(code, dialect, message)
+    return outcome.is_final or (outcome is Outcome.UNKNOWN and code in _REFUSALS)
 
 
 class ImportSession:
@@ -82,6 +90,24 @@ class ImportSession:
             return [row for page in pages for row in zip(*(each.cells.tolist() for each in page.columns), strict=True)]
 
         return self._persist(attempt)
+
+    def change(self, method: str, request_for: Callable[[int], Any]) -> str | None:
+        """Change the schema or an account. Return the reason if the server refuses."""
+
+        def attempt(connection: Connection) -> str | None:
+            status = first_bad(connection.call(method, request_for(connection.session)), CURRENT_DIALECT)
+            if status is None:
+                return None
+            if status.needRetry or not is_refusal(status.code, CURRENT_DIALECT, status.message):
+                raise _Transient(f"{status.code}: {status.message}")
+            return f"{status.code}: {status.message}"
+
+        return self._persist(attempt)
+
+    def execute(self, statement: str) -> str | None:
+        """Run a statement that has no result set. Return the reason if the server refuses."""
+        request = client().TSExecuteBatchStatementReq
+        return self.change("executeBatchStatement", lambda session: request(session, [statement]))
 
     def _persist(self, attempt: Callable[[Connection], _Result]) -> _Result:
         deadline, pause = time.monotonic() + self._retry_s, _FIRST_PAUSE_S

@@ -23,12 +23,19 @@ from iotdb_cluster.rpc.results import pack_cells
 from iotdb_cluster.sql.names import needs_backquotes, shown_node, shown_path
 
 SHARED_REQUEST_BYTES_MAX, SHARED_REQUEST_TABLETS_MAX = 512 * KIB, 2_000  # of a request with several tablets
+TABLET_BYTES_MAX = 2_048 * KIB
 AHEAD = 4  # requests that are sent before the first response is read
 _TABLET_FIELDS = ("deviceId", "measurements", "values", "timestamps", "types", "size")
 _OUT_OF_TTL = CURRENT_DIALECT.status.code(CallerError(Status.OUT_OF_TTL, ""))
 _OTHER_ALIGNMENT = CURRENT_DIALECT.status.code(CallerError(Status.ALIGNED_TIMESERIES_ERROR, ""))
 _TYPE_MISMATCH = re.compile(r"is not consistent, registered type (\w+), inserting type \w+")
 _Tag = TypeVar("_Tag")
+
+
+class AlignedTablet(Tablet):
+    """A tablet that creates its device as aligned."""
+
+    __slots__ = ()
 
 
 class Rejection(NamedTuple):
@@ -39,6 +46,20 @@ class Rejection(NamedTuple):
     rows: Int64Array
     reason: str
     series_type: ClientType | None
+
+
+def count_points(tablet: Tablet) -> int:
+    return sum(len(tablet) if each.valid is None else int(np.count_nonzero(each.valid)) for each in tablet.columns)
+
+
+def split_rows(tablet: Tablet) -> Iterator[Tablet]:
+    """Yield a tablet in parts that each fit a request."""
+    if len(tablet) == 1 or RowBatch(tablet.times, tablet.columns).nbytes <= TABLET_BYTES_MAX:
+        yield tablet
+        return
+    for rows in (slice(len(tablet) // 2), slice(len(tablet) // 2, None)):
+        columns = [column[rows] for column in tablet.columns]
+        yield from split_rows(type(tablet)(tablet.device, tablet.shape, tablet.times[rows], columns))
 
 
 def _nulls(columns: list[Column], rows: int) -> bytes:
@@ -95,7 +116,7 @@ class TabletSender:
 
     def __init__(self, session: ImportSession) -> None:
         self._session = session
-        self._aligned: set[str] = set()
+        self._other_alignment: set[str] = set()  # devices that refused the alignment of their tablets
         self._in_flight: deque[tuple[_Group[Any], list[int]]] = deque()
 
     def send(self, groups: Iterable[tuple[_Tag, Sequence[Tablet]]]) -> Iterator[tuple[_Tag, list[Rejection]]]:
@@ -122,11 +143,14 @@ class TabletSender:
             self._take()
             yield from complete()
 
+    def _is_aligned(self, tablet: Tablet) -> bool:
+        return isinstance(tablet, AlignedTablet) != (tablet.device in self._other_alignment)
+
     def _requests(self, tablets: Sequence[Tablet]) -> Iterator[list[int]]:
         """Yield the numbers of the tablets of each request. Small tablets with the same alignment share one."""
         pending: dict[bool, tuple[list[int], int]] = {}
         for index, tablet in enumerate(tablets):
-            aligned, size = tablet.device in self._aligned, RowBatch(tablet.times, tablet.columns).nbytes
+            aligned, size = self._is_aligned(tablet), RowBatch(tablet.times, tablet.columns).nbytes
             indexes, total = pending.get(aligned, ([], 0))
             if indexes and (total + size > SHARED_REQUEST_BYTES_MAX or len(indexes) == SHARED_REQUEST_TABLETS_MAX):
                 yield indexes
@@ -136,7 +160,7 @@ class TabletSender:
         yield from (indexes for indexes, _ in pending.values())
 
     def _request(self, session: int, tablets: Sequence[Tablet]) -> Any:
-        aligned = tablets[0].device in self._aligned
+        aligned = self._is_aligned(tablets[0])
         requests = [request_of(session, tablet, aligned=aligned) for tablet in tablets]
         if len(requests) == 1:
             return requests[0]
@@ -210,7 +234,7 @@ class TabletSender:
 
         status = self._session.write(_method([tablet]), request)
         if status is not None and status.code == _OTHER_ALIGNMENT:
-            self._aligned ^= {only_device(tablet)}
+            self._other_alignment ^= {only_device(tablet)}
             status = self._session.write(_method([tablet]), request)
         return status
 
@@ -219,7 +243,7 @@ class TabletSender:
         shape = client_shape((tablet.shape.measurements[column],), (tablet.shape.client_types[column],))
 
         def insert(some: Int64Array) -> Any:
-            return self._insert(Tablet(tablet.device, shape, tablet.times[some], [tablet.columns[column][some]]))
+            return self._insert(type(tablet)(tablet.device, shape, tablet.times[some], [tablet.columns[column][some]]))
 
         def fails_alike(index: int) -> bool:
             alone = insert(rows[index : index + 1])

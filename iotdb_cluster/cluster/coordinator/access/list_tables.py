@@ -23,6 +23,7 @@ from iotdb_cluster.sql.ast.statements import (
     ListUsersOfRole,
     Statement,
 )
+from iotdb_cluster.sql.names import shown_path
 
 
 class TableResult(BufferedResult):
@@ -89,8 +90,9 @@ def _grouped_result(auth: AuthState, user: str, statement: Statement) -> TableRe
             rows = auth.grouped_rows(
                 statement.role if isinstance(statement, ListRolePrivileges) else statement.user, is_role
             )
+            shown = [[role, shown_path(path), *rest] for role, path, *rest in rows]
             types = (DataType.TEXT, DataType.TEXT, DataType.TEXT, DataType.BOOLEAN)
-            return TableResult(_PRIVILEGES, rows, operation, types)
+            return TableResult(_PRIVILEGES, shown, operation, types)
         if isinstance(statement, ListUsers | ListUsersOfRole):
             names = auth.users() if isinstance(statement, ListUsers) else auth.users_of(statement.role)
             return TableResult(["User"], [[name] for name in names], operation)

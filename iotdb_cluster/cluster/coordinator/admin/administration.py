@@ -50,7 +50,7 @@ NOT_SUPPORTED: dict[type[Statement], str] = {
     DropTrigger: _JAVA,
     StartTrigger: _JAVA,
     StopTrigger: _JAVA,
-    LoadFiles: _FILES,
+    LoadFiles: "the server does not load TsFiles; run `iotdb import FILE` or `iotdb import DIRECTORY` instead",
     RemoveFile: _FILES,
     MoveFile: _FILES,
     LoadTimeseries: "the server does not read files of clients, import the CSV with a client",

@@ -1,0 +1,140 @@
+"""Copies users, roles and their grants. A new user gets a random password that is not kept."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable
+from contextlib import closing
+from typing import Any, NamedTuple
+
+from iotdb_cluster.cli.client.connection import Connection, Refused
+from iotdb_cluster.cli.migrate.servers import Server, backquoted, first_cell
+from iotdb_cluster.cli.migrate.state import State
+from iotdb_cluster.cli.migrate.target import Target
+from iotdb_cluster.cli.tsfile.paths import split_nodes
+from iotdb_cluster.dialects import V0_12, V0_13, Dialect
+
+USER, ROLE = "USER", "ROLE"
+# Privileges of IoTDB 1.0 to 1.2 under their names in 0.13.
+_RENAMED = {"CREATE_DATABASE": "SET_STORAGE_GROUP", "DELETE_DATABASE": "DELETE_STORAGE_GROUP"}
+
+
+class _Grant(NamedTuple):
+    """`is_legacy` marks the privileges of releases before 1.3."""
+
+    privilege: str
+    scope: str
+    can_grant: bool
+    is_legacy: bool
+
+
+def _name(row: dict[str, Any]) -> str:
+    return str(row.get("user") or row.get("role") or first_cell(row))
+
+
+def _identifier(server: Server, name: str) -> str:
+    return backquoted(name) if server.dialect.backquoted_names else name
+
+
+def _list_grants(server: Server, kind: str, name: str) -> set[_Grant]:
+    """Return an account's own grants, without those of its roles."""
+    holder = _identifier(server, name)
+    queries = [f"LIST {kind} PRIVILEGES {holder}"]
+    if server.dialect.grouped_privileges:
+        queries = [f"LIST PRIVILEGES OF {kind} {holder}", f"LIST PRIVILEGES {kind} {holder}"]
+    grants = set()
+    for row in server.table(*queries):
+        if kind == USER and row.get("role"):
+            continue
+        if "grantoption" in row:
+            scope = row.get("path") or row.get("scope") or "root.**"
+            grants.add(_Grant(row["privileges"], scope, str(row["grantoption"]).lower() == "true", False))
+        else:
+            path, _, privileges = row["privilege"].rpartition(" :")
+            grants |= {_Grant(_RENAMED.get(each, each), path, False, True) for each in privileges.split()}
+    return grants
+
+
+def _pattern(server: Server, path: str) -> str:
+    return ".".join(node if node in ("root", "*", "**") else server.node(node) for node in split_nodes(path))
+
+
+class AccountCopy:
+    """`connect` opens a session on the target: older grants can be given only in an older dialect."""
+
+    def __init__(
+        self, source: Server, reader: Server, target: Target, connect: Callable[[Dialect], Connection], state: State
+    ) -> None:
+        self._source, self._reader, self._target, self._state = source, reader, target, state
+        dialect = V0_13 if source.dialect.exact_patterns else V0_12
+        self._legacy = Server(reader.title, lambda: connect(dialect), dialect, is_source=False)
+
+    def run(self, dry_run: bool) -> None:
+        with closing(self._legacy):
+            try:
+                roles = self._copy_all(ROLE, set(), dry_run)
+                self._copy_all(USER, roles, dry_run)
+            except Refused as error:
+                self._state.error(f"users and roles: {error}")
+
+    def _copy_all(self, kind: str, usable_roles: set[str], dry_run: bool) -> set[str]:
+        """Return the accounts that have the same grants on both servers."""
+        existing, equal = set(map(_name, self._reader.table(f"LIST {kind}"))), set()
+        for name in map(_name, self._source.table(f"LIST {kind}")):
+            title = f"{kind.lower()} {name}"
+            is_ours = self._state.count("SELECT 1 FROM accounts WHERE kind = ? AND name = ?", kind, name)
+            try:
+                if name in existing and not is_ours:
+                    if kind == ROLE and self._has_same_grants(name):
+                        equal.add(name)
+                    else:
+                        self._state.note(f"{title}: it exists on the target and was left unchanged")
+                    continue
+                if kind == USER:
+                    self._state.note(f"password of {title}: to unlock it, run ALTER USER {name} SET PASSWORD '...'")
+                if not dry_run:
+                    self._copy(kind, name, name in existing, usable_roles)
+                equal.add(name)
+            except Refused as error:
+                self._state.error(f"{title}: {error}")
+        return equal
+
+    def _has_same_grants(self, role: str) -> bool:
+        grants = _list_grants(self._source, ROLE, role)
+        server = self._legacy if any(grant.is_legacy for grant in grants) else self._reader
+        return grants == _list_grants(server, ROLE, role)
+
+    def _copy(self, kind: str, name: str, exists: bool, usable_roles: set[str]) -> None:
+        state, holder, title = self._state, backquoted(name), f"{kind.lower()} {name}"
+        grants = _list_grants(self._source, kind, name)
+        state.db.execute("REPLACE INTO accounts VALUES (?, ?)", (kind, name))
+        state.commit()  # so that a resumed run completes this account instead of taking it for the target's own
+        password = f" '{secrets.token_urlsafe(24)}'" if kind == USER else ""
+        if not exists and (reason := self._target.execute(f"CREATE {kind} {holder}{password}")):
+            state.error(f"{title}: {reason}")
+            return
+        for grant in sorted(grants):
+            if (reason := self._grant(kind, name, grant)) and "already has" not in reason:
+                state.error(f"{grant.privilege} on {grant.scope} for {title}: {reason}")
+        if kind == ROLE:
+            return
+        query = f"ROLE OF USER {_identifier(self._source, name)}"
+        for role in map(_name, self._source.table(f"LIST {query}", f"LIST ALL {query}")):
+            reason = "the role is missing or has other grants on the target"
+            if role in usable_roles:
+                reason = self._target.execute(f"GRANT ROLE {backquoted(role)} TO {holder}")
+            if reason and "already has" not in reason:
+                state.error(f"role {role} for {title}: {reason}")
+
+    def _grant(self, kind: str, name: str, grant: _Grant) -> str | None:
+        if not grant.is_legacy:
+            if split_nodes(grant.scope)[0] != "root":
+                return "grants on tables are not copied"
+            scope, option = _pattern(self._reader, grant.scope), " WITH GRANT OPTION" * grant.can_grant
+            return self._target.execute(f"GRANT {grant.privilege} ON {scope} TO {kind} {backquoted(name)}{option}")
+        holder, scope = _identifier(self._legacy, name), _pattern(self._legacy, grant.scope)
+        try:
+            self._legacy.table(f"GRANT {kind} {holder} PRIVILEGES '{grant.privilege}' ON {scope}")
+        except Refused as error:
+            return str(error)
+        return None

@@ -1,0 +1,242 @@
+"""Groups the series of the tree model into batches, and reads and writes their points."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from itertools import compress, groupby, islice
+from typing import NamedTuple
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from iotdb_cluster.cli.client.connection import PageColumn, Refused, ResultPage
+from iotdb_cluster.cli.import_export.tablets import TabletSender, split_rows
+from iotdb_cluster.cli.migrate.checksums import Rows
+from iotdb_cluster.cli.migrate.servers import Server
+from iotdb_cluster.cli.migrate.state import State
+from iotdb_cluster.cli.migrate.sync import Span, Summary
+from iotdb_cluster.cli.migrate.target import Target
+from iotdb_cluster.cli.migrate.ttls import Ttls, ttl_of
+from iotdb_cluster.cli.tsfile.paths import internal_path, names_of
+from iotdb_cluster.common.columns import (
+    BoolArray,
+    ClientType,
+    Column,
+    DataType,
+    Int64Array,
+    RowBatch,
+    Tablet,
+    TextColumn,
+    client_shape,
+    concat_columns,
+    only_device,
+)
+from iotdb_cluster.common.errors import Status
+from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.rpc.idl import client
+from iotdb_cluster.sql.names import shown_path
+
+BATCH_DEVICES_MAX, BATCH_COLUMNS_MAX = 500, 64
+PAGE_BYTES = 2 * MIB  # smaller pages of a result are joined
+OWN_QUERY_POINTS = 50_000  # from this many per device, a query for each costs less than a Device column
+_AGGREGATES = ("count", "min_time", "max_time")
+
+
+class Measurement(NamedTuple):
+    name: str
+    source_name: str
+    type: str
+
+
+class Endpoints(NamedTuple):
+    source: Server
+    reader: Server  # queries the target
+    target: Target
+
+
+def joined_pages(pages: Iterable[ResultPage]) -> Iterator[list[PageColumn]]:
+    pending: list[list[PageColumn]] = []
+    size = 0
+
+    def join() -> list[PageColumn]:
+        columns = zip(*pending, strict=True)
+        return [parts[0].with_cells(concat_columns([part.cells for part in parts])) for parts in columns]
+
+    for page in pages:
+        pending.append(page.columns)
+        size += RowBatch(np.empty(0, np.int64), [column.cells for column in page.columns]).nbytes
+        if size >= PAGE_BYTES:
+            yield join()
+            pending, size = [], 0
+    if pending:
+        yield join()
+
+
+def _runs(column: Column) -> tuple[Int64Array, list[bytes]]:
+    """Return where each run of equal strings starts, and its string."""
+    strings = column.values
+    if not isinstance(strings, TextColumn):
+        raise Refused(Status.QUERY_PROCESS_ERROR, "the result has no Device column")
+    buffers = [None, pa.py_buffer(np.ascontiguousarray(strings.offsets)), pa.py_buffer(strings.data)]
+    array = pa.Array.from_buffers(pa.large_binary(), len(strings), buffers)
+    starts = np.flatnonzero(np.append(True, pc.not_equal(array[1:], array[:-1]).to_numpy(zero_copy_only=False)))
+    return starts, strings[starts].tolist()
+
+
+@dataclass(slots=True)
+class DeviceBatch:
+    """Implements `sync.Batch`."""
+
+    endpoints: Endpoints
+    devices: list[str]
+    source_devices: list[str]
+    measurements: list[Measurement]
+    wanted: BoolArray
+    ttl_ms: int
+
+    def name(self, device: int, column: int) -> str:
+        return shown_path(f"{self.devices[device]}.{self.measurements[column].name}")
+
+    def of(self, devices: BoolArray) -> DeviceBatch:
+        paths, source_paths = list(compress(self.devices, devices)), list(compress(self.source_devices, devices))
+        return replace(self, devices=paths, source_devices=source_paths, wanted=self.wanted[devices])
+
+    def _query(
+        self, numbers: Sequence[int], forms: Sequence[str], span: Span, source: bool
+    ) -> Iterator[tuple[Int64Array, Int64Array, Column | None, dict[int, list[Column]]]]:
+        """Select these forms of each column. Yield the devices and starts of runs, the times, and the cells."""
+        server = self.endpoints.source if source else self.endpoints.reader
+        indexes = np.flatnonzero(self.wanted[list(numbers)].any(axis=0)).tolist()
+        nodes = [server.node(self.measurements[index][source]) for index in indexes]
+        paths = [server.path((self.source_devices if source else self.devices)[number]) for number in numbers]
+        query = f"SELECT {', '.join(form.format(node) for node in nodes for form in forms)} FROM {', '.join(paths)}"
+        by_device = len(numbers) > 1
+        known = {self.devices[number]: number for number in numbers}
+        for columns in joined_pages(server.pages(query + span.condition() + " ALIGN BY DEVICE" * by_device)):
+            times = columns.pop(0).cells if columns[0].is_time else None
+            devices, starts = np.array(numbers[:1]), np.zeros(1, np.int64)
+            if by_device:  # 0.12 also returns the devices below those in the query
+                starts, names = _runs(columns.pop(0).cells)
+                devices = np.array([known.get(internal_path(name.decode()), -1) for name in names])
+            elif len(columns) > len(indexes) * len(forms):  # and the series below them
+                own = {len(names_of(paths[0])) + 1}
+                columns = [column for column in columns if len(names_of(column.name)) in own]
+            if len(columns) != len(indexes) * len(forms):
+                raise Refused(Status.TIMESERIES_NOT_EXIST, f"a series of its device was deleted on {server.title}")
+            cells = iter(column.cells for column in columns)
+            yield devices, starts, times, {index: list(islice(cells, len(forms))) for index in indexes}
+
+    def summarize(self, span: Span, *, source: bool) -> Summary:
+        summary, forms = Summary.empty(self.wanted.shape), [f"{name}({{}})" for name in _AGGREGATES]
+        for devices, starts, _, cells in self._query(range(len(self.devices)), forms, span, source):
+            for index, columns in cells.items():
+                if any(column.type is not DataType.INT64 for column in columns):
+                    raise Refused(Status.TIMESERIES_NOT_EXIST, f"the series {self.measurements[index].name} is missing")
+                rows = (devices >= 0) & self.wanted[devices, index] & columns[1].mask()[starts]
+                for matrix, column in zip(summary, columns, strict=True):
+                    matrix[devices[rows], index] = column.values[starts[rows]]
+        return summary
+
+    def scan(self, span: Span, points: int, *, source: bool) -> Iterator[Rows]:
+        numbers = range(len(self.devices))
+        groups = [[number] for number in numbers] if points >= OWN_QUERY_POINTS * len(numbers) else [list(numbers)]
+        types = [ClientType[measurement.type].kept for measurement in self.measurements]
+        for group in groups:
+            for devices, starts, time_column, cells in self._query(group, ["{}"], span, source):
+                if time_column is None or any(columns[0].type is not types[at] for at, columns in cells.items()):
+                    raise Refused(Status.TIMESERIES_NOT_EXIST, "the type of a series of its device has changed")
+                times = np.asarray(time_column.values)
+                columns = [
+                    cells[at][0] if at in cells else Column.nulls(kind, len(times)) for at, kind in enumerate(types)
+                ]
+                if (devices < 0).any():
+                    lengths = np.diff(starts, append=len(times))
+                    rows, lengths = (devices >= 0).repeat(lengths), lengths[devices >= 0]
+                    devices, starts = devices[devices >= 0], lengths.cumsum() - lengths
+                    times, columns = times[rows], [column[rows] for column in columns]
+                if len(times):
+                    yield Rows(devices, starts, times, times, columns)
+
+    def _tablets(self, rows: Rows) -> Iterator[Tablet]:
+        lengths = np.diff(rows.starts, append=len(rows.times))
+        counts = np.stack([np.add.reduceat(column.mask(), rows.starts, dtype=np.int64) for column in rows.columns], 1)
+        counts *= self.wanted[rows.devices]
+        names, types = [each.name for each in self.measurements], [ClientType[each.type] for each in self.measurements]
+        runs = zip(rows.devices.tolist(), rows.starts.tolist(), lengths.tolist(), counts.tolist(), strict=True)
+        for number, start, length, points in runs:
+            part = slice(start, start + length)
+            columns = [
+                Column(column.type, column.values[part]) if count == length else column[part]
+                for column, count in zip(rows.columns, points, strict=True)
+                if count
+            ]
+            if columns:
+                shape = client_shape(tuple(compress(names, points)), tuple(compress(types, points)))
+                yield from split_rows(Tablet(self.devices[number], shape, rows.times[part], columns))
+
+    def write(self, pages: Iterable[Rows]) -> dict[tuple[int, int], str]:
+        session, reasons = self.endpoints.target.session, {}
+        names = [measurement.name for measurement in self.measurements]
+        groups = (list(self._tablets(rows)) for rows in pages)
+        try:
+            for tablets, rejections in TabletSender(session).send((tablets, tablets) for tablets in groups):
+                for index, column, _, reason, _ in rejections:
+                    tablet = tablets[index]
+                    reasons[self.devices.index(only_device(tablet)), names.index(tablet.shape.measurements[column])] = (
+                        reason
+                    )
+        except BaseException:
+            session.disconnect()  # responses may be outstanding
+            raise
+        return reasons
+
+    def delete(self, series: BoolArray, span: Span) -> None:
+        paths = [self.name(device, column) for device, column in np.argwhere(series).tolist()]
+        call = "deleteData", lambda session: client().TSDeleteDataReq(session, paths, span.start, span.end)
+        if paths and (status := self.endpoints.target.session.write(*call)) is not None:
+            raise Refused(status.code, status.message)
+
+
+def plan_batches(state: State, ttls: Ttls) -> None:
+    """Fill the table `parts`: each device with up to BATCH_COLUMNS_MAX of its series, sorted by those series."""
+
+    def parts() -> Iterator[tuple[int, str, str, str]]:
+        rows = state.db.execute("SELECT device, source_device, name, source_name, type FROM series ORDER BY 1, 3")
+        for (device, source_device), series in groupby(rows, lambda row: row[:2]):
+            ttl = ttl_of(ttls, names_of(device)) if ttls else 0
+            while shape := [row[2:] for row in islice(series, BATCH_COLUMNS_MAX)]:
+                yield ttl, json.dumps(shape), device, source_device
+
+    state.clear("parts")
+    state.db.executemany("INSERT INTO parts VALUES (?, ?, ?, ?)", parts())
+
+
+def device_batches(state: State, endpoints: Endpoints) -> Iterator[DeviceBatch]:
+    """Yield the batches, always in the same order. Within one, series of equal names have equal types."""
+    members: dict[str, tuple[str, list[Measurement]]] = {}
+    union: dict[str, Measurement] = {}
+    batch_ttl = 0
+
+    def batch() -> DeviceBatch:
+        indexes = {name: index for index, name in enumerate(union)}
+        wanted = np.zeros((len(members), len(union)), np.bool_)
+        for row, (_, shape) in zip(wanted, members.values(), strict=True):
+            row[[indexes[measurement.name] for measurement in shape]] = True
+        source_devices = [source_device for source_device, _ in members.values()]
+        return DeviceBatch(endpoints, list(members), source_devices, list(union.values()), wanted, batch_ttl)
+
+    for (ttl, text), rows in groupby(state.db.execute("SELECT * FROM parts ORDER BY 1, 2, 3"), lambda row: row[:2]):
+        shape = list(map(Measurement._make, json.loads(text)))
+        by_name = {measurement.name: measurement for measurement in shape}
+        fits = ttl == batch_ttl and len(union | by_name) <= BATCH_COLUMNS_MAX and union | by_name == by_name | union
+        for _, _, device, source_device in rows:
+            if members and (not fits or device in members or len(members) == BATCH_DEVICES_MAX):
+                yield batch()
+                members, union = {}, {}
+            members[device], batch_ttl, fits = (source_device, shape), ttl, True
+            union |= by_name
+    if members:
+        yield batch()

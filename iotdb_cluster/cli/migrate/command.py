@@ -1,0 +1,178 @@
+"""`iotdb migrate --from HOST:PORT`: the options, the connections and the exit code."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import sqlite3
+import ssl
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import click
+
+from iotdb_cluster.cli.client.connection import Connection, Login, Refused
+from iotdb_cluster.cli.import_export.connection_options import connection_options, connector
+from iotdb_cluster.cli.import_export.import_session import CONNECTION_ERRORS, RETRY_S_DEFAULT, Unconfirmed
+from iotdb_cluster.cli.migrate.batches import Endpoints
+from iotdb_cluster.cli.migrate.run import Migration, Options
+from iotdb_cluster.cli.migrate.servers import Server, detect_dialect
+from iotdb_cluster.cli.migrate.state import State
+from iotdb_cluster.cli.migrate.sync import EARLIEST, LATEST, Span, SyncOptions
+from iotdb_cluster.cli.migrate.target import Target
+from iotdb_cluster.common.precision import from_ms
+from iotdb_cluster.dialects import CURRENT_DIALECT, Dialect
+from iotdb_cluster.runtime.tls import trusting
+from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE, INTERRUPTED, UNREACHABLE, CommandFailed
+
+_ASK = "\0"
+_ZONE = "+00:00"  # of both sessions; all times are sent as integers
+_RESUME = "run the same command again to resume"
+
+
+def _source_login(given: dict[str, Any]) -> Login:
+    address = re.fullmatch(r"(.+):(\d{1,5})", given["address"])
+    if address is None or not 0 < int(address[2]) < 65_536:
+        raise click.BadParameter("expected HOST:PORT, such as iotdb1:6667", param_hint="--from")
+    if (address[1], int(address[2])) == (given["host"], given["port"]):
+        raise click.BadParameter("this is the target; --host and --port select another target", param_hint="--from")
+    password = given["from_password"]
+    if password == _ASK:
+        password = click.prompt("Password on the source", hide_input=True)
+    try:
+        tls = (
+            trusting(ssl.Purpose.SERVER_AUTH, given["from_ca"] or "") if given["from_tls"] or given["from_ca"] else None
+        )
+    except ValueError as error:
+        raise click.BadParameter(str(error), param_hint="--from-ca") from None
+    return Login(address[1], int(address[2]), given["from_user"], password, _ZONE, given["from_compact"], tls)
+
+
+def _timestamp(text: str | None, option: str, precision: str, default: int) -> int:
+    if text is None:
+        return default
+    try:
+        if re.fullmatch(r"-?\d+", text):
+            return min(max(int(text), EARLIEST), LATEST)
+        elapsed = datetime.fromisoformat(text).astimezone() - datetime.fromtimestamp(0, UTC)
+    except (ValueError, OverflowError):
+        raise click.BadParameter("expected an integer or a time such as 2024-06-01T12:00Z", param_hint=option) from None
+    return min(max(elapsed // timedelta(microseconds=1) * from_ms(1, precision) // 1_000, EARLIEST), LATEST)
+
+
+def _options(given: dict[str, Any], precision: str) -> Options:
+    start = _timestamp(given["since"], "--since", precision, EARLIEST)
+    span = Span(start, _timestamp(given["until"], "--until", precision, LATEST + 1) - 1)
+    if span.start > span.end:
+        raise click.BadParameter("it must be later than --since", param_hint="--until")
+    sync = SyncOptions(span, precision, given["retry_seconds"], given["quick"], given["delete"])
+    return Options(sync, given["paths"], given["users"], given["dry_run"])
+
+
+@contextmanager
+def _progress_bar() -> Iterator[Callable[[float, int], None]]:
+    from rich.console import Console
+    from rich.progress import Progress
+
+    with Progress(console=Console(stderr=True), transient=True, disable=not sys.stderr.isatty()) as progress:
+        task = progress.add_task("Counting", total=1.0)
+        yield lambda share, points: progress.update(task, completed=share, description=f"{points:,} points")
+
+
+@contextmanager
+def _logging_in(title: str) -> Iterator[None]:
+    try:
+        yield
+    except CONNECTION_ERRORS as error:
+        raise CommandFailed(f"{title}: {error}", UNREACHABLE) from None
+    except (Refused, ValueError) as error:
+        raise CommandFailed(f"{title}: {error}") from None
+
+
+def _migrate(given: dict[str, Any]) -> bool:
+    login = _source_login(given)
+    source_title, target_title = f"the source {given['address']}", f"the target {given['host']}:{given['port']}"
+    host, port, user, password, compact = (given[name] for name in ("host", "port", "user", "password", "compact"))
+    connect = connector(host, port, user, password, compact, _ZONE, CURRENT_DIALECT)
+    with _logging_in(source_title):
+        dialect, version, precision = detect_dialect(login.connect, given["source_version"])
+    with _logging_in(target_title), closing(connect()) as first:
+        target_precision = first.properties.timestampPrecision
+    if target_precision != precision:
+        raise CommandFailed(
+            f"the source has times in {precision} and the target in {target_precision}; "
+            f"create the target with timestamp_precision={precision}"
+        )
+    options = _options(given, precision)
+    click.echo(f"Source: IoTDB {version} at {given['address']}, times in {precision}")
+
+    def connect_as(other: Dialect, tables: bool = False) -> Connection:
+        with closing(connect()) as current:
+            return current.open_another(other, tables)
+
+    def endpoints_of(tables: bool) -> Endpoints:
+        connect_target = partial(connect_as, CURRENT_DIALECT, True) if tables else connect
+        source = Server(source_title, partial(login.connect, dialect, tables), dialect, is_source=True)
+        reader = Server(target_title, connect_target, CURRENT_DIALECT, is_source=False)
+        return Endpoints(source, reader, Target(connect_target, options.sync.retry_s))
+
+    servers = f"{source_title} {target_title}"
+    path = given["state"] or Path(f".iotdb-migrate-{hashlib.sha256(servers.encode()).hexdigest()[:8]}.state")
+    key = repr((servers, dialect.name, replace(options, sync=replace(options.sync, retry_s=0))))
+    with ExitStack() as stack:
+        tree, tables = endpoints_of(False), endpoints_of(True)
+        for endpoint in (*tree, *tables):
+            stack.callback(endpoint.close)
+        try:
+            state = stack.enter_context(closing(State(None if options.dry_run else path, key)))
+            is_complete = Migration(tree, tables, connect_as, options, state).run(click.echo, _progress_bar)
+        except sqlite3.Error as error:
+            raise CommandFailed(f"state file {path}: {error}; --state selects another file") from None
+        state.remove()
+    return is_complete
+
+
+@click.command("migrate", context_settings={"help_option_names": ["--help", "-help"], "max_content_width": 120})
+@click.option("--from", "address", required=True, metavar="HOST:PORT", help="Client address of the source.")
+@click.option("--from-user", default="root", show_default=True, help="User on the source.")
+@click.option("--from-password", is_flag=False, flag_value=_ASK, default="root", help="Prompts if it has no value.")
+@click.option("--from-tls", is_flag=True, help="Use TLS for the source.")
+@click.option("--from-ca", metavar="FILE", help="Use TLS for the source and trust this certificate authority (PEM).")
+@click.option("--from-compact", is_flag=True, help="Use the compact Thrift protocol for the source.")
+@click.option("--source-version", metavar="VERSION", help="Release of the source, such as 0.13 (default: detected).")
+@click.option("--dry-run", is_flag=True, help="Count what would be copied, but write nothing.")
+@click.option("--path", "paths", multiple=True, help="Copy only this path or pattern and all below; can be repeated.")
+@click.option("--since", metavar="TIME", help="Copy only points from this time on (ISO 8601 or an integer).")
+@click.option("--until", metavar="TIME", help="Copy only points before this time.")
+@click.option("--users/--no-users", default=True, help="Copy users, roles and grants (default: yes).")
+@click.option("--quick", is_flag=True, help="Catch up faster: skip ranges that have equal counts on both servers.")
+@click.option("--delete", is_flag=True, help="Delete points of the copied series that only the target has.")
+@click.option("--state", type=click.Path(path_type=Path, dir_okay=False), help="File for the resume position.")
+@click.option(
+    "--retry-seconds",
+    type=click.FloatRange(0),
+    default=RETRY_S_DEFAULT,
+    help="How long to retry when a server is unavailable (default: 60).",
+)
+@connection_options
+def migrate(**given: Any) -> None:
+    """Copy a running Apache IoTDB (0.12 to 2.0) to this cluster, and verify the copy.
+
+    The source is only read. Run the same command again to resume after an interruption, or to catch up with changes
+    before the cut-over. --host, --port, --user and --password are those of the target.
+    """
+    try:
+        is_complete = _migrate(given)
+    except Refused as error:
+        raise CommandFailed(str(error)) from None
+    except Unconfirmed as error:
+        raise CommandFailed(f"{error}; {_RESUME}", UNREACHABLE) from None
+    except KeyboardInterrupt:
+        raise CommandFailed(f"interrupted; {_RESUME}", INTERRUPTED) from None
+    sys.exit(DONE if is_complete else BAD_ARGUMENTS)

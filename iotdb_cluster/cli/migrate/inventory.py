@@ -1,0 +1,107 @@
+"""Lists the databases and series of a server into the state file."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from typing import Any
+
+from iotdb_cluster.cli.client.connection import Refused
+from iotdb_cluster.cli.migrate.servers import Server, first_cell
+from iotdb_cluster.cli.migrate.state import State
+from iotdb_cluster.cli.tsfile.directory import INTERNAL_DATABASES
+from iotdb_cluster.cli.tsfile.paths import PathPattern, internal_node, internal_path, names_of, split_nodes
+from iotdb_cluster.common.columns import ClientType
+
+# An SQL condition: the device is the path ?1 or is below it. A slash is the character after a dot.
+AT_OR_BELOW = "(device = ?1 OR device > ?1 || '.' AND device < ?1 || '/')"
+
+
+class Selection:
+    """The paths of `--path`, each with everything below it. Without any, all paths are selected."""
+
+    def __init__(self, patterns: Sequence[str]) -> None:
+        self._patterns = [PathPattern(pattern) for pattern in patterns]
+
+    def covers(self, path: str) -> bool:
+        return not self._patterns or any(pattern.covers(names_of(path)) for pattern in self._patterns)
+
+    def may_reach(self, path: str) -> bool:
+        """Return whether something below the path may be selected."""
+        names = names_of(path)
+        return not self._patterns or any(all(map(str.__eq__, pattern.prefix, names)) for pattern in self._patterns)
+
+
+def list_databases(server: Server) -> list[str]:
+    names = server.names("SHOW DATABASES" if server.dialect.backquoted_names else "SHOW STORAGE GROUP")
+    return sorted(name for name in names if name.startswith("root.") and name not in INTERNAL_DATABASES)
+
+
+def _pairs(text: str | None) -> str:
+    """Return tags or attributes as canonical JSON. IoTDB 1.x shows them like JSON, but without escapes."""
+    if text in (None, "null", "{}"):
+        return "{}"
+    try:
+        pairs = json.loads(text)
+    except ValueError:
+        pairs = dict(pair.partition('":"')[::2] for pair in text[2:-2].split('","'))
+    return json.dumps(pairs, sort_keys=True)
+
+
+def _record(row: dict[str, Any]) -> tuple[Any, ...]:
+    *nodes, name = split_nodes(row["timeseries"])
+    device, alias = ".".join(nodes), row["alias"]
+    return (
+        internal_path(device),
+        internal_node(name),
+        device,
+        name,
+        row["datatype"],
+        row["encoding"],
+        row["compression"],
+        None if alias in (None, "") else internal_node(alias),
+        _pairs(row["tags"]),
+        _pairs(row["attributes"]),
+    )
+
+
+def list_source(source: Server, selection: Selection, state: State) -> list[str]:
+    """Fill the tables `series` and `aligned`. Return the selected databases as the source spells them."""
+    state.clear("series", "aligned")
+    databases = []
+    for database in filter(selection.may_reach, list_databases(source)):
+        before = state.db.total_changes
+        try:
+            _list_database(source, database, selection, state)
+        except Refused as error:
+            state.error(f"database {database}: its series cannot be listed: {error}")
+        if selection.covers(database) or state.db.total_changes > before:
+            databases.append(database)
+    return databases
+
+
+def _list_database(source: Server, database: str, selection: Selection, state: State) -> None:
+    has_series = False
+    for row in source.rows(f"SHOW TIMESERIES {source.below(database)}"):
+        path = row["timeseries"]
+        if not selection.covers(path):
+            continue
+        has_series = True
+        if row.get("viewtype") == "VIEW":
+            state.note(f"view {path}: views are not supported")
+        elif row["datatype"] not in ClientType.__members__:
+            state.error(f"series {path}: the type {row['datatype']} is not supported")
+        elif not state.db.execute("INSERT OR IGNORE INTO series VALUES (?,?,?,?,?,?,?,?,?,?)", _record(row)).rowcount:
+            state.error(f"series {path}: another series has the same name except for quotes")
+    if has_series and source.dialect.aligned_series:
+        for pattern in (source.path(database), source.below(database)):
+            rows = (row for row in source.rows(f"SHOW DEVICES {pattern}") if str(row["isaligned"]).lower() == "true")
+            state.db.executemany("REPLACE INTO aligned VALUES (?)", ((internal_path(first_cell(row)),) for row in rows))
+
+
+def list_target(target: Server, databases: Sequence[str], state: State) -> None:
+    """Fill the table `existing` with the target's series below these paths."""
+    state.clear("existing")
+    for database in databases:
+        rows = target.rows(f"SHOW TIMESERIES {target.below(database)}")
+        state.db.executemany("REPLACE INTO existing VALUES (?,?,?,?,?,?,?,?,?,?)", map(_record, rows))

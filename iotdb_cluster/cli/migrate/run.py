@@ -1,0 +1,159 @@
+"""The steps of a migration, its position and its report."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager
+from dataclasses import asdict, dataclass
+from itertools import islice
+
+from iotdb_cluster.cli.client.connection import Connection, Refused
+from iotdb_cluster.cli.migrate.accounts import AccountCopy
+from iotdb_cluster.cli.migrate.batches import Endpoints, device_batches, plan_batches
+from iotdb_cluster.cli.migrate.inventory import Selection, list_source
+from iotdb_cluster.cli.migrate.schema import SchemaCopy
+from iotdb_cluster.cli.migrate.servers import Server, first_cell, retrying
+from iotdb_cluster.cli.migrate.state import State
+from iotdb_cluster.cli.migrate.sync import EARLIEST, Batch, Sync, SyncOptions, Totals
+from iotdb_cluster.cli.migrate.table_schema import list_tables
+from iotdb_cluster.cli.migrate.ttls import copy_ttls, source_ttls
+from iotdb_cluster.dialects import Dialect
+
+SAVE_EVERY_S = 1.0
+Bar = Callable[[], AbstractContextManager[Callable[[float, int], None]]]  # takes the finished share and points
+_NOT_COPIED = (
+    ("SHOW FUNCTIONS", "function", "Java functions are not supported"),
+    ("SHOW TRIGGERS", "trigger", "triggers are not supported"),
+    ("SHOW CONTINUOUS QUERIES", "continuous query", "create it again after the cut-over"),
+    ("SHOW PIPES", "pipe", "pipes are not supported"),
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Options:
+    sync: SyncOptions
+    paths: tuple[str, ...]
+    users: bool
+    dry_run: bool
+
+
+def _note_features(source: Server, state: State) -> None:
+    for query, kind, reason in _NOT_COPIED:
+        try:
+            rows = source.table(query)
+        except Refused as error:
+            if error.code not in (401, 700):  # a syntax error: this release does not have the feature
+                state.note(f"any {kind}: {query} failed: {error}")
+            continue
+        for row in rows:
+            if kind != "function" or str(list(row.values())[1]).lower().startswith("external"):
+                state.note(f"{kind} {first_cell(row)}: {reason}")
+
+
+class Migration:
+    """`tables` has sessions of the table model. `connect` opens a session on the target."""
+
+    def __init__(
+        self,
+        endpoints: Endpoints,
+        tables: Endpoints,
+        connect: Callable[[Dialect], Connection],
+        options: Options,
+        state: State,
+    ) -> None:
+        self._endpoints, self._connect, self._options, self._state = endpoints, connect, options, state
+        self._tables = tables
+        self._totals = Totals(**state.get("totals", {}))
+
+    def run(self, say: Callable[[str], None], bar: Bar) -> bool:
+        """Return whether everything that can be copied was copied and verified."""
+        state, options = self._state, self._options
+        if state.get("position") is None:
+            retrying(lambda: self._prepare(say), options.sync.retry_s)
+        else:
+            say("Resuming an interrupted migration")
+        began, before = time.monotonic(), self._totals.copied
+        with bar() as show:
+            points = self._count(show) if options.dry_run else self._copy(show)
+        seconds, totals = time.monotonic() - began, self._totals
+        if options.dry_run:
+            say(f"{points:,} points to copy or verify. Nothing was written (--dry-run)")
+        else:
+            rate = (totals.copied - before) / max(seconds, 1e-3)
+            say(f"{totals.copied:,} points copied and verified in {seconds:.1f} s ({rate:,.0f} points/s)")
+            if totals.equal:
+                say(f"{totals.equal:,} points were already on the target, with equal checksums")
+            if totals.skipped:
+                say(f"{totals.skipped:,} points were compared by count only; --quick misses overwritten values")
+        for line in state.report(errors=False):
+            say(f"Not copied: {line}")
+        for line in state.report(errors=True):
+            say(f"Failed: {line}")
+        errors = state.count("SELECT 1 FROM report WHERE is_error")
+        if errors:
+            say(f"The migration is incomplete: {errors:,} errors")
+        return not errors
+
+    def _prepare(self, say: Callable[[str], None]) -> None:
+        """List the source, and copy everything except the points."""
+        (source, reader, target), state, options = self._endpoints, self._state, self._options
+        state.clear("report")
+        databases = list_source(source, Selection(options.paths), state)
+        ttls = source_ttls(source, databases, options.sync.precision, state)
+        devices, series = state.count("SELECT DISTINCT device FROM series"), state.count("SELECT 1 FROM series")
+        say(f"{len(databases):,} databases, {devices:,} devices, {series:,} series")
+        tables = list_tables(self._tables.source, Selection(options.paths), state)
+        for database, table in tables:
+            state.error(f"table {database}.{table}: tables cannot be migrated")
+        if options.paths and not databases and not tables:
+            state.error("--path matches nothing on the source")
+        _note_features(source, state)
+        if not options.dry_run:
+            SchemaCopy(source, reader, target, state).run(databases)
+            copy_ttls(ttls, reader, target, state)
+        if options.users:
+            AccountCopy(source, reader, target, self._connect, state).run(options.dry_run)
+        plan_batches(state, ttls)
+        state.put("position", [0, EARLIEST, 0])
+        state.commit()
+
+    def _batches(self) -> Iterator[Batch]:
+        yield from device_batches(self._state, self._endpoints)
+
+    def _series(self) -> int:
+        return max(self._state.count("SELECT 1 FROM series"), 1)
+
+    def _count(self, show: Callable[[float, int], None]) -> int:
+        sync = Sync(self._options.sync, self._state, self._totals, lambda *_: None)
+        total, series, points = self._series(), 0, 0
+        for batch in self._batches():
+            series, points = series + int(batch.wanted.sum()), points + sync.count(batch)
+            show(series / total, points)
+        return points
+
+    def _copy(self, show: Callable[[float, int], None]) -> int:
+        """The position is the number of finished batches, the next time in the next one, and the finished series."""
+        state, totals, total = self._state, self._totals, self._series()
+        number, start, series = state.get("position")
+        width, saved = 0, time.monotonic()
+
+        def checkpoint(last_time: int, share: float) -> None:
+            nonlocal saved
+            state.put("position", [number, last_time + 1, series])
+            state.put("totals", asdict(totals))
+            show((series + share * width) / total, totals.copied + totals.equal + totals.skipped)
+            if time.monotonic() - saved >= SAVE_EVERY_S:
+                state.commit()
+                saved = time.monotonic()
+
+        sync = Sync(self._options.sync, state, totals, checkpoint)
+        try:
+            for batch in islice(self._batches(), number, None):
+                width = int(batch.wanted.sum())
+                sync.run(batch, start)
+                number, start, series = number + 1, EARLIEST, series + width
+                checkpoint(EARLIEST - 1, 0.0)
+        finally:
+            state.commit()
+        return totals.copied

@@ -1,0 +1,54 @@
+"""Sends changes to the target."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from itertools import islice
+from typing import Any
+
+from iotdb_cluster.cli.client.connection import Connection, Refused, first_bad
+from iotdb_cluster.cli.import_export.import_session import CONNECTION_ERRORS, ImportSession
+from iotdb_cluster.dialects import CURRENT_DIALECT
+
+PARALLEL_CALLS = 16
+Call = tuple[str, Callable[[int], Any]]  # a method, and its request for a session id
+
+
+class Target:
+    """Changes are retried until the server accepts or permanently refuses them; otherwise they raise Unconfirmed."""
+
+    def __init__(self, connect: Callable[[], Connection], retry_s: float) -> None:
+        self._sessions = [ImportSession(connect, retry_s) for _ in range(PARALLEL_CALLS)]
+        self.session = self._sessions[0]
+
+    def close(self) -> None:
+        for session in self._sessions:
+            session.disconnect()
+
+    def call(self, call: Call) -> str | None:
+        """Return the reason if the call is refused."""
+        return self.session.change(*call)
+
+    def execute(self, statement: str) -> str | None:
+        """Return the reason if the statement is refused."""
+        return self.session.execute(statement)
+
+    def call_all(self, calls: Iterable[Call]) -> bool:
+        """Run independent calls on several connections, so that they share commits. Return whether all succeeded."""
+        pending, succeeded = iter(calls), True
+        while group := list(islice(pending, PARALLEL_CALLS)):
+            try:
+                sent = list(zip(self._sessions, group, strict=False))
+                for session, (method, request) in sent:
+                    session.connection.send(method, request(session.connection.session))
+                statuses = [session.connection.receive(method) for session, (method, _) in sent]
+                failed = [call for call, each in zip(group, statuses, strict=True) if first_bad(each, CURRENT_DIALECT)]
+            except (*CONNECTION_ERRORS, Refused):
+                self.close()
+                failed = group
+            succeeded &= not any([self.call(call) for call in failed])  # noqa: C419 - all of them must run
+        return succeeded
+
+
+def string_literal(text: str) -> str:
+    return "'" + text.replace("'", "''") + "'"

@@ -1,0 +1,215 @@
+"""Opens a TsFile and walks the index at its end, one device at a time."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+from iotdb_cluster.cli.tsfile.binary import Cursor, TsFileError, corrupt, decode_name
+from iotdb_cluster.cli.tsfile.statistics import Statistics, read_statistics
+from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.common.limits import MIB
+
+MAGIC = b"TsFile"
+BLOCK_BYTES_MAX = 512 * MIB  # of a chunk, a page or a part of the index
+INDEX_DEPTH_MAX = 32
+TIME_COLUMN, VALUE_COLUMN = 0x80, 0x40  # flags of the series and chunks of an aligned device
+TAG, FIELD, ATTRIBUTE = 0, 1, 2  # categories of table columns
+_HEADER_BYTES, _TRAILER_BYTES = len(MAGIC) + 1, 4 + len(MAGIC)
+_INTERNAL_DEVICE, _LEAF_DEVICE, _INTERNAL_MEASUREMENT, _LEAF_MEASUREMENT = range(4)
+_VECTOR = 6
+_TYPES = {int(kind): kind for kind in ClientType}
+
+
+class Chunk(NamedTuple):
+    """`type` is None for a time column. `role` is TIME_COLUMN, VALUE_COLUMN, or 0 if the device is not aligned."""
+
+    name: str
+    type: ClientType | None
+    role: int
+    offset: int
+    statistics: Statistics
+
+
+class Device(NamedTuple):
+    """`segments` are the parts of a path, or a table name and tags. `series` has the chunks of each series."""
+
+    segments: tuple[str | None, ...]
+    series: list[list[Chunk]]
+
+
+class TableColumn(NamedTuple):
+    name: str
+    type: ClientType
+    category: int
+
+
+class _Entry(NamedTuple):
+    key: bytes  # as serialized
+    start: int
+    stop: int
+
+
+def type_of(code: int) -> ClientType:
+    if code not in _TYPES:
+        raise TsFileError(f"data type {code} is not supported")
+    return _TYPES[code]
+
+
+class TsFile:
+    """An open file whose header and footer are valid. `tables` has the columns of each table."""
+
+    def __init__(self, path: Path) -> None:
+        self._file = path.open("rb", buffering=0)
+        self.size = os.fstat(self._file.fileno()).st_size
+        self.tables: dict[str, list[TableColumn]] = {}
+        try:
+            self.format = self._read_format()
+            self._read_footer()
+        except BaseException:
+            self.close()
+            raise
+
+    def close(self) -> None:
+        self._file.close()
+
+    def read(self, offset: int, size: int) -> bytes:
+        if not (0 <= offset <= self.size - size and 0 <= size <= BLOCK_BYTES_MAX):
+            raise corrupt(f"a record of {size} bytes at offset {offset} is outside the file or too large")
+        data = os.pread(self._file.fileno(), size, offset)
+        if len(data) < size:
+            raise TsFileError("the file was truncated while it was read")
+        return data
+
+    def _read_format(self) -> int:
+        header = self.read(0, min(self.size, _HEADER_BYTES))
+        if not MAGIC.startswith(header[: len(MAGIC)]):
+            raise TsFileError("not a TsFile")
+        if len(header) == _HEADER_BYTES and header[-1] not in (3, 4):
+            if header[-1] == ord("0"):
+                raise TsFileError("formats before 3 (IoTDB 0.11 and older) are not supported; upgrade with IoTDB 0.12")
+            raise TsFileError(f"TsFile format {header[-1]} is not supported, only 3 and 4")
+        if self.size < _HEADER_BYTES + _TRAILER_BYTES or self.read(self.size - len(MAGIC), len(MAGIC)) != MAGIC:
+            raise TsFileError("truncated, or still open in IoTDB; run FLUSH there and copy the file again")
+        return header[-1]
+
+    def _read_footer(self) -> None:
+        size = Cursor(self.read(self.size - _TRAILER_BYTES, 4)).int32()
+        start = self.size - _TRAILER_BYTES - size
+        cursor = Cursor(self.read(start, size))
+        self._roots = []
+        for _ in range(1 if self.format == 3 else cursor.unsigned()):
+            if self.format == 4:
+                cursor.string()
+            self._roots.append(self._read_node(cursor, start, (_INTERNAL_DEVICE, _LEAF_DEVICE)))
+        for _ in range(0 if self.format == 3 else cursor.unsigned()):
+            name = cursor.string()
+            self.tables[name] = [_read_table_column(cursor) for _ in range(cursor.unsigned())]
+        self.data_end = cursor.int64()
+        if self.read(self.data_end, 1) != b"\2":
+            raise corrupt("the footer does not point to the index")
+        if self.format == 4:
+            _refuse_encryption(cursor)
+
+    def _read_node(self, cursor: Cursor, offset: int, kinds: tuple[int, int]) -> tuple[bool, list[_Entry]]:
+        """Return whether the node at this file offset is a leaf, and its entries. `kinds` is (internal, leaf)."""
+        keys, bounds = [], []
+        for _ in range(cursor.unsigned()):
+            start = cursor.offset
+            if self.format == 4 and kinds[1] == _LEAF_DEVICE:
+                cursor.segments()
+            else:
+                cursor.string()
+            keys.append(cursor.data[start : cursor.offset])
+            bounds.append(cursor.int64())
+        bounds.append(cursor.int64())
+        entries = list(map(_Entry, keys, bounds, bounds[1:]))
+        kind = cursor.byte()
+        if kind not in kinds or not all(0 < entry.start < entry.stop <= offset for entry in entries):
+            raise corrupt(f"the index node at offset {offset} is invalid")
+        return kind == kinds[1], entries
+
+    def _child(self, entry: _Entry, kinds: tuple[int, int]) -> tuple[bool, list[_Entry]]:
+        return self._read_node(Cursor(self.read(entry.start, entry.stop - entry.start)), entry.start, kinds)
+
+    def _leaves(self, node: tuple[bool, list[_Entry]], kinds: tuple[int, int], depth: int = 0) -> Iterator[_Entry]:
+        is_leaf, entries = node
+        if is_leaf:
+            yield from entries
+            return
+        if depth == INDEX_DEPTH_MAX:
+            raise corrupt("the index is too deep")
+        for entry in entries:
+            yield from self._leaves(self._child(entry, kinds), kinds, depth + 1)
+
+    def devices(self, skip: int = 0) -> Iterator[tuple[int, Device]]:
+        """Yield the devices with their numbers, starting at number `skip`."""
+        kinds = _INTERNAL_MEASUREMENT, _LEAF_MEASUREMENT
+        entries = (entry for root in self._roots for entry in self._leaves(root, (_INTERNAL_DEVICE, _LEAF_DEVICE)))
+        for number, entry in enumerate(entries):
+            if number < skip:
+                continue
+            series = [each for leaf in self._leaves(self._child(entry, kinds), kinds) for each in self._series(leaf)]
+            segments = Cursor(entry.key).segments() if self.format == 4 else (Cursor(entry.key).string(),)
+            if not series or not segments or not segments[0]:
+                raise corrupt("the index has a device without a name or without series")
+            if not self._occurs_before(b"\0" + entry.key, min(chunks[0].offset for chunks in series)):
+                raise corrupt(f"the device {segments} is in the index but not in the data")
+            yield number, Device(segments, series)
+
+    def _occurs_before(self, header: bytes, offset: int) -> bool:
+        """A device's header directly precedes its first chunk, unless a merge has removed that chunk from the index."""
+        size = len(header)
+        while offset >= _HEADER_BYTES + len(header):
+            start = max(offset - size, _HEADER_BYTES)
+            if header in self.read(start, offset - start):
+                return True
+            offset, size = start + len(header) - 1, MIB + len(header)
+        return False
+
+    def _series(self, entry: _Entry) -> Iterator[list[Chunk]]:
+        cursor = Cursor(self.read(entry.start, entry.stop - entry.start))
+        if not cursor.data.startswith(entry.key, 1):
+            raise corrupt(f"the index does not point to a series at offset {entry.start}")
+        while not cursor.at_end:
+            flags, name, code = cursor.byte(), cursor.string(), cursor.byte()
+            role = flags & (TIME_COLUMN | VALUE_COLUMN)
+            kind = None if code == _VECTOR and role == TIME_COLUMN else type_of(code)
+            size = cursor.unsigned()
+            whole = read_statistics(cursor, kind)
+            listed, chunks = Cursor(cursor.take(size)), []
+            while not listed.at_end:
+                offset = listed.int64()
+                chunks.append(Chunk(name, kind, role, offset, read_statistics(listed, kind) if flags & 0x3F else whole))
+            if (
+                not chunks
+                or sum(chunk.statistics.points for chunk in chunks) != whole.points
+                or not all(0 < chunk.offset < self.data_end for chunk in chunks)
+            ):
+                raise corrupt(f"the index has an invalid list of chunks for {name!r}")
+            yield chunks
+
+
+def _read_table_column(cursor: Cursor) -> TableColumn:
+    name, kind = decode_name(cursor.sized()), type_of(cursor.byte())
+    cursor.take(2)  # encoding and compressor
+    for _ in range(2 * cursor.int32()):  # properties
+        cursor.sized()
+    return TableColumn(name, kind, cursor.int32())
+
+
+def _refuse_encryption(cursor: Cursor) -> None:
+    """Read the end of the footer: an optional Bloom filter, then optional properties."""
+    if not cursor.at_end and cursor.take(cursor.unsigned()):
+        cursor.unsigned()
+        cursor.unsigned()
+    if not cursor.at_end:
+        cursor.unsigned()  # the count, which releases encode differently
+    properties = {}
+    while not cursor.at_end:
+        key = cursor.string()
+        properties[key] = cursor.optional_string() or ""
+    if properties.get("encryptLevel", "0") != "0" and not properties.get("encryptType", "").endswith("UNENCRYPTED"):
+        raise TsFileError("encrypted files are not supported; use `iotdb migrate` with the running server")

@@ -1,0 +1,216 @@
+"""Yields the points of a TsFile that have not been deleted, a few pages at a time."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
+from itertools import pairwise, zip_longest
+from pathlib import Path
+from typing import NamedTuple
+
+import numpy as np
+
+from iotdb_cluster.cli.tsfile.binary import TsFileError, corrupt
+from iotdb_cluster.cli.tsfile.deletions import Deletions, Interval, Segments
+from iotdb_cluster.cli.tsfile.index import TIME_COLUMN, VALUE_COLUMN, Chunk, Device, TsFile
+from iotdb_cluster.cli.tsfile.pages import Page, decode_page, decode_time_page, decode_value_page, read_pages
+from iotdb_cluster.cli.tsfile.paths import names_of
+from iotdb_cluster.common.columns import BoolArray, ClientType, Column, Int64Array
+
+OPEN_POINTS_MAX, OPEN_CHUNKS_MAX = 2_000_000, 200  # of the chunks that are in memory together
+
+
+class Field(NamedTuple):
+    name: str
+    type: ClientType
+    column: Column
+
+
+class Block(NamedTuple):
+    """Rows of one device in time order. `device` is a path as the file spells it, or a table name and its tags.
+
+    `device_number` counts the devices of the file. If blocks have values for the same series and time, the one that
+    wins has a higher `generation`.
+    """
+
+    device: str | Segments
+    is_aligned: bool
+    times: Int64Array
+    fields: list[Field]
+    device_number: int
+    generation: int
+
+
+class _OpenChunk(NamedTuple):
+    chunk: Chunk
+    type: ClientType
+    pages: list[Page | None]
+    deleted: list[Interval]
+
+
+def _surviving(times: Int64Array, deleted: list[Interval]) -> BoolArray:
+    keep = np.ones(len(times), np.bool_)
+    for start, end in deleted:
+        keep[times.searchsorted(start) : times.searchsorted(end, "right")] = False
+    return keep
+
+
+def _batches(chunks: Iterable[Chunk]) -> Iterator[list[Chunk]]:
+    batch: list[Chunk] = []
+    points = 0
+    for chunk in chunks:
+        if batch and (points + chunk.statistics.points > OPEN_POINTS_MAX or len(batch) == OPEN_CHUNKS_MAX):
+            yield batch
+            batch, points = [], 0
+        batch.append(chunk)
+        points += chunk.statistics.points
+    yield batch
+
+
+def _overlap(chunks: list[Chunk]) -> bool:
+    return any(before.statistics.end >= after.statistics.start for before, after in pairwise(chunks))
+
+
+class Reader:
+    """Reads one file. An invalid index raises TsFileError; an invalid chunk or page is reported and skipped."""
+
+    def __init__(self, path: Path, report: Callable[[str], None], is_0_12: bool | None = None) -> None:
+        self.file = TsFile(path)
+        try:
+            self._deletions = Deletions(path, self.file.format, is_0_12)
+        except BaseException:
+            self.file.close()
+            raise
+        self._report = report
+        self._device: str | Segments = ""
+        self._names: tuple[str, ...] = ()
+        self._number = self._generation = 0
+        self.bytes_read = 0  # an estimate for progress bars
+
+    def close(self) -> None:
+        self.file.close()
+
+    def blocks(self, skip_devices: int = 0) -> Iterator[Block]:
+        for number, device in self.file.devices(skip_devices):
+            self._number, first = number, str(device.segments[0])
+            if first in self.file.tables and first != "root" and not first.startswith("root."):
+                self._device = device.segments
+            else:
+                self._device = ".".join(map(str, device.segments))
+                self._names = names_of(self._device)
+            yield from self._unaligned([chunks for chunks in device.series if not chunks[0].role])
+            if any(chunks[0].role for chunks in device.series):
+                yield from self._aligned(device)
+
+    def _skip(self, chunk: Chunk, start: int, end: int, error: TsFileError) -> None:
+        name = f"{self._device}.{chunk.name}" if chunk.name else self._device
+        self._report(f"{name}, times {start} to {end}: {error}")
+
+    def _deleted(self, chunk: Chunk) -> list[Interval]:
+        if isinstance(self._device, tuple):
+            return self._deletions.in_table(self._device, chunk)
+        return [] if chunk.role == TIME_COLUMN else self._deletions.in_series(self._names, chunk)
+
+    def _open(self, chunks: list[Chunk]) -> list[_OpenChunk]:
+        """Read the chunks that still have points."""
+        opened = []
+        for chunk in chunks:
+            points, start, end = chunk.statistics[:3]
+            self.bytes_read = max(self.bytes_read, chunk.offset)
+            try:
+                deleted = self._deleted(chunk)
+                if points and not any(first <= start and end <= last for first, last in deleted):
+                    kind = ClientType.INT64 if chunk.type is None else chunk.type
+                    opened.append(_OpenChunk(chunk, kind, read_pages(self.file, chunk), deleted))
+            except TsFileError as error:
+                self._skip(chunk, start, end, error)
+        return opened
+
+    def _unaligned(self, series: list[list[Chunk]]) -> Iterator[Block]:
+        chunks = [chunk for chunks in series for chunk in chunks]
+        if any(map(_overlap, series)):
+            for chunk in sorted(chunks, key=lambda chunk: chunk.offset):
+                self._generation += 1
+                yield from self._unaligned_pages(self._open([chunk]))
+            return
+        for batch in _batches(sorted(chunks, key=lambda chunk: chunk.statistics.start)):
+            yield from self._unaligned_pages(self._open(batch))
+
+    def _unaligned_pages(self, chunks: list[_OpenChunk]) -> Iterator[Block]:
+        """Series that were written together have equal timestamps, and share a block."""
+        for pages in zip_longest(*(chunk.pages for chunk in chunks)):
+            known_times: dict[bytes, Int64Array] = {}
+            by_times: dict[int, list[tuple[_OpenChunk, Column]]] = defaultdict(list)
+            for chunk, page in zip(chunks, pages, strict=True):
+                if page is not None:
+                    try:
+                        times, column = decode_page(page, chunk.type.kept, known_times)
+                        by_times[id(times)].append((chunk, column))
+                    except TsFileError as error:
+                        self._skip(chunk.chunk, page.statistics.start, page.statistics.end, error)
+            for times in known_times.values():
+                yield from self._block(times, by_times[id(times)], None)
+
+    def _aligned(self, device: Device) -> Iterator[Block]:
+        time_columns = [chunks for chunks in device.series if chunks[0].type is None]
+        value_columns = [chunks for chunks in device.series if chunks[0].role and chunks[0].type is not None]
+        if len(time_columns) != 1 or any(chunks[0].role != VALUE_COLUMN for chunks in value_columns):
+            raise corrupt(f"the aligned device {self._device} does not have exactly one time column")
+        time_chunks = time_columns[0]
+        offsets = [chunk.offset for chunk in time_chunks]
+        groups: list[list[Chunk]] = [[] for _ in time_chunks]
+        for chunks in value_columns:
+            # Compaction may write a series long after its time chunks, but then it has a chunk for each of them.
+            for index, chunk in enumerate(chunks):
+                groups[index if len(chunks) == len(offsets) else bisect_left(offsets, chunk.offset) - 1].append(chunk)
+        overlap = _overlap(time_chunks)
+        for time_chunk, group in zip(time_chunks, groups, strict=True):
+            self._generation += overlap
+            if not time_chunk.statistics.points and any(chunk.statistics.points for chunk in group):
+                raise corrupt(f"the aligned device {self._device} has values without timestamps")
+            for opened in self._open([time_chunk]):
+                for batch in _batches(group):
+                    yield from self._aligned_pages(opened, self._open(batch))
+
+    def _aligned_pages(self, time_chunk: _OpenChunk, chunks: list[_OpenChunk]) -> Iterator[Block]:
+        for time_page, *pages in zip_longest(time_chunk.pages, *(chunk.pages for chunk in chunks)):
+            if time_page is None:
+                if any(pages):
+                    raise corrupt(f"the aligned device {self._device} has values without timestamps")
+                continue
+            try:
+                times = decode_time_page(time_page)
+            except TsFileError as error:
+                self._skip(time_chunk.chunk, time_page.statistics.start, time_page.statistics.end, error)
+                continue
+            columns = []
+            for chunk, page in zip(chunks, pages, strict=True):
+                if page is not None:
+                    try:
+                        columns.append((chunk, decode_value_page(page, chunk.type.kept, times)))
+                    except TsFileError as error:
+                        self._skip(chunk.chunk, page.statistics.start, page.statistics.end, error)
+            yield from self._block(times, columns, time_chunk)
+
+    def _block(
+        self, times: Int64Array, columns: list[tuple[_OpenChunk, Column]], time_chunk: _OpenChunk | None
+    ) -> Iterator[Block]:
+        """Apply the deletions. A row without values is dropped, except in a table."""
+        fields = []
+        for chunk, column in columns:
+            if chunk.deleted:
+                column.valid = column.mask() & _surviving(times, chunk.deleted)
+            if column.valid is None or column.valid.any():
+                fields.append(Field(chunk.chunk.name, chunk.type, column))
+        rows = None
+        if isinstance(self._device, tuple) and time_chunk is not None:
+            rows = _surviving(times, time_chunk.deleted)
+        elif not fields:
+            return
+        elif all(field.column.valid is not None for field in fields):
+            rows = np.logical_or.reduce([field.column.mask() for field in fields])
+        if rows is not None and not rows.all():
+            times, fields = times[rows], [field._replace(column=field.column[rows]) for field in fields]
+        if len(times):
+            yield Block(self._device, time_chunk is not None, times, fields, self._number, self._generation)

@@ -1,0 +1,108 @@
+"""The statistics that a TsFile stores for each page and chunk, and their comparison with decoded points."""
+
+from __future__ import annotations
+
+import math
+import struct
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from iotdb_cluster.cli.tsfile.binary import Cursor, TsFileError, corrupt
+from iotdb_cluster.common.columns import Array, ClientType, DataType, Int64Array, TextColumn, Values
+
+_TIMES, _BOOLEAN = struct.Struct(">qq"), struct.Struct(">??q")
+_NUMBERS = {
+    DataType.INT32: struct.Struct(">iiiiq"),
+    DataType.INT64: struct.Struct(">qqqqd"),
+    DataType.FLOAT: struct.Struct(">ffffd"),
+    DataType.DOUBLE: struct.Struct(">ddddd"),
+}
+_EPSILON = 2.0**-52
+
+
+class Statistics(NamedTuple):
+    """Fields that a type does not have are None."""
+
+    points: int
+    start: int
+    end: int
+    minimum: Any = None
+    maximum: Any = None
+    first: Any = None
+    last: Any = None
+    total: Any = None
+
+
+def read_statistics(cursor: Cursor, kind: ClientType | None) -> Statistics:
+    """Read the statistics of a type; None stands for the time column of an aligned device."""
+    points = cursor.unsigned()
+    start, end = cursor.unpack(_TIMES)
+    if kind is None or kind is ClientType.BLOB:
+        return Statistics(points, start, end)
+    if kind is ClientType.BOOLEAN:
+        return Statistics(points, start, end, None, None, *cursor.unpack(_BOOLEAN))
+    if kind.kept is not DataType.TEXT:
+        return Statistics(points, start, end, *cursor.unpack(_NUMBERS[kind.kept]))
+    first, last = cursor.sized(), cursor.sized()
+    minimum, maximum = (cursor.sized(), cursor.sized()) if kind is ClientType.STRING else (None, None)
+    return Statistics(points, start, end, minimum, maximum, first, last)
+
+
+def _mismatch(what: str) -> TsFileError:
+    return corrupt(f"the {what} of a page do not match its statistics")
+
+
+def check_times(statistics: Statistics, times: Int64Array) -> None:
+    if len(times) != statistics.points or times[0] != statistics.start or times[-1] != statistics.end:
+        raise _mismatch("timestamps")
+
+
+def check_values(statistics: Statistics, values: Values, error: float = 0.0) -> None:
+    """Compare the values of a page. `error` bounds what a lossy encoding may have changed in each of them."""
+    if statistics.first is None:
+        return
+    if isinstance(values, TextColumn):
+        matches = values[0] == statistics.first and values[-1] == statistics.last
+    elif values.dtype.kind == "f":
+        matches = _floats_match(statistics, values, error)
+    else:
+        matches = _integers_match(statistics, values)
+    if not matches:
+        raise _mismatch("values")
+
+
+def _sum_matches(statistics: Statistics, values: Array, error: float) -> bool:
+    """The writer adds in another order, so allow for the rounding of every addition."""
+    bound = len(values) * max(abs(statistics.minimum), abs(statistics.maximum))
+    if not math.isfinite(bound):
+        return True
+    return bool(abs(values.sum(dtype=np.float64) - statistics.total) <= len(values) * (error + bound * _EPSILON))
+
+
+def _integers_match(statistics: Statistics, values: Array) -> bool:
+    if values.item(0) != statistics.first or values.item(-1) != statistics.last:
+        return False
+    if values.dtype.kind == "i" and (values.min() != statistics.minimum or values.max() != statistics.maximum):
+        return False
+    if values.dtype.itemsize == 8:
+        return _sum_matches(statistics, values, 0.0)
+    return bool(values.sum(dtype=np.int64) == statistics.total)
+
+
+def _floats_match(statistics: Statistics, values: Array, error: float) -> bool:
+    def is_close(value: float, expected: float) -> bool:
+        return value == expected or abs(value - expected) <= error or (math.isnan(value) and math.isnan(expected))
+
+    if math.isinf(error):
+        return True
+    if not (is_close(values.item(0), statistics.first) and is_close(values.item(-1), statistics.last)):
+        return False
+    minimum = float(values.min())
+    if math.isnan(minimum):  # the stored extremes depend on where the NaN is
+        return math.isnan(statistics.total)
+    return (
+        is_close(minimum, statistics.minimum)
+        and is_close(float(values.max()), statistics.maximum)
+        and _sum_matches(statistics, values, error)
+    )

@@ -1,0 +1,197 @@
+"""`iotdb migrate` between two real nodes. The source speaks the dialects of 0.12, 0.13 and 2.0."""
+
+import runpy
+import socket
+import struct
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from pathlib import Path
+from types import ModuleType, SimpleNamespace
+from typing import Any
+
+import pytest
+
+from iotdb_cluster.cli.client.connection import Connection, Disconnected, Refused
+from iotdb_cluster.cli.client.result_blocks import decode_ts_block
+from iotdb_cluster.cli.main import main
+from iotdb_cluster.cli.migrate import batches, sync
+from iotdb_cluster.dialects import DIALECTS_BY_NAME
+
+workload = SimpleNamespace(**runpy.run_path(str(Path(__file__).with_name("workload.py"))))
+rows = workload.rows
+Migrate = Callable[..., tuple[int, str]]
+
+
+def start_node(processes: ModuleType, directory: Path) -> Iterator[Connection]:
+    with processes.Processes(directory, nodes=1) as node, workload.connect("127.0.0.1", node.ports[0]) as connection:
+        yield connection
+    assert node.complaints() == []
+
+
+@pytest.fixture(scope="module")
+def source(processes: ModuleType, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Connection]:
+    yield from start_node(processes, tmp_path_factory.mktemp("source"))
+
+
+@pytest.fixture(scope="module")
+def target(processes: ModuleType, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Connection]:
+    yield from start_node(processes, tmp_path_factory.mktemp("target"))
+
+
+@pytest.fixture
+def migrate(source: Connection, target: Connection, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Migrate:
+    def run(*options: str) -> tuple[int, str]:
+        servers = ["--from", f"127.0.0.1:{source.port}", "-p", str(target.port)]
+        try:
+            code = main(["migrate", *servers, "--state", str(tmp_path / "state"), *options])
+        except SystemExit as ended:
+            code = int(ended.code)
+        return code, "".join(capsys.readouterr())
+
+    return run
+
+
+def execute(connection: Connection, *statements: str) -> None:
+    for statement in statements:
+        connection.execute(statement)
+
+
+def fail_call(monkeypatch: pytest.MonkeyPatch, owner: Any, name: str, number: int, error: BaseException) -> None:
+    method, calls = getattr(owner, name), iter(range(1, 10**9))
+
+    def failing(*arguments: Any, **keywords: Any) -> Any:
+        if next(calls) == number:
+            raise error
+        return method(*arguments, **keywords)
+
+    monkeypatch.setattr(owner, name, failing)
+
+
+def test_everything_is_copied_from_a_read_only_source_despite_an_interruption(
+    source: Connection, target: Connection, migrate: Migrate, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    workload.fill(source, 20_000)
+    execute(source, "CREATE USER both 'source-pw'", "GRANT READ_DATA ON root.** TO USER both", "SET SYSTEM TO READONLY")
+    execute(target, "CREATE USER both 'target-pw'")
+    paths = [word for name in ("site", "meters", "codecs", "fleet") for word in ("--path", f"root.{name}")]
+    points = sum(sum(rows(source, f"SELECT count(**) FROM {path}")[0]) for path in paths[1::2])
+    try:
+        code, output = migrate(*paths, "--dry-run")
+        assert (code, rows(target, "SHOW DATABASES root.fleet")) == (0, [])
+        assert f"{points:,} points to copy" in output
+        monkeypatch.setattr(sync, "RANGE_POINTS_MAX", 20_000)
+        monkeypatch.setattr(batches, "OWN_QUERY_POINTS", 5_000)
+        fail_call(monkeypatch, batches.DeviceBatch, "write", 3, KeyboardInterrupt())
+        assert migrate(*paths)[0] == 130
+        fail_call(monkeypatch, Connection, "receive", 40, Disconnected("the network failed"))
+        code, output = migrate(*paths)
+    finally:
+        execute(source, "SET SYSTEM TO RUNNING")
+    assert (code, (tmp_path / "state").exists()) == (0, False), output
+    assert "Resuming" in output
+    assert "Not copied: password of user anna" in output
+    assert workload.differences(source, target, schema=True) == []
+    for password in ("secret-1843", "anna", ""):
+        with pytest.raises(Refused):
+            workload.connect("127.0.0.1", target.port, "anna", password)
+    with workload.connect("127.0.0.1", target.port, "both", "target-pw"):
+        assert rows(target, "LIST PRIVILEGES OF USER both") == []
+    code, output = migrate(*paths)
+    assert (code, f"{points:,} points were already on the target" in output) == (0, True), output
+
+
+def test_catching_up(source: Connection, target: Connection, migrate: Migrate, monkeypatch: pytest.MonkeyPatch) -> None:
+    options, query = ("--path", "root.live", "--no-users"), "SELECT a FROM root.live.* ALIGN BY DEVICE"
+    values = ", ".join(f"({10 * row}, {row})" for row in range(200))
+    execute(source, *(f"INSERT INTO root.live.d{device}(time, a) VALUES {values}" for device in range(4)))
+    assert migrate(*options)[0] == 0
+    execute(
+        source,
+        "INSERT INTO root.live.d0(time, a) VALUES (5000, 1)",
+        "INSERT INTO root.live.d1(time, a) VALUES (15, 1)",
+        "INSERT INTO root.live.new(time, a) VALUES (1, 1)",
+        "ALTER TIMESERIES root.live.d0.a UPSERT ALIAS=b TAGS('k'='v')",
+    )
+    monkeypatch.setattr(sync, "RECOPY_POINTS_MAX", 20)
+    code, output = migrate(*options, "--quick")
+    assert (code, rows(target, query)) == (0, rows(source, query))
+    assert int(output.split(" points copied")[0].split()[-1]) < 30
+    assert rows(target, "SHOW TIMESERIES root.live.d0.a") == rows(source, "SHOW TIMESERIES root.live.d0.a")
+    execute(source, "INSERT INTO root.live.d2(time, a) VALUES (20, -1)", "DELETE FROM root.live.d3.a WHERE time = 30")
+    code, output = migrate(*options)
+    assert (code, rows(target, "SELECT a FROM root.live.d2 WHERE time = 20")) == (1, [(20, -1.0)])
+    assert "Failed: points of root.live.d3.a" in output
+    assert rows(target, "SELECT count(a) FROM root.live.d3") == [(200,)]
+    assert (migrate(*options, "--delete")[0], rows(target, query)) == (0, rows(source, query))
+
+
+@pytest.mark.parametrize("version", ["0.12", "0.13"])
+def test_older_sources(source: Connection, target: Connection, migrate: Migrate, version: str) -> None:
+    database, user = f"root.old{version[2:]}", f"user{version[2:]}"
+    execute(
+        source,
+        f"CREATE TIMESERIES {database}.d.s(speed) FLOAT TAGS('k'='a\"b')",
+        f"INSERT INTO {database}.d(time, s, t) VALUES (1, 1.5, 'x'), (2, 2.5, null)",
+        f"INSERT INTO {database}.d.inner(time, s) VALUES (3, true)",
+        f"INSERT INTO {database}.e(time, s, t) VALUES (4, 1, 'y')",
+        f"INSERT INTO {database}.e.below(time, s, u) VALUES (5, 2, true)",
+        f"INSERT INTO {database}.`a-b`(time, t) VALUES (6, 'z')",
+        f"SET TTL TO {database} 3153600000000",
+        f"CREATE USER {user} 'password'",
+    )
+    with closing(source.open_another(DIALECTS_BY_NAME["0.12"])) as old:
+        execute(old, f"GRANT USER {user} PRIVILEGES 'READ_TIMESERIES' ON {database}")
+    code, output = migrate("--source-version", version, "--path", database)
+    assert code == 0, output
+    for query in (f"SELECT ** FROM {database}", f"SHOW TIMESERIES {database}.**", f"SHOW DEVICES {database}.**"):
+        assert rows(target, query) == rows(source, query)
+    execute(target, f"ALTER USER {user} SET PASSWORD 'unlocked'")
+    with workload.connect("127.0.0.1", target.port, user, "unlocked") as session:
+        assert rows(session, f"SELECT s FROM {database}.d") == [(1, 1.5), (2, 2.5)]
+
+
+def test_filters_and_conflicts(source: Connection, target: Connection, migrate: Migrate) -> None:
+    now = int(time.time()) * 1_000
+    values = f"({now - 1}, 1, 1, 1), ({now}, 2, 2, 2), ({now + 5}, 3, 3, 3)"
+    execute(source, *(f"INSERT INTO root.part.{device}(time, a, b, c) VALUES {values}" for device in ("d1", "d2", "x")))
+    execute(source, "SET TTL TO root.part.** 3600000")
+    execute(target, "CREATE TIMESERIES root.part.d2.a BOOLEAN", "INSERT INTO root.part.own(time, a) VALUES (1, 1)")
+    since = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(now // 1_000))
+    paths = "--path", "root.part.d*.a", "--path", "root.part.d2.b"
+    code, output = migrate(*paths, "--since", since, "--until", str(now + 5), "--no-users")
+    assert code == 1
+    assert "root.part.d2.a: it is DOUBLE, but BOOLEAN on the target" in output
+    assert "would also expire series that only the target has" in output
+    assert rows(target, "SELECT ** FROM root.part") == [(1, None, None, None, 1.0), (now, 2.0, None, 2.0, None)]
+
+
+def test_a_copy_that_differs_is_reported(source: Connection, migrate: Migrate, monkeypatch: pytest.MonkeyPatch) -> None:
+    execute(source, "INSERT INTO root.swap.d(time, a, b) VALUES (1, 1, 5), (2, 2, 5)")
+    request_of = batches.split_rows
+
+    def swap_rows(tablet: Any) -> Any:
+        tablet.times = tablet.times[::-1]
+        return request_of(tablet)
+
+    monkeypatch.setattr(batches, "split_rows", swap_rows)
+    code, output = migrate("--path", "root.swap", "--no-users")
+    assert (code, output.count("Failed")) == (1, 1)
+    assert "root.swap.d.a from 1 to 2: the checksums differ" in output
+
+
+def test_bad_arguments(migrate: Migrate, tmp_path: Path) -> None:
+    assert migrate("--from", "nowhere")[0] == migrate("--since", "soon")[0] == 1
+    assert "0.11 is not supported" in migrate("--source-version", "0.11")[1]
+    assert "matches nothing" in migrate("--path", "root.absent", "--no-users")[1]
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        assert migrate("--from", f"127.0.0.1:{unused.getsockname()[1]}")[0] == 2
+    (tmp_path / "state").write_text("notes " * 100)
+    assert (migrate()[0], (tmp_path / "state").read_text()) == (1, "notes " * 100)
+
+
+def test_a_repeated_result_column_is_expanded() -> None:
+    block = struct.pack(">iBi2B", 1, 5, 2, 2, 4) + struct.pack(">B2q", 0, 7, 8) + struct.pack(">BBi", 3, 0, 2) + b"ab"
+    times, (column,) = decode_ts_block(block)
+    assert (times.tolist(), column.tolist()) == ([7, 8], [b"ab", b"ab"])

@@ -1,0 +1,106 @@
+"""`iotdb import` of TsFiles into a real node."""
+
+import runpy
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from pathlib import Path
+from types import ModuleType
+from typing import Any
+
+import pytest
+from click.testing import CliRunner, Result
+
+from iotdb_cluster.cli.client.connection import Connection, Login, Refused
+from iotdb_cluster.cli.import_export import import_tsfiles
+from iotdb_cluster.cli.import_export.import_command import import_command
+from iotdb_cluster.dialects import V1_0
+
+HERE = Path(__file__).parent
+write_tsfile = runpy.run_path(str(HERE / "tsfile_writer.py"))["write_tsfile"]
+
+
+@pytest.fixture(scope="module")
+def node(processes: ModuleType, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Connection]:
+    with (
+        processes.Processes(tmp_path_factory.mktemp("tsfiles"), nodes=1) as cluster,
+        closing(Login("127.0.0.1", cluster.ports[0], "root", "root", "+00:00").connect(V1_0)) as connection,
+    ):
+        yield connection
+    assert cluster.complaints() == []
+
+
+def run(node: Connection, *arguments: object) -> Result:
+    return CliRunner().invoke(import_command, ["-p", str(node.port), *map(str, arguments)], catch_exceptions=False)
+
+
+def rows(node: Connection, query: str) -> list[tuple[Any, ...]]:
+    pages = node.execute(query).pages()
+    return [row for page in pages for row in zip(*(each.cells.tolist() for each in page.columns), strict=True)]
+
+
+def test_the_samples_are_stored(node: Connection, expected: Callable[[Path], Any], tmp_path: Path) -> None:
+    samples = sorted((HERE / "samples").glob("v*.tsfile"))
+    wanted = {key: value for sample in samples for key, value in expected(sample).items()}
+    dry = run(node, "--dry-run", *samples)
+    assert (dry.exit_code, rows(node, "SHOW DATABASES root.plain")) == (0, [])
+    assert f"{len(wanted):,} points read" in dry.output
+    result = run(node, "--state", tmp_path, *samples)
+    assert (result.exit_code, list(tmp_path.iterdir())) == (0, []), result.output
+    stored = {}
+    for database in {path.split(".")[1] for path, _, _ in wanted}:
+        for page in node.execute(f"SELECT ** FROM root.{database}").pages():
+            for column in page.columns[1:]:
+                cells = zip(page.columns[0].cells.tolist(), column.cells.tolist(), strict=True)
+                stored |= {
+                    (column.name, column.client_type.name, time): cell for time, cell in cells if cell is not None
+                }
+    assert stored == wanted
+    assert [row[1] for row in rows(node, "SHOW DEVICES root.deleted.**")] == [b"false", b"true"]
+
+
+def test_newer_files_win_also_after_an_interruption(
+    node: Connection, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def write(space: str, name: str, *chunks: dict[int, float]) -> Path:
+        path = tmp_path / "data" / space / "root.site.a" / "1" / "0" / f"{name}.tsfile"
+        write_tsfile(path, [(f"root.site.a.d{device}", "s", chunk) for chunk in chunks for device in range(3)])
+        return path
+
+    write("sequence", "1-20-0-0", dict.fromkeys(range(1, 9), 1.0))
+    write("unsequence", "1-9-0-0", {2: 2.0, 3: 2.0, 4: 2.0}, {4: 2.5})
+    Path(f"{write('unsequence', '1-10-0-0', {3: 3.0, 5: 3.0})}.mods").write_text("DELETION,root.site.a.*.s,9999,5,5\n")
+    tablets, calls = import_tsfiles._tablets, iter(range(1_000))
+
+    def interrupt(*arguments: Any) -> Any:
+        if next(calls) == 14:
+            raise KeyboardInterrupt
+        return tablets(*arguments)
+
+    monkeypatch.setattr(import_tsfiles, "_tablets", interrupt)
+    assert run(node, tmp_path / "data").exit_code == 130
+    result = run(node, tmp_path / "data")
+    assert (result.exit_code, "Resuming after 1 of 3 files" in result.output) == (0, True), result.output
+    values = [1.0, 2.0, 3.0, 2.5, 1.0, 1.0, 1.0, 1.0]
+    assert rows(node, "SELECT s FROM root.site.a.*") == [(time, *[value] * 3) for time, value in enumerate(values, 1)]
+    assert [row[0] for row in rows(node, "SHOW DATABASES root.site.**")] == [b"root.site.a"]
+
+
+def test_errors_are_reported(node: Connection, tmp_path: Path) -> None:
+    good, bad = tmp_path / "good.tsfile", tmp_path / "bad.tsfile"
+    write_tsfile(good, [("root.e.d", "s", {1: 1.5}), ("root.e.d", "flag", {1: 1.5}), ("pump", "s", {1: 1.5})])
+    bad.write_bytes(good.read_bytes()[:-1])
+    result = run(node, good, bad)
+    assert (result.exit_code, rows(node, "SHOW DATABASES root.e")) == (1, [])
+    assert "bad.tsfile: truncated" in result.output
+    assert "--device does not apply" in run(node, good, "--device", "root.x").output
+    node.execute("CREATE TIMESERIES root.e.d.flag BOOLEAN")
+    result = run(node, good)
+    assert (result.exit_code, rows(node, "SELECT s FROM root.e.d")) == (1, [(1, 1.5)])
+    assert "1 points of root.e.d.flag: 507" in result.output
+    assert "'pump': its name is not a path below root" in result.output
+    assert "1 points stored" in result.output
+
+
+def test_load_points_to_the_command(node: Connection) -> None:
+    with pytest.raises(Refused, match="iotdb import"):
+        node.execute("LOAD '/data/1-1-0-0.tsfile'")
