@@ -18,7 +18,7 @@ from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE, INTERRUPTED, UNREACHABLE
 from iotdb_cluster.server.local_zone import machine_zone, zone_of
 
-TSFILE_OPTIONS = ("source_version",)
+TSFILE_OPTIONS = ("source_version", "database")
 RESUME = "run the same command again to resume"
 
 
@@ -81,6 +81,7 @@ def progress_bar(title: str, size: int) -> Iterator[Callable[[int], None]]:
 @click.option("--type", "types", multiple=True, metavar="COLUMN=TYPE", help="`*=DOUBLE` applies to all other columns.")
 @click.option("--rename", multiple=True, metavar="COLUMN=NAME", help="Measurement or path; `COLUMN=` excludes it.")
 @click.option("--last-wins", is_flag=True, help="Keep only the last of several values for one series and time.")
+@click.option("--database", help="Database for the tables in TsFiles (default: that of the data directory).")
 @click.option("--source-version", metavar="VERSION", help="IoTDB release that wrote the TsFiles, such as 0.12.")
 @click.option("--state", type=click.Path(path_type=Path, file_okay=False), help="Folder for the resume position.")
 @click.option(

@@ -18,7 +18,7 @@ RETRY_S_DEFAULT = 60.0
 RESPONSE_S_MAX = 120.0  # the server answers within its own timeouts, so a longer silence means that it hangs
 _FIRST_PAUSE_S, _PAUSE_S_MAX = 0.1, 5.0
 CONNECTION_ERRORS = (Disconnected, TApplicationException)
-_REFUSALS = frozenset({300, *range(500, 600), *range(803, 820)})  # unsupported; schema errors; account errors
+_REFUSALS = frozenset({300, *range(500, 600), 615, 616, *range(803, 820)})  # unsupported; schema; accounts
 _Result = TypeVar("_Result")
 
 

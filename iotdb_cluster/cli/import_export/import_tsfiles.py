@@ -21,17 +21,20 @@ from iotdb_cluster.cli.import_export.files import Unclear
 from iotdb_cluster.cli.import_export.import_session import RETRY_S_DEFAULT, ImportSession
 from iotdb_cluster.cli.import_export.import_state import state_path
 from iotdb_cluster.cli.import_export.importer import SAVE_EVERY_S, Screen
+from iotdb_cluster.cli.import_export.table_writer import TableWriter
 from iotdb_cluster.cli.import_export.tablets import AlignedTablet, TabletSender, count_points, split_rows
+from iotdb_cluster.cli.import_export.tsfile_tables import TableRows
 from iotdb_cluster.cli.tsfile.binary import TsFileError
 from iotdb_cluster.cli.tsfile.deletions import SUFFIXES
 from iotdb_cluster.cli.tsfile.directory import INTERNAL_DATABASES, DataFile, find_tsfiles
+from iotdb_cluster.cli.tsfile.index import FIELD
 from iotdb_cluster.cli.tsfile.paths import internal_node, internal_path, split_nodes
 from iotdb_cluster.cli.tsfile.reader import Block, Reader
 from iotdb_cluster.common.columns import Tablet, client_shape, only_device
 from iotdb_cluster.sql.names import shown_path
 
 GROUP_CELLS_MAX, GROUP_TABLETS_MAX = 100_000, 2_000  # of the small tablets that are sent together
-_OPTIONS = {"files", "dry_run", "state", "retry_seconds", "source_version"}
+_OPTIONS = {"files", "dry_run", "state", "retry_seconds", "source_version", "database"}
 _CONNECTION_OPTIONS = {"host", "port", "user", "password", "compact"}
 
 
@@ -42,6 +45,7 @@ class TsFileOptions:
     state_directory: Path | None = None
     retry_s: float = RETRY_S_DEFAULT
     source_version: str | None = None
+    database: str | None = None
     server: str = ""  # a saved position is valid only for the same server
 
 
@@ -76,6 +80,7 @@ def import_if_tsfiles(
         given["state"],
         given["retry_seconds"],
         given["source_version"],
+        given["database"],
         f"{given['host']}:{given['port']}",
     )
     with closing(_Import(connect, files, Path(given["files"][0]), options, screen)) as run:
@@ -83,7 +88,7 @@ def import_if_tsfiles(
 
 
 def _fingerprint(files: Sequence[DataFile], options: TsFileOptions) -> str:
-    digest = hashlib.sha256(repr((options.server, options.source_version)).encode())
+    digest = hashlib.sha256(repr((options.server, options.source_version, options.database)).encode())
     for file in files:
         for path in (Path(f"{file.path.resolve()}{suffix}") for suffix in ("", *SUFFIXES)):
             if path.exists():
@@ -110,6 +115,7 @@ class _Import:
         self._options, self._screen = options, screen
         self._session = ImportSession(connect, options.retry_s)
         self._sender = TabletSender(self._session)
+        self._table_writer = TableWriter(connect, options.retry_s)
         self._position = _Position(_fingerprint(self._files, options))
         self._state: Path | None = None
         self._saved = time.monotonic()
@@ -122,6 +128,7 @@ class _Import:
 
     def close(self) -> None:
         self._session.disconnect()
+        self._table_writer.close()
 
     def _load_position(self, path: Path) -> None:
         if not os.access(path.parent, os.W_OK):
@@ -161,7 +168,10 @@ class _Import:
         failures = []
         for file in self._files:
             try:
-                self._open(file).close()
+                with closing(self._open(file)) as reader:
+                    has_tables = any(name.split(".")[0] != "root" for name in reader.file.tables)
+                if has_tables and not (self._options.database or file.database):
+                    raise Unclear(f"{file.path} has tables; use --database to say which database they belong to")
             except TsFileError as error:
                 failures.append(f"{file.path}: {error}")
         if failures:
@@ -213,7 +223,7 @@ class _Import:
         with closing(reader):
             # `send` returns when all its tablets are confirmed, so a retry cannot replace a newer value.
             for _, generation in groupby(blocks(reader), lambda block: block.generation):
-                groups = self._groups(file, generation)
+                groups = self._groups(file, generation, TableRows(reader.file.tables))
                 confirmed = ((tag, []) for tag, _ in groups) if self._options.dry_run else self._sender.send(groups)
                 for (device_number, tablets), rejections in confirmed:
                     self._points += sum(map(count_points, tablets))
@@ -223,34 +233,52 @@ class _Import:
                         self._points -= len(rows)
                     self._position.devices = device_number
                     yield reader.bytes_read
-        for error in failures:
-            self._report(file, f"the rest of the file: {error}")
+        for failure in failures:
+            self._report(file, f"the rest of the file: {failure}")
 
     def _groups(
-        self, file: DataFile, blocks: Iterable[Block]
+        self, file: DataFile, blocks: Iterable[Block], rows: TableRows
     ) -> Iterator[tuple[tuple[int, list[Tablet]], list[Tablet]]]:
-        """Yield groups of tablets, tagged with the number of their last device."""
+        """Yield groups of tablets, tagged with the number of their last device. Rows of tables are written here."""
         tablets: list[Tablet] = []
         cells, number, device = 0, -1, ""
         for block in blocks:
             if block.device_number != number:
-                number, device = block.device_number, self._device(file, block)
+                number, device = block.device_number, self._device(file, block, rows)
             if not device:
                 continue
             times = [*self._time_range, block.times.item(0), block.times.item(-1)]
             self._time_range = [min(times), max(times)]
-            tablets += _tablets(block, device)
-            cells += len(block.times) * len(block.fields)
-            if cells >= GROUP_CELLS_MAX or len(tablets) >= GROUP_TABLETS_MAX:
+            if isinstance(block.device, str):
+                tablets += _tablets(block, device)
+                cells += len(block.times) * len(block.fields)
+            else:
+                rows.add(block)
+            if cells + rows.cells >= GROUP_CELLS_MAX or len(tablets) >= GROUP_TABLETS_MAX:
+                self._write_rows(file, rows)
                 yield (number, tablets), tablets
                 tablets, cells = [], 0
+        self._write_rows(file, rows)
         if tablets:
             yield (number, tablets), tablets
 
-    def _device(self, file: DataFile, block: Block) -> str:
-        """Return the path of a block's device; nothing if it cannot be imported."""
+    def _write_rows(self, file: DataFile, rows: TableRows) -> None:
+        database = self._options.database or file.database or ""
+        for table, schema, times, columns in rows.take():
+            if not self._options.dry_run and (
+                reason := self._table_writer.write(database, table, schema, times, columns)
+            ):
+                self._report(file, f"some of {len(times):,} rows of table {database}.{table}: {reason}")
+                continue
+            fields = (column for column, each in zip(columns, schema, strict=True) if each.category == FIELD)
+            self._points += sum(int(np.count_nonzero(column.mask())) for column in fields)
+
+    def _device(self, file: DataFile, block: Block, rows: TableRows) -> str:
+        """Return the path or the table of a block's device; nothing if it cannot be imported."""
         if not isinstance(block.device, str):
-            self._report(file, f"device {block.device[1:]} of table {block.device[0]}: tables are not supported")
+            if rows.fits(block):
+                return str(block.device[0])
+            self._report(file, f"device {block.device}: it has more tags than its table")
         elif not block.device.startswith("root.") or ".".join(filter(None, split_nodes(block.device))) != block.device:
             self._report(file, f"device {block.device!r}: its name is not a path below root")
         else:

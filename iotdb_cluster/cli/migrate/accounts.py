@@ -8,13 +8,15 @@ from contextlib import closing
 from typing import Any, NamedTuple
 
 from iotdb_cluster.cli.client.connection import Connection, Refused
+from iotdb_cluster.cli.import_export.table_writer import quoted
+from iotdb_cluster.cli.migrate.batches import Endpoints
 from iotdb_cluster.cli.migrate.servers import Server, backquoted, first_cell
 from iotdb_cluster.cli.migrate.state import State
-from iotdb_cluster.cli.migrate.target import Target
 from iotdb_cluster.cli.tsfile.paths import split_nodes
 from iotdb_cluster.dialects import V0_12, V0_13, Dialect
 
 USER, ROLE = "USER", "ROLE"
+_SYNTAX_ERROR = 700
 # Privileges of IoTDB 1.0 to 1.2 under their names in 0.13.
 _RENAMED = {"CREATE_DATABASE": "SET_STORAGE_GROUP", "DELETE_DATABASE": "DELETE_STORAGE_GROUP"}
 
@@ -36,12 +38,14 @@ def _identifier(server: Server, name: str) -> str:
     return backquoted(name) if server.dialect.backquoted_names else name
 
 
-def _list_grants(server: Server, kind: str, name: str) -> set[_Grant]:
+def _list_grants(server: Server, kind: str, name: str, tables: bool = False) -> set[_Grant]:
     """Return an account's own grants, without those of its roles."""
     holder = _identifier(server, name)
     queries = [f"LIST {kind} PRIVILEGES {holder}"]
     if server.dialect.grouped_privileges:
         queries = [f"LIST PRIVILEGES OF {kind} {holder}", f"LIST PRIVILEGES {kind} {holder}"]
+    if tables:
+        queries = [f"LIST PRIVILEGES OF {kind} {quoted(name)}"]
     grants = set()
     for row in server.table(*queries):
         if kind == USER and row.get("role"):
@@ -63,9 +67,10 @@ class AccountCopy:
     """`connect` opens a session on the target: older grants can be given only in an older dialect."""
 
     def __init__(
-        self, source: Server, reader: Server, target: Target, connect: Callable[[Dialect], Connection], state: State
+        self, tree: Endpoints, tables: Endpoints | None, connect: Callable[[Dialect], Connection], state: State
     ) -> None:
-        self._source, self._reader, self._target, self._state = source, reader, target, state
+        source, reader, self._target = tree
+        self._source, self._reader, self._tables, self._state = source, reader, tables, state
         dialect = V0_13 if source.dialect.exact_patterns else V0_12
         self._legacy = Server(reader.title, lambda: connect(dialect), dialect, is_source=False)
 
@@ -102,11 +107,23 @@ class AccountCopy:
     def _has_same_grants(self, role: str) -> bool:
         grants = _list_grants(self._source, ROLE, role)
         server = self._legacy if any(grant.is_legacy for grant in grants) else self._reader
-        return grants == _list_grants(server, ROLE, role)
+        on_source, on_target = (self._table_grants(ROLE, role, source=side) for side in (True, False))
+        return grants | on_source == _list_grants(server, ROLE, role) | on_target
+
+    def _table_grants(self, kind: str, name: str, *, source: bool) -> set[_Grant]:
+        if self._tables is None:
+            return set()
+        try:
+            grants = _list_grants(self._tables.source if source else self._tables.reader, kind, name, tables=True)
+        except Refused as error:
+            if error.code != _SYNTAX_ERROR:  # before 2.0.2, tables have no privileges
+                raise
+            return set()
+        return {grant for grant in grants if split_nodes(grant.scope)[0] != "root"}
 
     def _copy(self, kind: str, name: str, exists: bool, usable_roles: set[str]) -> None:
         state, holder, title = self._state, backquoted(name), f"{kind.lower()} {name}"
-        grants = _list_grants(self._source, kind, name)
+        grants = _list_grants(self._source, kind, name) | self._table_grants(kind, name, source=True)
         state.db.execute("REPLACE INTO accounts VALUES (?, ?)", (kind, name))
         state.commit()  # so that a resumed run completes this account instead of taking it for the target's own
         password = f" '{secrets.token_urlsafe(24)}'" if kind == USER else ""
@@ -128,9 +145,17 @@ class AccountCopy:
 
     def _grant(self, kind: str, name: str, grant: _Grant) -> str | None:
         if not grant.is_legacy:
+            option = " WITH GRANT OPTION" * grant.can_grant
             if split_nodes(grant.scope)[0] != "root":
-                return "grants on tables are not copied"
-            scope, option = _pattern(self._reader, grant.scope), " WITH GRANT OPTION" * grant.can_grant
+                if self._tables is None:
+                    return "no tables are migrated"
+                database, _, table = grant.scope.partition(".")
+                scope = f"DATABASE {quoted(database)}" if table == "*" else f"TABLE {quoted(database)}.{quoted(table)}"
+                scope = "ANY" if database == "*" else scope
+                return self._tables.target.execute(
+                    f"GRANT {grant.privilege} ON {scope} TO {kind} {quoted(name)}{option}"
+                )
+            scope = _pattern(self._reader, grant.scope)
             return self._target.execute(f"GRANT {grant.privilege} ON {scope} TO {kind} {backquoted(name)}{option}")
         holder, scope = _identifier(self._legacy, name), _pattern(self._legacy, grant.scope)
         try:

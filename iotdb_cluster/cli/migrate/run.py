@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, closing
 from dataclasses import asdict, dataclass
 from itertools import islice
 
 from iotdb_cluster.cli.client.connection import Connection, Refused
+from iotdb_cluster.cli.import_export.table_writer import TableWriter
 from iotdb_cluster.cli.migrate.accounts import AccountCopy
 from iotdb_cluster.cli.migrate.batches import Endpoints, device_batches, plan_batches
 from iotdb_cluster.cli.migrate.inventory import Selection, list_source
@@ -16,7 +17,8 @@ from iotdb_cluster.cli.migrate.schema import SchemaCopy
 from iotdb_cluster.cli.migrate.servers import Server, first_cell, retrying
 from iotdb_cluster.cli.migrate.state import State
 from iotdb_cluster.cli.migrate.sync import EARLIEST, Batch, Sync, SyncOptions, Totals
-from iotdb_cluster.cli.migrate.table_schema import list_tables
+from iotdb_cluster.cli.migrate.table_batches import TableBatch
+from iotdb_cluster.cli.migrate.table_schema import Table, copy_table_schema
 from iotdb_cluster.cli.migrate.ttls import copy_ttls, source_ttls
 from iotdb_cluster.dialects import Dialect
 
@@ -64,6 +66,7 @@ class Migration:
     ) -> None:
         self._endpoints, self._connect, self._options, self._state = endpoints, connect, options, state
         self._tables = tables
+        self._table_writer = TableWriter(endpoints.reader.connect, options.sync.retry_s)
         self._totals = Totals(**state.get("totals", {}))
 
     def run(self, say: Callable[[str], None], bar: Bar) -> bool:
@@ -74,7 +77,7 @@ class Migration:
         else:
             say("Resuming an interrupted migration")
         began, before = time.monotonic(), self._totals.copied
-        with bar() as show:
+        with closing(self._table_writer), bar() as show:
             points = self._count(show) if options.dry_run else self._copy(show)
         seconds, totals = time.monotonic() - began, self._totals
         if options.dry_run:
@@ -103,9 +106,10 @@ class Migration:
         ttls = source_ttls(source, databases, options.sync.precision, state)
         devices, series = state.count("SELECT DISTINCT device FROM series"), state.count("SELECT 1 FROM series")
         say(f"{len(databases):,} databases, {devices:,} devices, {series:,} series")
-        tables = list_tables(self._tables.source, Selection(options.paths), state)
-        for database, table in tables:
-            state.error(f"table {database}.{table}: tables cannot be migrated")
+        tables = copy_table_schema(self._tables, Selection(options.paths), state, options.dry_run)
+        state.put("tables", tables)
+        if tables:
+            say(f"{len(tables):,} tables")
         if options.paths and not databases and not tables:
             state.error("--path matches nothing on the source")
         _note_features(source, state)
@@ -113,16 +117,19 @@ class Migration:
             SchemaCopy(source, reader, target, state).run(databases)
             copy_ttls(ttls, reader, target, state)
         if options.users:
-            AccountCopy(source, reader, target, self._connect, state).run(options.dry_run)
+            AccountCopy(self._endpoints, self._tables if tables else None, self._connect, state).run(options.dry_run)
         plan_batches(state, ttls)
         state.put("position", [0, EARLIEST, 0])
         state.commit()
 
     def _batches(self) -> Iterator[Batch]:
         yield from device_batches(self._state, self._endpoints)
+        for table in map(Table._make, self._state.get("tables")):
+            yield TableBatch(self._tables, self._table_writer, table)
 
     def _series(self) -> int:
-        return max(self._state.count("SELECT 1 FROM series"), 1)
+        columns = sum(len(table.columns) + 1 for table in map(Table._make, self._state.get("tables")))
+        return max(self._state.count("SELECT 1 FROM series") + columns, 1)
 
     def _count(self, show: Callable[[float, int], None]) -> int:
         sync = Sync(self._options.sync, self._state, self._totals, lambda *_: None)

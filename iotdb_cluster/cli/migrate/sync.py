@@ -35,8 +35,8 @@ class Span(NamedTuple):
     start: int
     end: int
 
-    def condition(self) -> str:
-        terms = [f"time >= {self.start}"] * (self.start > EARLIEST) + [f"time <= {self.end}"] * (self.end < LATEST)
+    def condition(self, time: str = "time") -> str:
+        terms = [f"{time} >= {self.start}"] * (self.start > EARLIEST) + [f"{time} <= {self.end}"] * (self.end < LATEST)
         return " WHERE " + " AND ".join(terms) if terms else ""
 
 
@@ -65,10 +65,10 @@ class Batch(Protocol):
     wanted: BoolArray
     ttl_ms: int
 
-    def name(self, device: int, column: int) -> str: ...
-    def of(self, devices: BoolArray) -> Self: ...
+    def name(self, device: int, column: int, /) -> str: ...
+    def of(self, devices: BoolArray, /) -> Self: ...
     def summarize(self, span: Span, *, source: bool) -> Summary: ...
-    def scan(self, span: Span, points: int, *, source: bool) -> Iterator[Rows]: ...
+    def scan(self, span: Span, points: int, /, *, source: bool) -> Iterator[Rows]: ...
     def write(self, pages: Iterable[Rows]) -> dict[tuple[int, int], str]:
         """Return the reason for each series of which the target has rejected points."""
 

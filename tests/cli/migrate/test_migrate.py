@@ -42,7 +42,7 @@ def target(processes: ModuleType, tmp_path_factory: pytest.TempPathFactory) -> I
 @pytest.fixture
 def migrate(source: Connection, target: Connection, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Migrate:
     def run(*options: str) -> tuple[int, str]:
-        servers = ["--from", f"127.0.0.1:{source.port}", "-p", str(target.port)]
+        servers = ["--from", f"127.0.0.1:{source.port}", "-p", str(target.port), "--retry-seconds", "5"]
         try:
             code = main(["migrate", *servers, "--state", str(tmp_path / "state"), *options])
         except SystemExit as ended:
@@ -149,6 +149,28 @@ def test_older_sources(source: Connection, target: Connection, migrate: Migrate,
     execute(target, f"ALTER USER {user} SET PASSWORD 'unlocked'")
     with workload.connect("127.0.0.1", target.port, user, "unlocked") as session:
         assert rows(session, f"SELECT s FROM {database}.d") == [(1, 1.5), (2, 2.5)]
+
+
+def test_tables(source: Connection, target: Connection, migrate: Migrate) -> None:
+    old, new = (each.open_another(each.dialect, tables=True) for each in (source, target))
+    with closing(old), closing(new):
+        execute(
+            old,
+            "CREATE DATABASE works",
+            "USE works",
+            'CREATE TABLE pumps (site TAG, "a b" TAG, model ATTRIBUTE, flow DOUBLE, day DATE) WITH (TTL=3153600000000)',
+            "INSERT INTO pumps VALUES (1, 'a', '1', 'm1', 1.5, '2024-02-29'), (2, 'a', '1', 'm1', null, null)",
+            "INSERT INTO pumps(time, site, flow) VALUES (1, 'b', 2.5), (1, '', 3.5), (1, null, 4.5)",
+            "CREATE USER fitter 'secret-1843'",
+            "GRANT SELECT ON TABLE works.pumps TO USER fitter",
+        )
+        queries = ["SELECT * FROM works.pumps", "DESC works.pumps", "SHOW TABLES FROM works"]
+        queries.append("LIST PRIVILEGES OF USER fitter")
+        for options in ((), ("--delete",)):
+            code, output = migrate("--path", "works", *options)
+            assert code == 0, output
+            assert [set(rows(new, query)) for query in queries] == [set(rows(old, query)) for query in queries]
+            execute(old, "DELETE FROM pumps WHERE site = 'b'", "UPDATE pumps SET model = 'm2' WHERE site = 'a'")
 
 
 def test_filters_and_conflicts(source: Connection, target: Connection, migrate: Migrate) -> None:

@@ -30,7 +30,9 @@ def node(processes: ModuleType, tmp_path_factory: pytest.TempPathFactory) -> Ite
 
 
 def run(node: Connection, *arguments: object) -> Result:
-    return CliRunner().invoke(import_command, ["-p", str(node.port), *map(str, arguments)], catch_exceptions=False)
+    return CliRunner().invoke(
+        import_command, ["-p", str(node.port), "--retry-seconds", "5", *map(str, arguments)], catch_exceptions=False
+    )
 
 
 def rows(node: Connection, query: str) -> list[tuple[Any, ...]]:
@@ -99,6 +101,24 @@ def test_errors_are_reported(node: Connection, tmp_path: Path) -> None:
     assert "1 points of root.e.d.flag: 507" in result.output
     assert "'pump': its name is not a path below root" in result.output
     assert "1 points stored" in result.output
+
+
+def test_tables_are_stored(node: Connection, tmp_path: Path) -> None:
+    samples = sorted((HERE / "samples").glob("table_*.tsfile"))
+    assert "use --database" in run(node, "--state", tmp_path, *samples).output
+    result = run(node, "--state", tmp_path, "--database", "works", *samples)
+    assert result.exit_code == 0, result.output
+    with closing(node.open_another(V1_0, tables=True)) as tables:
+        assert rows(tables, "SELECT site, unit, time, flow, note FROM works.pumps ORDER BY site, unit, time") == [
+            (b"a", b"1", 1, 1.5, b"x"),
+            (b"a", b"1", 2, 2.5, None),
+            (b"a", b"1", 3, None, None),
+            (b"a", b"1", 4, 4.5, b"y"),
+            (b"a", b"1", 7, None, None),
+            (b"a", b"2", 2, 20.5, None),
+            (b"b", None, 1, 100.5, None),
+            (None, b"3", 2, None, b"w"),
+        ]
 
 
 def test_load_points_to_the_command(node: Connection) -> None:

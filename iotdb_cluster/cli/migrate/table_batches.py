@@ -1,0 +1,80 @@
+"""Reads and writes the rows of a table."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+
+import numpy as np
+
+from iotdb_cluster.cli.client.connection import Refused
+from iotdb_cluster.cli.import_export.table_writer import TableWriter, quoted
+from iotdb_cluster.cli.migrate.batches import Endpoints, joined_pages
+from iotdb_cluster.cli.migrate.checksums import Rows, mix, value_bits
+from iotdb_cluster.cli.migrate.sync import Span, Summary
+from iotdb_cluster.cli.migrate.table_schema import Table
+from iotdb_cluster.cli.tsfile.index import ATTRIBUTE, FIELD, TAG, TableColumn
+from iotdb_cluster.common.columns import BoolArray, ClientType
+from iotdb_cluster.common.errors import Status
+
+_CATEGORIES = {"TAG": TAG, "FIELD": FIELD, "ATTRIBUTE": ATTRIBUTE}
+
+
+@dataclass(slots=True)
+class TableBatch:
+    """Implements `sync.Batch` with a single device: the tags are part of each row's key. Column 0 is the time."""
+
+    endpoints: Endpoints
+    writer: TableWriter
+    table: Table
+    wanted: BoolArray = field(init=False)
+    ttl_ms: int = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.wanted, self.ttl_ms = np.ones((1, len(self.table.columns) + 1), np.bool_), self.table.ttl_ms
+
+    def name(self, _device: int, column: int) -> str:
+        return f"{self.table.database}.{self.table.name}.{self.table.columns[column - 1][0] if column else 'time'}"
+
+    def of(self, _devices: BoolArray) -> TableBatch:
+        return self
+
+    def _columns(self, source: bool) -> list[str]:
+        return [quoted(self.table.time_column if source else "time"), *(quoted(each[0]) for each in self.table.columns)]
+
+    def summarize(self, span: Span, *, source: bool) -> Summary:
+        server = self.endpoints.source if source else self.endpoints.reader
+        time, *others = self._columns(source)
+        selected = ", ".join([f"min({time})", f"max({time})", "count(*)", *(f"count({name})" for name in others)])
+        summary = Summary.empty(self.wanted.shape)
+        for page in server.pages(f"SELECT {selected} FROM {self.table.sql}{span.condition(time)}"):
+            first, last, *counts = (column.cells.tolist()[0] for column in page.columns)
+            if counts[0]:
+                summary.counts[0], summary.first[0], summary.last[0] = counts, first, last
+        return summary
+
+    def scan(self, span: Span, _points: int, *, source: bool) -> Iterator[Rows]:
+        server, names = self.endpoints.source if source else self.endpoints.reader, self._columns(source)
+        query = f"SELECT {', '.join(names)} FROM {self.table.sql}{span.condition(names[0])}"
+        for page in joined_pages(server.pages(query)):
+            columns = [column.cells for column in page]
+            times = np.asarray(columns[0].values)
+            keys = times.astype(np.uint64)
+            for (_, _, category), column in zip(self.table.columns, columns[1:], strict=True):
+                if category == "TAG":
+                    keys = mix(keys) + mix(value_bits(column) + 1) * column.mask()
+            yield Rows(np.zeros(1, np.int64), np.zeros(1, np.int64), times, keys, columns)
+
+    def write(self, pages: Iterable[Rows]) -> dict[tuple[int, int], str]:
+        table, reasons = self.table, {}
+        schema = [TableColumn(name, ClientType[kind], _CATEGORIES[category]) for name, kind, category in table.columns]
+        for rows in pages:
+            if reason := self.writer.write(table.database, table.name, schema, rows.times, rows.columns[1:]):
+                reasons = {(0, column): reason for column in range(len(rows.columns))}
+        return reasons
+
+    def delete(self, series: BoolArray, span: Span) -> None:
+        if series.any() and (
+            reason := self.endpoints.target.execute(f"DELETE FROM {self.table.sql}{span.condition()}")
+        ):
+            raise Refused(Status.QUERY_PROCESS_ERROR, reason)
