@@ -15,7 +15,8 @@ import tempfile
 import time
 from pathlib import Path
 
-from iotdb_cluster.cluster.log import Append, Compact, DurableLog, LogOptions, State
+from iotdb_cluster.cluster.log import Append, Compact, DurableLog, State
+from iotdb_cluster.cluster.log.durable_log import LogOptions
 from iotdb_cluster.raft import Entries, HardState
 from iotdb_cluster.runtime.world import real_world
 

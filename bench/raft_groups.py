@@ -30,7 +30,8 @@ from typing import Any
 import uvloop
 
 from iotdb_cluster.cluster.config import NodeAddress, Settings
-from iotdb_cluster.cluster.log import Compact, DurableLog, Install, LogOptions
+from iotdb_cluster.cluster.log import Compact, DurableLog, Install
+from iotdb_cluster.cluster.log.durable_log import LogOptions
 from iotdb_cluster.cluster.multiraft.driver import Driver
 from iotdb_cluster.cluster.multiraft.group import Group, Outcome
 from iotdb_cluster.cluster.multiraft.outbox import PeerOutbox

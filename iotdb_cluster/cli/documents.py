@@ -9,7 +9,7 @@ import sys
 import textwrap
 from pathlib import Path
 
-from iotdb_cluster.cluster.config import CLUSTER_FILE, ENGINE_FILE, KEYS, Key
+from iotdb_cluster.cluster.config.keys import CLUSTER_FILE, ENGINE_FILE, KEYS, Key
 from iotdb_cluster.query.functions.reference import reference_page
 from iotdb_cluster.tables.select.reference import reference_page as table_reference_page
 

@@ -17,12 +17,12 @@ from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DATA_UNUSABLE, DONE
 
 def show_log(path: str, detail: bool, as_json: bool) -> int:
     """Print it; the exit code."""
-    from iotdb_cluster.cluster.log import fact_line, log_facts  # its libraries take a while to load
+    from iotdb_cluster.cluster.log.viewer import fact_line, log_facts  # its libraries take a while to load
 
     code = DONE
     text_of: Callable[[bytes], str] | None = None
     if detail:
-        from iotdb_cluster.cluster.operations import entry_text  # this brings the whole server with it
+        from iotdb_cluster.cluster.operations.log_entries import entry_text  # this brings the whole server with it
 
         text_of = entry_text
     try:

@@ -14,55 +14,34 @@ from typing import Any
 
 from iotdb_cluster.cluster.config import Loaded, Settings, seed_addresses
 from iotdb_cluster.cluster.coordinator import Coordinator
-from iotdb_cluster.cluster.log import (
-    DurableLog,
-    Identity,
-    LogOptions,
-    give_up_room,
-    keep_room,
-    make_durable_directories,
-    open_identity,
-)
+from iotdb_cluster.cluster.log import DurableLog, Identity
+from iotdb_cluster.cluster.log.durable_log import LogOptions
+from iotdb_cluster.cluster.log.identity import open_identity
+from iotdb_cluster.cluster.log.room import give_up_room, keep_room
 from iotdb_cluster.cluster.maintenance import Maintenance
-from iotdb_cluster.cluster.membership import (
-    Joined,
-    KnownNodes,
-    Membership,
-    OtherSettings,
-    check_stored_settings,
-    enter,
-    info_of,
-    leaves,
-)
+from iotdb_cluster.cluster.membership import Membership
+from iotdb_cluster.cluster.membership.bootstrap import OtherSettings, check_stored_settings
+from iotdb_cluster.cluster.membership.join import Joined, enter
+from iotdb_cluster.cluster.membership.known_nodes import KnownNodes
+from iotdb_cluster.cluster.membership.reconfiguration import leaves
+from iotdb_cluster.cluster.membership.registration import info_of
 from iotdb_cluster.cluster.migration import Migration
 from iotdb_cluster.cluster.multiraft import Driver, Group, PeerOutbox
-from iotdb_cluster.cluster.operations import AdminPort, Metric, Operations, not_serving
-from iotdb_cluster.cluster.replicas import (
-    TICK_PART,
-    Machines,
-    MetaAccess,
-    MetaMachine,
-    NodeContext,
-    Replicas,
-    promise_ms,
-)
-from iotdb_cluster.cluster.transport import (
-    Calls,
-    Deadline,
-    Leaders,
-    NodePeers,
-    PeerPorts,
-    Proposals,
-    RequestIds,
-    messages,
-    security_of,
-)
+from iotdb_cluster.cluster.operations.admin import AdminPort
+from iotdb_cluster.cluster.operations.assembly import Operations
+from iotdb_cluster.cluster.operations.metrics import Metric, not_serving
+from iotdb_cluster.cluster.replicas import MetaAccess, MetaMachine, NodeContext, Replicas
+from iotdb_cluster.cluster.replicas.data_replica import Machines
+from iotdb_cluster.cluster.replicas.lifecycle import TICK_PART, promise_ms
+from iotdb_cluster.cluster.transport import Calls, Deadline, Leaders, NodePeers, Proposals, RequestIds, messages
+from iotdb_cluster.cluster.transport.peers import PeerPorts, security_of
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta import META_GROUP
-from iotdb_cluster.rpc import ClientService, Session
+from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.peer_messages import PeerIdentity
+from iotdb_cluster.rpc.service import ClientService
 from iotdb_cluster.runtime.tasks import Tasks, cancelled
-from iotdb_cluster.runtime.world import World
+from iotdb_cluster.runtime.world import World, make_durable_directories
 from iotdb_cluster.sql import warm_up
 
 

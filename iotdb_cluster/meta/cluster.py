@@ -25,7 +25,10 @@ from iotdb_cluster.meta.records import (
     Role,
     WantedMove,
 )
-from iotdb_cluster.partition import Domain, PartitionTable, Ring, SlotMap, SlotStrategy
+from iotdb_cluster.partition.domains import Domain
+from iotdb_cluster.partition.ring import Ring
+from iotdb_cluster.partition.slots import SlotMap, SlotStrategy
+from iotdb_cluster.partition.table import PartitionTable
 
 META_VOTERS_MAX = 7  # further members of the meta group are learners: a larger quorum slows every decision
 DOMAINS_LEVEL = 5  # the cluster level from which meta stores hosts and zones, and replicas are placed by them

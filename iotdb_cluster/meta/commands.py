@@ -16,7 +16,7 @@ from iotdb_cluster.auth.table_privileges import Scope, TablePrivilege
 from iotdb_cluster.common import packing
 from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
 from iotdb_cluster.meta.records import NodeAddress
-from iotdb_cluster.partition import Domain
+from iotdb_cluster.partition.domains import Domain
 from iotdb_cluster.tables.changes import Change
 
 COMMAND_VERSION = 1

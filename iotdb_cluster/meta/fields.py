@@ -8,7 +8,7 @@ from typing import Any
 from iotdb_cluster.auth import GroupedPrivilege, Privilege
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta.records import NodeAddress
-from iotdb_cluster.partition import Domain
+from iotdb_cluster.partition.domains import Domain
 
 
 class Fields:

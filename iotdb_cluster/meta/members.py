@@ -13,7 +13,10 @@ from iotdb_cluster.meta.cluster import META_VOTERS_MAX, Cluster, refused
 from iotdb_cluster.meta.fields import Fields, address_of
 from iotdb_cluster.meta.losses import give_up, only_copies, slots_text
 from iotdb_cluster.meta.records import META_GROUP, ChangeKind, Group, Node, NodeState, Replica, Role
-from iotdb_cluster.partition import Domain, PartitionTable, Ring, SlotStrategy
+from iotdb_cluster.partition.domains import Domain
+from iotdb_cluster.partition.ring import Ring
+from iotdb_cluster.partition.slots import SlotStrategy
+from iotdb_cluster.partition.table import PartitionTable
 
 PATHS_SHOWN_MAX = 20
 # Given slots, returns the paths of the storage groups whose schema is in them.

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from iotdb_cluster.common.addresses import place_text
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.partition import Domain
+from iotdb_cluster.partition.domains import Domain
 
 META_GROUP = 0  # its group id; a data group's is the identifier of its header
 

@@ -23,7 +23,8 @@ from iotdb_cluster.meta.storage_groups import StorageGroups
 from iotdb_cluster.meta.table_catalog import TableCatalog
 from iotdb_cluster.meta.templates import Templates
 from iotdb_cluster.meta.ttls import BELOW, TtlRules
-from iotdb_cluster.partition import PartitionTable, SlotMap
+from iotdb_cluster.partition.slots import SlotMap
+from iotdb_cluster.partition.table import PartitionTable
 from iotdb_cluster.schema.globs import Glob
 from iotdb_cluster.schema.paths import PathPattern
 

@@ -6,21 +6,3 @@
 
 All input is validated here (docs/design/rpc.md): the calls that come out are typed and within limits.
 """
-
-from iotdb_cluster.rpc.handler import InsertKind, Session, TextRow
-from iotdb_cluster.rpc.peer_client import PeerPool
-from iotdb_cluster.rpc.peer_messages import PeerIdentity
-from iotdb_cluster.rpc.peer_server import PeerServer
-from iotdb_cluster.rpc.secret import PeerSecurity
-from iotdb_cluster.rpc.service import ClientService
-
-__all__ = [
-    "ClientService",
-    "InsertKind",
-    "PeerIdentity",
-    "PeerPool",
-    "PeerSecurity",
-    "PeerServer",
-    "Session",
-    "TextRow",
-]

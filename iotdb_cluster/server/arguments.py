@@ -6,7 +6,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from iotdb_cluster.cluster.config import FILES, BadConfiguration, Loaded, PropertyFile, load
+from iotdb_cluster.cluster.config import BadConfiguration, Loaded
+from iotdb_cluster.cluster.config.property_files import FILES, PropertyFile, load
 from iotdb_cluster.server.command_names import name_of, own_name
 from iotdb_cluster.server.credentials import open_to_all, read_credentials
 from iotdb_cluster.server.homes import home_of, usual_home

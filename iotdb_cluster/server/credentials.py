@@ -5,7 +5,8 @@ from __future__ import annotations
 import ssl
 from pathlib import Path
 
-from iotdb_cluster.cluster.config import BadConfiguration, Credentials, Settings
+from iotdb_cluster.cluster.config import BadConfiguration, Settings
+from iotdb_cluster.cluster.config.credentials import Credentials
 from iotdb_cluster.runtime.tls import Tls, trusting
 
 SECRET_BYTES_MIN = 16

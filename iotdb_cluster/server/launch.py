@@ -12,7 +12,7 @@ from pathlib import Path
 
 import iotdb_cluster
 from iotdb_cluster.cluster.config import Loaded
-from iotdb_cluster.cluster.log import give_up_room
+from iotdb_cluster.cluster.log.room import give_up_room
 from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.server.arguments import Arguments
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DATA_UNUSABLE

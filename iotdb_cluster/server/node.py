@@ -16,7 +16,7 @@ from pathlib import Path
 
 import iotdb_cluster
 from iotdb_cluster.cluster.config import BadConfiguration, Loaded, Settings
-from iotdb_cluster.cluster.membership import OtherSettings, Refused, Removed
+from iotdb_cluster.cluster.membership.bootstrap import OtherSettings, Refused, Removed
 from iotdb_cluster.cluster.node import Node
 from iotdb_cluster.common.errors import CorruptData, SystemFault
 from iotdb_cluster.runtime.world import Network, real_world

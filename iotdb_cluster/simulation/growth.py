@@ -19,7 +19,7 @@ from itertools import repeat, takewhile
 from typing import Any, Final
 
 from iotdb_cluster.cluster.config import Settings
-from iotdb_cluster.cluster.membership import OtherSettings, Refused
+from iotdb_cluster.cluster.membership.bootstrap import OtherSettings, Refused
 from iotdb_cluster.cluster.node import Node
 from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.common.errors import CallerError

@@ -12,7 +12,8 @@ from types import SimpleNamespace
 from typing import Any, TypeVar
 
 from iotdb_cluster.cluster.config import Settings
-from iotdb_cluster.cluster.log import DurableLog, Install, LogOptions
+from iotdb_cluster.cluster.log import DurableLog, Install
+from iotdb_cluster.cluster.log.durable_log import LogOptions
 from iotdb_cluster.cluster.multiraft.driver import Driver
 from iotdb_cluster.cluster.multiraft.fast_path import AckRow, Acks, AppendRow, Appends
 from iotdb_cluster.cluster.multiraft.group import Group, Outcome
@@ -35,8 +36,9 @@ from iotdb_cluster.raft import (
     encode_message,
 )
 from iotdb_cluster.runtime.world import Pool, World
-from iotdb_cluster.simulation import NodeRun, SimulatedClock, SimulatedDisk, SimulatedWorkers, VirtualLoop
-from iotdb_cluster.simulation.loop import NODE_RUN
+from iotdb_cluster.simulation.disk import SimulatedDisk
+from iotdb_cluster.simulation.loop import NODE_RUN, NodeRun, VirtualLoop
+from iotdb_cluster.simulation.world import SimulatedClock, SimulatedWorkers
 
 T = TypeVar("T")
 TICK_MS = 100

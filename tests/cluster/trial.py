@@ -8,7 +8,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Self
 
 from iotdb_cluster.cluster.config import Settings
-from iotdb_cluster.cluster.membership import Removed
+from iotdb_cluster.cluster.membership.bootstrap import Removed
 from iotdb_cluster.cluster.multiraft import Group
 from iotdb_cluster.cluster.node import Node
 from iotdb_cluster.cluster.replicas import DataMachine
@@ -19,8 +19,8 @@ from iotdb_cluster.meta import Group as GroupRecord
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.raft import ConfState
 from iotdb_cluster.runtime.world import World
-from iotdb_cluster.simulation import SimulatedDisk, Simulation
 from iotdb_cluster.simulation.client import SimulatedClient
+from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.simulation.nodes import (
     CLIENT_PORT,
     NODES,
@@ -32,6 +32,7 @@ from iotdb_cluster.simulation.nodes import (
     until_serving,
     verify,
 )
+from iotdb_cluster.simulation.world import Simulation
 
 DEVICES = 3
 

@@ -23,11 +23,14 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.cluster.log import open_identity, set_identifier
+from iotdb_cluster.cluster.log import set_identifier
+from iotdb_cluster.cluster.log.identity import open_identity
 from iotdb_cluster.common.columns import Column, DataType, Devices, Tablet, TextColumn, shape_of
 from iotdb_cluster.common.errors import SystemFault
 from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
-from iotdb_cluster.data import CreateSeries, DataGroup, Header, ListPartition, OpenUnit, Own, encode, encode_insert
+from iotdb_cluster.data.entries import CreateSeries, Header, ListPartition, OpenUnit, encode, encode_insert
+from iotdb_cluster.data.group import DataGroup
+from iotdb_cluster.data.moves import Own
 from iotdb_cluster.schema import SeriesSpec
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import statistics_of

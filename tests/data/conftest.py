@@ -7,7 +7,7 @@ import pytest
 
 from iotdb_cluster.common.columns import Column, DataType, Rows, Tablet, TextColumn, shape_of
 from iotdb_cluster.common.request_ids import RequestId
-from iotdb_cluster.data import Header, encode_insert, encode_units
+from iotdb_cluster.data.entries import Header, encode_insert, encode_units
 
 
 @pytest.fixture(scope="session")

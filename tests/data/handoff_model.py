@@ -30,35 +30,25 @@ from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
-from iotdb_cluster.data import (
-    Body,
-    DataGroup,
-    DeleteAction,
+from iotdb_cluster.data.bodies import Body
+from iotdb_cluster.data.deletes import DeleteAction, DeleteProgress, due_actions
+from iotdb_cluster.data.entries import (
     DeleteIntent,
-    DeleteProgress,
     DeleteUnit,
-    Discard,
-    Dissolve,
-    DropSlots,
     DropStorageGroup,
     EnsureSeries,
     Expire,
-    Fence,
     Header,
-    Import,
     IntentKind,
     ListPartition,
-    Own,
-    Ready,
-    Runs,
-    due_actions,
     encode,
     encode_insert,
-    runs_of,
 )
+from iotdb_cluster.data.group import DataGroup
+from iotdb_cluster.data.moves import Discard, Dissolve, DropSlots, Fence, Import, Own, Ready, Runs, runs_of
 from iotdb_cluster.data.outcomes import Result
 from iotdb_cluster.schema import PathPattern, SeriesSpec
-from iotdb_cluster.simulation import PowerCut, SimulatedDisk
+from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 from iotdb_cluster.storage import StagedUnit, UnitId
 
 PATHS = {5: "root.a", 6: "root.b"}

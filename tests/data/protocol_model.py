@@ -32,30 +32,26 @@ from iotdb_cluster.common.errors import CallerError, Moved, OutcomeUnknown, Stal
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.request_ids import NO_REQUEST, Admission, RequestId, RequestWindow
 from iotdb_cluster.data import (
-    DataGroup,
-    DeleteAction,
+    group as group_module,
+)
+from iotdb_cluster.data.deletes import DeleteAction, DeleteProgress, due_actions
+from iotdb_cluster.data.entries import (
     DeleteIntent,
-    DeleteProgress,
     EnsureSeries,
     Header,
     IntentKind,
     ListPartition,
-    NotReady,
     OpenUnit,
-    Own,
-    Retiring,
     decode_header,
-    due_actions,
     encode,
     encode_insert,
 )
-from iotdb_cluster.data import (
-    group as group_module,
-)
-from iotdb_cluster.data.outcomes import Result
+from iotdb_cluster.data.group import DataGroup
+from iotdb_cluster.data.moves import Own
+from iotdb_cluster.data.outcomes import NotReady, Result, Retiring
 from iotdb_cluster.data.state import StorageGroupState
 from iotdb_cluster.schema import PathPattern, SeriesSpec
-from iotdb_cluster.simulation import SimulatedDisk
+from iotdb_cluster.simulation.disk import SimulatedDisk
 
 STORAGE_GROUP, PATH, DEVICE = 5, "root.sg", "root.sg.d"
 SERIES = ("s1", "s2")

@@ -24,31 +24,26 @@ from iotdb_cluster.common.columns import (
 from iotdb_cluster.common.errors import CorruptData, InvariantViolation
 from iotdb_cluster.common.limits import ENTRY_BYTES_MAX, ENTRY_POINTS_BYTES_MAX
 from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
-from iotdb_cluster.data import (
+from iotdb_cluster.data.blocks import encoded_bytes
+from iotdb_cluster.data.bodies import Body, Kind
+from iotdb_cluster.data.entries import (
+    HEADER_BYTES,
     INSERTS,
     UNIT_BYTES,
     AlterSeries,
-    Body,
     CreateSeries,
     DeleteIntent,
+    DeleteRetire,
     DeleteUnit,
-    Discard,
-    Dissolve,
-    DropSlots,
     DropStorageGroup,
     EnsureSeries,
     EnsureSets,
     Expire,
     ExpirePaths,
-    Fence,
     Header,
-    Import,
     IntentKind,
-    Kind,
     ListPartition,
     OpenUnit,
-    Own,
-    Ready,
     SetAttributes,
     decode_header,
     decode_points,
@@ -57,8 +52,7 @@ from iotdb_cluster.data import (
     encode_units,
     units_of,
 )
-from iotdb_cluster.data.blocks import encoded_bytes
-from iotdb_cluster.data.entries import HEADER_BYTES, DeleteRetire
+from iotdb_cluster.data.moves import Discard, Dissolve, DropSlots, Fence, Import, Own, Ready
 from iotdb_cluster.schema import Alter, PathPattern, SeriesSpec
 from tests.data.decoding import decode
 

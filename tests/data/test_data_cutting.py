@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 from iotdb_cluster.common.columns import Block, Column, DataType, Rows, Tablet, TextColumn, shape_of
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.request_ids import RequestId
-from iotdb_cluster.data import Header, cut, encode_insert, split_by_partition
-from iotdb_cluster.data.cutting import Piece, deduplicate
+from iotdb_cluster.data.cutting import Piece, cut, deduplicate, split_by_partition
+from iotdb_cluster.data.entries import Header, encode_insert
 
 HEADER = Header(RequestId(1, 1, 1, 1))
 NUMBERS = (DataType.INT64, DataType.DOUBLE)

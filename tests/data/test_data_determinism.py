@@ -12,26 +12,25 @@ import pytest
 from iotdb_cluster.common.columns import Block, Column, DataType, Rows, Tablet, shape_of
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
-from iotdb_cluster.data import (
+from iotdb_cluster.data.bodies import Kind
+from iotdb_cluster.data.content import PinnedContent
+from iotdb_cluster.data.deletes import DeleteProgress, due_actions
+from iotdb_cluster.data.entries import (
     AlterSeries,
-    DataGroup,
     DeleteIntent,
-    DeleteProgress,
     DropStorageGroup,
     EnsureSeries,
     Expire,
     Header,
     IntentKind,
-    Kind,
     ListPartition,
-    Own,
-    PinnedContent,
-    due_actions,
     encode,
     encode_insert,
 )
+from iotdb_cluster.data.group import DataGroup
+from iotdb_cluster.data.moves import Own
 from iotdb_cluster.schema import Alter, PathPattern, SeriesSpec
-from iotdb_cluster.simulation import PowerCut, SimulatedDisk
+from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 
 GROUPS = {5: "root.sg", 6: "root.other"}
 KINDS = {"a": DataType.INT64, "b": DataType.DOUBLE, "c": DataType.TEXT, "d": DataType.BOOLEAN}

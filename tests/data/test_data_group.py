@@ -15,13 +15,13 @@ from iotdb_cluster.common.columns import Column, DataType, Encoding, Rows, Table
 from iotdb_cluster.common.errors import CallerError, CorruptData, InvariantViolation, Moved, StaleSchema, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
-from iotdb_cluster.data import (
+from iotdb_cluster.data.bodies import Body
+from iotdb_cluster.data.deletes import DeleteProgress, due_actions
+from iotdb_cluster.data.entries import (
     AlterSeries,
-    Body,
     CreateSeries,
-    DataGroup,
     DeleteIntent,
-    DeleteProgress,
+    DeleteRetire,
     DeleteUnit,
     DropStorageGroup,
     EnsureSeries,
@@ -30,21 +30,17 @@ from iotdb_cluster.data import (
     Header,
     IntentKind,
     ListPartition,
-    NotReady,
     OpenUnit,
-    Own,
-    Retiring,
-    StaleRequest,
-    due_actions,
     encode,
     encode_insert,
     encode_units,
 )
-from iotdb_cluster.data.entries import DeleteRetire
-from iotdb_cluster.data.outcomes import DONE, Result
+from iotdb_cluster.data.group import DataGroup
+from iotdb_cluster.data.moves import Own
+from iotdb_cluster.data.outcomes import DONE, NotReady, Result, Retiring, StaleRequest
 from iotdb_cluster.data.state import GroupState, SlotState
 from iotdb_cluster.schema import Alter, PathPattern, SeriesSpec, template_facts
-from iotdb_cluster.simulation import PowerCut, SimulatedDisk
+from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 from iotdb_cluster.storage import UnitId
 
 SG = 5

@@ -1,7 +1,7 @@
 """The log entries of cluster level 4, byte for byte: nodes replay them after an upgrade."""
 
 from iotdb_cluster.common.request_ids import NO_REQUEST
-from iotdb_cluster.data import ExpirePaths, Header, encode
+from iotdb_cluster.data.entries import ExpirePaths, Header, encode
 from iotdb_cluster.meta import commands
 from tests.data.decoding import decode
 

@@ -15,36 +15,26 @@ from iotdb_cluster.common.errors import CallerError, CorruptData, Moved
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.packing import unpack
 from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
-from iotdb_cluster.data import (
-    Body,
-    DataGroup,
+from iotdb_cluster.data.bodies import Body, Kind
+from iotdb_cluster.data.deletes import DeleteProgress, due_actions
+from iotdb_cluster.data.entries import (
     DeleteIntent,
-    DeleteProgress,
-    Discard,
-    Dissolve,
-    DropSlots,
     DropStorageGroup,
     EnsureSeries,
     Expire,
-    Fence,
     Header,
-    Import,
     IntentKind,
-    Kind,
     ListPartition,
-    NotReady,
     OpenUnit,
-    Own,
-    Ready,
-    due_actions,
     encode,
     encode_insert,
-    runs_of,
 )
-from iotdb_cluster.data.outcomes import DONE, Result
+from iotdb_cluster.data.group import DataGroup
+from iotdb_cluster.data.moves import Discard, Dissolve, DropSlots, Fence, Import, Own, Ready, runs_of
+from iotdb_cluster.data.outcomes import DONE, NotReady, Result
 from iotdb_cluster.data.state import GroupState
 from iotdb_cluster.schema import PathPattern, SchemaTree, SeriesSpec
-from iotdb_cluster.simulation import PowerCut, SimulatedDisk
+from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 from iotdb_cluster.storage import StagedUnit
 from iotdb_cluster.storage.stage import checksum_of
 

@@ -6,18 +6,11 @@ import pytest
 
 from iotdb_cluster.common.columns import DataType, Encoding
 from iotdb_cluster.common.packing import typed
-from iotdb_cluster.data import (
-    CreateSeries,
-    DataGroup,
-    DeleteIntent,
-    EnsureSets,
-    IntentKind,
-    Retiring,
-    SetLookup,
-    SetSchema,
-    encode,
-)
 from iotdb_cluster.data.checkpoints import load_newest
+from iotdb_cluster.data.entries import CreateSeries, DeleteIntent, EnsureSets, IntentKind, encode
+from iotdb_cluster.data.group import DataGroup
+from iotdb_cluster.data.outcomes import Retiring
+from iotdb_cluster.data.set_lookups import SetLookup, SetSchema
 from iotdb_cluster.schema import PathPattern, SeriesSpec, facts_of
 from tests.data.test_data_group import SG, SLOT, Log
 

@@ -6,7 +6,7 @@ from typing import Any
 
 from iotdb_cluster.meta import LEVEL, MetaState, cluster_view, commands
 from iotdb_cluster.meta.records import ChangeKind
-from iotdb_cluster.partition import Domain
+from iotdb_cluster.partition.domains import Domain
 from iotdb_cluster.partition.plan import Finish, next_steps
 from tests.meta.model import AGREED, SETTINGS, Meta, address
 

@@ -12,7 +12,8 @@ from typing import Any
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.meta import LEVEL, META_GROUP, Group, MetaState, Role, cluster_view, commands
-from iotdb_cluster.partition import Domain, plan
+from iotdb_cluster.partition import plan
+from iotdb_cluster.partition.domains import Domain
 from iotdb_cluster.partition.view import ClusterView
 from tests.meta.model import AGREED, Meta, address
 

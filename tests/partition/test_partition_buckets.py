@@ -8,9 +8,10 @@ import pytest
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.shard_keys import BUCKETS_MAX, key_bucket, key_partition, shard_key
 from iotdb_cluster.data.shards import Sharding
-from iotdb_cluster.partition import PartitionTable, SlotMap
 from iotdb_cluster.partition.balance import even_moves
 from iotdb_cluster.partition.buckets import Layout, Roster, bucket_slot, device_hashes
+from iotdb_cluster.partition.slots import SlotMap
+from iotdb_cluster.partition.table import PartitionTable
 
 
 def fleet(count: int) -> list[int]:

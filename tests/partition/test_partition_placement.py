@@ -10,10 +10,10 @@ from itertools import combinations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from iotdb_cluster.partition import Domain, Ring
-from iotdb_cluster.partition.domains import pick_voters
+from iotdb_cluster.partition.domains import Domain, pick_voters
 from iotdb_cluster.partition.placement import place
 from iotdb_cluster.partition.plan import AddMetaMember, ShiftGroup, complete_plan, placement_repairs
+from iotdb_cluster.partition.ring import Ring
 from iotdb_cluster.partition.risks import Risk, quorum_risks
 from iotdb_cluster.partition.view import ClusterView, GroupView, ReplicaView
 from tests.partition.test_partition_plans import formed, leaving

@@ -13,8 +13,9 @@ from hypothesis import strategies as st
 
 from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.common.limits import SLOTS
-from iotdb_cluster.partition import PartitionTable, Ring, SlotMap, SlotStrategy, partition_bounds, partition_of
-from iotdb_cluster.partition.slots import slot_of
+from iotdb_cluster.partition.ring import Ring
+from iotdb_cluster.partition.slots import SlotMap, SlotStrategy, partition_bounds, partition_of, slot_of
+from iotdb_cluster.partition.table import PartitionTable
 
 TIMES = st.integers(-(1 << 63), (1 << 63) - 1)
 NODES = st.sets(st.integers(1, 40), min_size=1, max_size=9)

@@ -14,38 +14,33 @@ from random import Random
 import numpy as np
 
 from iotdb_cluster.cluster.config import NodeAddress
-from iotdb_cluster.cluster.log import open_identity, set_identifier
+from iotdb_cluster.cluster.log import set_identifier
+from iotdb_cluster.cluster.log.identity import open_identity
 from iotdb_cluster.cluster.log.recovery import encode_accepted
 from iotdb_cluster.cluster.membership.join import Joined, read_joined, write_joined
 from iotdb_cluster.cluster.replicas.meta_replica import MetaMachine
 from iotdb_cluster.common.columns import Column, Compressor, DataType, Encoding, RowBatch, Rows, Tablet, shape_of
 from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
-from iotdb_cluster.data import (
+from iotdb_cluster.data.bodies import Body
+from iotdb_cluster.data.checkpoints import Checkpoint, ImportBlob, SchemaBlob, load_newest, write_checkpoint
+from iotdb_cluster.data.entries import (
     AlterSeries,
-    Body,
     CreateSeries,
     DeleteIntent,
+    DeleteRetire,
     DeleteUnit,
-    Discard,
-    Dissolve,
-    DropSlots,
     DropStorageGroup,
     EnsureSeries,
     Expire,
-    Fence,
     Header,
-    Import,
     IntentKind,
     ListPartition,
     OpenUnit,
-    Own,
-    Ready,
     encode,
     encode_insert,
     encode_units,
 )
-from iotdb_cluster.data.checkpoints import Checkpoint, ImportBlob, SchemaBlob, load_newest, write_checkpoint
-from iotdb_cluster.data.entries import DeleteRetire
+from iotdb_cluster.data.moves import Discard, Dissolve, DropSlots, Fence, Import, Own, Ready
 from iotdb_cluster.data.state import ImportState
 from iotdb_cluster.meta import MetaState, commands
 from iotdb_cluster.query import requests as ask

@@ -19,10 +19,19 @@ from thriftpy2.transport.memory import TCyMemoryBuffer
 
 from iotdb_cluster.common.columns import Block, Column, DataType, RowBatch
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.rpc import ClientService, InsertKind, Session, TextRow
 from iotdb_cluster.rpc.checker import encode
-from iotdb_cluster.rpc.handler import Redirect, ResultHeader, SeriesRequest, ServerProperties, TemplateRequest
+from iotdb_cluster.rpc.handler import (
+    InsertKind,
+    Redirect,
+    ResultHeader,
+    SeriesRequest,
+    ServerProperties,
+    Session,
+    TemplateRequest,
+    TextRow,
+)
 from iotdb_cluster.rpc.idl import client as idl
+from iotdb_cluster.rpc.service import ClientService
 from iotdb_cluster.rpc.wire import BINARY, COMPACT, Wire
 from iotdb_cluster.runtime.world import World, real_world
 

@@ -25,11 +25,12 @@ from iotdb_cluster.common.errors import (
     StaleSchema,
     Status,
 )
-from iotdb_cluster.rpc import PeerIdentity, PeerPool, PeerServer
 from iotdb_cluster.rpc import peer_messages as messages
 from iotdb_cluster.rpc.frames import framed
 from iotdb_cluster.rpc.idl import node
-from iotdb_cluster.rpc.peer_client import PeerClient
+from iotdb_cluster.rpc.peer_client import PeerClient, PeerPool
+from iotdb_cluster.rpc.peer_messages import PeerIdentity
+from iotdb_cluster.rpc.peer_server import PeerServer
 from iotdb_cluster.rpc.wire import BINARY, Malformed
 from iotdb_cluster.runtime.world import World
 from tests.cluster.shell import run_virtual, world_of

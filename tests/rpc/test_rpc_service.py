@@ -15,9 +15,8 @@ from thriftpy2.thrift import TApplicationException
 from iotdb_cluster.common import limits
 from iotdb_cluster.common.columns import Column, DataType, RowBatch, Rows, Tablet, TextColumn
 from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status
-from iotdb_cluster.rpc import InsertKind
 from iotdb_cluster.rpc.frames import Frames
-from iotdb_cluster.rpc.handler import Redirect, ResultHeader
+from iotdb_cluster.rpc.handler import InsertKind, Redirect, ResultHeader
 from iotdb_cluster.rpc.idl import client as idl
 from iotdb_cluster.rpc.wire import BINARY, Wire
 

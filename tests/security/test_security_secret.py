@@ -15,9 +15,10 @@ from iotdb.utils.IoTDBConstants import TSDataType
 
 from iotdb_cluster.cli.nodetool.remove import main as remove
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.rpc import PeerIdentity, PeerPool, PeerSecurity, PeerServer
-from iotdb_cluster.rpc.peer_messages import Proof, hello_message
-from iotdb_cluster.rpc.secret import introduce
+from iotdb_cluster.rpc.peer_client import PeerPool
+from iotdb_cluster.rpc.peer_messages import PeerIdentity, Proof, hello_message
+from iotdb_cluster.rpc.peer_server import PeerServer
+from iotdb_cluster.rpc.secret import PeerSecurity, introduce
 from iotdb_cluster.runtime.world import real_world
 from tests.server.by_hand import ByHand, script
 

@@ -10,8 +10,11 @@ import pytest
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 
-from iotdb_cluster.cluster.config import AUTO_PROCESSES, BadConfiguration, Settings, load
-from iotdb_cluster.cluster.log import open_identity, set_identifier
+from iotdb_cluster.cluster.config import BadConfiguration, Settings
+from iotdb_cluster.cluster.config.property_files import load
+from iotdb_cluster.cluster.config.settings import AUTO_PROCESSES
+from iotdb_cluster.cluster.log import set_identifier
+from iotdb_cluster.cluster.log.identity import open_identity
 from iotdb_cluster.common.limits import GIB, MIB, PROCESSES_MAX
 from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.server.arguments import parse_arguments, read_settings

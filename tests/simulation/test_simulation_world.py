@@ -9,14 +9,9 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.runtime.world import World
-from iotdb_cluster.simulation import (
-    DeadSimulation,
-    NodeFailed,
-    PowerCut,
-    Simulation,
-    SimulationTimeout,
-    VirtualLoop,
-)
+from iotdb_cluster.simulation.disk import PowerCut
+from iotdb_cluster.simulation.loop import DeadSimulation, VirtualLoop
+from iotdb_cluster.simulation.world import NodeFailed, Simulation, SimulationTimeout
 
 PORT = 4000
 

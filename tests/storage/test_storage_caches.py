@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
-from iotdb_cluster.simulation import SimulatedDisk
+from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import Store, UnitId, statistics_of
 from iotdb_cluster.storage.caches import PAGE_OVERHEAD_BYTES, Cache, PageCache
 

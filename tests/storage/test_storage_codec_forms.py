@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from iotdb_cluster.common.columns import Column, DataType, Tablet, TextColumn, native, shape_of
 from iotdb_cluster.common.errors import CorruptData
-from iotdb_cluster.simulation import SimulatedDisk
+from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import Store, StoreOptions, UnitId
 from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, Codec
 from iotdb_cluster.storage.codecs.numbers import Hints

@@ -10,7 +10,7 @@ import pytest
 
 from iotdb_cluster.common.columns import Column, DataType, Rows, Tablet, shape_of
 from iotdb_cluster.common.errors import CorruptData
-from iotdb_cluster.simulation import SimulatedDisk
+from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import Store, StoreOptions, UnitId, UnitReader
 from iotdb_cluster.storage.last_cache import LastCache, LastPoint
 

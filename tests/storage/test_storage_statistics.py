@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
-from iotdb_cluster.simulation import SimulatedDisk
+from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import Store, StoreOptions, UnitId, statistics_of
 from iotdb_cluster.storage.chunk import reader as chunk_reader
 from iotdb_cluster.storage.statistics.scalar_totals import joined

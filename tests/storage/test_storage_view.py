@@ -15,7 +15,7 @@ from iotdb_cluster.cli.chunk_file import main
 from iotdb_cluster.common.columns import Column, DataType, Tablet, TextColumn, shape_of
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.runtime.world import RealFileSystem
-from iotdb_cluster.simulation import SimulatedDisk
+from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import Store, StoreOptions, UnitId, chunk_facts, statistics_of
 
 U = UnitId(1, 0)

@@ -55,7 +55,7 @@ def _homes(directory: Path) -> list[Path]:
 
 def _port(home: Path, key: str, pid: int | None) -> str:
     """Return a port of a node: from its command line if it runs, otherwise from its property files."""
-    from iotdb_cluster.cluster.config import parse_properties
+    from iotdb_cluster.cluster.config.property_files import parse_properties
     from iotdb_cluster.server.arguments import read_property_files
 
     command_line = Path(f"/proc/{pid}/cmdline")

@@ -25,7 +25,9 @@ import click
 
 from iotdb_cluster.cli.client.admin_client import AdminUnreachable, ask
 from iotdb_cluster.cli.local_cluster.stop import ask_to_end
-from iotdb_cluster.cluster.config import CLUSTER_FILE, BadConfiguration, PropertyFile, shared_keys
+from iotdb_cluster.cluster.config import BadConfiguration
+from iotdb_cluster.cluster.config.keys import CLUSTER_FILE
+from iotdb_cluster.cluster.config.property_files import PropertyFile, shared_keys
 from iotdb_cluster.server.arguments import read_property_files
 from iotdb_cluster.server.command_names import name_of
 from iotdb_cluster.server.exit_codes import DATA_UNUSABLE, UNREACHABLE, CommandFailed

@@ -10,7 +10,8 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from iotdb_cluster.cluster.config import BadConfiguration, NodeAddress, Settings
-from iotdb_cluster.cluster.transport import Method, NodePeers, Question, messages, security_of
+from iotdb_cluster.cluster.transport import Method, NodePeers, Question, messages
+from iotdb_cluster.cluster.transport.peers import security_of
 from iotdb_cluster.common.addresses import place_text, plain_host, read_place
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.rpc.peer_messages import PeerIdentity

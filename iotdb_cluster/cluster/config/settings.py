@@ -15,7 +15,7 @@ from iotdb_cluster.common import limits
 from iotdb_cluster.common.addresses import plain_host, read_place
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.meta import UNIT_KEY, NodeAddress
-from iotdb_cluster.partition import Domain
+from iotdb_cluster.partition.domains import Domain
 from iotdb_cluster.schema.inference import InferenceRules
 
 AUTO_PROCESSES = 0

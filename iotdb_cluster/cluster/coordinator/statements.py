@@ -27,7 +27,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, STATEMENT_CACHE_CHARS_MAX
 from iotdb_cluster.common.outcomes import most_severe
 from iotdb_cluster.dialects import Dialect
-from iotdb_cluster.partition import partition_bounds
+from iotdb_cluster.partition.slots import partition_bounds
 from iotdb_cluster.query import is_planned
 from iotdb_cluster.rpc.handler import Done, ResultSet, Session, StatementKind
 from iotdb_cluster.rpc.zones import zone_info

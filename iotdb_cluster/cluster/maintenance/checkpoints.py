@@ -25,7 +25,7 @@ from iotdb_cluster.cluster.transport.messages import FLUSH, Flush
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status, SystemFault, check
 from iotdb_cluster.common.histogram import Durations
 from iotdb_cluster.common.limits import MIB, UPKEEP_THREADS
-from iotdb_cluster.data import GroupCopy
+from iotdb_cluster.data.copies import GroupCopy
 from iotdb_cluster.query.requests import FlushTasksInfo
 from iotdb_cluster.raft import ConfState, Snapshot
 from iotdb_cluster.runtime.tasks import completes

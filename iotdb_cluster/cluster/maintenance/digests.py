@@ -16,7 +16,8 @@ from iotdb_cluster.cluster.transport import DIGEST_PAGE, Deadline, DigestPage, R
 from iotdb_cluster.cluster.transport.messages import CONTENT, OfGroup
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.shard_keys import key_partition
-from iotdb_cluster.data import Content, Pinned, PinnedContent, merged_digests
+from iotdb_cluster.data.content import Content, PinnedContent, merged_digests
+from iotdb_cluster.data.digests import Pinned
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.storage.digest import device_records, new_digest
 

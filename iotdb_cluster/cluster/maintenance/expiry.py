@@ -18,7 +18,7 @@ from iotdb_cluster.cluster.maintenance.path_expiry import PathExpiry
 from iotdb_cluster.cluster.multiraft import Group
 from iotdb_cluster.cluster.replicas import SETTLE_MS, Gossip, NodeContext
 from iotdb_cluster.common.errors import CallerError, CorruptData, OutcomeUnknown
-from iotdb_cluster.data import Expire, ExpirePaths, Header, encode
+from iotdb_cluster.data.entries import Expire, ExpirePaths, Header, encode
 from iotdb_cluster.meta import StorageGroup, TtlRules
 from iotdb_cluster.storage import UnitId
 

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from iotdb_cluster.data import ExpirePaths
+from iotdb_cluster.data.entries import ExpirePaths
 from iotdb_cluster.meta import TtlRules
 from iotdb_cluster.runtime.world import Workers
 from iotdb_cluster.storage import FileInfo, Store, UnitId, UnitReader, hidden_upto

@@ -24,7 +24,7 @@ from iotdb_cluster.common.addresses import read_place
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import SLOTS
 from iotdb_cluster.common.request_ids import RequestId
-from iotdb_cluster.data import runs_of
+from iotdb_cluster.data.moves import runs_of
 from iotdb_cluster.meta import META_GROUP, UNDER_WAY, Node, NodeAddress, cluster_view, commands, refused
 from iotdb_cluster.partition.plan import MoveSlots, complete_plan, placement_repairs, rebalance
 from iotdb_cluster.partition.risks import quorum_risks

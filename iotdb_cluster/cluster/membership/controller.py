@@ -20,7 +20,9 @@ from iotdb_cluster.cluster.transport.messages import DECOMMISSION, SLOTS_HELD, E
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MOVE_BYTES_MAX, MOVE_EMPTY_SLOTS_MAX, MOVE_UNITS_MAX
 from iotdb_cluster.common.request_ids import NO_REQUEST
-from iotdb_cluster.data import Dissolve, Header, Held, encode
+from iotdb_cluster.data.entries import Header, encode
+from iotdb_cluster.data.moves import Dissolve
+from iotdb_cluster.data.view import Held
 from iotdb_cluster.meta import cluster_view, commands
 from iotdb_cluster.partition.plan import (
     AddMetaMember,

@@ -20,16 +20,9 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Moved
 from iotdb_cluster.common.request_ids import NO_REQUEST
-from iotdb_cluster.data import (
-    DeleteAction,
-    DeleteProgress,
-    DeleteUnit,
-    DropStorageGroup,
-    Fence,
-    Header,
-    due_actions,
-    encode,
-)
+from iotdb_cluster.data.deletes import DeleteAction, DeleteProgress, due_actions
+from iotdb_cluster.data.entries import DeleteUnit, DropStorageGroup, Header, encode
+from iotdb_cluster.data.moves import Fence
 from iotdb_cluster.meta import StorageGroup, commands
 from iotdb_cluster.runtime.tasks import completes
 

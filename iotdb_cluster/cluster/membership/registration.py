@@ -14,9 +14,9 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import PARTITIONS_PER_STORAGE_GROUP_MAX
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.meta import LEVEL, META_VOTERS_MAX, MetaState, Node, commands
-from iotdb_cluster.partition import Domain, Ring
-from iotdb_cluster.partition.domains import pick_voters
+from iotdb_cluster.partition.domains import Domain, pick_voters
 from iotdb_cluster.partition.placement import place
+from iotdb_cluster.partition.ring import Ring
 from iotdb_cluster.runtime.world import Pool
 
 logger = logging.getLogger(__name__)

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from iotdb_cluster.data import DataGroup, Discard, DropSlots, Fence, Own, runs_of, slots_in
+from iotdb_cluster.data.group import DataGroup
+from iotdb_cluster.data.moves import Discard, DropSlots, Fence, Own, runs_of, slots_in
 from iotdb_cluster.meta import MetaState
 
 

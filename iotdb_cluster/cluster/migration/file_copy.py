@@ -31,7 +31,8 @@ from iotdb_cluster.common.limits import (
     SNAPSHOT_PIECE_BYTES,
 )
 from iotdb_cluster.common.packing import pack, unpack
-from iotdb_cluster.data import CopiedFile, DataGroup
+from iotdb_cluster.data.copies import CopiedFile
+from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.runtime.tasks import cancelled
 from iotdb_cluster.runtime.world import File, World
 from iotdb_cluster.storage import PinnedUnit, UnitId

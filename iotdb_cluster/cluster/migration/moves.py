@@ -19,7 +19,8 @@ from iotdb_cluster.cluster.transport.messages import FetchProgress, MoveProgress
 from iotdb_cluster.common.errors import CallerError, Moved, NotLeader, Status
 from iotdb_cluster.common.limits import MOVE_FINAL_BYTES_MAX, MOVE_ROUND_BYTES, MOVE_ROUNDS_MAX
 from iotdb_cluster.common.request_ids import NO_REQUEST
-from iotdb_cluster.data import Header, Import, Ready, encode, runs_of
+from iotdb_cluster.data.entries import Header, encode
+from iotdb_cluster.data.moves import Import, Ready, runs_of
 from iotdb_cluster.meta import Move, commands
 from iotdb_cluster.runtime.tasks import Tasks, cancelled, completes
 from iotdb_cluster.runtime.world import World

@@ -11,7 +11,6 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from iotdb_cluster.cluster.log import make_durable_directories
 from iotdb_cluster.cluster.maintenance import Checkpointer
 from iotdb_cluster.cluster.migration.file_copy import BrokenFile, Fetcher, SharedCopies, listed_files
 from iotdb_cluster.cluster.multiraft import Channel, Group
@@ -19,7 +18,8 @@ from iotdb_cluster.cluster.replicas import NodeContext, applied_here, replica_he
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import DAMAGED_UNITS, MIRROR_OPEN, Listing, OfGroup, OfUnit
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status, SystemFault
-from iotdb_cluster.data import DataGroup
+from iotdb_cluster.data.group import DataGroup
+from iotdb_cluster.runtime.world import make_durable_directories
 from iotdb_cluster.storage import UnitId
 
 logger = logging.getLogger(__name__)

@@ -14,7 +14,10 @@ from iotdb_cluster.cluster.transport import Deadline, messages
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.limits import FENCE_MS_INHERITED, FENCE_MS_MAX, SLOWED_MS_FIRST, SLOWED_MS_MAX
 from iotdb_cluster.common.request_ids import NO_REQUEST
-from iotdb_cluster.data import DataGroup, Fence, Header, Import, NotReady, encode, slots_in
+from iotdb_cluster.data.entries import Header, encode
+from iotdb_cluster.data.group import DataGroup
+from iotdb_cluster.data.moves import Fence, Import, slots_in
+from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.meta import Move, commands
 from iotdb_cluster.storage import PinnedUnit, UnitId
 

@@ -18,7 +18,7 @@ from iotdb_cluster.cluster.replicas import DataMachine, NodeContext, applied_her
 from iotdb_cluster.cluster.transport import Deadline, messages
 from iotdb_cluster.cluster.transport.messages import FetchRound
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status, SystemFault
-from iotdb_cluster.data import Runs
+from iotdb_cluster.data.moves import Runs
 from iotdb_cluster.storage import FileInfo, Stage, StagedUnit
 
 logger = logging.getLogger(__name__)

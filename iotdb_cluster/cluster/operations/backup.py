@@ -19,7 +19,6 @@ from typing import Any
 
 import crc32c
 
-from iotdb_cluster.cluster.log import make_durable_directories, replace_file
 from iotdb_cluster.cluster.maintenance import damaged_replica
 from iotdb_cluster.cluster.membership import due_decisions
 from iotdb_cluster.cluster.migration import BrokenFile, Fetcher, ListedFile, SharedCopies, listed_files
@@ -28,8 +27,9 @@ from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import BACKUP_OPEN, BackedUpGroup, OfGroup
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status, check
-from iotdb_cluster.data import GroupCopy
+from iotdb_cluster.data.copies import GroupCopy
 from iotdb_cluster.raft import Snapshot
+from iotdb_cluster.runtime.world import make_durable_directories, replace_file
 
 BACKUP_FILE, META_FILE = "backup.json", "meta"
 BACKUP_VERSION = 1

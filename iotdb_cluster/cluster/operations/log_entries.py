@@ -5,7 +5,7 @@ from __future__ import annotations
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.packing import unpack
 from iotdb_cluster.common.shard_keys import key_text
-from iotdb_cluster.data import INSERTS, decode_header, decode_points, units_of
+from iotdb_cluster.data.entries import INSERTS, decode_header, decode_points, units_of
 
 
 def entry_text(payload: bytes) -> str:

@@ -9,7 +9,7 @@ from typing import Any
 from iotdb_cluster.cluster.coordinator import Coordinator
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, check
-from iotdb_cluster.rpc import Session
+from iotdb_cluster.rpc.handler import Session
 
 ALLOWED = frozenset(("checkup", "groups", "host", "hottest", "load", "migration", "placement", "snapshots", "status"))
 PERMIT_MS = 1_000

@@ -33,7 +33,8 @@ from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, SNAPSHOT_PIECE_BYTES
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.common.table_paths import is_table_path
-from iotdb_cluster.data import DataGroup, PinnedContent, digests_of, merged_digests
+from iotdb_cluster.data.content import PinnedContent, digests_of, merged_digests
+from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.runtime.tasks import cancelled
 from iotdb_cluster.runtime.world import FileSystem, Pool, World

@@ -26,7 +26,7 @@ from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.shard_keys import key_bucket, key_partition
 from iotdb_cluster.meta import Group as GroupRecord
 from iotdb_cluster.meta import NodeState
-from iotdb_cluster.partition import partition_bounds
+from iotdb_cluster.partition.slots import partition_bounds
 
 PROBE_MS = 1_000  # a node that does not answer within this time is shown as off
 DIGEST_MS = 600_000  # a digest reads all data of a group

@@ -13,11 +13,11 @@ from iotdb_cluster.cluster.replicas.barriers import (
     replica_that_leads,
 )
 from iotdb_cluster.cluster.replicas.context import NodeContext
-from iotdb_cluster.cluster.replicas.data_replica import DataMachine, Machines
+from iotdb_cluster.cluster.replicas.data_replica import DataMachine
 from iotdb_cluster.cluster.replicas.forced_recovery import ForcedRecovery
 from iotdb_cluster.cluster.replicas.gossip import Gossip, LowWaterMarks
 from iotdb_cluster.cluster.replicas.leadership import Leadership
-from iotdb_cluster.cluster.replicas.lifecycle import TICK_PART, Replicas, promise_ms
+from iotdb_cluster.cluster.replicas.lifecycle import Replicas
 from iotdb_cluster.cluster.replicas.links import Links
 from iotdb_cluster.cluster.replicas.meta_access import SETTLE_MS, MetaAccess
 from iotdb_cluster.cluster.replicas.meta_replica import MetaMachine
@@ -26,7 +26,6 @@ from iotdb_cluster.cluster.replicas.step_down import StepDown
 
 __all__ = [
     "SETTLE_MS",
-    "TICK_PART",
     "AdmissionControl",
     "DataMachine",
     "DiskSpace",
@@ -35,7 +34,6 @@ __all__ = [
     "Leadership",
     "Links",
     "LowWaterMarks",
-    "Machines",
     "MetaAccess",
     "MetaMachine",
     "NodeContext",
@@ -48,7 +46,6 @@ __all__ = [
     "barrier_at_leader",
     "current_here",
     "is_current",
-    "promise_ms",
     "read_pinned",
     "replica_here",
     "replica_that_leads",

@@ -11,7 +11,7 @@ from iotdb_cluster.cluster.multiraft import Group
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import KIB, MIB
-from iotdb_cluster.data import INSERTS, decode_header, has_points
+from iotdb_cluster.data.entries import INSERTS, decode_header, has_points
 from iotdb_cluster.runtime.world import World
 
 RETRY_MS = 50  # between two attempts of a write that waits for admission

@@ -8,7 +8,7 @@ from typing import TypeVar
 from iotdb_cluster.cluster.multiraft import Driver, Group
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.data import Pinned
+from iotdb_cluster.data.digests import Pinned
 from iotdb_cluster.runtime.world import Pool, Workers
 
 T = TypeVar("T")

@@ -7,7 +7,8 @@ from collections.abc import Callable
 
 from iotdb_cluster.cluster.multiraft import Outcome
 from iotdb_cluster.common.errors import CallerError, Status, check
-from iotdb_cluster.data import DataGroup, has_points
+from iotdb_cluster.data.entries import has_points
+from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.raft import ConfState, Entries, EntryKind, Snapshot, SnapshotNotReady
 
 

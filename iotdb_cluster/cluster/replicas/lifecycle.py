@@ -17,17 +17,7 @@ from random import Random
 from typing import Any
 
 from iotdb_cluster.cluster.config import Settings, identifiers
-from iotdb_cluster.cluster.log import (
-    Compact,
-    Configuration,
-    DurableLog,
-    Install,
-    Remove,
-    ReplicaLog,
-    State,
-    make_durable_directories,
-    submitted,
-)
+from iotdb_cluster.cluster.log import Compact, Configuration, DurableLog, Install, Remove, ReplicaLog, State, submitted
 from iotdb_cluster.cluster.multiraft import PROMISE_TICKS_LOST, Driver, Group, read_batch
 from iotdb_cluster.cluster.replicas.admission import AdmissionControl
 from iotdb_cluster.cluster.replicas.data_replica import DataMachine
@@ -45,12 +35,12 @@ from iotdb_cluster.common.limits import (
     SLOTS,
     UNCOMMITTED_BYTES_MAX,
 )
-from iotdb_cluster.data import DataGroup
+from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.meta import FLEET_LEVEL, META_GROUP, MetaState
 from iotdb_cluster.meta import Group as GroupRecord
 from iotdb_cluster.raft import Config, ConfState, HardState, Message, RawNode, Snapshot
 from iotdb_cluster.rpc.peer_messages import PeerIdentity
-from iotdb_cluster.runtime.world import World, disk_is_full
+from iotdb_cluster.runtime.world import World, disk_is_full, make_durable_directories
 
 logger = logging.getLogger(__name__)
 

@@ -25,7 +25,8 @@ from iotdb_cluster.cluster.replicas.staging import Stage, Wanted, reopen_stage
 from iotdb_cluster.cluster.transport import Answer, Deadline, Method, Pacer, Question, messages
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status, SystemFault
 from iotdb_cluster.common.limits import SNAPSHOT_PIECE_BYTES, SNAPSHOT_PIECES_IN_FLIGHT, SNAPSHOTS_SENT_MAX
-from iotdb_cluster.data import CopiedFile, DataGroup, GroupCopy
+from iotdb_cluster.data.copies import CopiedFile, GroupCopy
+from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.raft import Message, Snapshot
 from iotdb_cluster.runtime.tasks import cancelled
 from iotdb_cluster.runtime.world import World

@@ -15,11 +15,10 @@ from typing import NamedTuple
 
 import crc32c
 
-from iotdb_cluster.cluster.log import make_durable_directories
 from iotdb_cluster.common.errors import CorruptData, check
 from iotdb_cluster.common.limits import SNAPSHOT_PIECE_BYTES
-from iotdb_cluster.data import newest_index
-from iotdb_cluster.runtime.world import File, FileSystem
+from iotdb_cluster.data.checkpoints import newest_index
+from iotdb_cluster.runtime.world import File, FileSystem, make_durable_directories
 
 _PATH = re.compile(r"(?:units/(?:shared|[0-9]+\.-?[0-9]+\.[0-9]+)/)?[0-9a-z-]+(?:\.[a-z]+)?")
 _PART = ".part"

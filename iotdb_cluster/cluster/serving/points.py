@@ -21,7 +21,7 @@ from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.limits import CURSOR_IDLE_MS_MAX, CURSORS_MAX
 from iotdb_cluster.common.shard_keys import key_partition
-from iotdb_cluster.data import NotReady
+from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.query import codec
 from iotdb_cluster.query.budget import Account
 from iotdb_cluster.query.fragments import Unit, last, nearest, scan

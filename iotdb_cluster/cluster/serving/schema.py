@@ -17,7 +17,8 @@ from iotdb_cluster.cluster.transport.messages import SCHEMA, SchemaAnswer, Schem
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.packing import Buffer
-from iotdb_cluster.data import DataGroup, ShardMap
+from iotdb_cluster.data.group import DataGroup
+from iotdb_cluster.data.shards import ShardMap
 from iotdb_cluster.query.device_sets import pattern_groups, select_sets
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.schema import Facts, Glob, Memo, PathPattern, SchemaTree, SchemaView, Selection, covering_patterns

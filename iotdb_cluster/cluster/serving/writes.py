@@ -30,18 +30,10 @@ from iotdb_cluster.common.errors import CallerError, NotLeader, OutcomeUnknown, 
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.packing import unpack
 from iotdb_cluster.common.request_ids import RequestId
-from iotdb_cluster.data import (
-    INSERTS,
-    DataGroup,
-    EnsureSeries,
-    Header,
-    Retiring,
-    SetLookup,
-    decode_header,
-    encode,
-    has_points,
-    units_of,
-)
+from iotdb_cluster.data.entries import INSERTS, EnsureSeries, Header, decode_header, encode, has_points, units_of
+from iotdb_cluster.data.group import DataGroup
+from iotdb_cluster.data.outcomes import Retiring
+from iotdb_cluster.data.set_lookups import SetLookup
 from iotdb_cluster.runtime.group_commit import GroupCommit, Round
 from iotdb_cluster.schema import HIDDEN_ALIGNED, Series, SeriesSpec, check_measurement, check_series_path
 

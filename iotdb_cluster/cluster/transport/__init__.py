@@ -8,7 +8,7 @@ from iotdb_cluster.cluster.transport.failures import failure_of
 from iotdb_cluster.cluster.transport.leaders import Leaders
 from iotdb_cluster.cluster.transport.methods import Answer, Method, Question, packed
 from iotdb_cluster.cluster.transport.pacing import Pacer
-from iotdb_cluster.cluster.transport.peers import NodePeers, PeerPorts, security_of
+from iotdb_cluster.cluster.transport.peers import NodePeers
 from iotdb_cluster.cluster.transport.proposals import (
     GROUP,
     BlocksByUnit,
@@ -35,7 +35,6 @@ __all__ = [
     "NodePeers",
     "Outcomes",
     "Pacer",
-    "PeerPorts",
     "Proposals",
     "ProposedEntry",
     "Question",
@@ -46,6 +45,5 @@ __all__ = [
     "failure_of",
     "messages",
     "packed",
-    "security_of",
     "step_after",
 ]

@@ -11,7 +11,7 @@ from iotdb_cluster.cluster.transport.messages import Failure
 from iotdb_cluster.cluster.transport.methods import packed
 from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, NotLeader, OutcomeUnknown, StaleSchema, Status
 from iotdb_cluster.common.packing import Buffer, split
-from iotdb_cluster.data import NotReady, Retiring, StaleRequest
+from iotdb_cluster.data.outcomes import NotReady, Retiring, StaleRequest
 
 _MESSAGE_ONLY: dict[str, type[Moved | StaleSchema | OutcomeUnknown | StaleRequest]] = {
     "moved": Moved,

@@ -11,7 +11,7 @@ from typing import TypeAlias, TypeVar
 from iotdb_cluster.cluster.transport.calls import Deadline
 from iotdb_cluster.common.errors import CallerError, NotLeader, OutcomeUnknown, Status
 from iotdb_cluster.common.limits import FORWARD_HOPS_MAX
-from iotdb_cluster.data import NotReady
+from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.runtime.world import World
 
 T = TypeVar("T")

@@ -14,9 +14,10 @@ from typing import Any, TypeAlias
 import msgspec
 
 from iotdb_cluster.cluster.transport.methods import Message, Method, WithBuffers
-from iotdb_cluster.data import SetLookup, ShardMap
+from iotdb_cluster.data.set_lookups import SetLookup
+from iotdb_cluster.data.shards import ShardMap
 from iotdb_cluster.meta import FLEET_LEVEL, NodeAddress
-from iotdb_cluster.partition import Domain
+from iotdb_cluster.partition.domains import Domain
 from iotdb_cluster.schema import EVERYTHING, Choice
 
 Run: TypeAlias = tuple[int, int, int]  # a range of slots that have one epoch: first, last, epoch

@@ -19,7 +19,7 @@ from iotdb_cluster.common.columns import Block
 from iotdb_cluster.common.errors import CallerError, Moved, NotLeader, OutcomeUnknown, StaleSchema, Status
 from iotdb_cluster.common.packing import pack
 from iotdb_cluster.common.request_ids import RequestId
-from iotdb_cluster.data import NotReady, Retiring
+from iotdb_cluster.data.outcomes import NotReady, Retiring
 
 Outcomes: TypeAlias = list[tuple[Any, CallerError | None]]  # of each entry its value, or its refusal
 BlocksByUnit: TypeAlias = Sequence[Sequence[Block]]

@@ -12,7 +12,7 @@ from aiohttp import web
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.histogram import BOUNDS_MS
-from iotdb_cluster.rpc import Session
+from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.server.findings import findings, group_findings, placement_findings
 from iotdb_cluster.server.http.console import CONSOLE_CALLS, FRONT, HEADERS, Page, pages
 from iotdb_cluster.server.http.rest import Call, Clients

@@ -19,7 +19,7 @@ from aiohttp import web
 
 import iotdb_cluster
 from iotdb_cluster.cluster.config import is_loopback
-from iotdb_cluster.cluster.operations import Metric, not_serving
+from iotdb_cluster.cluster.operations.metrics import Metric, not_serving
 from iotdb_cluster.common.addresses import place_text
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import (
@@ -31,7 +31,7 @@ from iotdb_cluster.common.limits import (
     WEB_IDLE_MS_MAX,
     WEB_SMALL_BODY_BYTES,
 )
-from iotdb_cluster.rpc import Session
+from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.tls import Tls, is_encrypted
 from iotdb_cluster.runtime.world import Network
 from iotdb_cluster.server.http.console_routes import Watched, add_console

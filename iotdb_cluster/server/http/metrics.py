@@ -13,7 +13,7 @@ from prometheus_client import CollectorRegistry, GCCollector, PlatformCollector,
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 from prometheus_client.metrics_core import Metric as Family
 
-from iotdb_cluster.cluster.operations import Metric
+from iotdb_cluster.cluster.operations.metrics import Metric
 from iotdb_cluster.common.histogram import BOUNDS_MS, Durations
 
 

@@ -3,10 +3,3 @@
 `packets` decodes and encodes packets, `payloads` reads the JSON of a message, `ingest` writes messages and decides
 their outcomes, `sessions` holds the state of client ids, and `connection` runs the protocol.
 """
-
-from __future__ import annotations
-
-from iotdb_cluster.server.mqtt.connection import Connection, Server
-from iotdb_cluster.server.mqtt.ingest import Ingest, Node
-
-__all__ = ["Connection", "Ingest", "Node", "Server"]

@@ -23,7 +23,7 @@ from iotdb_cluster.common.limits import (
     MQTT_MESSAGES_OPEN_MAX,
 )
 from iotdb_cluster.common.outcomes import outcome_of
-from iotdb_cluster.rpc import Session
+from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.tls import is_encrypted
 from iotdb_cluster.server.mqtt import packets
 from iotdb_cluster.server.mqtt.ingest import Ingest

@@ -10,7 +10,8 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import LOGGED_STATEMENT_CHARS_MAX, MQTT_ROWS_TOGETHER
 from iotdb_cluster.common.outcomes import Outcome, most_severe, outcome_of
 from iotdb_cluster.dialects import CURRENT_DIALECT
-from iotdb_cluster.rpc import ClientService, Session, TextRow
+from iotdb_cluster.rpc.handler import Session, TextRow
+from iotdb_cluster.rpc.service import ClientService
 from iotdb_cluster.server.mqtt.payloads import read_points
 
 logger = logging.getLogger(__name__)

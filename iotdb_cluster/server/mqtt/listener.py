@@ -7,7 +7,8 @@ from collections.abc import Callable
 
 from iotdb_cluster.runtime.tls import Tls
 from iotdb_cluster.runtime.world import Network
-from iotdb_cluster.server.mqtt import Connection, Ingest, Node, Server
+from iotdb_cluster.server.mqtt.connection import Connection, Server
+from iotdb_cluster.server.mqtt.ingest import Ingest, Node
 from iotdb_cluster.server.port_threads import PortThread
 
 

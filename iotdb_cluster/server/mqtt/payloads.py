@@ -11,7 +11,7 @@ from decimal import Decimal, InvalidOperation
 from typing import Any
 
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.rpc import TextRow
+from iotdb_cluster.rpc.handler import TextRow
 
 FORM = (
     'expected {"device": "root.a.d1", "timestamp": 1700000000000, "measurements": ["x"], "values": [1.5]}, the same '

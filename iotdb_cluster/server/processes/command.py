@@ -8,7 +8,8 @@ from collections.abc import Sequence
 from contextlib import closing, suppress
 from pathlib import Path
 
-from iotdb_cluster.cluster.config import AUTO_PROCESSES, BadConfiguration, Loaded, Settings
+from iotdb_cluster.cluster.config import BadConfiguration, Loaded, Settings
+from iotdb_cluster.cluster.config.settings import AUTO_PROCESSES
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.runtime.world import listening_socket
 from iotdb_cluster.server import stop_signals

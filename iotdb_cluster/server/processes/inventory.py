@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from iotdb_cluster.cluster.config import Settings
-from iotdb_cluster.cluster.log import read_identity
+from iotdb_cluster.cluster.log.identity import read_identity
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import PROCESSES_MAX
 from iotdb_cluster.runtime.world import RealFileSystem, make_durable_directories, replace_file

@@ -9,7 +9,8 @@ from __future__ import annotations
 from dataclasses import replace
 from pathlib import PurePosixPath
 
-from iotdb_cluster.cluster.config import DEFAULT_SEEDS, BadConfiguration, NodeAddress, Settings
+from iotdb_cluster.cluster.config import BadConfiguration, NodeAddress, Settings
+from iotdb_cluster.cluster.config.property_files import DEFAULT_SEEDS
 from iotdb_cluster.common.limits import GIB, MIB
 from iotdb_cluster.server.memory import MEMTABLE_MB_MIN
 

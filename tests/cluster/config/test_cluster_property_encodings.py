@@ -10,7 +10,8 @@ import pytest
 
 from iotdb_cluster.cli.client.connection import Connection, Refused
 from iotdb_cluster.cli.local_cluster.loopback import Loopback
-from iotdb_cluster.cluster.config import CLUSTER_FILE, ENGINE_FILE, BadConfiguration
+from iotdb_cluster.cluster.config import BadConfiguration
+from iotdb_cluster.cluster.config.keys import CLUSTER_FILE, ENGINE_FILE
 from iotdb_cluster.server.arguments import Arguments, read_settings
 
 TEXT = "max_deduplicated_path_num=5000\n# Kühlung… slow_query_threshold=1\n# in C:\\data\\\nwal_dir=/srv/Kühlung\n"

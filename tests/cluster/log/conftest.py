@@ -18,14 +18,16 @@ from iotdb_cluster.cluster.log import (
     Configuration,
     DurableLog,
     Install,
-    LogOptions,
     Record,
     Remove,
     ReplicaLog,
     State,
 )
+from iotdb_cluster.cluster.log.durable_log import LogOptions
 from iotdb_cluster.raft import ConfState, Entries, HardState
-from iotdb_cluster.simulation import PowerCut, SimulatedDisk, SimulatedWorkers, VirtualLoop
+from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
+from iotdb_cluster.simulation.loop import VirtualLoop
+from iotdb_cluster.simulation.world import SimulatedWorkers
 
 BLOCK = 4096
 DIRECTORY = "/node/log"

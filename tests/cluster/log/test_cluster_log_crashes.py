@@ -9,7 +9,7 @@ import pytest
 
 from iotdb_cluster.cluster.log import DurableLog
 from iotdb_cluster.common.errors import CorruptData
-from iotdb_cluster.simulation import PowerCut
+from iotdb_cluster.simulation.disk import PowerCut
 
 
 async def life(log: DurableLog, bench: Any, kit: Any, model: Any, states: list[Any], acked: list[int]) -> None:

@@ -11,20 +11,11 @@ from typing import Any
 import pytest
 from crc32c import crc32c
 
-from iotdb_cluster.cluster.log import (
-    Append,
-    Compact,
-    Configuration,
-    DurableLog,
-    Install,
-    LogFault,
-    LogOptions,
-    Remove,
-    State,
-    describe,
-)
+from iotdb_cluster.cluster.log import Append, Compact, Configuration, DurableLog, Install, Remove, State
+from iotdb_cluster.cluster.log.durable_log import LogFault, LogOptions
 from iotdb_cluster.cluster.log.reads import LogReads
 from iotdb_cluster.cluster.log.replica_log import EntryCache
+from iotdb_cluster.cluster.log.viewer import describe
 from iotdb_cluster.common.errors import CorruptData, InvariantViolation
 from iotdb_cluster.raft import (
     Compacted,
@@ -36,7 +27,7 @@ from iotdb_cluster.raft import (
     SnapshotNotReady,
     Unavailable,
 )
-from iotdb_cluster.simulation import PowerCut, SimulatedDisk
+from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 from tests.cluster.shell import watch_reads
 
 

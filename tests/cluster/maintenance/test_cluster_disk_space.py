@@ -9,8 +9,8 @@ import pytest
 
 from iotdb_cluster.cluster.maintenance import expiry
 from iotdb_cluster.common.limits import KIB, MIB
-from iotdb_cluster.simulation import SimulatedDisk
 from iotdb_cluster.simulation.client import SimulatedClient
+from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.simulation.nodes import CLIENT_PORT
 from tests.cluster.trial import Trial
 

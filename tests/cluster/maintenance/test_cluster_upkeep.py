@@ -13,7 +13,8 @@ from iotdb_cluster.cluster.replicas.meta_access import MetaAccess
 from iotdb_cluster.cluster.transport.proposals import Proposals
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.request_ids import RequestId
-from iotdb_cluster.data import Kind, decode_header
+from iotdb_cluster.data.bodies import Kind
+from iotdb_cluster.data.entries import decode_header
 from iotdb_cluster.storage import Store
 from tests.cluster.trial import Trial
 

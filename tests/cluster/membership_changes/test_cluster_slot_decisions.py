@@ -7,11 +7,13 @@ from typing import Any
 
 from iotdb_cluster.cluster.membership.slot_reconciliation import due_decisions
 from iotdb_cluster.common.request_ids import NO_REQUEST
-from iotdb_cluster.data import DataGroup, Discard, DropSlots, Fence, Header, Import, Own, Ready, encode, runs_of
+from iotdb_cluster.data.entries import Header, encode
+from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.data.handoff import Export
+from iotdb_cluster.data.moves import Discard, DropSlots, Fence, Import, Own, Ready, runs_of
 from iotdb_cluster.data.state import GroupState
-from iotdb_cluster.partition import PartitionTable
-from iotdb_cluster.simulation import SimulatedDisk
+from iotdb_cluster.partition.table import PartitionTable
+from iotdb_cluster.simulation.disk import SimulatedDisk
 
 A, B, C = 1, 2, 3
 

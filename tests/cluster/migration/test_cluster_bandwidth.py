@@ -16,7 +16,7 @@ from iotdb_cluster.cluster.multiraft.outbox import Channel
 from iotdb_cluster.cluster.transport.calls import Calls, Deadline
 from iotdb_cluster.common.errors import OutcomeUnknown
 from iotdb_cluster.common.limits import MIB
-from iotdb_cluster.simulation import SimulatedDisk
+from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import FileInfo, PinnedUnit, UnitId
 from tests.cluster.shell import context_of, run_virtual, world_of
 

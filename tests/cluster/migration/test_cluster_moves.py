@@ -14,11 +14,12 @@ from iotdb_cluster.cluster.migration import moves, source, target
 from iotdb_cluster.cluster.migration.file_copy import ListedFile
 from iotdb_cluster.cluster.transport import messages
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown
-from iotdb_cluster.data import Ready
+from iotdb_cluster.data.moves import Ready
 from iotdb_cluster.meta import commands
-from iotdb_cluster.simulation import SimulatedDisk, Simulation
 from iotdb_cluster.simulation.client import SimulatedClient
+from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.simulation.nodes import NAMES, PARTITION_MS
+from iotdb_cluster.simulation.world import Simulation
 from iotdb_cluster.storage import Stage
 from tests.cluster.trial import Trial
 

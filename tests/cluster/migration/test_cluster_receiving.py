@@ -13,7 +13,7 @@ from iotdb_cluster.cluster.migration.target import MoveTarget, _Fetching
 from iotdb_cluster.cluster.transport.calls import Deadline
 from iotdb_cluster.cluster.transport.messages import MOVE_FETCH, FetchMove, FetchProgress, FetchRound
 from iotdb_cluster.common.errors import CallerError, CorruptData, InvariantViolation, Status
-from iotdb_cluster.data import Runs
+from iotdb_cluster.data.moves import Runs
 from iotdb_cluster.runtime.tasks import cancelled
 from iotdb_cluster.runtime.world import World
 from tests.cluster.shell import context_of, run_virtual, world_of

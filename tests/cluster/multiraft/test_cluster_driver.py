@@ -14,7 +14,7 @@ from iotdb_cluster.cluster.multiraft.group import Outcome
 from iotdb_cluster.common.errors import NotLeader, OutcomeUnknown
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.raft import Entries, MessageType
-from iotdb_cluster.simulation import VirtualLoop
+from iotdb_cluster.simulation.loop import VirtualLoop
 from tests.cluster.shell import TICK_MS, Cluster, run_virtual, watch_reads
 
 

@@ -11,12 +11,13 @@ from typing import Any, cast
 
 import pytest
 
-from iotdb_cluster.cluster.log import open_identity
-from iotdb_cluster.cluster.replicas import Replicas, promise_ms
+from iotdb_cluster.cluster.log.identity import open_identity
+from iotdb_cluster.cluster.replicas import Replicas
+from iotdb_cluster.cluster.replicas.lifecycle import promise_ms
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import CLOCK_DRIFT_MAX
 from iotdb_cluster.raft import MessageType
-from iotdb_cluster.simulation import SimulatedDisk
+from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.simulation.nodes import node_settings
 from tests.cluster.shell import TICK_MS, Cluster, run_virtual
 

@@ -10,11 +10,11 @@ import pytest
 
 from iotdb_cluster.cluster.maintenance import Contents
 from iotdb_cluster.cluster.operations.restore_metadata import INCOMPLETE, MetadataRestore
-from iotdb_cluster.data import DataGroup
+from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.runtime.world import read_file, replace_file
-from iotdb_cluster.simulation import SimulatedDisk
 from iotdb_cluster.simulation.client import SimulatedClient
+from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.simulation.nodes import CLIENT_PORT
 from tests.cluster.trial import Trial
 

@@ -13,8 +13,8 @@ from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
-from iotdb_cluster.data import Header, OpenUnit, encode, encode_insert
-from iotdb_cluster.simulation import Simulation
+from iotdb_cluster.data.entries import Header, OpenUnit, encode, encode_insert
+from iotdb_cluster.simulation.world import Simulation
 
 INSERT = encode_insert(
     Header(RequestId(1, 1, 1, 1), 1),

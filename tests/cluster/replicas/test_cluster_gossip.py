@@ -15,7 +15,7 @@ from iotdb_cluster.cluster.replicas.gossip import APPLIED_STALE_MS, GOSSIP_MS, S
 from iotdb_cluster.cluster.transport.calls import Calls, Deadline
 from iotdb_cluster.cluster.transport.messages import GOSSIP, GossipUpdate
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.simulation import Simulation
+from iotdb_cluster.simulation.world import Simulation
 from tests.cluster.shell import context_of
 
 

@@ -31,7 +31,7 @@ from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.meta import commands
 from iotdb_cluster.raft import ConfState, Entries, Message, MessageType, Snapshot
 from iotdb_cluster.runtime.tasks import cancelled
-from iotdb_cluster.simulation import SimulatedDisk
+from iotdb_cluster.simulation.disk import SimulatedDisk
 from tests.cluster.shell import context_of, run_virtual, world_of
 from tests.cluster.trial import LoadedTrial
 

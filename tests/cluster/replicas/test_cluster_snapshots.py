@@ -9,16 +9,16 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.cluster.log import make_durable_directories, replace_file
 from iotdb_cluster.cluster.replicas import snapshots, staging
 from iotdb_cluster.cluster.replicas.meta_replica import MetaMachine
 from iotdb_cluster.cluster.replicas.staging import Stage, Wanted, live_directory
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import KIB
-from iotdb_cluster.data import DataGroup
+from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.raft import Snapshot
-from iotdb_cluster.runtime.world import FileSystem, Pool
-from iotdb_cluster.simulation import PowerCut, SimulatedDisk, SimulatedWorkers
+from iotdb_cluster.runtime.world import FileSystem, Pool, make_durable_directories, replace_file
+from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
+from iotdb_cluster.simulation.world import SimulatedWorkers
 from tests.cluster.trial import Trial
 
 LOG_BYTES_MAX = 512 * KIB

@@ -27,7 +27,7 @@ from iotdb_cluster.cluster.transport.messages import CONTENT, PROPOSE, PROPOSE_T
 from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, NotLeader, OutcomeUnknown, StaleSchema, Status
 from iotdb_cluster.common.packing import unpack
 from iotdb_cluster.common.request_ids import RequestId
-from iotdb_cluster.data import NotReady, Retiring, StaleRequest
+from iotdb_cluster.data.outcomes import NotReady, Retiring, StaleRequest
 from tests.cluster.shell import run_virtual, world_of
 
 FAILURES: list[CallerError] = [

@@ -17,7 +17,8 @@ from iotdb_cluster.cluster.transport import messages as m
 from iotdb_cluster.cluster.transport.failures import read_answer, refusal
 from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, NotLeader, OutcomeUnknown, StaleSchema, Status
 from iotdb_cluster.common.packing import join, pack, unpack
-from iotdb_cluster.data import NotReady, Retiring, SetLookup, SetSchema, StaleRequest
+from iotdb_cluster.data.outcomes import NotReady, Retiring, StaleRequest
+from iotdb_cluster.data.set_lookups import SetLookup, SetSchema
 
 METHODS = {method.name: method for method in vars(m).values() if isinstance(method, Method)}
 DIGEST = "2de65720d4aa706aa38daa2f1d060b156f3c6854e88cf2266b72743b897a35ba"

@@ -18,7 +18,7 @@ from urllib.error import HTTPError
 
 import pytest
 
-from iotdb_cluster.cluster.operations import Metric
+from iotdb_cluster.cluster.operations.metrics import Metric
 from iotdb_cluster.runtime.tls import Tls
 from iotdb_cluster.runtime.world import real_world
 from iotdb_cluster.server.http.listener import start_web

@@ -17,9 +17,11 @@ from hypothesis import strategies as st
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.outcomes import Outcome, outcome_of
-from iotdb_cluster.rpc import Session
+from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.tallies import PublishedMessages
-from iotdb_cluster.server.mqtt import Connection, Ingest, Server, packets
+from iotdb_cluster.server.mqtt import packets
+from iotdb_cluster.server.mqtt.connection import Connection, Server
+from iotdb_cluster.server.mqtt.ingest import Ingest
 from iotdb_cluster.server.mqtt.packets import Packet, ProtocolError, Version
 from tests.cluster.coordinator.write.conftest import target as target  # a fixture
 from tests.cluster.coordinator.write.interfaces import Point, Target, password_of, rows_of, unique, until

@@ -12,7 +12,8 @@ from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroup
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, CorruptData
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, RECORDED_DEPENDENCIES_MAX
-from iotdb_cluster.data import NotReady, StorageGroupState
+from iotdb_cluster.data.outcomes import NotReady
+from iotdb_cluster.data.state import StorageGroupState
 from iotdb_cluster.query.device_pages import parts_by_database
 from iotdb_cluster.query.requests import (
     Aggregate,

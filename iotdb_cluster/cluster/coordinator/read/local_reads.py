@@ -31,7 +31,8 @@ from iotdb_cluster.common.limits import (
     MATCHED_SERIES_CACHED_MAX,
     MATCHES_CACHED_MAX,
 )
-from iotdb_cluster.data import NotReady, StorageGroupState
+from iotdb_cluster.data.outcomes import NotReady
+from iotdb_cluster.data.state import StorageGroupState
 from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.query.device_pages import Page, merge_scans, parts_by_database
 from iotdb_cluster.query.device_sets import (

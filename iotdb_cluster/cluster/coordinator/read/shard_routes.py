@@ -12,9 +12,10 @@ from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.columns import Int64Array, pick
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.shard_keys import key_partition, shard_key
-from iotdb_cluster.data import ShardMap, StorageGroupState
-from iotdb_cluster.partition import SlotMap
+from iotdb_cluster.data.shards import ShardMap
+from iotdb_cluster.data.state import StorageGroupState
 from iotdb_cluster.partition.buckets import Buckets, Layout, Roster, device_hashes, members_by_bucket, roster_of
+from iotdb_cluster.partition.slots import SlotMap
 from iotdb_cluster.query.requests import DevicePart, SeriesInfo
 
 CACHED_DEVICES_MIN = 1_000  # shorter lists of devices are hashed each time

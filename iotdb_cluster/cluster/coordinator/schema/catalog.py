@@ -23,7 +23,9 @@ from iotdb_cluster.cluster.transport import Deadline, ProposedEntry, messages
 from iotdb_cluster.common.errors import CallerError, Moved, Status
 from iotdb_cluster.common.packing import typed
 from iotdb_cluster.common.table_paths import is_table_path
-from iotdb_cluster.data import Body, EnsureSets, Header, SetLookup, encode
+from iotdb_cluster.data.bodies import Body
+from iotdb_cluster.data.entries import EnsureSets, Header, encode
+from iotdb_cluster.data.set_lookups import SetLookup
 from iotdb_cluster.meta import FLEET_LEVEL, StorageGroup, commands
 from iotdb_cluster.query.requests import SeriesInfo
 from iotdb_cluster.schema import (

@@ -18,7 +18,7 @@ from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import RETIRED, SCHEMA, Retired, SchemaQuestion
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.data import AlterSeries, DeleteIntent, IntentKind
+from iotdb_cluster.data.entries import AlterSeries, DeleteIntent, IntentKind
 from iotdb_cluster.meta import commands, marked
 from iotdb_cluster.schema import (
     EVERYTHING,

@@ -14,7 +14,8 @@ from iotdb_cluster.cluster.coordinator.schema.set_requests import (
 from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
-from iotdb_cluster.data import CreateSeries, SetLookup
+from iotdb_cluster.data.entries import CreateSeries
+from iotdb_cluster.data.set_lookups import SetLookup
 from iotdb_cluster.schema import Facts, SeriesSpec, check_spec, facts_of, split_device
 
 SPECS_PER_STEP = 2_000  # grouped into sets without yielding the event loop

@@ -13,7 +13,8 @@ from iotdb_cluster.cluster.coordinator.write.resolved_series import WRITE_FAILED
 from iotdb_cluster.cluster.transport import messages
 from iotdb_cluster.common.columns import ClientType, DataType
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.data import EnsureSeries, SetLookup, SetRequest, SetSchema
+from iotdb_cluster.data.entries import EnsureSeries
+from iotdb_cluster.data.set_lookups import SetLookup, SetRequest, SetSchema
 from iotdb_cluster.schema import Facts, Memo, path_does_not_exist, split_device
 
 # Limits of one entry, so that validating and applying it takes a few milliseconds.

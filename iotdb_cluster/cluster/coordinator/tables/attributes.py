@@ -14,7 +14,7 @@ from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroup
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.limits import KIB, MIB, TABLE_ATTRIBUTE_BYTES_MAX
-from iotdb_cluster.data import SetAttributes
+from iotdb_cluster.data.entries import SetAttributes
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.layout import ROW_MARKER
 

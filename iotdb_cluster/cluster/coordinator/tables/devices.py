@@ -19,7 +19,7 @@ from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.columns import ClientType, Column, DataType, Int64Array, pick
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.data import DeleteIntent, IntentKind
+from iotdb_cluster.data.entries import DeleteIntent, IntentKind
 from iotdb_cluster.query import Steps
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.schema import PathPattern

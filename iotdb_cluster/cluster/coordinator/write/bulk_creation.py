@@ -18,7 +18,7 @@ from iotdb_cluster.cluster.coordinator.schema.set_requests import SET_SERIES_PER
 from iotdb_cluster.cluster.coordinator.write.resolved_series import Resolved, StorageGroupRef
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.columns import Array, ClientType, Int64Array, Shape
-from iotdb_cluster.data import SetSchema
+from iotdb_cluster.data.set_lookups import SetSchema
 from iotdb_cluster.meta.templates import Template
 from iotdb_cluster.schema import Facts, Memo, is_plain_measurement, template_facts
 

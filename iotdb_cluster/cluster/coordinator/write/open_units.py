@@ -16,7 +16,7 @@ from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError, Moved, Status
 from iotdb_cluster.common.request_ids import NO_REQUEST
 from iotdb_cluster.common.shard_keys import key_bucket, shard_key
-from iotdb_cluster.data import Header, ListPartition, OpenUnit, encode
+from iotdb_cluster.data.entries import Header, ListPartition, OpenUnit, encode
 from iotdb_cluster.partition.buckets import UNDIVIDED, device_hashes
 from iotdb_cluster.runtime.world import Pool
 

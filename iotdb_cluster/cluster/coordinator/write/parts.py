@@ -9,9 +9,8 @@ from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroup
 from iotdb_cluster.common.columns import Block
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import ENTRY_BLOCKS_MAX, ENTRY_POINTS_BYTES_MAX, INT64_MAX, INT64_MIN, MIB
-from iotdb_cluster.data import cut, split_by_partition
 from iotdb_cluster.data.blocks import encoded_bytes
-from iotdb_cluster.data.cutting import Piece, RowsOf, split_by_device
+from iotdb_cluster.data.cutting import Piece, RowsOf, cut, split_by_device, split_by_partition
 
 WAVE_BYTES = 8 * MIB  # a huge call is proposed in waves of this size, to leave room for others in the group's window
 

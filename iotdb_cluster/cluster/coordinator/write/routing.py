@@ -26,8 +26,7 @@ from iotdb_cluster.common.columns import (
     pick,
 )
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.data import times_of
-from iotdb_cluster.data.cutting import RowsOf, shape_with, take_columns, take_rows
+from iotdb_cluster.data.cutting import RowsOf, shape_with, take_columns, take_rows, times_of
 from iotdb_cluster.rpc.row_order import group_rows
 
 # Rows of a block that go to one database, with columns as the schema has them; which rows they are; their resolution.

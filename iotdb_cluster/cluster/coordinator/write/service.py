@@ -29,8 +29,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INSERTED_TIME_MS_MAX, INT64_MAX, INT64_MIN, MIB
 from iotdb_cluster.common.outcomes import Outcome, most_severe, outcome_of
 from iotdb_cluster.common.precision import PER_MS
-from iotdb_cluster.data import span_of
-from iotdb_cluster.data.cutting import shape_with
+from iotdb_cluster.data.cutting import shape_with, span_of
 from iotdb_cluster.dialects import CURRENT_DIALECT, DEFAULT_DIALECT
 from iotdb_cluster.query.requests import Write
 from iotdb_cluster.rpc.caches import ComputedCache

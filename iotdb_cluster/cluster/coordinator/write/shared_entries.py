@@ -20,8 +20,8 @@ from iotdb_cluster.common.columns import Block
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import ENTRY_BLOCKS_MAX, ENTRY_POINTS_BYTES_MAX, KIB
 from iotdb_cluster.common.request_ids import RequestId
-from iotdb_cluster.data import UNIT_BYTES, Header, encode_insert, encode_units
 from iotdb_cluster.data.cutting import joined_rows
+from iotdb_cluster.data.entries import UNIT_BYTES, Header, encode_insert, encode_units
 from iotdb_cluster.meta import FLEET_LEVEL
 
 SEVERAL_UNITS_LEVEL = 3  # the cluster level from which on an entry may have points of several units

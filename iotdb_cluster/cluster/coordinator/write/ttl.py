@@ -12,7 +12,7 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.columns import Block, Devices, Int64Array, device_numbers, factorize
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MIN
-from iotdb_cluster.data import times_of
+from iotdb_cluster.data.cutting import times_of
 from iotdb_cluster.rpc.row_order import group_rows
 
 

@@ -25,8 +25,7 @@ from iotdb_cluster.common.columns import Block, Rows, Shape
 from iotdb_cluster.common.errors import CallerError, Moved
 from iotdb_cluster.common.histogram import Durations
 from iotdb_cluster.common.limits import KIB
-from iotdb_cluster.data import span_of, times_of
-from iotdb_cluster.data.cutting import RowsOf, concat_rows, nulls_in, take_rows
+from iotdb_cluster.data.cutting import RowsOf, concat_rows, nulls_in, span_of, take_rows, times_of
 from iotdb_cluster.meta import FLEET_LEVEL
 from iotdb_cluster.runtime.world import Pool
 

@@ -17,7 +17,7 @@ from iotdb_cluster.cluster.transport import Deadline, Leaders
 from iotdb_cluster.common.columns import ClientType, DataType, shape_of
 from iotdb_cluster.common.errors import CallerError, Moved, OutcomeUnknown, Status
 from iotdb_cluster.common.request_ids import RequestId
-from iotdb_cluster.data import decode_header
+from iotdb_cluster.data.entries import decode_header
 from iotdb_cluster.dialects import V1_0
 from iotdb_cluster.schema import SeriesSpec
 from tests.cluster.shell import context_of, run_virtual, world_of

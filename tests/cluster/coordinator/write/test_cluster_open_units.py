@@ -10,7 +10,8 @@ from iotdb_cluster.cluster.coordinator.write.parts import Failure
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry
 from iotdb_cluster.common.errors import CallerError, Moved, Status
 from iotdb_cluster.common.request_ids import RequestId
-from iotdb_cluster.data import Kind, decode_header
+from iotdb_cluster.data.bodies import Kind
+from iotdb_cluster.data.entries import decode_header
 from tests.cluster.coordinator.write.test_cluster_writes import (
     INTERVAL,
     FakeCatalog,

@@ -13,7 +13,7 @@ from iotdb_cluster.cluster.coordinator.write.shared_entries import WAITING_BYTES
 from iotdb_cluster.cluster.coordinator.write.writer import Writer
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, InvariantViolation, OutcomeUnknown, StaleSchema, Status
-from iotdb_cluster.data import Kind
+from iotdb_cluster.data.bodies import Kind
 from iotdb_cluster.runtime.group_commit import WAIT_MS_MIN
 from iotdb_cluster.runtime.world import World
 from tests.cluster.coordinator.write.test_cluster_writes import (

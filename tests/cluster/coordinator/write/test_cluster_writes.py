@@ -24,7 +24,9 @@ from iotdb_cluster.cluster.transport import Deadline, ProposedEntry
 from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
 from iotdb_cluster.common.errors import CallerError, Moved, OutcomeUnknown, StaleSchema, Status
 from iotdb_cluster.common.request_ids import RequestId
-from iotdb_cluster.data import INSERTS, Header, Kind, decode_header, decode_points, times_of, units_of
+from iotdb_cluster.data.bodies import Kind
+from iotdb_cluster.data.cutting import times_of
+from iotdb_cluster.data.entries import INSERTS, Header, decode_header, decode_points, units_of
 from iotdb_cluster.meta import LEVEL
 from iotdb_cluster.runtime.tasks import Tasks
 from iotdb_cluster.runtime.world import World

@@ -20,7 +20,8 @@ from iotdb_cluster.cluster.transport import Deadline, ProposedEntry
 from iotdb_cluster.common.columns import ClientType, Rows, Shape, device_numbers
 from iotdb_cluster.common.errors import CallerError, Moved, StaleSchema, Status
 from iotdb_cluster.common.request_ids import RequestId
-from iotdb_cluster.data import INSERTS, cut, decode_header, decode_points, units_of
+from iotdb_cluster.data.cutting import cut
+from iotdb_cluster.data.entries import INSERTS, decode_header, decode_points, units_of
 from iotdb_cluster.dialects import V1_0
 from iotdb_cluster.meta import FLEET_LEVEL
 from iotdb_cluster.rpc.checker import decode, encode

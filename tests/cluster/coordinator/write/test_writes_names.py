@@ -22,7 +22,7 @@ from iotdb_cluster.common.errors import (
 )
 from iotdb_cluster.common.outcomes import Outcome, is_transient, most_severe, outcome_of, outcome_of_code
 from iotdb_cluster.dialects import DIALECTS, V0_12, V0_13, V1_0, Dialect
-from iotdb_cluster.rpc import InsertKind
+from iotdb_cluster.rpc.handler import InsertKind
 from iotdb_cluster.rpc.idl import client
 from iotdb_cluster.sql.request_names import Quoting, parse_measurements, parse_path
 from tests.cluster.coordinator.write.interfaces import Point, Target, connect, rows_of, unique
