@@ -6,11 +6,8 @@ import re
 import struct
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import overload
 
 import mmh3
-import numpy as np
-import numpy.typing as npt
 
 from iotdb_cluster.common.cache import cached
 from iotdb_cluster.common.limits import SLOT_SALT, SLOTS
@@ -77,15 +74,6 @@ def _numbered_slot_of(storage_group: str, founders: int) -> int | None:
     turn, founder = divmod(int(found[1]), founders)
     first, end = -(-founder * SLOTS // founders), -(-(founder + 1) * SLOTS // founders)
     return first + turn * _GOLDEN[0] % _GOLDEN[1] * (end - first) // _GOLDEN[1]
-
-
-@overload
-def partition_of(time: int, interval: int) -> int: ...
-@overload
-def partition_of(time: npt.NDArray[np.int64], interval: int) -> npt.NDArray[np.int64]: ...
-def partition_of(time: int | npt.NDArray[np.int64], interval: int) -> int | npt.NDArray[np.int64]:
-    """The time partition of a time, or of int64[n] in any byte order. Floor division: -1 is in partition -1."""
-    return time // interval
 
 
 def partition_bounds(partition: int, interval: int) -> tuple[int, int]:

@@ -6,7 +6,6 @@ import struct
 from collections import Counter
 
 import mmh3
-import numpy as np
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -14,7 +13,7 @@ from hypothesis import strategies as st
 from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.common.limits import SLOTS
 from iotdb_cluster.partition.ring import Ring
-from iotdb_cluster.partition.slots import SlotMap, SlotStrategy, partition_bounds, partition_of, slot_of
+from iotdb_cluster.partition.slots import SlotMap, SlotStrategy, partition_bounds, slot_of
 from iotdb_cluster.partition.table import PartitionTable
 
 TIMES = st.integers(-(1 << 63), (1 << 63) - 1)
@@ -70,13 +69,11 @@ def test_numbered_storage_groups_spread_within_a_run() -> None:
     assert [slots.schema_slot_of(f"root.sg_{number}") for number in range(6)] == [0, 5000, 3090, 8090, 1180, 6180]
 
 
-@given(st.lists(TIMES, max_size=20), st.integers(1, 10**12), st.sampled_from([">i8", "<i8"]))
+@given(st.lists(TIMES, max_size=20), st.integers(1, 10**12))
 @settings(deadline=None)
-def test_partitions_are_floors(times: list[int], interval: int, dtype: str) -> None:
-    found = partition_of(np.array(times, dtype), interval)
-    for time, partition in zip(times, found.tolist(), strict=True):
-        assert partition == partition_of(time, interval)
-        first, last = partition_bounds(partition, interval)
+def test_partitions_are_floors(times: list[int], interval: int) -> None:
+    for time in times:
+        first, last = partition_bounds(time // interval, interval)
         assert first <= time <= last
         assert last - first + 1 == interval
 

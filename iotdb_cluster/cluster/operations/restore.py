@@ -12,7 +12,7 @@ import asyncio
 import hashlib
 import json
 from collections.abc import Collection, Iterator, Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from itertools import groupby, islice
 from typing import Any, TypeAlias
@@ -30,14 +30,14 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.columns import DataType, Devices, Tablet, shape_of
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
-from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, SNAPSHOT_PIECE_BYTES
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.data.content import PinnedContent, digests_of, merged_digests
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.runtime.tasks import cancelled
-from iotdb_cluster.runtime.world import FileSystem, Pool, World
+from iotdb_cluster.runtime.world import FileSystem, Pool, World, file_checksum, read_file
 from iotdb_cluster.schema import PathPattern, SchemaTree, SeriesSpec
 from iotdb_cluster.storage import UnitId, UnitReader, scan_devices
 
@@ -142,7 +142,7 @@ class Restore:
                 f"{directory} has no {BACKUP_FILE}: it is not a backup, or an incomplete one",
             )
         try:
-            description = json.loads(_read(files, f"{directory}/{BACKUP_FILE}"))
+            description = json.loads(read_file(files, f"{directory}/{BACKUP_FILE}"))
             if description.get("version") != BACKUP_VERSION:
                 raise CorruptData(
                     f"the backup has version {description.get('version')}, this program supports {BACKUP_VERSION}"
@@ -155,7 +155,7 @@ class Restore:
         """Verify the checksums of all files that `backup.json` lists, and open the backup."""
         files = self._node.world.files
         self._compare_settings(description["settings"])
-        meta = _read(files, f"{directory}/{META_FILE}")
+        meta = read_file(files, f"{directory}/{META_FILE}")
         if crc32c.crc32c(meta) != description["meta"]["crc32c"]:
             raise CorruptData(f"{directory}/{META_FILE} does not match its checksum")
         total = sum(size for group in description["groups"] for _, size, _ in group["files"])
@@ -315,21 +315,7 @@ async def _first_done(tasks: set[asyncio.Task[None]]) -> set[asyncio.Task[None]]
     return running
 
 
-def _read(files: FileSystem, path: str) -> bytes:
-    file = files.open(path)
-    try:
-        return file.read(0, file.size())
-    finally:
-        file.close()
-
-
 def _verify(files: FileSystem, path: str, size: int, crc: int) -> None:
-    file = files.open(path)
-    try:
-        found = 0
-        for offset in range(0, size, SNAPSHOT_PIECE_BYTES):
-            found = crc32c.crc32c(file.read(offset, SNAPSHOT_PIECE_BYTES), found)
-        if file.size() != size or found != crc:
+    with closing(files.open(path)) as file:
+        if file.size() != size or file_checksum(file) != crc:
             raise CorruptData(f"{path} does not match its checksum")
-    finally:
-        file.close()
