@@ -28,16 +28,17 @@ from fleet_data import KINDS, MODELS, Fleet
 from fleet_report import HERE, REFERENCE, Report
 from fleet_run import IDLE_WINDOW_S, Outcome, Run
 from fleet_servers import FAILURES, Server, apache_iotdb, questdb, this_server, victoria_metrics
+from fleet_tables import TableClient
 from measuring import commit
 
-APACHE = "IoTDB"
+APACHE, TABLES = "IoTDB", "tables"
 FLEETS = ("tidy", "untidy")
 SCALES = {"devices": "ten times the devices", "ticks": "ten times the ticks", "nodes": "three nodes"}
 Starter = Callable[[], AbstractContextManager[Server]]
 
 
 def installed_servers() -> dict[str, Starter]:
-    servers: dict[str, Starter] = {HERE: this_server}
+    servers: dict[str, Starter] = {HERE: this_server, TABLES: partial(this_server, client=TableClient)}
     if shutil.which("victoria-metrics"):
         servers[REFERENCE] = victoria_metrics
     if jar := os.environ.get("QUESTDB_JAR"):
@@ -80,7 +81,7 @@ def parse_options() -> argparse.Namespace:
     add("--seed", type=int, default=1)
     add("--small", action="store_true", help="default to 200 devices and 10 ticks, and measure briefly")
     add("--fleets", nargs="+", choices=FLEETS, default=FLEETS)
-    add("--only", nargs="+", metavar="SERVER", help=f"of {HERE}, {REFERENCE}, QuestDB and {APACHE}")
+    add("--only", nargs="+", metavar="SERVER", help=f"of {HERE}, {TABLES}, {REFERENCE}, QuestDB and {APACHE}")
     add("--scale", nargs="+", choices=[*SCALES, "all"], default=[], help="also run: " + ", ".join(SCALES.values()))
     add("--queries", nargs="*", choices=KINDS, default=KINDS)
     add("--seconds", type=float, help="how long to repeat each kind of query; default: 1")
@@ -112,6 +113,8 @@ def print_tables(runs: dict[str, dict[str, Outcome]]) -> list[str]:
             report.scaled(title, ours[fleet_name], ours[title], nodes=scale == SCALES["nodes"])
         else:
             report.servers(f"{title} fleet", outcomes, judged=title == "tidy")
+    if {HERE, TABLES} <= runs.get("tidy", {}).keys():
+        report.tables(runs["tidy"][HERE], runs["tidy"][TABLES])
     if all(name in ours for name in FLEETS):
         report.untidy(ours["tidy"], ours["untidy"])
     for title, outcome in ours.items():
@@ -128,7 +131,11 @@ def main() -> int:
         print("victoria-metrics is not on the PATH, so there are no ratios to it; Debian has it under that name")
     servers = {name: start for name, start in servers.items() if name in (options.only or servers)}
     runs = {
-        fleet_name: {name: measure(name, start, fleet_name, options) for name, start in servers.items()}
+        fleet_name: {
+            name: measure(name, start, fleet_name, options)
+            for name, start in servers.items()
+            if name != TABLES or fleet_name == "tidy"
+        }
         for fleet_name in options.fleets
     }
     for scale, title in SCALES.items():
@@ -144,7 +151,7 @@ def main() -> int:
             print(f"{name}, {title}: {problem}")
         costs = {key: round(value, 3) for key, value in outcome.costs.items()}
         details[title][name] = {**costs, "checked": outcome.checked, "wrong": len(outcome.wrong)}
-    ok = not any(name == HERE and (outcome.wrong or outcome.failed) for _, name, outcome in outcomes)
+    ok = not any(name in (HERE, TABLES) and (outcome.wrong or outcome.failed) for _, name, outcome in outcomes)
     sizes = {name: getattr(options, name) for name in ("devices", "ticks", "seed")}
     facts = {"load": round(os.getloadavg()[0], 1), "commit": commit(), "seconds": round(time.monotonic() - began)}
     print(json.dumps({"target": "bench-fleet", "ok": ok, "missed": missed, **sizes, **facts, "runs": details}))

@@ -78,6 +78,7 @@ class TreeClient:
     """This server and Apache IoTDB 2.0: insertRecords, and SQL of the tree model."""
 
     consistent = True  # a query sees every acknowledged write, and ranges can be deleted
+    probed = True  # small queries run beside each phase, and are cheap enough not to distort its CPU time
 
     def __init__(self, fleet: Fleet, port: int, timeout_s: float) -> None:
         self.fleet, self.port, self.session = fleet, port, Session(port, timeout_s)
@@ -206,7 +207,7 @@ class ApacheClient(TreeClient):
 class LineClient:
     """A database that takes the Influx line protocol over HTTP."""
 
-    consistent = False
+    consistent = probed = False
 
     def __init__(self, fleet: Fleet, port: int, timeout_s: float) -> None:
         self.fleet, self.timeout_s = fleet, timeout_s

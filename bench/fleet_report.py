@@ -20,6 +20,7 @@ ROWS = {
     "bytes": ("bytes per point, schema included", 1, 1),
 }
 UNTIDY_RATIO_MAX = 2  # per point, to the tidy fleet
+TABLE_INGEST_RATIO_MAX, TABLE_QUERY_RATIO_MAX, TABLE_QUERY_EXTRA_MS = 1.2, 1.5, 5
 TENFOLD_RATIO_MAX = 15
 THREE_NODES_RATIO_MAX = 3.5
 MEMORY_MB_MAX, WAIT_MS_MAX, RESTART_S_MAX = 600, 100, 10
@@ -76,6 +77,15 @@ class Report:
                 ratio *= tidy.points / untidy.points
             cells = [_number(outcome.costs.get(name), divisor) for outcome in (tidy, untidy)]
             self._row(label, [*cells, _number(ratio)], ratio, UNTIDY_RATIO_MAX)
+
+    def tables(self, tree: Outcome, table: Outcome) -> None:
+        self._heading("table against tree", "tree", "table", "ratio", "target")
+        for name, (label, divisor, _) in ROWS.items():
+            ratio, limit = _ratio(table, tree, name), TABLE_INGEST_RATIO_MAX if name in ("create", "write") else None
+            if name in KINDS and ratio is not None:
+                limit = round(TABLE_QUERY_RATIO_MAX + TABLE_QUERY_EXTRA_MS / tree.costs[name], 2)
+            cells = [_number(outcome.costs.get(name), divisor) for outcome in (tree, table)]
+            self._row(label, [*cells, _number(ratio)], ratio, limit)
 
     def scaled(self, title: str, base: Outcome, scaled: Outcome, *, nodes: bool) -> None:
         """Print a run with ten times the data, or on three nodes, beside the plain one."""

@@ -78,7 +78,7 @@ class Run:
     def _measuring(self, phase: str, *, probed: bool = True) -> Iterator[None]:
         """Add the server's CPU time during the block to a phase. Meanwhile, another client sends small queries."""
         with ExitStack() as stack:
-            if probed and self.server.client.consistent:
+            if probed and self.server.client.probed:
                 stack.enter_context(self._probing(phase))
             before = cpu_ms(*self.server.pids)
             yield

@@ -58,13 +58,13 @@ def node_pids(cluster: Processes) -> list[int]:
 
 
 @contextmanager
-def this_server(nodes: int = 1, **settings: Any) -> Iterator[Server]:
+def this_server(nodes: int = 1, client: type[TreeClient] = TreeClient, **settings: Any) -> Iterator[Server]:
     with (
         tempfile.TemporaryDirectory(prefix="iotdb-fleet-") as directory,
         Processes(Path(directory), nodes, **SHIPPED_SETTINGS, **settings) as cluster,
     ):
         data = [cluster.member(1).directory / "data" / "data"]
-        yield Server(TreeClient, cluster.ports, node_pids(cluster), data, cluster)
+        yield Server(client, cluster.ports, node_pids(cluster), data, cluster)
 
 
 @contextmanager
