@@ -16,8 +16,8 @@ LINK = re.compile(r"\]\(([^)#\s]+)(?:#[^)]*)?\)")
 SCRIPT = re.compile(r"\bsbin/[\w.-]+\.sh\b")
 MAKE = re.compile(r"(?:^|`)make ([a-z][a-z-]*)", re.MULTILINE)
 TARGET = re.compile(r"^([a-z][a-z-]*):", re.MULTILINE)
-CODE_ROW = re.compile(r"^\| (\d{3}(?:, \d{3})*) \| ([A-Z_]+(?:, [A-Z_]+)*) \|", re.MULTILINE)
-LATER_ROW = re.compile(r"^\| (\d{3}) [A-Z_]+ \| (\d{3}(?:, \d{3})*) \|", re.MULTILINE)
+CLIENT_CODE_ROW = re.compile(r"^\| (\d{3}) [A-Z_]+ \| (\d{3}) [A-Z_]+ \|", re.MULTILINE)  # current code, 0.12 code
+CODE_ROW = re.compile(r"^(?:\| \d{3} [A-Z_]+ )?\| (\d{3}) ([A-Z_]+) \|", re.MULTILINE)  # 0.12 code and name
 NODETOOL = re.compile(r"\bnodetool\.sh(?: -[hp] \S+)* ([a-z][a-z-]*)")
 COMMAND_ROW = re.compile(r"^\| (`[a-z](?:\\\||[^|])*) \|", re.MULTILINE)
 COMMAND = re.compile(r"`([a-z][a-z-]*)")
@@ -75,30 +75,21 @@ def test_every_script_is_described() -> None:
 def test_status_codes_are_those_of_the_program() -> None:
     rows = CODE_ROW.findall((ROOT / "docs" / "status-codes.md").read_text())
     assert len(rows) > 30
-    seen: list[int] = []
-    for codes, names in rows:
-        for code, name in zip(codes.split(", "), names.split(", "), strict=True):
-            assert Status(int(code)).name == name
-            seen.append(int(code))
-    assert len(seen) == len(set(seen)), "a code stands in two tables"
+    assert [(code, Status(int(code)).name) for code, _ in rows] == rows
+    assert len(rows) == len(set(rows)), "a code is listed twice"
 
 
 def test_the_codes_of_later_releases_are_those_of_the_program() -> None:
-    tables, _, rest = (ROOT / "docs" / "status-codes.md").read_text().partition("## Clients of 1.0 and later")
-    said = {int(code): int(row[0]) for row in LATER_ROW.findall(rest) for code in row[1].split(", ")}
-    codes = [Status(int(code)) for row in CODE_ROW.findall(tables) for code in row[0].split(", ")]
-    assert said == {int(code): V1_0.status.code(CallerError(code, "why")) for code in codes}
+    tables = (ROOT / "docs" / "status-codes.md").read_text().partition("## Not sent to clients")[0]
+    documented = {int(code): int(current) for current, code in CLIENT_CODE_ROW.findall(tables)}
+    codes = [Status(int(code)) for code, _ in CODE_ROW.findall(tables)]
+    assert documented == {int(code): V1_0.status.code(CallerError(code, "why")) for code in codes}
 
 
 def test_every_status_that_the_program_uses_is_described() -> None:
-    described = {
-        int(code)
-        for codes, _ in CODE_ROW.findall((ROOT / "docs" / "status-codes.md").read_text())
-        for code in codes.split(", ")
-    }
+    described = {int(code) for code, _ in CODE_ROW.findall((ROOT / "docs" / "status-codes.md").read_text())}
     used: set[str] = set()
     for path in (ROOT / "iotdb_cluster").rglob("*.py"):
         used |= set(re.findall(r"\bStatus\.([A-Z_]+)", path.read_text()))
-    internal = {Status.START_UP_ERROR}  # between nodes only
-    missing = sorted(name for name in used & set(Status.__members__) if Status[name] not in described | internal)
+    missing = sorted(name for name in used & set(Status.__members__) if Status[name] not in described)
     assert not missing
