@@ -65,7 +65,7 @@ def test_the_newest_client_and_the_programs_of_the_documents(cluster: Any, newes
     run = runner()
     outcome = run.run([newest, str(HERE / "newest_python.py"), run.HOST, run.ports(cluster)], cluster)
     assert outcome["ok"], "\n".join(outcome["said"])
-    for program in run.programs("python", cluster.ports[0], "README.md", "docs/clients.md"):
+    for program in run.programs("python", cluster.ports[0], "README.md", "docs/clients.md", "docs/tutorial.md"):
         assert run.differences(program, [newest, "-c", program.text]) == []
 
 

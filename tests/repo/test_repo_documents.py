@@ -35,6 +35,13 @@ def test_links_lead_somewhere(path: Path) -> None:
     assert not missing
 
 
+def test_troubleshooting_quotes_real_messages() -> None:
+    quoted = re.findall(r'"([^"\n]+)"', (ROOT / "docs" / "troubleshooting.md").read_text())
+    source = "".join(path.read_text() for path in (ROOT / "iotdb_cluster").rglob("*.py"))
+    assert len(quoted) > 20
+    assert not [text for text in quoted if text not in source]
+
+
 @pytest.mark.parametrize("path", DOCUMENTS, ids=name_of)
 def test_scripts_and_programs_exist(path: Path) -> None:
     text = path.read_text()
