@@ -274,3 +274,46 @@ def test_some_databases_keep_one_shard(settings: dict[str, Any], database: str) 
     with cluster_of(2, **settings) as cluster:
         cluster.write([(device.replace(".f.", f".{database}."), 0) for device in DEVICES])
         assert [key for keys in cluster.shards().values() for key in keys] == [0]
+
+
+def test_writes_are_visible_after_a_forced_recovery_has_lost_their_series_and_roster() -> None:
+    with cluster_of(5, replication=3) as cluster:
+        simulation = cluster.simulation
+        cluster.write([(DEVICES[0], 0)])
+        state = cluster.nodes["node1"].context.meta.state
+        schema_group, _ = state.owner_of_slot(state.slot_map.schema_slot_of("root.f"))
+        names = {node.context.id: name for name, node in cluster.nodes.items()}
+        lagging, *dead = [names[node] for node in schema_group.nodes]
+        cluster.names[:] = [name for name in cluster.names if name != lagging and name not in dead]
+        coordinator = cluster.names[0]
+
+        def write(devices: list[str], value: float) -> None:
+            cluster._request("insert_records", [Record(device, 0, {"v": value}) for device in devices], coordinator)
+
+        simulation.run(asyncio.sleep(1))
+        simulation.crash(lagging)
+        write(DEVICES, 1.0)
+        for name in dead:
+            simulation.crash(name)
+        simulation.restart(lagging)
+        simulation.run(asyncio.sleep(5))
+        client = SimulatedClient(cluster.world, coordinator, CLIENT_PORT)
+
+        async def start_insert() -> asyncio.Task[Any]:
+            """Start an insert with cached series, which waits for the schema's group to list a new partition."""
+            rows = [Record(DEVICES[-1], PARTITION_MS, {"v": 3.0})]
+            task = asyncio.ensure_future(client.insert_records(rows))
+            await asyncio.sleep(0.5)
+            return task
+
+        waiting = simulation.run(start_insert())
+        for group in state.groups:
+            if set(dead) <= {names[node] for node in group.nodes}:
+                cluster.nodetool("force-group", group=group.id, accept_loss=True)
+        simulation.run(asyncio.sleep(6))
+        waiting.result()
+        assert len(cluster.select("SHOW DEVICES", coordinator)) == 2, "the other series are lost"
+        write(DEVICES[::-1], 2.0)
+        rows = cluster.select("SELECT v FROM root.f.* ALIGN BY DEVICE", coordinator)
+        expected = [*((device, 2.0) for device in DEVICES), (DEVICES[-1], 3.0)]
+        assert [(row["Device"].decode(), row["v"]) for row in rows] == expected

@@ -39,10 +39,13 @@ class OpenUnits:
         self._catalog = catalog
         self._open = Cache[tuple[int, int], int]("open_shards", entries_max=OPEN_UNITS_MAX)
         self.layouts = ShardLayouts(node)
-        self._losses: object = ()
 
     def forget(self, group: StorageGroupRef, key: int) -> None:
         self._open.pop((group.id, key))
+
+    def clear(self) -> None:
+        self._open.clear()
+        self.layouts.clear()
 
     def place_of_device(self, group: StorageGroupRef, device: str, partition: int) -> Place | None:
         """Return where a device's points of a partition are written, or None if that is not cached."""
@@ -58,11 +61,6 @@ class OpenUnits:
 
     async def place(self, parts: Sequence[Part], deadline: Deadline) -> tuple[Placed, Failed]:
         """Split parts of time partitions into parts of open shards. Return them, and those that failed."""
-        losses = self._node.meta.state.cluster.losses
-        if losses != self._losses:  # a schema slot may have lost listings, and will decide them again
-            self._losses = losses
-            self._open.clear()
-            self.layouts.clear()
         if all(self._open.get((part.group.id, part.partition)) == _WHOLE for part in parts):
             return [(part, self._catalog.place(part.group, part.partition)) for part in parts], []
         listed: _Outcomes = {}

@@ -22,7 +22,7 @@ from iotdb_cluster.cluster.coordinator.write.ttl import OutOfTtl, expired_rows
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, Step, step_after
 from iotdb_cluster.common.columns import Block, Rows, Shape
-from iotdb_cluster.common.errors import CallerError, Moved
+from iotdb_cluster.common.errors import CallerError, Moved, StaleSchema
 from iotdb_cluster.common.histogram import Durations
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.data.cutting import RowsOf, concat_rows, nulls_in, span_of, take_rows, times_of
@@ -55,6 +55,7 @@ class Writer:
         self._units = OpenUnits(node, catalog)
         self._entries = SharedEntries(node, self._units.open)
         self._lanes = Lanes(node, self._insert_calls, JOINED_LOAD_MAX, lambda _: "a write for several calls")
+        self._losses: object = ()  # the accepted losses of data when the caches were last cleared
         self.took = Durations()  # each call
         self.rows = self.points = 0  # written since the start
         self.heat = Heat(node.world.clock)
@@ -102,12 +103,12 @@ class Writer:
         failures: list[Failure] = []
         pause_ms = 0.0
         while batch.blocks:
-            seen = self._catalog.version
+            seen, losses = self._catalog.version, self._clear_caches_after_loss()
             parts, refused = await self._plan(batch, now_ms, deadline, options)
             failures += refused
             batch, moved = Batch(), False
             for wave in waves(parts):
-                for part, error in await self._write(wave, deadline):
+                for part, error in await self._write(wave, losses, deadline):
                     if error is None:
                         self._count(part)
                     elif step_after(error) is Step.PLAN and deadline.left_ms > pause_ms:
@@ -126,6 +127,19 @@ class Writer:
                 except CallerError as error:
                     return failures + batch.failures(error)
         return failures
+
+    def _clear_caches_after_loss(self) -> object:
+        """Return the accepted losses of data, and clear the caches if there is a new one.
+
+        A schema slot may have lost series, listings and part of a roster. The groups that hold the shards cannot know
+        that, so they would accept rows that no query finds.
+        """
+        losses = self._node.meta.state.losses
+        if losses != self._losses:
+            self._losses = losses
+            self._router.cache.clear()
+            self._units.clear()
+        return losses
 
     def _count(self, part: Part) -> None:
         for block in part.batch.blocks:
@@ -224,9 +238,17 @@ class Writer:
 
     # --- writing ------------------------------------------------------------------------------------------------------
 
-    async def _write(self, parts: Sequence[Part], deadline: Deadline) -> list[tuple[Part, CallerError | None]]:
-        """Write parts, with one call per data group. Return the part for each shard with its error or None."""
+    async def _write(
+        self, parts: Sequence[Part], losses: object, deadline: Deadline
+    ) -> list[tuple[Part, CallerError | None]]:
+        """Write parts, with one call per data group. Return the part for each shard with its error or None.
+
+        `losses`: the accepted losses of data when the parts were planned.
+        """
         placed, outcomes = await self._units.place(parts, deadline)
+        if self._clear_caches_after_loss() != losses:  # the call may have waited for the group that was recovered
+            error = StaleSchema("a loss of data was accepted during the write: try again")
+            return [(part, error) for part in parts]
         by_owner: dict[int, list[tuple[Part, Place]]] = {}
         for part, place in placed:
             by_owner.setdefault(place.group, []).append((part, place))
