@@ -9,8 +9,9 @@ import pytest
 
 from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.cluster.membership import registration
-from iotdb_cluster.meta import LEVEL, META_GROUP
+from iotdb_cluster.meta import LEVEL, META_GROUP, META_VOTERS_MAX
 from iotdb_cluster.server.findings import placement_findings
+from iotdb_cluster.simulation.client import Record
 from iotdb_cluster.simulation.nodes import node_name, until_serving
 from iotdb_cluster.simulation.topology import Topology, check_placement
 from tests.cluster.trial import Trial
@@ -21,10 +22,10 @@ class Machines(Trial):
 
     removes = True
 
-    def __init__(self, hosts: str, nodes: int, late: tuple[int, ...] = ()) -> None:
+    def __init__(self, hosts: str, nodes: int, late: tuple[int, ...] = (), **changes: Any) -> None:
         self.topology = Topology({node_name(number): host for number, host in enumerate(hosts, 1)})
         self.late = late
-        super().__init__(1, nodes)
+        super().__init__(1, nodes, **changes)
 
     def settings(self, number: int) -> Settings:
         return replace(super().settings(number), **self.topology.settings(node_name(number)))
@@ -138,3 +139,28 @@ def test_a_node_catches_up_from_a_leader_that_joined_while_it_was_down() -> None
         trial.restart(3)
         trial.until_serving()
         trial.settle()
+
+
+def test_a_live_voter_leaves_a_full_meta_group() -> None:
+    with Machines("abcdefgh", 8) as trial:
+        trial.until(lambda: len(trial.groups(META_GROUP)[1].raw.configuration.incoming) == META_VOTERS_MAX)
+        leaving = trial.record(META_GROUP).voters[0].node
+        trial.numbers.remove(leaving)
+        assert not trial.ask(trial.numbers[0], "remove-node", target=str(leaving))["dead"]
+        trial.until(lambda: leaving in trial.removed(), 120_000)
+        trial.settle()
+        assert [replica.node for replica in trial.record(META_GROUP).voters] == trial.numbers
+
+
+def test_a_partition_that_begins_during_a_join_has_shards_for_the_new_nodes() -> None:
+    with Machines("abcabc", 3, shard_min_devices=1) as trial:
+        for number in (4, 5, 6):
+            trial.add(number)
+        trial.until(lambda: len(trial.nodes[1].context.meta.state.nodes) == 6)
+        assert set(trial.state().table.owners) == {1, 2, 3}
+        rows = [Record(f"root.db.d{number}", 1, {"s": 1.5}) for number in range(12)]
+        trial.run(trial.client(1).insert_records(rows))
+        trial.settle()
+        held = trial.nodes[1].membership.controller.held
+        slots = [trial.run(held(group)) for group in range(1, 7)]
+        assert [sum(units for _, units, *_ in rows) for rows in slots] == [1] * 6

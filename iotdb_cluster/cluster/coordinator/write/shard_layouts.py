@@ -66,8 +66,8 @@ class ShardLayouts:
             return UNDIVIDED
         buckets = settings.partition_shards
         if not buckets:
-            nodes = sum(node.stays for node in state.nodes)
-            buckets = min(len(self._owned_slots()), BUCKETS_MAX) if nodes > state.cluster.replication else 1
+            nodes = sum(node.stays for node in state.nodes)  # joining nodes get their buckets when the slots move
+            buckets = min(nodes, BUCKETS_MAX) if nodes > state.cluster.replication else 1
         if buckets <= 1:
             return UNDIVIDED
         return Layout(buckets, min(settings.shard_min_devices, ROSTER_DEVICES_MAX // buckets))
