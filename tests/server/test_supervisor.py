@@ -216,6 +216,13 @@ def test_three_machines_form_a_cluster_from_one_seed_list(machines: list[Machine
     for machine, count in zip(machines, (2, 2, 1), strict=True):
         machine.configure(seed_nodes=",".join(each.seed for each in machines), processes=count)
         machine.start()
+
+    def accepts_clients() -> bool:
+        with socket.socket() as client:
+            return client.connect_ex((machines[0].host, machines[0].port)) == 0
+
+    until(accepts_clients, machines[0].log)
+    assert machines[0].log().count("ready as node") == 2, "the port opens only when both processes are members"
     for machine in machines:
         machine.wait_until_serving()
     hosts = sorted(address.partition(":")[0] for address in machines[0].wait_for_members(5))

@@ -37,6 +37,8 @@ from iotdb_cluster.server.processes.shared_port import SharedPort
 logger = logging.getLogger("iotdb_cluster.supervisor")
 
 STRAGGLERS_S_MAX = 20.0  # once a process serves, the machine is announced after this time even if others do not
+# Once a process accepts clients, the shared ports wait this long for the others. A new machine waits STRAGGLERS_S_MAX.
+OPENING_S_MAX = 5.0
 
 
 class Supervisor:
@@ -56,6 +58,9 @@ class Supervisor:
         self._awaiting_sponsor: set[int] = set()
         self._serving: dict[int, Serving] = {}
         self._has_served = False
+        self._opening_s = STRAGGLERS_S_MAX if self._inventory.is_new() else OPENING_S_MAX
+        self._is_open = False
+        self._held: dict[tuple[int, int], Listening] = {}  # by process and port: the last message before opening
         self._children: dict[int, asyncio.subprocess.Process] = {}
         self._controls: dict[int, asyncio.StreamWriter] = {}
         self._changed = asyncio.Event()
@@ -67,10 +72,12 @@ class Supervisor:
 
     async def run(self) -> int:
         """Return the exit code once `stop` was called or no process is left."""
+        opener = asyncio.create_task(self._open_ports())
         announcer = asyncio.create_task(self._announce())
         try:
             codes = await asyncio.gather(*map(self._keep_running, sorted(self._active)))
         finally:
+            opener.cancel()
             announcer.cancel()
             for port in self._ports.values():
                 port.close()
@@ -108,13 +115,29 @@ class Supervisor:
                     await self._changed.wait()
         return self._stop_code is None
 
-    async def _announce(self) -> None:
-        def all_serve() -> bool:
-            return self._active <= self._serving.keys()
+    def _all_serve(self) -> bool:
+        return self._active <= self._serving.keys()
 
+    async def _open_ports(self) -> None:
+        """Open the client and MQTT ports when all processes serve, or some time after the first accepts clients.
+
+        Waiting clients would otherwise all stay with the first process. On a new cluster, their first writes would also
+        fix the shards of the current time partition before the other processes are members.
+        """
+        accepting = Listening(self._machine.address.client_port, True)
+        await self._until(lambda: accepting in self._held.values())
+        if await self._until(self._all_serve, self._opening_s):
+            self._is_open = True
+            for (number, _), message in self._held.items():
+                self._set_listening(number, message)
+            self._notify()
+
+    async def _announce(self) -> None:
         expected = len(self._active)
-        while not self._serving:
-            if not (await self._until(lambda: self._serving) and await self._until(all_serve, STRAGGLERS_S_MAX)):
+        while not (self._is_open and self._serving):
+            await self._until(lambda: self._serving)
+            await self._until(self._all_serve, STRAGGLERS_S_MAX)
+            if not await self._until(lambda: self._is_open):
                 return
         port = self._machine.address.client_port
         logger.info("serves clients on port %d with %d of %d processes", port, len(self._serving), expected)
@@ -175,8 +198,8 @@ class Supervisor:
                 self._receive(number, decode(line))
         served = self._serving.pop(number, None) is not None
         del self._controls[number]
-        for port in self._ports.values():
-            port.remove(number)
+        for port in self._ports:
+            self._set_listening(number, Listening(port, False))
         writer.close()
         code = await child.wait()
         del self._children[number]
@@ -211,6 +234,10 @@ class Supervisor:
                     control.write(encode(message))
 
     def _set_listening(self, number: int, message: Listening) -> None:
+        if not self._is_open and message.port != self._machine.web_port:  # health checks must not wait
+            self._held[number, message.port] = message
+            self._notify()
+            return
         port = self._ports[message.port]
         if not message.accepts:
             port.remove(number)
