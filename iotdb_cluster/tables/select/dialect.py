@@ -90,10 +90,12 @@ class _Parser(Parser):
     FUNCTIONS: ClassVar = {}
     NO_PAREN_FUNCTION_PARSERS: ClassVar = {"CASE": Parser.NO_PAREN_FUNCTION_PARSERS["CASE"]}
     FUNCTION_PARSERS: ClassVar = {
-        "CAST": lambda self: self.conversion(safe=False),
-        "TRY_CAST": lambda self: self.conversion(safe=True),
-        "TRIM": lambda self: self.trim(),
-        **{name: Parser.FUNCTION_PARSERS[name] for name in ("EXTRACT", "POSITION", "SUBSTRING")},
+        "CAST": lambda self: self.closed(self.conversion(safe=False)),
+        "TRY_CAST": lambda self: self.closed(self.conversion(safe=True)),
+        "TRIM": lambda self: self.closed(self.trim()),
+        "SUBSTRING": lambda self: self.closed(self.substring()),
+        "EXTRACT": lambda self: self.closed(self._parse_extract()),
+        "POSITION": lambda self: self.closed(self._parse_position()),
     }
     QUERY_MODIFIER_PARSERS: ClassVar = {
         **{clause: _in_order(clause) for clause in (*_CLAUSES, *_LIMITS)},
@@ -105,6 +107,12 @@ class _Parser(Parser):
     def validate_expression(self, expression: Any, args: Any = None) -> Any:
         interruption_point()
         return super().validate_expression(expression, args)
+
+    def closed(self, call: exp.Expr) -> exp.Expr:
+        """Require the closing parenthesis, which sqlglot treats as optional after these functions."""
+        if self._curr.token_type is not TokenType.R_PAREN:
+            self.raise_error("Expected )")
+        return call
 
     def fill(self) -> Fill:
         self._advance()
@@ -130,8 +138,6 @@ class _Parser(Parser):
             self._match_text_seq("PRECISION")
         if self._match(TokenType.L_PAREN):
             raise unsupported(f"the type {name} with a length or precision")
-        self._match_r_paren()
-        self._retreat(self._index - 1)
         return Conversion(this=value, to=name, safe=safe)
 
     def trim(self) -> exp.Anonymous:
@@ -140,6 +146,15 @@ class _Parser(Parser):
         if self._match(TokenType.FROM):
             arguments.insert(0, self._required(self._parse_bitwise()))
         return exp.Anonymous(this={"LEADING": "ltrim", "TRAILING": "rtrim"}.get(side, "trim"), expressions=arguments)
+
+    def substring(self) -> exp.Anonymous:
+        """sqlglot's own rule invents a literal for a missing start, which would be read as a number of the shape."""
+        arguments = self._parse_csv(self._parse_bitwise)
+        if self._match(TokenType.FROM):
+            arguments.append(self._required(self._parse_bitwise()))
+            if self._match(TokenType.FOR):
+                arguments.append(self._required(self._parse_bitwise()))
+        return exp.Anonymous(this="substring", expressions=arguments)
 
     def _parse_join(self, *args: Any, **options: Any) -> exp.Join | None:
         first, tolerance = self._curr.token_type, None

@@ -266,13 +266,9 @@ def _scalar_subquery(compiler: Compiler, node: exp.Expr) -> Value:
     return Value(relation, column.type)
 
 
-def _written_with_keywords(name: str, *parts: str) -> Callable[[Compiler, exp.Expr], Value]:
-    def translate(compiler: Compiler, node: exp.Expr) -> Value:
-        allow_only(node, *parts)
-        arguments = [compiler.value(node.args[part]) for part in parts if node.args.get(part) is not None]
-        return _call_with(compiler, FUNCTIONS[name], arguments)
-
-    return translate
+def _position(compiler: Compiler, node: exp.StrPosition) -> Value:
+    allow_only(node, "this", "substr")
+    return _call_with(compiler, FUNCTIONS["strpos"], [compiler.value(node.this), compiler.value(node.args["substr"])])
 
 
 def _call(compiler: Compiler, node: exp.Expr) -> Value:
@@ -438,8 +434,7 @@ _TRANSLATIONS: dict[type, Callable[[Compiler, Any], Value]] = {
     exp.Case: _case,
     Conversion: _conversion,
     exp.Extract: _extract,
-    exp.Substring: _written_with_keywords("substring", "this", "start", "length"),
-    exp.StrPosition: _written_with_keywords("strpos", "this", "substr"),
+    exp.StrPosition: _position,
     exp.Subquery: _scalar_subquery,
     exp.Exists: lambda compiler, node: computed(f"EXISTS {compiler.relation(node.this).sql}", BOOLEAN),
 }

@@ -15,7 +15,7 @@ from iotdb_cluster.tables.select.errors import shortened
 from iotdb_cluster.tables.select.literals import Statement
 from iotdb_cluster.tables.select.plans import DirectRead, ScanPlan
 from iotdb_cluster.tables.select.times import Calendar
-from iotdb_cluster.tables.select.values import Type, Value
+from iotdb_cluster.tables.select.values import NULL, Type, Value
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +43,8 @@ class Ordering(NamedTuple):
 
 
 def order_by(keys: Sequence[Ordering]) -> str:
-    return " ORDER BY " + ", ".join(key.sql + key.direction for key in keys) if keys else ""
+    terms = [key.sql + key.direction for key in keys if key.sql != NULL.sql]  # DuckDB refuses a bare NULL
+    return " ORDER BY " + ", ".join(terms) if terms else ""
 
 
 class Origin(NamedTuple):

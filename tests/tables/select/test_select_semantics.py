@@ -97,6 +97,7 @@ QUERIES = {
     "SELECT v % 2 + 1, count(*) FROM m GROUP BY v % 2 ORDER BY count(*) DESC, v % 2": [(2, 3), (1, 1), (None, 1)],
     "SELECT k, sum(v), rank() OVER (ORDER BY sum(v)) FROM m GROUP BY (k) ORDER BY 3": [("b", 7.0, 1), ("a", 8.0, 2)],
     "SELECT k, (SELECT max(code) FROM e WHERE e.k = m.k) FROM m GROUP BY k ORDER BY k": [("a", 100), ("b", 300)],
+    "SELECT substring(k FROM 1 FOR 1) FROM m ORDER BY null, v LIMIT 1": [("a",)],
     "SELECT 1 FROM m HAVING count(*) > 1": [(1,)],
     "SELECT first(v), last_by(k, time), sum(DISTINCT v % 2) FROM m": [(1, "a", 1.0)],
     "SELECT DISTINCT upper(k) FROM m ORDER BY upper(k) DESC": [("B",), ("A",)],
@@ -137,7 +138,8 @@ ERRORS = {
         "SELECT v FROM m /* open", "SELECT * FROM m JOIN e", "SELECT v FROM m FILL METHOD NEAREST", "SELECT (1",
         "SELECT v FROM m GROUP BY", "SELECT v FROM m WHERE v IN ()", "SELECT * FROM root.a.b", "SELECT v + FROM m",
         "SELECT CAST(v AS) FROM m", "SELECT CAST(v AS INT32 FROM m", "SELECT sum(*) FROM m",
-        "SELECT v FROM m LIMIT 1 2", "EXPLAIN DROP TABLE m", "SELECT * FROM 'm'", "SELECT v AS FROM m", "EXPLAIN",
+        "SELECT v FROM m LIMIT 1 2", "EXPLAIN DROP TABLE m", "SELECT * FROM 'm'", "SELECT v AS FROM m",
+        "SELECT substring(k FOR 2) FROM m", "SELECT trim(k FROM m", "EXPLAIN",
     ],
     701: [
         "SELECT v FROM m WHERE v", "SELECT v FROM m WHERE k = 1", "SELECT k FROM m GROUP BY v", "SELECT 2025-02-30",
