@@ -227,7 +227,7 @@ def check_windows(reader: ReadInterface, series: Series, points: dict[int, Any],
         starts, ends = [MIN], [MAX]
     with_values, with_sums = rng.random() < 0.8, rng.random() < 0.8
     got = statistics_of(
-        [reader], [(*series, np.array(starts, np.int64))], np.array(ends, np.int64), values=with_values, sums=with_sums
+        [reader], [series], np.array(starts, np.int64), np.array(ends, np.int64), values=with_values, sums=with_sums
     )
     for at, (low, high) in enumerate(zip(starts, ends, strict=True)):
         want = expected_statistics(kind, points, low, high)

@@ -96,7 +96,7 @@ def _fingerprint(files: Sequence[DataFile], options: TsFileOptions) -> str:
     return digest.hexdigest()
 
 
-def _tablets(block: Block, device: str) -> Iterator[Tablet]:
+def block_tablets(block: Block, device: str) -> Iterator[Tablet]:
     names, types, columns = zip(*block.fields, strict=True)
     shape = client_shape(tuple(map(internal_node, names)), types)
     return split_rows((AlignedTablet if block.is_aligned else Tablet)(device, shape, block.times, list(columns)))
@@ -250,7 +250,7 @@ class _Import:
             times = [*self._time_range, block.times.item(0), block.times.item(-1)]
             self._time_range = [min(times), max(times)]
             if isinstance(block.device, str):
-                tablets += _tablets(block, device)
+                tablets += block_tablets(block, device)
                 cells += len(block.times) * len(block.fields)
             else:
                 rows.add(block)
