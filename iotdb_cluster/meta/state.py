@@ -242,9 +242,11 @@ class MetaState:
 
     def check_restorable(self, backup: str) -> None:
         """Raise CallerError unless the cluster has no databases, or an incomplete restore of this same backup."""
-        if not len(self._storage_groups) or (self._restore is not None and self._restore.backup == backup):
+        # A view has no storage group, but its id may be that of a table in the backup.
+        is_empty = not len(self._storage_groups) and not any(self.tables.all_tables())
+        if is_empty or (self._restore is not None and self._restore.backup == backup):
             return
-        text = "this cluster already has storage groups: restore into a new cluster"
+        text = "this cluster already has storage groups, tables or views: restore into a new cluster"
         if self._restore is not None:
             text = "the restore of another backup is incomplete: repeat that one, or drop all databases first"
         raise CallerError(Status.QUERY_PROCESS_ERROR, text)

@@ -11,7 +11,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta.fields import Fields
 from iotdb_cluster.meta.storage_groups import StorageGroups
 from iotdb_cluster.meta.table_catalog import TableCatalog
-from iotdb_cluster.tables.changes import AnyChange, CreateTable, DropTable
+from iotdb_cluster.tables.changes import AnyChange, CreateDatabase, DropDatabase, DropTable
 
 
 def change_tables(
@@ -29,8 +29,9 @@ def change_tables(
         raise CallerError(
             Status.INTERNAL_SERVER_ERROR, f"a change of the table catalog is malformed: {error}"
         ) from None
-    if restoring and isinstance(change, CreateTable):  # its id may be that of a table in the backup
-        raise CallerError(Status.STORAGE_GROUP_NOT_READY, "a restore is incomplete: create the table when it is done")
+    # A new table or column could get an id that the backup uses, and a renamed table would be installed twice.
+    if restoring and not isinstance(change, CreateDatabase | DropDatabase | DropTable):
+        raise CallerError(Status.STORAGE_GROUP_NOT_READY, "a restore is incomplete: try again when it is done")
     try:
         removed, stored = catalog.apply(change)
     except CallerError as error:
@@ -48,7 +49,7 @@ def change_tables(
 def restore_storage(catalog: TableCatalog, groups: StorageGroups, index: int, path: str) -> None:
     """Create the storage group of a restored table, unless an earlier attempt did."""
     if all(table.storage_path != path for table in catalog.all_tables()):
-        raise CallerError(Status.METADATA_ERROR, f"the table of {path} was dropped or renamed during the restore")
+        raise CallerError(Status.METADATA_ERROR, f"the table of {path} was dropped during the restore")
     if groups.by_path(path) is None:
         groups.create_hidden(path, index)
 

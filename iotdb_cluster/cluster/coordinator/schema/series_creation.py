@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog
 from iotdb_cluster.cluster.coordinator.schema.set_requests import (
@@ -14,11 +14,13 @@ from iotdb_cluster.cluster.coordinator.schema.set_requests import (
 from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
+from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.data.entries import CreateSeries
 from iotdb_cluster.data.set_lookups import SetLookup
 from iotdb_cluster.schema import Facts, SeriesSpec, check_spec, facts_of, split_device
 
 SPECS_PER_STEP = 2_000  # grouped into sets without yielding the event loop
+SPEC_CHARS_PER_ENTRY = 128 * KIB  # of paths and attributes, which are long in the restore of some tables
 
 
 async def create_declared(
@@ -85,12 +87,21 @@ def _errors_of(lookup: SetLookup, entry: Sequence[Creation]) -> Mapping[str, Cal
     return errors
 
 
+def _spec_entries(specs: Sequence[SeriesSpec]) -> Iterator[tuple[SeriesSpec, ...]]:
+    start = chars = 0
+    for end, spec in enumerate(specs, 1):
+        chars += len(spec.path) + sum(map(len, spec.attributes.values()))
+        if end - start == SERIES_PER_ENTRY or chars >= SPEC_CHARS_PER_ENTRY or end == len(specs):
+            yield tuple(specs[start:end])
+            start, chars = end, 0
+
+
 async def _create_each(
     catalog: Catalog, group: StorageGroupRef, specs: Sequence[SeriesSpec], deadline: Deadline
 ) -> list[CallerError | None]:
     outcomes: list[CallerError | None] = []
-    for start in range(0, len(specs), SERIES_PER_ENTRY):
-        body = CreateSeries(group.path, tuple(specs[start : start + SERIES_PER_ENTRY]))
+    for entry in _spec_entries(specs):
+        body = CreateSeries(group.path, entry)
         try:
             failures = (await catalog.at_schema_slot(group, body, deadline))["series"]
             outcomes += [
