@@ -97,6 +97,16 @@ def test_a_tablet_creates_only_what_its_user_may_create(trial: Trial, root: SqlS
         assert root(f"SELECT k, w FROM {table} WHERE time = 5") == [("a", 5)]
 
 
+def test_renaming_a_table_gives_no_new_privilege_on_it(trial: Trial, root: SqlSession) -> None:
+    anna = SqlSession(trial, user="anna")
+    root("GRANT DROP ON t TO USER anna")
+    root("GRANT CREATE, SELECT ON mine TO USER anna")
+    assert anna.code("ALTER TABLE t RENAME TO mine") == DENIED
+    root("GRANT SELECT ON t TO USER anna")
+    anna("ALTER TABLE t RENAME TO mine")
+    assert anna("SELECT v FROM mine") == [(1,)]
+
+
 def test_read_only_mode_refuses_changes(root: SqlSession) -> None:
     root("SET SYSTEM TO READONLY")
     try:

@@ -6,9 +6,12 @@ from unittest.mock import patch
 
 import pytest
 
+from iotdb_cluster.cluster.coordinator.tables.definitions import change_catalog
+from iotdb_cluster.cluster.operations.restore_metadata import MetadataRestore
 from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.schema import SchemaTree
+from iotdb_cluster.tables.changes import AnyChange, RenameColumn, RenameTable
 from tests.cluster.operations.test_cluster_restore import SETTINGS, files_below, run_job, target_with
 from tests.cluster.trial import Trial
 from tests.tables.sessions import ATTRIBUTE, FIELD, TAG, SqlSession
@@ -100,6 +103,49 @@ def test_a_restore_carries_tables_views_and_grants() -> None:
         sql("INSERT INTO later SELECT time, site, unit, v FROM m")
         assert sql("SELECT count(*) FROM later") == [(len(model.values),)]
         model.check(SqlSession(target, 1, "anna"))
+
+
+def test_a_restore_takes_long_attributes_and_keeps_table_ids_unique() -> None:
+    rows = [(1, 1, str(number), f"{number:x>40000}", None) for number in range(130)]  # more than fits in a log entry
+    with Trial(1, nodes=1, replication=1, partition_interval_ms=WEEK_MS) as source:
+        SqlSession(source)("CREATE DATABASE plant")
+        SqlSession(source).insert("m", COLUMNS, rows)
+        assert not run_job(source, "backup")["failure"]
+        backup = dict(files_below(source.disk(1), "/backup"))
+    with target_with(backup) as target:
+        sql = SqlSession(target)
+        sql("CREATE DATABASE plant")
+        sql("CREATE VIEW v (x DOUBLE FIELD) AS root.p.**")  # has the id of `m`, so dropping it would drop those rows
+        assert "tables or views" in str(run_job(target, "restore")["failure"])
+        sql("DROP VIEW v")
+        with patch.object(MetadataRestore, "finish", side_effect=OSError("interrupted")):
+            assert run_job(target, "restore")["failure"]
+        for change in ("RENAME TO n", "ADD COLUMN w INT32"):  # the next attempt installs the old definition again
+            with pytest.raises(CallerError, match="restore is incomplete"):
+                sql(f"ALTER TABLE m {change}")
+        assert not run_job(target, "restore")["failure"]
+        assert sorted(sql("SELECT * FROM m")) == sorted(rows)
+
+
+@pytest.mark.parametrize(
+    ("concurrent", "query"),
+    [
+        (RenameColumn("plant", table="m", column="v", new_name="w"), "SELECT w FROM m"),
+        (RenameTable("plant", table="m", new_name="n"), "SELECT v FROM n"),
+    ],
+)
+def test_drop_column_keeps_the_values_of_what_was_renamed_meanwhile(concurrent: AnyChange, query: str) -> None:
+    async def overtaken(node: Any, change: AnyChange, deadline: Any) -> None:
+        await change_catalog(node, concurrent, deadline)
+        await change_catalog(node, change, deadline)
+
+    with Trial(1, nodes=1, replication=1) as trial:
+        sql = SqlSession(trial)
+        sql("CREATE DATABASE plant")
+        sql.insert("m", COLUMNS, [(1, 7, "a", None, None)])
+        with patch("iotdb_cluster.cluster.coordinator.tables.statements.change_catalog", overtaken):
+            sql("ALTER TABLE IF EXISTS m DROP COLUMN IF EXISTS v")
+        assert sql(query) == [(7,)]
 
 
 def test_attributes_are_logged_only_when_they_change_on_any_node() -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from iotdb_cluster.auth.table_privileges import Scope, TablePrivilege
+from iotdb_cluster.cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.meta import FLEET_LEVEL, commands
@@ -20,7 +21,7 @@ async def change_catalog(node: NodeContext, change: changes.AnyChange, deadline:
         raise table_error(TableStatus(code), message)
 
 
-def needed_privileges(change: changes.AnyChange) -> list[tuple[TablePrivilege, Scope]]:
+def needed_privileges(change: changes.AnyChange, access: TableAccess) -> list[tuple[TablePrivilege, Scope]]:
     scope = Scope(change.database, getattr(change, "table", ""))
     match change:
         case changes.CreateTable(replace=True):
@@ -29,6 +30,8 @@ def needed_privileges(change: changes.AnyChange) -> list[tuple[TablePrivilege, S
             return [(TablePrivilege.CREATE, scope)]
         case changes.DropDatabase() | changes.DropTable():
             return [(TablePrivilege.DROP, scope)]
-        case changes.RenameTable(new_name=name):  # grants belong to names, so ALTER alone could open a table to others
-            return [(TablePrivilege.DROP, scope), (TablePrivilege.CREATE, Scope(change.database, name))]
+        case changes.RenameTable(new_name=name):  # grants belong to names, so a new name must not add privileges
+            new = Scope(change.database, name)
+            held = [item for item in TablePrivilege if item is not TablePrivilege.CREATE and access.permits(item, new)]
+            return [(TablePrivilege.DROP, scope), (TablePrivilege.CREATE, new), *((item, scope) for item in held)]
     return [(TablePrivilege.ALTER, scope)]

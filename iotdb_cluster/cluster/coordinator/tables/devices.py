@@ -169,6 +169,10 @@ class TableDevices:
 
     async def free_column(self, call: StatementCall, table: Table, column: TableColumn) -> None:
         """Delete the values of a dropped column; `table` is the definition that still has it."""
+        await self._node.meta.barrier(self._deadline())
+        current = next((item for item in self._node.meta.state.tables.all_tables() if item.id == table.id), None)
+        if current is None or any(item.id == column.id for item in current.columns):
+            return  # after a concurrent rename, the statement dropped nothing or another column
         if column.category is Category.FIELD:
             await self._delete(table, IntentKind.TIMESERIES, field_patterns(table, column))
             return

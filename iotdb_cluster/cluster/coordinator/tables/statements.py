@@ -170,7 +170,7 @@ class TableStatements:
 
     async def _define(self, call: StatementCall, statement: st.Define) -> None:
         node, change, access = self._node, statement.change, TableAccess(self._node, call.session.user)
-        for privilege, scope in needed_privileges(change):
+        for privilege, scope in needed_privileges(change, access):
             access.require(privilege, scope)
         if statement.partition_interval not in (None, node.partition_interval):
             raise semantic_error(f"TIME_PARTITION_INTERVAL is {node.partition_interval} in this cluster: leave it out")
