@@ -18,7 +18,14 @@ from typing import Any
 
 from iotdb_cluster.cluster.log import Compact
 from iotdb_cluster.cluster.multiraft import Group
-from iotdb_cluster.cluster.replicas import DataMachine, LowWaterMarks, MetaMachine, NodeContext
+from iotdb_cluster.cluster.replicas import (
+    DataMachine,
+    LowWaterMarks,
+    MetaMachine,
+    NodeContext,
+    current_here,
+    is_current,
+)
 from iotdb_cluster.cluster.serving import PointServing
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import FLUSH, Flush
@@ -50,6 +57,7 @@ CROWDED_MAX = 2.0  # multiple of the log's limit beyond which entries are not ev
 SMALL_FLUSHES = UPKEEP_THREADS  # so many units are flushed at a time ...
 SMALL_FLUSH_BYTES = 64 * 1024  # ... if none of them has more in memory
 GIVEN_BACK_BYTES = 32 * MIB  # the system gets back what flushes have freed when it is so much
+CATCH_UP_MS_MAX = 1_000  # for which FLUSH waits until a replica has applied all acknowledged writes
 ABSENT_MS = 3_000  # a member is absent if its leader has not heard from it for this long
 
 
@@ -492,6 +500,7 @@ class Checkpointer:
 
     async def _flush_call(self, asked: Flush, deadline: Deadline) -> None:
         """Let `run` do it: a flush must survive its caller, and a disk error must stop the node."""
+        await asyncio.gather(*(self._catch_up(number, deadline) for number in self._node.machines))
         named = asked.storage_groups
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._requests.append((None if named is None else frozenset(named), waiter))
@@ -501,6 +510,15 @@ class Checkpointer:
                 await waiter
         except TimeoutError:
             raise CallerError(Status.TIME_OUT, "the flush has begun and is being carried out") from None
+
+    async def _catch_up(self, number: int, deadline: Deadline) -> None:
+        """Apply the acknowledged writes that a follower has deferred or not yet seen committed."""
+        driver = self._node.driver
+        try:
+            if not is_current(driver, number):
+                await current_here(driver, [number], deadline.within(CATCH_UP_MS_MAX))
+        except CallerError as error:  # a group without a quorum must not keep a node from flushing
+            logger.info("group %d is flushed as far as this replica has applied it: %s", number, error.message)
 
 
 def _has(members: ConfState, replica: int) -> bool:
