@@ -14,7 +14,10 @@ from iotdb_cluster.dialects.versions import (
     V0_13,
     V1_0,
     dialect_of_login,
+    dialect_of_release,
     with_exact_patterns,
+    with_numbered_privileges,
+    with_older_login,
 )
 
 __all__ = [
@@ -27,5 +30,8 @@ __all__ = [
     "V1_0",
     "Dialect",
     "dialect_of_login",
+    "dialect_of_release",
     "with_exact_patterns",
+    "with_numbered_privileges",
+    "with_older_login",
 ]

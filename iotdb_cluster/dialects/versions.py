@@ -115,6 +115,23 @@ def dialect_of_login(version: str) -> Dialect:
     return _BY_LOGIN_NAME.get(version, CURRENT_DIALECT)
 
 
+def dialect_of_release(release: str) -> Dialect | None:
+    """Return the dialect of an Apache IoTDB server of this release, or None for releases before 0.12."""
+    if not release.startswith("0.") or release.startswith("0.14"):
+        return V1_0
+    return {"0.12": V0_12, "0.13": V0_13}.get(release[:4])
+
+
+def with_older_login(dialect: Dialect) -> Dialect | None:
+    """Return the dialect with the login name that IoTDB 0.13 and 1.0.0 require; None if they accept its own."""
+    return replace(dialect, login_name=V0_13.login_name) if dialect is V1_0 else None
+
+
+def with_numbered_privileges(dialect: Dialect) -> Dialect:
+    """Return the closest dialect in which the privileges of releases before 1.3 can be granted."""
+    return V0_13 if dialect.exact_patterns else V0_12
+
+
 def with_exact_patterns(dialect: Dialect) -> Dialect:
     """Return the dialect of a session that has made a call which only clients with exact patterns have."""
     return dialect if dialect.exact_patterns else V0_13

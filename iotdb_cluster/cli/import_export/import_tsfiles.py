@@ -31,6 +31,7 @@ from iotdb_cluster.cli.tsfile.index import FIELD
 from iotdb_cluster.cli.tsfile.paths import internal_node, internal_path, split_nodes
 from iotdb_cluster.cli.tsfile.reader import Block, Reader
 from iotdb_cluster.common.columns import Tablet, client_shape, only_device
+from iotdb_cluster.dialects import dialect_of_release
 from iotdb_cluster.sql.names import shown_path
 
 GROUP_CELLS_MAX, GROUP_TABLETS_MAX = 100_000, 2_000  # of the small tablets that are sent together
@@ -156,9 +157,10 @@ class _Import:
 
     def _open(self, file: DataFile) -> Reader:
         version = self._options.source_version
-        is_0_12 = None if version is None else version.startswith("0.12")
+        dialect = None if version is None else dialect_of_release(version)
+        prefix_paths = None if dialect is None else not dialect.exact_patterns
         try:
-            return Reader(file.path, lambda message: self._report(file, message), is_0_12)
+            return Reader(file.path, lambda message: self._report(file, message), prefix_paths)
         except FileNotFoundError:
             raise Unclear(
                 f"{file.path} has disappeared; stop IoTDB, which compacts its files, and import again"

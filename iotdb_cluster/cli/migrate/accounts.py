@@ -13,7 +13,7 @@ from iotdb_cluster.cli.migrate.batches import Endpoints
 from iotdb_cluster.cli.migrate.servers import Server, backquoted, first_cell
 from iotdb_cluster.cli.migrate.state import State
 from iotdb_cluster.cli.tsfile.paths import split_nodes
-from iotdb_cluster.dialects import V0_12, V0_13, Dialect
+from iotdb_cluster.dialects import Dialect, with_numbered_privileges
 
 USER, ROLE = "USER", "ROLE"
 _SYNTAX_ERROR = 700
@@ -71,7 +71,7 @@ class AccountCopy:
     ) -> None:
         source, reader, self._target = tree
         self._source, self._reader, self._tables, self._state = source, reader, tables, state
-        dialect = V0_13 if source.dialect.exact_patterns else V0_12
+        dialect = with_numbered_privileges(source.dialect)
         self._legacy = Server(reader.title, lambda: connect(dialect), dialect, is_source=False)
 
     def run(self, dry_run: bool) -> None:

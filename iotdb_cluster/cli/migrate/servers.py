@@ -6,13 +6,12 @@ import re
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
-from dataclasses import replace
 from typing import Any, TypeVar
 
 from iotdb_cluster.cli.client.connection import Connection, Refused, ResultPage, Results
 from iotdb_cluster.cli.import_export.import_session import CONNECTION_ERRORS, Unconfirmed, is_refusal
 from iotdb_cluster.cli.tsfile.paths import name_of, split_nodes
-from iotdb_cluster.dialects import V0_12, V0_13, V1_0, Dialect
+from iotdb_cluster.dialects import CURRENT_DIALECT, Dialect, dialect_of_release, with_older_login
 
 QUERY_S_MAX = 1_800
 FETCH_ROWS = 20_000
@@ -122,25 +121,24 @@ def retrying(action: Callable[[], _Result], retry_s: float) -> _Result:
 
 def dialect_of_version(version: str) -> Dialect:
     """Raises ValueError for releases before 0.12."""
-    if not version.startswith("0.") or version.startswith("0.14"):
-        return V1_0
-    if version[:4] not in ("0.12", "0.13"):
+    dialect = dialect_of_release(version)
+    if dialect is None:
         raise ValueError(f"IoTDB {version} is not supported; upgrade it to 0.12 or later first")
-    return V0_12 if version.startswith("0.12") else V0_13
+    return dialect
 
 
 def detect_dialect(connect: Callable[[Dialect], Connection], version: str | None) -> tuple[Dialect, str, str]:
     """Return the dialect, the release and the timestamp precision of a server. `version` overrides its own."""
-    newest = V1_0 if version is None else dialect_of_version(version)
+    preferred = CURRENT_DIALECT if version is None else dialect_of_version(version)
+    accepted = preferred
     try:
-        connection = connect(newest)
+        connection = connect(preferred)
     except (*CONNECTION_ERRORS, Refused):
-        if newest is not V1_0:
+        if (older := with_older_login(preferred)) is None:
             raise
-        newest = replace(V1_0, login_name=V0_13.login_name)  # 0.13 and 1.0.0 refuse the name of the newer dialect
-        connection = connect(newest)
+        connection, accepted = connect(older), older
     with closing(connection):
         properties = connection.call("getProperties")
     version = version or properties.version
     dialect = dialect_of_version(version)
-    return newest if dialect is V1_0 else dialect, version, properties.timestampPrecision
+    return accepted if dialect is preferred else dialect, version, properties.timestampPrecision

@@ -30,7 +30,7 @@ class _TreeDeletion(NamedTuple):
     start: int
     end: int
     file_size: int  # chunks that were written after the deletion start at or beyond this offset
-    may_be_0_12: bool
+    may_be_prefix: bool
 
 
 class _TableDeletion(NamedTuple):
@@ -41,10 +41,10 @@ class _TableDeletion(NamedTuple):
 
 
 class Deletions:
-    """`is_0_12` says whether IoTDB 0.12 wrote the file, in which a path includes all below it; None if unknown."""
+    """`prefix_paths` says whether a path includes everything below it, as in IoTDB 0.12; None if unknown."""
 
-    def __init__(self, tsfile: Path, file_format: int, is_0_12: bool | None) -> None:
-        self._is_0_12 = is_0_12 if file_format == 3 else False
+    def __init__(self, tsfile: Path, file_format: int, prefix_paths: bool | None) -> None:
+        self._prefix_paths = prefix_paths if file_format == 3 else False
         self._by_prefix: dict[tuple[str, ...], list[_TreeDeletion]] = defaultdict(list)
         self._by_table: dict[str | None, list[_TableDeletion]] = defaultdict(list)
         for suffix, read in zip(SUFFIXES, (self._read_text, self._read_binary), strict=True):
@@ -55,11 +55,11 @@ class Deletions:
             except TsFileError as error:
                 raise TsFileError(f"its {suffix} file: {error}") from None
 
-    def _add(self, path: str, start: int, end: int, file_size: int, may_be_0_12: bool) -> None:
+    def _add(self, path: str, start: int, end: int, file_size: int, may_be_prefix: bool) -> None:
         pattern = PathPattern(path)
         if pattern.prefix[:1] != ("root",):
             raise corrupt(f"{path[:100]!r} is not a path")
-        self._by_prefix[pattern.prefix].append(_TreeDeletion(pattern, start, end, file_size, may_be_0_12))
+        self._by_prefix[pattern.prefix].append(_TreeDeletion(pattern, start, end, file_size, may_be_prefix))
 
     def _read_text(self, data: bytes) -> None:
         *lines, rest = decode_name(data).replace("\r\n", "\n").split("\n")
@@ -90,13 +90,13 @@ class Deletions:
             return []
         names, statistics, intervals = (*device, name_of(chunk.name)), chunk.statistics, []
         for size in range(1, len(names) + 1):
-            for pattern, start, end, file_size, may_be_0_12 in self._by_prefix.get(names[:size], ()):
+            for pattern, start, end, file_size, may_be_prefix in self._by_prefix.get(names[:size], ()):
                 if chunk.offset >= file_size or end < statistics.start or start > statistics.end:
                     continue
                 if pattern.matches(names):
                     intervals.append((start, end))
-                elif may_be_0_12 and self._is_0_12 is not False and pattern.covers(names):
-                    if self._is_0_12 is None:
+                elif may_be_prefix and self._prefix_paths is not False and pattern.covers(names):
+                    if self._prefix_paths is None:
                         raise TsFileError(
                             f"the deletion of {pattern.text} includes this series in IoTDB 0.12, but not in later "
                             "releases; use --source-version to say which one wrote the file"

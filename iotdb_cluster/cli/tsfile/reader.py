@@ -75,10 +75,10 @@ def _overlap(chunks: list[Chunk]) -> bool:
 class Reader:
     """Reads one file. An invalid index raises TsFileError; an invalid chunk or page is reported and skipped."""
 
-    def __init__(self, path: Path, report: Callable[[str], None], is_0_12: bool | None = None) -> None:
+    def __init__(self, path: Path, report: Callable[[str], None], prefix_paths: bool | None = None) -> None:
         self.file = TsFile(path)
         try:
-            self._deletions = Deletions(path, self.file.format, is_0_12)
+            self._deletions = Deletions(path, self.file.format, prefix_paths)
         except BaseException:
             self.file.close()
             raise

@@ -23,9 +23,9 @@ MUTATIONS = int(os.environ.get("TSFILE_MUTATIONS", "150"))
 write_tsfile = runpy.run_path(str(HERE / "tsfile_writer.py"))["write_tsfile"]
 
 
-def read(path: Path, is_0_12: bool | None = None) -> tuple[dict[tuple[str, str, int], Any], list[str]]:
+def read(path: Path, prefix_paths: bool | None = None) -> tuple[dict[tuple[str, str, int], Any], list[str]]:
     points, errors = {}, []
-    with closing(Reader(path, errors.append, is_0_12)) as reader:
+    with closing(Reader(path, errors.append, prefix_paths)) as reader:
         for block in reader.blocks():
             for name, kind, column in block.fields:
                 series = f"{block.device}.{name}"
@@ -36,8 +36,8 @@ def read(path: Path, is_0_12: bool | None = None) -> tuple[dict[tuple[str, str, 
     return points, errors
 
 
-def times_of(path: Path, is_0_12: bool | None = None) -> dict[str, list[int]]:
-    points, errors = read(path, is_0_12)
+def times_of(path: Path, prefix_paths: bool | None = None) -> dict[str, list[int]]:
+    points, errors = read(path, prefix_paths)
     assert errors == []
     times: dict[str, list[int]] = {}
     for series, _, time in sorted(points):
