@@ -24,7 +24,6 @@ from iotdb_cluster.cluster.replicas import (
     MetaMachine,
     NodeContext,
     current_here,
-    is_current,
 )
 from iotdb_cluster.cluster.serving import PointServing
 from iotdb_cluster.cluster.transport import Deadline
@@ -122,6 +121,7 @@ class Checkpointer:
         requests, self._requests = self._requests, []
         wanted = [groups for groups, _ in requests if groups is not None]
         everything = len(wanted) < len(requests)
+        await asyncio.gather(*map(self._catch_up, self._node.machines))
         done = True
         for number in list(self._node.machines):
             if everything:
@@ -500,7 +500,6 @@ class Checkpointer:
 
     async def _flush_call(self, asked: Flush, deadline: Deadline) -> None:
         """Let `run` do it: a flush must survive its caller, and a disk error must stop the node."""
-        await asyncio.gather(*(self._catch_up(number, deadline) for number in self._node.machines))
         named = asked.storage_groups
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._requests.append((None if named is None else frozenset(named), waiter))
@@ -511,12 +510,10 @@ class Checkpointer:
         except TimeoutError:
             raise CallerError(Status.TIME_OUT, "the flush has begun and is being carried out") from None
 
-    async def _catch_up(self, number: int, deadline: Deadline) -> None:
+    async def _catch_up(self, number: int) -> None:
         """Apply the acknowledged writes that a follower has deferred or not yet seen committed."""
-        driver = self._node.driver
         try:
-            if not is_current(driver, number):
-                await current_here(driver, [number], deadline.within(CATCH_UP_MS_MAX))
+            await current_here(self._node.driver, [number], self._node.deadline(CATCH_UP_MS_MAX))
         except CallerError as error:  # a group without a quorum must not keep a node from flushing
             logger.info("group %d is flushed as far as this replica has applied it: %s", number, error.message)
 
