@@ -230,7 +230,7 @@ def group_subject(seed: int, compacted: bool) -> Subject:
 
 
 def log_subject(seed: int) -> Subject:
-    kit = load("cluster_log/conftest.py")
+    kit = load("cluster/log/conftest.py")
     bench = kit.Bench(seed)
     generator, model = kit.Generator(random.Random(seed)), kit.Model()
     submissions = []

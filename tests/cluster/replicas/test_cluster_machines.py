@@ -521,7 +521,7 @@ def reconcilers(
 
     state = SimpleNamespace(
         bootstrapped=True,
-        storage_groups=lambda dropping: [SimpleNamespace(id=9, path="root.sg", changed=40, dropping=dropping)],
+        storage_groups=lambda dropping, **_: [SimpleNamespace(id=9, path="root.sg", changed=40, dropping=dropping)],
         owner_of_slot=lambda _: (SimpleNamespace(id=7), 1),
         slot_map=SimpleNamespace(schema_slot_of=len),
     )

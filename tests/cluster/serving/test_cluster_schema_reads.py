@@ -10,6 +10,7 @@ from iotdb_cluster.cluster.serving.schema import SchemaServing
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import SCHEMA, SchemaQuestion
 from iotdb_cluster.common.columns import DataType
+from iotdb_cluster.data.shards import Sharding
 from iotdb_cluster.schema import SchemaTree, SeriesSpec
 from tests.cluster.shell import context_of, run_virtual, world_of
 
@@ -31,10 +32,13 @@ class Tree(SchemaTree):
 
 def responses(tree: Tree, question: str, patterns: list[str], count: int) -> list[Any]:
     async def main() -> list[Any]:
-        data = SimpleNamespace(schema=lambda *_: SimpleNamespace(tree=tree, epoch=3, directory={}))
+        def schema(*_: Any) -> Any:
+            return SimpleNamespace(tree=tree, epoch=3, changed=len(tree), partitions=list, sharding=Sharding())
+
+        data = SimpleNamespace(schema=schema)
         node = context_of(
             world_of(1),
-            driver=SimpleNamespace(groups={7: SimpleNamespace(id=7)}),
+            driver=SimpleNamespace(groups={7: SimpleNamespace(id=7, generation=1)}),
             machines={7: SimpleNamespace(data=data)},
             settings=SimpleNamespace(read_lag_max=None, float_precision=2),
         )

@@ -24,6 +24,7 @@ from iotdb_cluster.cluster.transport import Deadline, ProposedEntry
 from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
 from iotdb_cluster.common.errors import CallerError, Moved, OutcomeUnknown, StaleSchema, Status
 from iotdb_cluster.common.request_ids import RequestId
+from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.data.bodies import Kind
 from iotdb_cluster.data.cutting import times_of
 from iotdb_cluster.data.entries import INSERTS, Header, decode_header, decode_points, units_of
@@ -65,7 +66,8 @@ class FakeCatalog(Catalog):
         assert seen == self.version
         self.refreshed += 1
 
-    async def storage_group(self, device: str, _: Deadline) -> StorageGroupRef:
+    async def storage_group(self, device: str, _: Deadline, *, hidden: bool = False) -> StorageGroupRef:
+        assert not (hidden and is_table_path(device))
         if device.startswith("root.other"):
             return StorageGroupRef(6, "root.other", None)
         return self.group
