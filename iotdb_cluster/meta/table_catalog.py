@@ -48,6 +48,11 @@ class TableCatalog:
     def databases(self) -> list[Database]:
         return [database for _, database in sorted(self._databases.items())]
 
+    @property
+    def dropped_count(self) -> int:
+        """How many tables and views have been dropped so far."""
+        return self._last_id - sum(map(len, self._tables.values()))
+
     def database(self, name: str) -> Database | None:
         return self._databases.get(name)
 

@@ -255,6 +255,13 @@ class ClientHandler(Protocol):
         """Write a relational tablet: its device is the name of a table, and `categories` has a code per column."""
         ...
 
+    async def insert_lines(self, session: Session, database: str, body: bytes, unit_ns: int) -> None:
+        """Write Influx line protocol whose timestamps count `unit_ns` nanoseconds.
+
+        After a final error, the lines that its message does not count as dropped are durable.
+        """
+        ...
+
     async def insert_text(
         self, session: Session, rows: Sequence[TextRow], kind: InsertKind, *, aligned: bool = False
     ) -> Redirect | None:

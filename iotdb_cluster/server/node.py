@@ -24,7 +24,7 @@ from iotdb_cluster.server import stop_signals
 from iotdb_cluster.server.arguments import Arguments, read_settings
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DATA_UNUSABLE, DONE, REFUSED, UNREACHABLE
 from iotdb_cluster.server.homes import REMOVED_FILE
-from iotdb_cluster.server.http.listener import start_web
+from iotdb_cluster.server.http.listener import start_influx, start_web
 from iotdb_cluster.server.http.machine_metrics import MachineMetrics
 from iotdb_cluster.server.launch import run_in_home
 from iotdb_cluster.server.machine import machine_figures, process_usage
@@ -194,6 +194,11 @@ def _open_ports(
         yield start_web(network, (settings.web_listen_host, settings.web_port), node, tls, machine)
     except OSError as error:
         logger.warning("web port %d: %s; the node runs without", settings.web_port, error)
+    if settings.influx_enabled:
+        try:
+            yield start_influx(network, (settings.influx_listen_host, settings.influx_port), node, tls)
+        except OSError as error:
+            logger.warning("Influx port %d: %s; the node runs without it", settings.influx_port, error)
     if not settings.mqtt_enabled:
         return
     from iotdb_cluster.server.mqtt.listener import start_mqtt

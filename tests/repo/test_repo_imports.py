@@ -38,7 +38,17 @@ LAYERS: dict[str, set[str]] = {
     "server.http.rest": {"rpc", "schema"},
     "server.http.console": {"server.http.rest", "rpc", "schema"},
     "server.mqtt": {"rpc"},
-    "server": {"cluster", "server.http.rest", "server.http.console", "server.mqtt", "rpc", "schema", "sql", WORLD},
+    "server": {
+        "cluster",
+        "server.http.rest",
+        "server.http.console",
+        "server.mqtt",
+        "rpc",
+        "schema",
+        "sql",
+        "tables.errors",
+        WORLD,
+    },
     "cli.import_export.files": {"schema", "sql"},
     "cli": {
         "server",

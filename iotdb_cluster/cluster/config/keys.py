@@ -434,6 +434,12 @@ _ENGINE: list[Key] = [
     _e("default_client_dialect", "0.12", "default_dialect", "dialect", "dialect of clients that send no version at "
        "login: 0.12, 0.13 or 1.0 (which includes 2.x). Set 1.0 if all such clients are Go 1.x clients, such as "
        "Telegraf: docs/clients.md"),
+    _e("enable_influx_port", "false", "influx_enabled", "bool", "also serve InfluxDB's write API on a port of its "
+       "own, where /ping and /health respond as in InfluxDB: docs/influx.md"),
+    _e("influx_host", "127.0.0.1", "influx_listen_host", "listen", "listen address of influx_port; 0.0.0.0 means all"),
+    _e("influx_port", "8086", "influx_port", "port", "port for InfluxDB's write API"),
+    _e("influx_exact_timestamps", "false", "influx_exact_timestamps", "bool", "if true, line protocol with timestamps "
+       "finer than timestamp_precision is rejected instead of truncated"),
     _e("enable_mqtt_service", "false", "mqtt_enabled", "bool", "devices can publish points by MQTT: docs/mqtt.md"),
     _e("mqtt_host", "127.0.0.1", "mqtt_listen_host", "listen", "listen address of mqtt_port; 0.0.0.0 means all"),
     _e("mqtt_port", "1883", "mqtt_port", "port", "port for MQTT"),
@@ -457,7 +463,7 @@ _ENGINE: list[Key] = [
     _e("admin_name", "root", "admin_name", "user", "name of the administrator; first start only", common=True),
     _e("admin_password", "root", "admin_password", "text", "password of the administrator; first start only"),
     _r(ENGINE_FILE, "rpc_advanced_compression_enable", "true", "Snappy-compressed frames are not supported"),
-    _r(ENGINE_FILE, "enable_influxdb_rpc_service", "true", "the InfluxDB protocol is not supported"),
+    _r(ENGINE_FILE, "enable_influxdb_rpc_service", "true", "use enable_influx_port for InfluxDB's HTTP API"),
     _r(ENGINE_FILE, "enable_wal", "false", "acknowledged writes could be lost"),
     _r(ENGINE_FILE, "tsfile_storage_fs", "!LOCAL", "only local files are supported"),
     _r(ENGINE_FILE, "enable_mem_control", "false", "memory is always limited"),

@@ -128,6 +128,10 @@ class Settings:
     migration_bytes_per_s: int = limits.MIGRATION_BYTES_PER_S
     disk_free_min_bytes: int = 1 * limits.GIB
     default_dialect: str = "0.12"
+    influx_enabled: bool = False
+    influx_listen_host: str = "127.0.0.1"
+    influx_port: int = 8086
+    influx_exact_timestamps: bool = False
     mqtt_enabled: bool = False
     mqtt_listen_host: str = "127.0.0.1"
     mqtt_port: int = 1883

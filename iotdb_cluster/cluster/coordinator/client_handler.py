@@ -12,6 +12,7 @@ from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
 from iotdb_cluster.cluster.coordinator.schema.metadata import Metadata
 from iotdb_cluster.cluster.coordinator.schema.series_specs import lossless_notice, paced, parse_request, series_spec
 from iotdb_cluster.cluster.coordinator.statements import Statements
+from iotdb_cluster.cluster.coordinator.tables.line_writer import LineWriter
 from iotdb_cluster.cluster.coordinator.tables.statements import TableStatements
 from iotdb_cluster.cluster.coordinator.write.names import parse_blocks
 from iotdb_cluster.cluster.coordinator.write.parts import Failure
@@ -70,6 +71,7 @@ class ClientCalls:
         self._queries = queries
         self._statements = statements
         self._tables = tables
+        self._lines = LineWriter(node, tables.writer)
         self._privileges = privileges
         self._logins = logins
 
@@ -147,6 +149,9 @@ class ClientCalls:
 
     async def insert_table(self, session: Session, tablet: Tablet, categories: bytes) -> None:
         await self._tables.insert_tablet(session, tablet, categories)
+
+    async def insert_lines(self, session: Session, database: str, body: bytes, unit_ns: int) -> None:
+        await self._lines.write(session.user, database, body, unit_ns)
 
     async def insert_text(
         self, session: Session, rows: Sequence[TextRow], kind: InsertKind, *, aligned: bool = False

@@ -54,6 +54,8 @@ class Exposure:
 def _others_log_in(settings: Settings) -> bool:
     """Whether other machines reach a port that takes passwords."""
     hosts = [settings.client_listen_host, settings.web_listen_host]
+    if settings.influx_enabled:
+        hosts.append(settings.influx_listen_host)
     if settings.mqtt_enabled:
         hosts.append(settings.mqtt_listen_host)
     return not all(map(is_loopback, hosts))

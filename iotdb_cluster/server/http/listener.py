@@ -1,4 +1,4 @@
-"""The web port of a node's process: the console, `/metrics`, `/health`, and the REST interface (`rest`).
+"""The web port of a node's process: the console, `/metrics`, `/health`, the REST interface and InfluxDB's API.
 
 HTTP is spoken on a thread with an event loop of its own, so that `/health` and `/metrics` answer while the node's loop
 is busy, and JSON takes none of its time. What a call asks for is carried out in the node's loop, as calls of the client
@@ -10,8 +10,9 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager
 from typing import Any, Protocol, TypeVar
 from weakref import WeakKeyDictionary
 
@@ -35,6 +36,7 @@ from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.tls import Tls, is_encrypted
 from iotdb_cluster.runtime.world import Network
 from iotdb_cluster.server.http.console_routes import Watched, add_console
+from iotdb_cluster.server.http.influx_routes import add_influx_api, add_influx_probes
 from iotdb_cluster.server.http.machine_metrics import MachineMetrics
 from iotdb_cluster.server.http.metrics import MetricsPage
 from iotdb_cluster.server.http.request_bodies import BodyReader
@@ -72,9 +74,9 @@ class Served(Watched, Protocol):
 
 
 class _Site:
-    """The answers to all paths."""
+    """The routes of the web port, or with `is_influx` those of InfluxDB's port."""
 
-    def __init__(self, node: Served, node_loop: NodeLoop, machine: MachineMetrics | None) -> None:
+    def __init__(self, node: Served, node_loop: NodeLoop, machine: MachineMetrics | None, is_influx: bool) -> None:
         self._node = node
         self._machine = machine
         self._node_loop = node_loop
@@ -87,6 +89,10 @@ class _Site:
         self.application = web.Application(middlewares=[_plainly])
         self.application.on_response_prepare.append(_without_versions)
         router = self.application.router
+        add_influx_api(router, self)
+        if is_influx:
+            add_influx_probes(router, self)
+            return
         router.add_get("/metrics", self._answer_metrics)
         router.add_get("/health", self._answer_health)
         router.add_get(PING, self._answer_ping)
@@ -121,20 +127,19 @@ class _Site:
         return await self._metrics.answer(request, metrics)
 
     async def _answer_ping(self, _: web.Request) -> web.Response:
-        self._clients()
+        self.clients()
         return _answered(SUCCESS)
 
     # --- for clients --------------------------------------------------------------------------------------------------
 
-    def _clients(self) -> Clients:
+    def clients(self) -> Clients:
         found = self._node.clients
         if found is None:
             raise Refused(503, Status.INTERNAL_SERVER_ERROR, "the node does not serve yet: try again in a moment")
         return found
 
-    async def _session(self, request: web.Request) -> Session:
+    async def session(self, request: web.Request, authorization: str | None) -> Session:
         """As at the client port a login holds for its connection."""
-        authorization = request.headers.get("Authorization")
         if request.transport is None:
             raise ConnectionResetError
         peer = request.transport.get_extra_info("peername")
@@ -148,22 +153,31 @@ class _Site:
         if not (is_loopback(host) or self._node.web_plain_passwords or is_encrypted(request.transport)):
             text = "this port takes passwords of other machines by TLS alone: use https (or set web_plain_passwords)"
             raise Refused(403, Status.NOT_LOGIN, text)
-        session = await self._node_loop.run(login(self._clients(), authorization, place_text(host, port), self._zone))
+        session = await self._node_loop.run(login(self.clients(), authorization, place_text(host, port), self._zone))
         self._sessions[request.transport] = (authorization or "", session)
         return session
 
+    @asynccontextmanager
+    async def body_of(self, request: web.Request) -> AsyncIterator[bytes]:
+        """Give the body. The block counts as one of the requests in progress."""
+        async with self._places, self._bodies.body_of(request) as body:
+            yield body
+
+    async def on_node(self, work: Coroutine[Any, Any, T]) -> T:
+        return await self._node_loop.run(work)
+
     async def _answer_login(self, request: web.Request) -> web.Response:
-        await self._session(request)
+        await self.session(request, request.headers.get("Authorization"))
         return _answered(SUCCESS)
 
     def _answering(self, call: Call) -> Callable[[web.Request], Awaitable[web.StreamResponse]]:
         async def answer(request: web.Request) -> web.StreamResponse:
-            clients = self._clients()
-            session = await self._session(request)
+            clients = self.clients()
+            session = await self.session(request, request.headers.get("Authorization"))
             if request.content_type != _JSON:  # so that no page of another site can send it in its reader's name
                 text = f"send JSON (curl -H 'Content-Type: {_JSON}')"
                 raise Refused(415, Status.ILLEGAL_PARAMETER, text)
-            async with self._places, self._bodies.body_of(request) as body:
+            async with self.body_of(request) as body:
                 try:
                     found = await self._carried_out(_route(request), call, clients, session, body)
                 except CallerError:
@@ -265,9 +279,16 @@ class WebPort(PortThread):
     """The thread of the port."""
 
     def __init__(
-        self, network: Network, place: tuple[str, int], node: Served, tls: Tls | None, machine: MachineMetrics | None
+        self,
+        network: Network,
+        place: tuple[str, int],
+        node: Served,
+        tls: Tls | None,
+        machine: MachineMetrics | None,
+        is_influx: bool = False,
     ) -> None:
-        super().__init__("web")
+        super().__init__("influx" if is_influx else "web")
+        self._is_influx = is_influx
         self._machine = machine
         self._network = network
         self._place = place
@@ -275,7 +296,7 @@ class WebPort(PortThread):
         self._tls = tls
 
     async def serve(self, listens: Callable[[], None], ended: asyncio.Event) -> None:
-        site = _Site(self._node, self.node_loop, self._machine)
+        site = _Site(self._node, self.node_loop, self._machine, self._is_influx)
         runner = web.AppRunner(
             site.application,
             access_log=None,
@@ -315,5 +336,12 @@ def start_web(
     A supervised process also serves the shared web port of its `machine`.
     """
     port = WebPort(network, place, node, tls, machine)
+    port.start()
+    return port
+
+
+def start_influx(network: Network, place: tuple[str, int], node: Served, tls: Tls | None) -> WebPort:
+    """As `start_web`, for the port that has only InfluxDB's API."""
+    port = WebPort(network, place, node, tls, None, is_influx=True)
     port.start()
     return port

@@ -82,6 +82,7 @@ def shared_ports(machine: Settings) -> dict[str, tuple[str, int]]:
         "cluster_rpc_port": (machine.client_listen_host, machine.address.client_port),
         "web_port": (machine.web_listen_host, machine.web_port),
         **({"mqtt_port": (machine.mqtt_listen_host, machine.mqtt_port)} if machine.mqtt_enabled else {}),
+        **({"influx_port": (machine.influx_listen_host, machine.influx_port)} if machine.influx_enabled else {}),
     }
 
 

@@ -1,0 +1,173 @@
+"""Writes Influx line protocol to tables."""
+
+from __future__ import annotations
+
+import asyncio
+import importlib
+import logging
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import TypeVar
+
+import numpy as np
+
+from iotdb_cluster.auth.table_privileges import Scope, TablePrivilege
+from iotdb_cluster.cluster.coordinator.tables.access import TableAccess, denial
+from iotdb_cluster.cluster.coordinator.tables.writer import Creates, TableWriter
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
+from iotdb_cluster.common.limits import KIB
+from iotdb_cluster.common.outcomes import outcome_of
+from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.tables.catalog import Table
+from iotdb_cluster.tables.errors import TableStatus, semantic_error
+from iotdb_cluster.tables.line_protocol.collisions import Collisions
+from iotdb_cluster.tables.line_protocol.fitting import NEW_TABLE, fit, table_rows
+from iotdb_cluster.tables.line_protocol.lines import Lines, Rejections
+
+logger = logging.getLogger(__name__)
+T = TypeVar("T")
+
+INLINE_BODY_BYTES_MAX = 16 * KIB  # longer bodies are parsed on a worker thread
+INLINE_VALUES_MAX = 20_000  # more are arranged as rows on a worker thread
+TABLES_AT_ONCE = 16  # of one request
+_STALE_COLUMNS = (TableStatus.TYPE_MISMATCH, TableStatus.CATEGORY_MISMATCH)
+
+
+def _is_final(error: CallerError) -> bool:
+    """A sender that is told about a missing privilege does not need to try again."""
+    return isinstance(error, CreationDenied) or outcome_of(error).is_final
+
+
+class LineWriter:
+    def __init__(self, node: NodeContext, writer: TableWriter) -> None:
+        self._node = node
+        self._writer = writer
+        self._collisions: Collisions | None = None
+        self._has_warned = False
+
+    async def write(self, user: str, database: str, body: bytes, unit_ns: int) -> None:
+        """See `ClientHandler.insert_lines`."""
+        node, rejections = self._node, Rejections()
+        if self._collisions is None:
+            await node.world.workers.run(importlib.import_module, "iotdb_cluster.tables.line_protocol.parser")
+            self._collisions = self._collisions or Collisions()
+        now_ns = node.world.clock.wall_ns()
+        scope = user, database, node.meta.state.tables.dropped_count  # a new table has none of the recent points
+        parse = partial(self._parse, body, unit_ns, now_ns, rejections, partial(self._collisions.reject, scope=scope))
+        by_table = parse() if len(body) <= INLINE_BODY_BYTES_MAX else await node.world.workers.run(parse)
+        request = _Request(node, self._writer, user, database, rejections)
+        pending = iter(by_table)
+        if len(by_table) == 1:
+            await request.write_tables(pending)
+        else:
+            await asyncio.gather(*(request.write_tables(pending) for _ in by_table[:TABLES_AT_ONCE]))
+        if request.unconfirmed is not None:
+            raise request.unconfirmed
+        if node.world.clock.wall_ns() // 1_000_000 == now_ns // 1_000_000:
+            await asyncio.sleep(0.001)  # the sender's next lines without timestamps must get a later time
+        if rejections:
+            raise await node.world.workers.run(_rejection, rejections, pool=Pool.SHORT)
+
+    def _parse(
+        self, body: bytes, unit_ns: int, now_ns: int, rejections: Rejections, reject_collisions: Callable[..., None]
+    ) -> list[list[Lines]]:
+        from iotdb_cluster.tables.line_protocol.parser import Clock, parse
+
+        settings = self._node.settings
+        clock = Clock(unit_ns, settings.timestamp_precision, now_ns, settings.influx_exact_timestamps)
+        parsed = parse(body, clock, rejections)
+        reject_collisions(parsed, rejections=rejections)
+        by_table: dict[str, list[Lines]] = {}
+        now_remainder = now_ns % clock.stored_unit_ns
+        for lines in parsed:
+            by_table.setdefault(lines.table, []).append(lines)
+            if not self._has_warned and lines.remainders[lines.remainders != now_remainder].any():
+                self._has_warned = True
+                logger.warning("line protocol timestamps are truncated to %s: see docs/influx.md", clock.precision)
+        return list(by_table.values())
+
+
+def _rejection(rejections: Rejections) -> CallerError:
+    """Return one error for all rejected lines. A missing privilege takes precedence, then a syntax error."""
+    ranks = {Status.NO_PERMISSION: 2, Status.SQL_PARSE_ERROR: 1}
+    error = max((error for error, _ in rejections.groups()), key=lambda error: ranks.get(error.code, 0))
+    return CallerError(error.code, rejections.summary(), detailed_code=error.detailed_code)
+
+
+class _Request:
+    """`unconfirmed` is the first error after which the sender must repeat the request; it stops all writing."""
+
+    def __init__(self, node: NodeContext, writer: TableWriter, user: str, database: str, rejections: Rejections):
+        self._node, self._writer, self._user, self._database = node, writer, user, database
+        self._access = TableAccess(node, user)
+        self._rejections = rejections
+        self.unconfirmed: CallerError | None = None
+
+    def _deadline(self) -> Deadline:
+        return self._node.deadline(self._node.settings.write_timeout_ms)
+
+    async def write_tables(self, pending: Iterator[list[Lines]]) -> None:
+        for parts in pending:
+            for lines in parts:
+                if self.unconfirmed is not None:
+                    return
+                try:
+                    if not await self._write(lines, may_refit=True):
+                        await self._write(lines, may_refit=False)
+                except CallerError as error:
+                    self._fail(lines, np.flatnonzero(lines.accepted), error)
+            await asyncio.sleep(0)  # tables that are refused never wait
+
+    def _fail(self, lines: Lines, rows: np.ndarray, error: CallerError) -> None:
+        if _is_final(error):
+            lines.reject(rows, error, self._rejections)
+        else:
+            self.unconfirmed = self.unconfirmed or error
+
+    async def _computed(self, lines: Lines, compute: Callable[[], T]) -> T:
+        if len(lines.values) <= INLINE_VALUES_MAX:
+            return compute()
+        return await self._node.world.workers.run(compute, pool=Pool.SHORT)
+
+    async def _table(self, lines: Lines, scope: Scope) -> Table | None:
+        """Return the table, from the newest catalog if this node's lacks some of the columns."""
+        meta = self._node.meta
+        table = meta.state.tables.get(*scope)
+        if table is None or any(key.name.lower() not in table.by_name for key in lines.keys):
+            await meta.barrier(self._deadline())
+        return meta.state.tables.get(*scope)
+
+    def _cannot_add_columns(self, scope: Scope) -> CallerError | None:
+        if not self._node.settings.auto_create_schema:
+            return semantic_error(f"the line has a column that {scope} lacks, and enable_auto_create_schema is false")
+        if self._access.permits(TablePrivilege.ALTER, scope) or self._access.permits(TablePrivilege.CREATE, scope):
+            return None
+        return CreationDenied(f"the line has a new column. {denial(TablePrivilege.ALTER, scope)}")
+
+    async def _write(self, lines: Lines, *, may_refit: bool) -> bool:
+        """Return False if another request has meanwhile created a column differently."""
+        scope = Scope(self._database, lines.table)
+        self._access.require(TablePrivilege.INSERT, scope)
+        table = await self._table(lines, scope)
+        existing, cannot_add = (NEW_TABLE, None) if table is None else (table.by_name, self._cannot_add_columns(scope))
+        misfits = Rejections()  # the request's own are not thread-safe
+        columns = await self._computed(lines, partial(fit, lines, existing, cannot_add, misfits))
+        for error, numbers in misfits.groups():
+            self._rejections.add(numbers, error)
+        batches = table_rows(lines, self._database, columns)
+        remaining = np.count_nonzero(lines.accepted)
+        while remaining and self.unconfirmed is None:
+            indexes, rows = await self._computed(lines, partial(next, batches))
+            remaining -= len(indexes)
+            try:
+                failures = await self._writer.write(self._user, rows, Creates.DATABASE, self._deadline())
+                errors = [(indexes if each.rows is None else indexes[each.rows], each.error) for each in failures]
+            except CallerError as error:
+                errors = [(indexes, error)]
+            if may_refit and any(error.detailed_code in _STALE_COLUMNS for _, error in errors):
+                return False
+            for failed, failure in errors:
+                self._fail(lines, failed, failure)
+        return True

@@ -1,0 +1,224 @@
+"""InfluxDB's HTTP API for collectors: writes of line protocol, CREATE DATABASE, and the probes of its own port."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import re
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import AbstractAsyncContextManager
+from dataclasses import replace
+from functools import partial
+from typing import Any, Protocol, TypeAlias, TypeVar
+from urllib.parse import parse_qsl
+
+from aiohttp import web
+
+import iotdb_cluster
+from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
+from iotdb_cluster.common.limits import KIB
+from iotdb_cluster.common.outcomes import outcome_of
+from iotdb_cluster.rpc import Session
+from iotdb_cluster.server.http.rest import Clients, Refused
+from iotdb_cluster.server.http.rest.calls import update
+from iotdb_cluster.tables.errors import TableStatus
+
+T = TypeVar("T")
+Handler: TypeAlias = Callable[[web.Request], Awaitable[web.StreamResponse]]
+
+QUERY_BYTES_MAX = 16 * KIB
+RETRY_AFTER_S = 5
+API_VERSION = "1.8.10"  # the release whose API has both write routes and accepts `Token user:password`
+_HEADERS = {"X-Influxdb-Version": API_VERSION, "X-Influxdb-Build": "OSS"}
+_UNITS_NS = {
+    **dict.fromkeys(("", "n", "ns"), 1),
+    **dict.fromkeys(("u", "us", "µ"), 1_000),
+    "ms": 10**6,
+    "s": 10**9,
+    "m": 60 * 10**9,
+    "h": 3_600 * 10**9,
+}
+_V2_CODES = {
+    401: "unauthorized",
+    403: "forbidden",
+    404: "not found",
+    413: "request too large",
+    415: "unsupported media type",
+    422: "unprocessable entity",
+    500: "internal error",
+    503: "unavailable",
+}
+_CREATE_DATABASE = re.compile(r'\s*+CREATE\s++DATABASE\s++(?:"([^"\\]++)"|([\w-]++))\s*+;?\s*+', re.IGNORECASE)
+_USE_SQL = (
+    "InfluxQL (except a plain CREATE DATABASE) and Flux are not supported: query the tables with SQL, through "
+    "`iotdb sql --database NAME` or POST /rest/table/v1/query; see docs/influx.md"
+)
+
+
+class Site(Protocol):
+    """What the routes share with the REST interface: logins, limits and the node's event loop."""
+
+    def clients(self) -> Clients: ...
+
+    async def session(self, request: web.Request, authorization: str | None) -> Session: ...
+
+    def body_of(self, request: web.Request) -> AbstractAsyncContextManager[bytes]: ...
+
+    async def on_node(self, work: Coroutine[Any, Any, T]) -> T: ...
+
+
+def add_influx_api(router: web.UrlDispatcher, site: Site) -> None:
+    for path in ("/write", "/api/v2/write"):
+        router.add_post(path, _handler(site, _write))
+    router.add_get("/query", _handler(site, _query))
+    router.add_post("/query", _handler(site, _query))
+    router.add_post("/api/v2/query", _handler(site, _flux))
+
+
+def add_influx_probes(router: web.UrlDispatcher, site: Site) -> None:
+    """Add the routes that the web port has with other responses."""
+    router.add_get("/ping", _handler(site, _ping))
+    router.add_get("/health", _handler(site, _health))
+    router.add_route("*", "/{path:.*}", _handler(site, _unknown))
+
+
+def _handler(site: Site, respond: Callable[[Site, web.Request], Awaitable[web.Response]]) -> Handler:
+    async def handle(request: web.Request) -> web.StreamResponse:
+        try:
+            response = await respond(site, request)
+        except CallerError as error:
+            response = _error_response(error, is_v2=request.path.startswith("/api/v2/"))
+        response.headers.update(_HEADERS)
+        return response
+
+    return handle
+
+
+def _status(error: CallerError, is_v2: bool) -> int:
+    """Clients repeat a request after 5xx and drop it after most 4xx, so only final errors get the latter."""
+    if isinstance(error, Refused):
+        return 503 if error.http == 408 else error.http
+    if not (isinstance(error, CreationDenied) or outcome_of(error).is_final):
+        return 500 if error.code is Status.INTERNAL_SERVER_ERROR else 503
+    if error.code is Status.NO_PERMISSION:
+        return 403
+    if error.detailed_code == TableStatus.DATABASE_NOT_EXIST:
+        return 404
+    return 422 if is_v2 and error.code is not Status.SQL_PARSE_ERROR else 400
+
+
+def _error_response(error: CallerError, is_v2: bool) -> web.Response:
+    status, message = _status(error, is_v2), error.message or error.code.name
+    body = {"code": _V2_CODES.get(status, "invalid"), "message": message} if is_v2 else {"error": message}
+    headers = {503: {"Retry-After": str(RETRY_AFTER_S)}, 401: {"WWW-Authenticate": 'Basic realm="IoTDB"'}}
+    return web.json_response(body, status=status, headers=headers.get(status))
+
+
+def _invalid(message: str) -> Refused:
+    return Refused(400, Status.ILLEGAL_PARAMETER, message)
+
+
+async def _session(site: Site, request: web.Request) -> Session:
+    """Log in with basic authentication, `Token user:password`, or the parameters `u` and `p`."""
+    origin, fetch_site = request.headers.get("Origin"), request.headers.get("Sec-Fetch-Site", "none")
+    if fetch_site not in ("none", "same-origin") or (origin and origin.partition("://")[2] != request.host):
+        # A browser adds the password that it has stored to the requests of any site.
+        raise Refused(403, Status.NOT_LOGIN, "requests from pages of other sites are not accepted")
+    authorization = request.headers.get("Authorization")
+    scheme, _, credentials = (authorization or "").partition(" ")
+    if request.query.get("u"):
+        authorization = _basic(f"{request.query['u']}:{request.query.get('p', '')}")
+    elif scheme.lower() in ("token", "bearer"):
+        if ":" not in credentials:
+            raise Refused(401, Status.NOT_LOGIN, "the token must have the form USER:PASSWORD")
+        authorization = _basic(credentials)
+    try:
+        return await site.session(request, authorization)
+    except Refused as error:
+        raise Refused(401 if error.http == 400 else error.http, error.code, error.message) from None
+
+
+def _basic(credentials: str) -> str:
+    return "Basic " + base64.b64encode(credentials.encode(errors="surrogateescape")).decode()
+
+
+async def _run(site: Site, path: str, session: Session, work: Callable[[Clients], Awaitable[object]]) -> None:
+    """Run a change on the node's loop. It is completed even if the client disconnects."""
+    clients = site.clients()
+
+    async def counted() -> None:
+        await clients.counted(path, session, work(clients))
+
+    try:
+        await asyncio.shield(site.on_node(counted()))
+    except CallerError:
+        raise
+    except Exception as error:
+        raise CallerError(Status.INTERNAL_SERVER_ERROR, clients.unexpected(error, f"answering {path}")) from None
+
+
+async def _write(site: Site, request: web.Request) -> web.Response:
+    session = await _session(site, request)
+    parameter = "db" if request.path == "/write" else "bucket"
+    database = request.query.get(parameter, "").partition("/")[0].lower()  # a bucket is database/retention-policy
+    if not database:
+        raise _invalid(f"database is required: add the parameter {parameter}")
+    unit_ns = _UNITS_NS.get(request.query.get("precision", ""))
+    if unit_ns is None:
+        raise _invalid("invalid precision: use ns, us, ms, s, m or h")
+    async with site.body_of(request) as body:
+        if body and not body.isspace():
+            await _run(
+                site, request.path, session, lambda node: node.handler.insert_lines(session, database, body, unit_ns)
+            )
+    return web.Response(status=204)
+
+
+async def _query(site: Site, request: web.Request) -> web.Response:
+    session = await _session(site, request)
+    text = request.query.get("q")
+    if text is None:
+        async with site.body_of(request) as body:
+            text = dict(parse_qsl(body.decode(errors="replace"))).get("q") if len(body) <= QUERY_BYTES_MAX else None
+    match = _CREATE_DATABASE.fullmatch(text or "")
+    if match is None:
+        raise _invalid(_USE_SQL)
+    await _run(site, "/query", session, partial(_create_database, replace(session, tables=True), match[1] or match[2]))
+    return web.json_response({"results": [{"statement_id": 0}]})
+
+
+async def _create_database(session: Session, name: str, clients: Clients) -> None:
+    """Collectors send this at every start, so it needs no CREATE privilege if the user can use the database."""
+    try:
+        await update(clients, session, f'USE "{name}"')
+    except CallerError as error:
+        if not outcome_of(error).is_final:
+            raise
+        await update(clients, session, f'CREATE DATABASE IF NOT EXISTS "{name}"')
+
+
+async def _flux(_: Site, __: web.Request) -> web.Response:
+    raise _invalid(_USE_SQL)
+
+
+async def _unknown(_: Site, request: web.Request) -> web.Response:
+    if request.path in ("/write", "/api/v2/write"):
+        raise Refused(405, Status.ILLEGAL_PARAMETER, f"{request.path} takes POST")
+    raise Refused(404, Status.ILLEGAL_PARAMETER, "this port has /write, /api/v2/write, /query, /ping and /health")
+
+
+async def _ping(site: Site, request: web.Request) -> web.Response:
+    site.clients()
+    if request.query.get("verbose", "false") in ("", "0", "false"):
+        return web.Response(status=204)
+    return web.json_response({"version": API_VERSION})
+
+
+async def _health(site: Site, _: web.Request) -> web.Response:
+    code, status, message = 200, "pass", f"ready for writes (iotdb-cluster {iotdb_cluster.__version__})"
+    try:
+        site.clients()
+    except Refused as error:
+        code, status, message = error.http, "fail", error.message
+    body = {"name": "influxdb", "message": message, "status": status, "checks": [], "version": API_VERSION}
+    return web.json_response(body, status=code)

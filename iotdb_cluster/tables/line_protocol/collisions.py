@@ -1,0 +1,98 @@
+"""Rejects lines whose points are distinct in InfluxDB but would overwrite each other in a table.
+
+That happens if their timestamps differ only below the cluster's precision, or their names only in case. Each point gets
+a 64-bit fingerprint: the upper bits identify its cell in the table, and the lower bits its variant, which is what the
+table does not store. Two points collide if they have the same cell and different variants.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Sequence
+
+import numpy as np
+
+from iotdb_cluster.common.columns import Array, BoolArray, offsets_of
+from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.line_protocol.lines import Lines, Rejections
+
+_VARIANT_BITS = 20  # enough for the nanoseconds of a millisecond
+_VARIANT_MASK = (1 << _VARIANT_BITS) - 1
+RECENT_POINTS_MAX = 1 << _VARIANT_BITS  # 8 MiB
+_MESSAGE = (
+    "the line would overwrite another point whose timestamp differs only below the cluster's timestamp_precision, or "
+    "whose names differ only in case"
+)
+
+
+def _mixed(values: Array) -> Array:
+    """Scramble int64 values, so that their sums do not collide."""
+    mixed = values.view(np.uint64) * np.uint64(0x9E3779B97F4A7C15)
+    mixed ^= mixed >> np.uint64(32)
+    mixed *= np.uint64(0xD6E8FEB86659FD93)
+    mixed ^= mixed >> np.uint64(32)
+    result: Array = mixed.view(np.int64)
+    return result
+
+
+class _Fingerprints:
+    """`row_hashes` has an entry for each line; `rows`, `cells` and `variants` have one for each field value."""
+
+    def __init__(self, lines: Lines, scope: Hashable) -> None:
+        is_tag = lines.is_tag()
+        tags, fields = np.flatnonzero(is_tag), np.flatnonzero(~is_tag)
+        names = np.array([hash(key.name.lower()) for key in lines.keys], np.int64)
+        spellings = np.array([hash(key.name) for key in lines.keys], np.int64)
+        tag_values = np.fromiter(map(hash, lines.strings(lines.values[tags]).tolist()), np.int64, len(tags))
+        self.row_hashes = _mixed(lines.times ^ hash((scope, lines.table)))
+        np.add.at(self.row_hashes, lines.rows[tags], _mixed(tag_values + 3 * names[lines.columns[tags]]))
+        row_variants = lines.remainders + (hash(lines.measurement) >> 1)
+        np.add.at(row_variants, lines.rows[tags], spellings[lines.columns[tags]])
+        self.rows, columns = lines.rows.take(fields), lines.columns.take(fields)
+        self.cells = self.row_hashes.take(self.rows) + names.take(columns)
+        self.variants = ((row_variants.take(self.rows) + spellings.take(columns)) & _VARIANT_MASK).astype(np.int32)
+
+
+class Collisions:
+    """Finds every collision within one call, and collisions with recent calls as far as a fixed-size cache reaches.
+
+    Threads may share it: a race can only lose cache entries.
+    """
+
+    def __init__(self) -> None:
+        self._recent = np.zeros(RECENT_POINTS_MAX, np.int64)  # indexed by the lower bits of a cell
+
+    def reject(self, parsed: Sequence[Lines], scope: Hashable, rejections: Rejections) -> None:
+        """Reject the later line of each collision. Calls with different scopes never collide."""
+        prints = [_Fingerprints(lines, scope) for lines in parsed]
+        for lines, own in zip(parsed, prints, strict=True):
+            difference = self._recent.take(own.cells & _VARIANT_MASK) ^ (own.cells & ~_VARIANT_MASK | own.variants)
+            if (collides := (difference > 0) & (difference <= _VARIANT_MASK)).any():
+                lines.reject(own.rows[collides], semantic_error(_MESSAGE), rejections)
+        _reject_within(parsed, prints, rejections)
+        for lines, own in zip(parsed, prints, strict=True):
+            kept: slice | BoolArray = slice(None) if lines.accepted.all() else lines.accepted[own.rows]
+            cells = own.cells[kept]
+            self._recent[cells & _VARIANT_MASK] = cells & ~_VARIANT_MASK | own.variants[kept]
+
+
+def _reject_within(parsed: Sequence[Lines], prints: Sequence[_Fingerprints], rejections: Rejections) -> None:
+    if not parsed:
+        return
+    row_hashes = np.sort(np.concatenate([own.row_hashes for own in prints]))
+    repeated = row_hashes[1:][row_hashes[1:] == row_hashes[:-1]]
+    if not len(repeated):
+        return
+    rows, parts = [], []
+    for lines, own in zip(parsed, prints, strict=True):
+        is_repeated = repeated.take(repeated.searchsorted(own.row_hashes), mode="clip") == own.row_hashes
+        points = np.flatnonzero((is_repeated & lines.accepted)[own.rows])
+        rows.append(own.rows[points])
+        parts.append((own.cells[points], own.variants[points], lines.numbers[rows[-1]]))
+    cells, variants, numbers = map(np.concatenate, zip(*parts, strict=True))
+    order = np.argsort(numbers, kind="stable")
+    _, first, inverse = np.unique(cells[order], return_index=True, return_inverse=True)
+    collides = np.empty(len(order), np.bool_)
+    collides[order] = variants[order] != variants[order[first]][inverse]
+    bounds = offsets_of(np.array([len(part) for part in rows]))
+    for index, lines in enumerate(parsed):
+        lines.reject(rows[index][collides[bounds[index] : bounds[index + 1]]], semantic_error(_MESSAGE), rejections)

@@ -1,0 +1,198 @@
+"""Parses line protocol into the lines of each measurement. An invalid line is rejected without affecting others."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+import numpy as np
+
+from iotdb_cluster.common.columns import Array, BoolArray, ClientType, Int64Array, offsets_of
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import INSERTED_TIME_MS_MAX, INT64_MAX, KIB, TABLE_NAME_CHARS_MAX
+from iotdb_cluster.common.precision import PER_MS
+from iotdb_cluster.tables.catalog import Category
+from iotdb_cluster.tables.errors import semantic_error, syntax_error
+from iotdb_cluster.tables.line_protocol.lines import Key, Lines, Rejections
+from iotdb_cluster.tables.line_protocol.tokens import Tokens, tokenize
+from iotdb_cluster.tables.line_protocol.values import distinct, read_booleans, read_floats, read_integers
+
+CHUNK_BYTES = 1_024 * KIB  # bounds the temporary arrays, and how long one operation holds the GIL
+TAG_BYTES_MAX = 16 * KIB  # of one line; escaped, they still fit in the path of a device
+
+_FLOAT, _INTEGER, _BOOLEAN, _STRING, _TAG = range(5)
+_TYPES = (ClientType.DOUBLE, ClientType.INT64, ClientType.BOOLEAN, ClientType.STRING, ClientType.STRING)
+_KIND_BY_LAST_BYTE = np.zeros(256, np.int8)
+_KIND_BY_LAST_BYTE[list(b"iu")], _KIND_BY_LAST_BYTE[list(b"tTfFeE")] = _INTEGER, _BOOLEAN
+_KIND_BY_LAST_BYTE[ord('"')] = _STRING
+_EXPECTED = 'a finite number, an integer within 64 signed bits such as 1i, a boolean or a "string"'
+
+
+@dataclass(frozen=True, slots=True)
+class Clock:
+    """The lines' timestamps count `unit_ns` nanoseconds, and are stored in the cluster's `precision`.
+
+    A line without a timestamp gets `now_ns`, or is rejected if that is None. `exact` forbids truncation.
+    """
+
+    unit_ns: int
+    precision: str
+    now_ns: int | None
+    exact: bool = False
+
+    @property
+    def stored_unit_ns(self) -> int:
+        return 1_000_000 // PER_MS[self.precision]
+
+
+def parse(
+    body: bytes, clock: Clock, rejections: Rejections, first_line: int = 1, chunk_bytes: int = CHUNK_BYTES
+) -> list[Lines]:
+    """Return the valid lines. A measurement can have several entries, which are in the order of their lines."""
+    parsed: list[Lines] = []
+    start = 0
+    while start < len(body):
+        end = body.find(b"\n", start + chunk_bytes) + 1 or len(body)
+        tokens = tokenize(body, start, end, first_line, rejections)
+        if tokens.records.size:
+            parsed += _Chunk(tokens, first_line, rejections).lines(clock)
+        start, first_line = tokens.end, first_line + tokens.line_count
+    return parsed
+
+
+class _Chunk:
+    """Converts tokens. Its rows are the indexes of the chunk's lines."""
+
+    def __init__(self, tokens: Tokens, first_line: int, rejections: Rejections) -> None:
+        self._tokens = tokens
+        self._first_line = first_line
+        self._rejections = rejections
+        self._accepted = np.zeros(tokens.line_count, np.bool_)
+        self._accepted[tokens.records[0]] = True
+
+    def _reject(self, rows: Array, error: CallerError) -> None:
+        if len(rows):
+            rows = np.unique(rows[self._accepted[rows]])
+            self._accepted[rows] = False
+            self._rejections.add(rows + self._first_line, error)
+
+    def lines(self, clock: Clock) -> Iterator[Lines]:
+        data, records, pairs = self._tokens.data, self._tokens.records, self._tokens.pairs
+        names, name_indexes = distinct(data, pairs[1], pairs[2])
+        kinds, values, valid = self._values()
+        if not valid.all():
+            invalid = np.flatnonzero(~valid)
+            for name, positions in _groups(name_indexes[invalid]):
+                text = f"unable to parse: the value of field '{names[name][:100]}' is not {_EXPECTED}"
+                self._reject(pairs[0, invalid[positions]], syntax_error(text))
+        times, remainders = self._times(clock)
+        measurements, measurement_indexes = distinct(data, records[1], records[2])
+        self._check_names(measurements, measurement_indexes, records[0])
+        self._check_names(names, name_indexes, pairs[0])
+        self._check_pairs(names, name_indexes)
+
+        measurement_of = np.full(len(self._accepted), -1)
+        measurement_of[records[0]] = measurement_indexes
+        measurement_of[~self._accepted] = -1
+        codes, local_rows = name_indexes * len(_TYPES) + kinds, np.zeros(len(self._accepted), np.int32)
+        is_uniform = len(measurements) == 1 and self._accepted[records[0]].all()
+        pairs_of = {} if is_uniform else dict(_groups(measurement_of.take(pairs[0])))
+        for index, rows in _groups(measurement_of):
+            if index < 0:
+                continue
+            own = slice(None) if is_uniform else pairs_of[index]
+            local_rows[rows] = np.arange(len(rows))
+            used, columns = _renumbered(codes[own])
+            keys = [
+                Key(names[name], Category.TAG if kind == _TAG else Category.FIELD, _TYPES[kind])
+                for name, kind in (divmod(code, len(_TYPES)) for code in used.tolist())
+            ]
+            per_line = rows + self._first_line, times[rows], remainders[rows], np.ones(len(rows), np.bool_)
+            yield Lines(
+                measurements[index], *per_line, keys, local_rows.take(pairs[0, own]), columns, values[own], data
+            )
+
+    def _values(self) -> tuple[Array, Int64Array, BoolArray]:
+        """Return the kind of each value, the values in the form of `Lines.values`, and which are valid."""
+        data, (_, _, equals, ends, is_field) = self._tokens.data, self._tokens.pairs
+        source, starts = np.frombuffer(data, np.uint8), equals + 1
+        kinds = _KIND_BY_LAST_BYTE.take(source.take(ends - 1))
+        kinds[is_field == 0] = _TAG
+        values, valid = np.empty(len(kinds), np.int64), np.ones(len(kinds), np.bool_)
+        for kind, read, suffix in (
+            (_FLOAT, read_floats, 0),
+            (_INTEGER, read_integers, 1),
+            (_BOOLEAN, read_booleans, 0),
+        ):
+            if len(own := np.flatnonzero(kinds == kind)):
+                first, last = starts.take(own), ends.take(own) - suffix
+                values[own], is_valid = read(data, first, last)
+                if kind == _INTEGER:
+                    is_valid &= (source.take(last) != ord("u")) | (source.take(first) != ord("-"))
+                valid[own[~is_valid]] = False
+        own = np.flatnonzero(kinds >= _STRING)
+        quotes = is_field.take(own)
+        first = starts.take(own) + quotes
+        values[own] = first << 32 | (ends.take(own) - quotes - first)
+        return kinds, values, valid
+
+    def _times(self, clock: Clock) -> tuple[Int64Array, Int64Array]:
+        """Return each line's time in the cluster's precision, and the nanoseconds that were cut off."""
+        records, stored_ns = self._tokens.records, clock.stored_unit_ns
+        now, now_remainder = divmod(clock.now_ns or 0, stored_ns)
+        times, remainders = np.full(len(self._accepted), now), np.full(len(self._accepted), now_remainder)
+        has_time = records[3] < records[4]
+        if clock.now_ns is None:
+            self._reject(records[0, ~has_time], syntax_error("the line has no timestamp"))
+        if not has_time.any():
+            return times, remainders
+        rows, _, _, starts, ends = records[:, has_time]
+        given, valid = read_integers(self._tokens.data, starts, ends)
+        self._reject(rows[~valid], syntax_error("unable to parse: the timestamp is not a 64-bit integer"))
+        factor, divisor = max(clock.unit_ns // stored_ns, 1), max(stored_ns // clock.unit_ns, 1)
+        whole, rest = np.divmod(given, divisor)
+        limit = min(INSERTED_TIME_MS_MAX * PER_MS[clock.precision], INT64_MAX) // factor
+        text = "the timestamp is out of range: check the precision of the request"
+        self._reject(rows[(whole > limit) | (whole < -limit)], syntax_error(text))
+        if clock.exact:
+            text = f"the timestamp is finer than the cluster's precision ({clock.precision}): round it in the sender"
+            self._reject(rows[rest != 0], semantic_error(text))
+        times[rows], remainders[rows] = whole * factor, rest * clock.unit_ns
+        return times, remainders
+
+    def _check_names(self, names: list[str], indexes: Array, rows: Int64Array) -> None:
+        is_long = np.array([len(name.lower()) > TABLE_NAME_CHARS_MAX for name in names])
+        if is_long.any():
+            self._reject(rows[is_long[indexes]], semantic_error(f"a name exceeds {TABLE_NAME_CHARS_MAX} characters"))
+
+    def _check_pairs(self, names: list[str], name_indexes: Array) -> None:
+        rows, _, equals, ends, is_field = self._tokens.pairs
+        folded: dict[str, int] = {}
+        columns = np.array([folded.setdefault(name.lower(), len(folded)) for name in names])
+        cells = np.sort(rows * len(folded) + columns.take(name_indexes))
+        if len(repeated := cells[1:][cells[1:] == cells[:-1]]):
+            folded_names = list(folded)
+            for column, positions in _groups(repeated % len(folded)):
+                text = f"the line has several tags or fields named '{folded_names[column]}' (case is ignored)"
+                self._reject(repeated[positions] // len(folded), semantic_error(text))
+        tags = np.flatnonzero(is_field == 0)
+        too_long = np.flatnonzero(np.bincount(rows[tags], ends[tags] - equals[tags]) > TAG_BYTES_MAX)
+        self._reject(too_long, semantic_error(f"the tags exceed {TAG_BYTES_MAX} bytes: store long strings in a field"))
+
+
+def _groups(keys: Array) -> Iterator[tuple[int, Int64Array]]:
+    """Yield each distinct key, which is at least -1, with its ascending positions."""
+    counts = np.bincount(keys + 1)
+    order = np.argsort(keys.astype(np.int16) if len(counts) < 2**15 else keys, kind="stable")
+    bounds = offsets_of(counts)
+    for index in np.flatnonzero(counts).tolist():
+        yield index - 1, order[bounds[index] : bounds[index + 1]]
+
+
+def _renumbered(codes: Array) -> tuple[Array, Array]:
+    """Return the distinct codes, and for each code its index among them."""
+    if codes.max() > 8 * len(codes) + 1_024:
+        used, indexes = np.unique(codes, return_inverse=True)
+        return used, indexes.astype(np.int32)
+    is_used = np.bincount(codes) > 0
+    return np.flatnonzero(is_used), (is_used.cumsum(dtype=np.int32) - 1).take(codes)

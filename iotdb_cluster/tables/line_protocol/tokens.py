@@ -1,0 +1,182 @@
+"""Finds the measurements, keys, values and timestamps in a chunk of line protocol.
+
+Array operations split all regular lines at once. A regular expression reads the others: lines with backslashes, extra
+spaces or syntax errors, and strings that contain line breaks.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from dataclasses import dataclass
+
+import numpy as np
+
+from iotdb_cluster.common.columns import Array, BoolArray, Int64Array
+from iotdb_cluster.tables.errors import syntax_error
+from iotdb_cluster.tables.line_protocol.lines import Rejections
+
+_NEWLINE, _RETURN, _SPACE, _QUOTE, _HASH, _COMMA, _EQUALS, _BACKSLASH = b'\n\r "#,=\\'
+_NAME = rb"(?:[^\\, =\n]++|\\[^\n])++"
+_VALUE = rb'"(?:[^"\\]++|\\.)*+"|[^", \r\n]++'
+_SERIES = re.compile(rb"[ \t]*+((?:[^\\, \n]++|\\[^\n])++)((?:,%b=%b)*+)" % (_NAME, _NAME))
+_FIELDS = re.compile(rb" ++(%b=(?:%b)(?:,%b=(?:%b))*+)" % (_NAME, _VALUE, _NAME, _VALUE), re.DOTALL)
+_END = re.compile(rb"(?: ++([^ \r\n]++))? *+\r?(?:\n|\Z)")
+_TAG = re.compile(rb",(%b)=(%b)" % (_NAME, _NAME))
+_FIELD = re.compile(rb",?(%b)=(%b)" % (_NAME, _VALUE), re.DOTALL)
+_IGNORED = re.compile(rb"[ \t]*+(?:#|\r?(?:\n|\Z))")
+_NAME_ESCAPE = re.compile(rb"\\([\\, =])")
+_STRING_ESCAPE = re.compile(rb'\\([\\"])')
+
+
+@dataclass(slots=True)
+class Tokens:
+    """Ranges in `data`, which is the chunk followed by the unescaped tokens of irregular lines.
+
+    `records[5, n]`: line index, start and end of the measurement, start and end of the timestamp (empty if missing).
+    `pairs[5, m]`: line index, start of the key, position of `=`, end of the value, and 1 for a field or 0 for a tag.
+    Both are in the order of `data`. The chunk takes `line_count` lines and ends at the offset `end` of the body.
+    """
+
+    data: bytes
+    records: Int64Array
+    pairs: Int64Array
+    line_count: int
+    end: int
+
+
+def tokenize(body: bytes, start: int, end: int, first_line: int, rejections: Rejections) -> Tokens:
+    """Split the whole lines `body[start:end]`. A string with line breaks can extend the chunk."""
+    chunk = body[start:end] if body[end - 1] == _NEWLINE else body[start:end] + b"\n"
+    data = np.frombuffer(chunk, np.uint8)
+    positions = np.flatnonzero((data <= _QUOTE) | (data == _COMMA) | (data == _EQUALS))
+    marks = data.take(positions)
+    ends = positions[marks == _NEWLINE]
+    starts = np.append(0, ends[:-1] + 1)
+    is_regular, records, pairs = _split(data, positions, marks, starts, ends)
+    is_regular &= (data[starts] != _HASH) & (data[starts] >= _SPACE)
+    if b"\\" in chunk:
+        is_regular[ends.searchsorted(np.flatnonzero(data == _BACKSLASH))] = False
+    if not _is_utf8(chunk):
+        is_regular[ends.searchsorted(np.flatnonzero(data >= 0x80))] = False
+    if is_regular.all():
+        return Tokens(chunk, records, pairs, len(ends), end)
+    reader = _IrregularLines(body, len(chunk))
+    line_count, resume = len(ends), 0
+    irregular = np.flatnonzero(~is_regular & (starts < ends))
+    for index, offset in zip(irregular.tolist(), (starts[irregular] + start).tolist(), strict=True):
+        if index >= resume and (stop := reader.read(index, offset)):
+            resume = index + 1 + body.count(b"\n", offset, stop - 1)
+            is_regular[index:resume] = False
+            line_count, end = max(line_count, resume), max(end, stop)
+    for reason, indexes in reader.errors.items():
+        rejections.add(np.array(indexes) + first_line, syntax_error(f"unable to parse: {reason}"))
+    return Tokens(
+        chunk + reader.data,
+        np.hstack([records[:, is_regular], np.array(reader.records, np.int64).reshape(-1, 5).T]),
+        np.hstack([pairs[:, is_regular[pairs[0]]], np.array(reader.pairs, np.int64).reshape(-1, 5).T]),
+        line_count,
+        end,
+    )
+
+
+def _is_utf8(text: bytes) -> bool:
+    try:
+        return text.isascii() or bool(text.decode())
+    except UnicodeDecodeError:
+        return False
+
+
+def _split(
+    data: Array, positions: Int64Array, marks: Array, starts: Int64Array, ends: Int64Array
+) -> tuple[BoolArray, Int64Array, Int64Array]:
+    """Return which lines are regular, a record for every line, and the pairs. Those of other lines are meaningless."""
+    is_separator = (marks > _QUOTE) | (marks == _SPACE) | (marks == _NEWLINE)
+    quotes = None
+    if (is_quote := marks == _QUOTE).any():
+        line_ends = np.flatnonzero(marks == _NEWLINE)
+        quotes = np.bincount(line_ends.searchsorted(np.flatnonzero(is_quote)), minlength=len(ends))
+        is_quote[line_ends] = quotes & 1  # an unclosed quote ends with its line
+        is_separator &= ~np.logical_xor.accumulate(is_quote)
+    if not is_separator.all():
+        positions, marks = positions[is_separator], marks[is_separator]
+    is_space, is_equals, is_newline = marks == _SPACE, marks == _EQUALS, marks == _NEWLINE
+    last = np.flatnonzero(is_newline)  # for each line, the numbers of its last and first separators
+    first = np.append(0, last[:-1] + 1)
+    positions[last] -= (ends > starts) & (data[ends - 1] == _RETURN)
+    spaces = np.flatnonzero(is_space)
+    space_counts = np.bincount(last.searchsorted(spaces), minlength=len(ends))
+    first_space = np.minimum(np.append(spaces, last[-1])[space_counts.cumsum() - space_counts], last)
+    has_time = space_counts == 2
+    is_regular = ((space_counts == 1) | (has_time & is_space[last - 1])) & (positions[first] > starts)
+    starts_key = marks == _COMMA
+    starts_key[first_space] = space_counts > 0
+    is_wrong = starts_key[:-1] != is_equals[1:]
+    is_wrong |= (positions[1:] - positions[:-1] == 1) & ~is_newline[:-1]  # an empty token
+    is_regular[last.searchsorted(np.flatnonzero(is_wrong) + 1)] = False
+    is_regular[0] &= not is_equals[0]
+
+    equals = np.flatnonzero(is_equals)
+    pairs = np.empty((5, len(equals)), np.int64)
+    pair_counts = np.diff(equals.searchsorted(last), prepend=0)
+    pairs[0] = np.arange(len(ends)).repeat(pair_counts)
+    pairs[1], pairs[2], pairs[3] = positions.take(equals - 1) + 1, positions.take(equals), positions.take(equals + 1)
+    pairs[4] = equals > first_space.repeat(pair_counts)
+    if quotes is not None:  # every quote must open or close the value of a field
+        opened = np.flatnonzero(data.take(pairs[2] + 1) == _QUOTE)
+        line, _, equal, stop, is_field = pairs[:, opened]
+        is_string = (data[stop - 1] == _QUOTE) & (stop - equal > 2) & (is_field > 0)
+        is_regular &= quotes == 2 * np.bincount(line[is_string], minlength=len(ends))
+    if (returns := np.flatnonzero(data == _RETURN)).size:
+        is_regular[ends.searchsorted(returns[data[returns + 1] != _NEWLINE])] = False
+    time_starts = np.where(has_time, positions[last - 1] + 1, positions[last])
+    return is_regular, np.array([np.arange(len(ends)), starts, positions[first], time_starts, positions[last]]), pairs
+
+
+class _IrregularLines:
+    """Reads lines one by one, and collects their unescaped tokens in `data`, which begins at `offset`."""
+
+    def __init__(self, body: bytes, offset: int) -> None:
+        self._body = body
+        self._offset = offset
+        self.data = bytearray()
+        self.records: list[tuple[int, ...]] = []
+        self.pairs: list[tuple[int, ...]] = []
+        self.errors: defaultdict[str, list[int]] = defaultdict(list)
+
+    def read(self, index: int, start: int) -> int:
+        """Return the offset after the record, or 0 for a comment, a blank line or an error."""
+        body = self._body
+        if _IGNORED.match(body, start):
+            return 0
+        if (series := _SERIES.match(body, start)) is None:
+            reason = "the measurement is missing"
+        elif (fields := _FIELDS.match(body, series.end())) is None:
+            is_tag = body[series.end() : series.end() + 1] in (b",", b"=")
+            reason = "a tag is not key=value" if is_tag else 'expected a field such as key=1.5 or key="text"'
+        elif (end := _END.match(body, fields.end())) is None:
+            reason = "expected another key=value or one timestamp after a field"
+        elif not _is_utf8(body[start : end.end()]):
+            reason = "the line is not valid UTF-8"
+        else:
+            measurement = self._append(_unescaped(series[1]))
+            for key, value in _TAG.findall(series[2]):
+                self._append_pair(index, key, _unescaped(value), 0)
+            for key, value in _FIELD.findall(fields[1]):
+                self._append_pair(index, key, _unescaped(value, _STRING_ESCAPE), 1)
+            self.records.append((index, *measurement, *self._append(end[1] or b"")))
+            return end.end()
+        self.errors[reason].append(index)
+        return 0
+
+    def _append(self, token: bytes) -> tuple[int, int]:
+        start = self._offset + len(self.data)
+        self.data += token + b" "
+        return start, start + len(token)
+
+    def _append_pair(self, index: int, key: bytes, value: bytes, is_field: int) -> None:
+        self.pairs.append((index, *self._append(_unescaped(key)), self._append(value)[1], is_field))
+
+
+def _unescaped(token: bytes, escape: re.Pattern[bytes] = _NAME_ESCAPE) -> bytes:
+    return escape.sub(rb"\1", token) if b"\\" in token else token

@@ -1,0 +1,153 @@
+"""InfluxDB's API with the official clients, on the web port and on its own port."""
+
+import gzip
+from collections.abc import Iterator
+from contextlib import closing
+from datetime import UTC, datetime
+from types import ModuleType
+
+import influxdb
+import influxdb_client
+import pytest
+import requests
+from influxdb_client.client.write_api import SYNCHRONOUS
+from influxdb_client.rest import ApiException
+
+from iotdb_cluster.cli.client.connection import Connection, Login
+from iotdb_cluster.dialects import CURRENT_DIALECT
+from tests.cluster.coordinator.write.interfaces import reserved_port, rows_of
+
+T0 = 1_700_000_000_000
+ROOT = ("root", "root")
+pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning:influxdb")
+
+
+class Server:
+    def __init__(self, sql: Connection, web_port: int, port: int) -> None:
+        self.sql, self.port = sql, port
+        self.web, self.url = f"http://127.0.0.1:{web_port}", f"http://127.0.0.1:{port}"
+
+    def write(self, database: str, lines: str | bytes, auth=ROOT, precision: str = "ms", **more) -> requests.Response:
+        body = lines.encode() if isinstance(lines, str) else lines
+        return requests.post(f"{self.web}/write?db={database}&precision={precision}", body, auth=auth, **more)
+
+    def rows(self, query: str) -> list[tuple]:
+        rows = rows_of(self.sql, query)
+        return [tuple(cell.decode() if isinstance(cell, bytes) else cell for cell in row) for row in rows]
+
+
+@pytest.fixture(scope="module")
+def server(processes: ModuleType, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    with reserved_port() as port:
+        keys = {"enable_influx_port": "true", "influx_port": port}
+        with processes.Processes(tmp_path_factory.mktemp("influx"), nodes=1, **keys) as cluster:
+            login = Login("127.0.0.1", cluster.ports[0], *ROOT, "UTC")
+            with closing(login.connect(CURRENT_DIALECT, tables=True)) as sql:
+                yield Server(sql, cluster.member(1).web_port, port)
+        assert cluster.complaints() == []
+
+
+@pytest.mark.parametrize("compressed", [False, True])
+def test_the_1_x_client(server: Server, compressed: bool) -> None:
+    database = f"Home-{compressed}"
+    with closing(influxdb.InfluxDBClient("127.0.0.1", server.port, *ROOT, database, gzip=compressed)) as client:
+        assert client.ping() == "1.8.10"
+        assert client.write_points([])  # Home Assistant's connection test
+        client.create_database(database)
+        fields = {"value": 21.5, "count": 2**63 - 1, "open": True, "friendly name": 'a "b", c\\'}
+        points = [
+            {"measurement": name, "tags": {"room": "a b,c=d"}, "time": T0, "fields": fields} for name in ("°C", "%")
+        ]
+        assert client.write_points(points, time_precision="ms")
+        with pytest.raises(influxdb.exceptions.InfluxDBClientError, match="with SQL"):
+            client.query("SELECT * FROM cpu")
+    for table in ("°C", "%"):
+        query = f'SELECT time, room, value, "count", "open", "friendly name" FROM "{database}"."{table}"'
+        assert server.rows(query) == [(T0, "a b,c=d", *fields.values())]
+
+
+@pytest.mark.parametrize("port", ["url", "web"])
+def test_the_2_x_client(server: Server, port: str) -> None:
+    with influxdb_client.InfluxDBClient(getattr(server, port), "root:root", org="any", enable_gzip=True) as client:
+        assert client.ping()
+        time = datetime.fromtimestamp(T0 / 1000, UTC).replace(microsecond=123_456)
+        point = influxdb_client.Point("cpu").tag("host", "h1").field("note", "two\nlines").field("n", 7).time(time)
+        with client.write_api(SYNCHRONOUS) as writer:
+            writer.write(f"{port}/autogen", record=b"")
+            writer.write(f"{port}/autogen", record=[point, "cpu,host=h2 n=8u"])
+            for line, status in (("cpu n=1.5", 422), ("cpu n=", 400)):
+                with pytest.raises(ApiException, match="line 1") as refused:
+                    writer.write(port, record=line)
+                assert refused.value.status == status
+        with pytest.raises(ApiException, match="with SQL"):
+            client.query_api().query('from(bucket: "b")')
+    first, second = server.rows(f"SELECT time, host, note, n FROM {port}.cpu ORDER BY host")
+    assert (first, second[1:]) == ((T0 + 123, "h1", "two\nlines", 7), ("h2", None, 8))
+    assert abs(second[0] / 1000 - datetime.now(UTC).timestamp()) < 600
+
+
+def test_probes_differ_between_the_ports(server: Server) -> None:
+    assert requests.head(f"{server.url}/ping").status_code == 204
+    assert requests.get(f"{server.url}/health").json()["status"] == "pass"
+    assert requests.get(f"{server.url}/metrics").status_code == 404
+    assert requests.get(f"{server.web}/ping").json() == {"code": 200, "message": "SUCCESS_STATUS"}
+    assert requests.get(f"{server.web}/health").json()["serving"] is True
+
+
+def test_bad_lines_are_reported_and_the_others_stored(server: Server) -> None:
+    lines = [f"m,d=d{row % 50} v={row}.5 {T0 + row}" for row in range(60_000)]
+    bad = {3: "m v=", 4: 'm v="open 1', 70: f'm v="text" {T0}', 59_999: f"m v=1 {T0}000000", 60_000: "m,v=tag w=1 1"}
+    for number, line in bad.items():
+        lines[number - 1] = line
+    response = server.write(
+        "partial", gzip.compress("\n".join(lines).encode(), 1), headers={"Content-Encoding": "gzip"}
+    )
+    error = response.json()["error"]
+    assert (response.status_code, error[:14], error[-9:]) == (400, "partial write:", "dropped=5")
+    assert all(f"line {number}: " in error for number in bad), error
+    total = sum(row + 0.5 for row in range(60_000) if row + 1 not in bad)
+    assert server.rows("SELECT count(*), sum(v) FROM partial.m") == [(59_995, total)]
+
+
+def test_colliding_points_are_reported_until_the_table_is_dropped(server: Server) -> None:
+    statuses = [server.write("fine", line, precision="ns").status_code for line in ("m v=1 5", "m v=2 6", "M v=3 5")]
+    assert (statuses, server.rows("SELECT v FROM fine.m")) == ([204, 400, 400], [(1.0,)])
+    server.sql.execute("DROP TABLE fine.m")
+    assert server.write("fine", "m v=2 6", precision="ns").status_code == 204
+
+
+def test_privileges(server: Server) -> None:
+    user = ("collector", "collector-1")
+    server.sql.execute(f"CREATE USER {user[0]} '{user[1]}'")
+    assert server.write("guarded", "m v=1 1").status_code == 204
+    assert server.write("guarded", "m v=2 2", user).status_code == 403
+    server.sql.execute("GRANT INSERT ON DATABASE guarded TO USER collector")
+    for database, status in (("guarded", 200), ("another", 403)):
+        response = requests.post(f"{server.url}/query", {"q": f'CREATE DATABASE "{database}"'}, auth=user)
+        assert response.status_code == status
+    response = server.write("guarded", "m v=3 3\nm v=4,w=1 4\nother v=1 1", user)
+    assert (response.status_code, response.json()["error"][-9:]) == (403, "dropped=2")
+    assert server.rows("SELECT v FROM guarded.m ORDER BY time") == [(1.0,), (3.0,)]
+
+
+@pytest.mark.parametrize(
+    ("query", "headers", "status"),
+    [
+        ("db=a&u=root&p=root", {}, 204),
+        ("db=a", {}, 401),
+        ("db=a", {"Authorization": "Token root:wrong"}, 401),
+        ("db=a", {"Authorization": "Token opaque"}, 401),
+        ("u=root&p=root", {}, 400),
+        ("db=a.b&u=root&p=root", {}, 400),
+        ("db=a&u=root&p=root&precision=d", {}, 400),
+        ("db=a&u=root&p=root", {"Content-Encoding": "gzip"}, 400),
+        ("db=a&u=root&p=root", {"Origin": "null"}, 403),
+    ],
+)
+def test_status_codes(server: Server, query: str, headers: dict[str, str], status: int) -> None:
+    assert requests.post(f"{server.url}/write?{query}", b"m v=1", headers=headers).status_code == status
+
+
+def test_a_body_over_the_limit_is_refused(server: Server) -> None:
+    body = gzip.compress(b"m v=1 1\n" * (4 * 2**20 + 1), 1)
+    assert server.write("large", body, headers={"Content-Encoding": "gzip"}).status_code == 413

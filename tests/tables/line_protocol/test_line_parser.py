@@ -1,0 +1,223 @@
+"""The vectorized line protocol parser against a naive one that reads character by character."""
+
+import math
+import re
+
+import pytest
+from hypothesis import given, seed, settings
+from hypothesis import strategies as st
+
+from iotdb_cluster.tables.catalog import Category
+from iotdb_cluster.tables.line_protocol.collisions import Collisions
+from iotdb_cluster.tables.line_protocol.fitting import NEW_TABLE, fit, table_rows
+from iotdb_cluster.tables.line_protocol.lines import Rejections
+from iotdb_cluster.tables.line_protocol.parser import Clock, parse
+
+NOW = 77
+NANOSECONDS = Clock(1, "ns", NOW)
+
+
+class Naive:
+    """Reads one record from a position. Raises ValueError."""
+
+    def __init__(self, text: str, position: int) -> None:
+        self.text, self.position = text, position
+
+    def take(self, characters: str) -> bool:
+        taken = self.text[self.position] in characters
+        self.position += taken
+        return taken
+
+    def expect(self, character: str) -> None:
+        if not self.take(character):
+            raise ValueError(character)
+
+    def token(self, stops: str, escaped: str = "", may_be_empty: bool = False) -> str:
+        token = ""
+        while (character := self.text[self.position]) not in stops:
+            self.position += 1
+            if character == "\\" and escaped:
+                following = self.text[self.position]
+                if following == "\n" and "\n" in stops:
+                    raise ValueError("a backslash ends the line")
+                character = following if following in escaped else character + following
+                self.position += 1
+            token += character
+        if not token and not may_be_empty:
+            raise ValueError("empty")
+        return token
+
+    def spaces(self) -> None:
+        while self.take(" "):
+            pass
+
+    def record(self) -> tuple:
+        measurement, pairs = self.token(", \n", "\\, ="), []
+        while self.take(","):
+            key = self.token(", =\n", "\\, =")
+            self.expect("=")
+            pairs.append((key, "tag", self.token(", =\n", "\\, =")))
+        self.expect(" ")
+        self.spaces()
+        while True:
+            key = self.token(", =\n", "\\, =")
+            self.expect("=")
+            if self.take('"'):
+                pairs.append((key, "str", self.token('"', '\\"', may_be_empty=True)))
+                self.expect('"')
+            else:
+                pairs.append((key, "raw", self.token('", \r\n')))
+            if not self.take(","):
+                break
+        time = ""
+        if self.take(" "):
+            self.spaces()
+            time = self.token(" \r\n", may_be_empty=True)
+            self.spaces()
+        self.take("\r")
+        self.expect("\n")
+        return measurement, pairs, time
+
+
+def integer(text: str) -> int:
+    if not re.fullmatch(r"-?[0-9]+", text) or not -(2**63) <= int(text) < 2**63:
+        raise ValueError(text)
+    return int(text)
+
+
+def typed(kind: str, text: str) -> tuple[str, str]:
+    if kind != "raw":
+        return kind, text
+    if text in ("t", "T", "true", "True", "TRUE", "f", "F", "false", "False", "FALSE"):
+        return "bool", str(text[0] in "tT")
+    if text.endswith("i") or (text.endswith("u") and not text.startswith("-")):
+        return "int", str(integer(text[:-1]))
+    if text.startswith("+") or set(text) - set("0123456789.eE+-") or not math.isfinite(float(text)):
+        raise ValueError(text)
+    return "float", str(float(text))
+
+
+def naive(body: bytes) -> tuple[dict, list[int]]:
+    text, position, records, rejected = body.decode(errors="surrogateescape") + "\n", 0, {}, []
+    while position < len(text):
+        start, number, reader = position, text.count("\n", 0, position) + 1, Naive(text, position)
+        position = text.index("\n", position) + 1
+        line = text[start : position - 1].lstrip(" \t")
+        if line in ("", "\r") or line.startswith("#"):
+            continue
+        reader.position = position - 1 - len(line)
+        try:
+            measurement, pairs, time = reader.record()
+            text[start : reader.position].encode()
+            position = reader.position
+            if len({key.lower() for key, _, _ in pairs}) < len(pairs) or (time and integer(time) == -(2**63)):
+                raise ValueError("a repeated key, or a time out of range")
+            values = {key: typed(kind, value) for key, kind, value in pairs}
+            records[number] = (measurement, values, integer(time) if time else NOW)
+        except (ValueError, IndexError):
+            rejected.append(number)
+    return records, rejected
+
+
+def numbers_of(rejections: Rejections) -> list[int]:
+    return sorted(number for _, numbers in rejections.groups() for number in numbers.tolist())
+
+
+def vectorized(body: bytes, chunk_bytes: int) -> tuple[dict, list[int]]:
+    rejections, records = Rejections(), {}
+    for lines in parse(body, NANOSECONDS, rejections, chunk_bytes=chunk_bytes):
+        for number, time in zip(lines.numbers.tolist(), lines.times.tolist(), strict=True):
+            records[number] = (lines.measurement, {}, time)
+        for index, (row, column) in enumerate(zip(lines.rows, lines.columns, strict=True)):
+            key, cell = lines.keys[column], lines.values[index : index + 1]
+            if key.type.name == "STRING":
+                kind, value = "tag" if key.category is Category.TAG else "str", lines.strings(cell)[0].decode()
+            else:
+                value = {"DOUBLE": cell.view(float), "INT64": cell, "BOOLEAN": cell != 0}[key.type.name].item()
+                kind = type(value).__name__
+            records[lines.numbers[row]][1][key.name] = (kind, str(value))
+    return records, numbers_of(rejections)
+
+
+NAMES = st.sampled_from([*"abcdefgA", "°C", "%", r"x\ y", r"x\,y", r"x\=", r"c:\dir", "q\\\\", 'q"', "cpu!"])
+ODD_VALUES = "t F true FALSE tRue 1. .5 -0 1e3 1E-2 1e 1e999 nan -inf +1 +1i 0x1Fi 0x1p3 1_0 i -i -1u 007i 1.5i 1,5 - ."
+VALUES = st.one_of(
+    st.floats().map(repr),
+    st.integers(-(2**63) - 1, 2**63).map("{}i".format),
+    st.integers(0, 2**64).map("{}u".format),
+    st.sampled_from(ODD_VALUES.split()),
+    st.lists(st.sampled_from([*"ab ,=é\n", '\\"', "\\\\", "\\n", "m a=1"]), max_size=4).map("".join).map('"{}"'.format),
+)
+LINES = st.builds(
+    lambda name, tags, fields, end: ",".join([name, *map("=".join, tags)]) + f" {','.join(map('='.join, fields))}{end}",
+    NAMES,
+    st.lists(st.tuples(NAMES, NAMES), max_size=2),
+    st.lists(st.tuples(NAMES, VALUES), min_size=1, max_size=3),
+    st.sampled_from(["", " 5", " -5", " 1700000000123456789", "  6 ", " 7\r", "\r", " ", " 1.5", " 1 2"]),
+)
+NOISE = st.lists(st.tuples(st.integers(0, 999), st.sampled_from([*b' ,="\\\n\r\t#\xff1'])), max_size=3)
+
+
+@seed(30)
+@settings(max_examples=400, deadline=None, database=None)
+@given(st.lists(LINES | st.text(' ,="a1\\#', max_size=8), max_size=8), NOISE, st.sampled_from([1, 40, 10_000]))
+def test_it_agrees_with_a_naive_parser(lines: list[str], noise: list[tuple[int, int]], chunk_bytes: int) -> None:
+    body = bytearray("\n".join(lines).encode())
+    for position, byte in noise:
+        body.insert(position % (len(body) + 1), byte)
+    assert vectorized(bytes(body), chunk_bytes) == naive(bytes(body))
+
+
+def test_invalid_values_are_found_among_many() -> None:
+    lines = [f"m,d=d{row} a={row}.5,b={row}i {row}" for row in range(500)]
+    lines[17], lines[333], lines[499] = "m a=1..5 1", "m b=9223372036854775808i 1", "m a=1 x"
+    body = "\n".join(lines).encode()
+    assert vectorized(body, 10_000) == naive(body)
+    assert naive(body)[1] == [18, 334, 500]
+
+
+@pytest.mark.parametrize(
+    ("unit_ns", "text", "expected"),
+    [(1, "1999999", 1), (1, "-1", -1), (1_000, "2500", 2), (10**9, "3", 3_000), (10**9, "1700000000123456789", None)],
+)
+def test_timestamps_are_scaled_to_the_precision(unit_ns: int, text: str, expected: int | None) -> None:
+    parsed = parse(f"m a=1 {text}".encode(), Clock(unit_ns, "ms", NOW), Rejections())
+    assert [time for lines in parsed for time in lines.times.tolist()] == ([] if expected is None else [expected])
+
+
+def test_exact_timestamps_are_not_truncated() -> None:
+    rejections = Rejections()
+    parse(b"m a=1 1000000\nm a=1 2000001\nm a=1", Clock(1, "ms", NOW, exact=True), rejections)
+    assert numbers_of(rejections) == [2]
+
+
+@pytest.mark.parametrize(
+    ("second", "collides"),
+    [
+        ("m,t=x a=2 1000001", True),
+        ("M,t=x a=2 1000000", True),
+        ("m,T=x a=2 1000000", True),
+        ("m,t=x A=2,b=1 1000000", True),
+        ("m,t=x a=2 1000000", False),
+        ("m,t=X a=2 1000001", False),
+        ("m,t=x b=2 1000001", False),
+        ("m,t=x A=2 2000001", False),
+    ],
+)
+@pytest.mark.parametrize("together", [True, False])
+def test_distinct_points_do_not_overwrite_each_other(second: str, collides: bool, together: bool) -> None:
+    collisions, rejections, first = Collisions(), Rejections(), "m,t=x a=1 1000000\n"
+    for body in [first + second] * 2 if together else [first, "\n" + second, first]:
+        collisions.reject(parse(body.encode(), Clock(1, "ms", NOW), rejections), "db", rejections)
+    assert set(numbers_of(rejections)) == ({2} if collides else set())
+
+
+def test_the_first_accepted_line_decides_a_type() -> None:
+    body = b'm time=1,a="x" 1\nm a=1.5,B=t 2\nm a="x",c=1 3\nm,b=x a=1 4\nm,t=x A=2i,c="y" 5'
+    rejections = Rejections()
+    (lines,) = parse(body, NANOSECONDS, rejections)
+    ((_, rows),) = table_rows(lines, "db", fit(lines, NEW_TABLE, None, rejections))
+    assert numbers_of(rejections) == [1, 3, 4]
+    assert rows.times.tolist() == [2, 5]
+    columns = {name: column.tolist() for name, column in zip(rows.shape.measurements, rows.columns, strict=True)}
+    assert columns == {"a": [1.5, 2.0], "b": [True, None], "c": [None, b"y"], "t": [None, b"x"]}
