@@ -12,6 +12,7 @@ from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import Any
 
+import influxdb
 import paho.mqtt.publish
 import pytest
 from iotdb.Session import Session
@@ -43,6 +44,7 @@ class Machine:
         offset += PORTS_PER_MACHINE * (index - 1)
         self.meta_port, self.data_port, self.port = 9003 + offset, 40010 + offset, 55560 + offset
         self.nodetool_port, self.web_port, self.mqtt_port = 31999 + offset, 18080 + offset, self.port + 1
+        self.influx_port = self.port + 2
         self.seed = f"{self.host}:{self.meta_port}"
         self.conf = self.home / "conf"
         self.conf.mkdir(parents=True)
@@ -50,13 +52,14 @@ class Machine:
 
     def configure(self, **keys: object) -> None:
         values = {
-            **dict.fromkeys(("cluster_rpc_ip", "rpc_address", "web_address", "mqtt_host"), self.host),
+            **dict.fromkeys(("cluster_rpc_ip", "rpc_address", "web_address", "mqtt_host", "influx_host"), self.host),
             "internal_meta_port": self.meta_port,
             "internal_data_port": self.data_port,
             "cluster_rpc_port": self.port,
             "nodetool_port": self.nodetool_port,
             "web_port": self.web_port,
             "mqtt_port": self.mqtt_port,
+            "influx_port": self.influx_port,
             "max_raft_log_persist_data_size_per_file": 1,
             "disk_free_min_bytes": 1_048_576,
             **keys,
@@ -134,7 +137,7 @@ def machines(tmp_path: Path, processes: Any) -> Iterator[list[Machine]]:
 
 def test_one_address_a_killed_process_and_removal_of_the_machine(machines: list[Machine]) -> None:
     first, second, _ = machines
-    first.configure(seed_nodes=first.seed, default_replica_num=1, enable_mqtt_service="true")
+    first.configure(seed_nodes=first.seed, default_replica_num=1, enable_mqtt_service="true", enable_influx_port="true")
     supervisor = first.start("--processes", "3")
     first.wait_for(f"serves clients on port {first.port} with 3 of 3 processes")
     assert first.log().count("serves clients") == 1
@@ -148,6 +151,9 @@ def test_one_address_a_killed_process_and_removal_of_the_machine(machines: list[
     message = {"device": "root.plant.d1", "timestamp": 30 * WEEK_MS, "measurements": ["s"], "values": [30]}
     login = {"username": "root", "password": "root"}
     paho.mqtt.publish.single("t", json.dumps(message), 1, hostname=first.host, port=first.mqtt_port, auth=login)
+    for value in range(3):  # a new connection each, which the supervisor passes to any process
+        with closing(influxdb.InfluxDBClient(first.host, first.influx_port, database="lines")) as lines:
+            assert lines.write_points([f"m v={value} {value}"], "ms", protocol="line")
 
     first.configure(slow_query_threshold=4_000)
     with first.session() as session:

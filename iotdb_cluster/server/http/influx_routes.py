@@ -18,7 +18,7 @@ import iotdb_cluster
 from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.common.outcomes import outcome_of
-from iotdb_cluster.rpc import Session
+from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.server.http.rest import Clients, Refused
 from iotdb_cluster.server.http.rest.calls import update
 from iotdb_cluster.tables.errors import TableStatus

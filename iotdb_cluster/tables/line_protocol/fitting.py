@@ -119,7 +119,7 @@ def _arranged(lines: Lines, indexes: Int64Array, table: Scope, columns: Mapping[
     types = tuple([ClientType.STRING if column.type is ClientType.BLOB else column.type for column in used])
     arranged = [
         _column(lines, kind, cells[index], None if is_full else valid[index])
-        for index, (kind, is_full) in enumerate(zip(types, valid.all(axis=1).tolist(), strict=True))
+        for index, (kind, is_full) in enumerate(zip(types, np.asarray(valid.all(axis=1)).tolist(), strict=True))
     ]
     categories = tuple([column.category for column in used])
     return TableRows(table, client_shape(tuple(positions), types), categories, lines.times[indexes], arranged)

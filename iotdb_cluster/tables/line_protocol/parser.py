@@ -11,6 +11,7 @@ from iotdb_cluster.common.columns import Array, BoolArray, ClientType, Int64Arra
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INSERTED_TIME_MS_MAX, INT64_MAX, KIB, TABLE_NAME_CHARS_MAX
 from iotdb_cluster.common.precision import PER_MS
+from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.line_protocol.lines import Key, Lines, Rejections
@@ -52,6 +53,7 @@ def parse(
     parsed: list[Lines] = []
     start = 0
     while start < len(body):
+        interruption_point()
         end = body.find(b"\n", start + chunk_bytes) + 1 or len(body)
         tokens = tokenize(body, start, end, first_line, rejections)
         if tokens.records.size:

@@ -17,7 +17,7 @@ from iotdb_cluster.cluster.coordinator.tables.writer import Creates, TableWriter
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
-from iotdb_cluster.common.limits import KIB
+from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.common.outcomes import outcome_of
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.catalog import Table
@@ -30,8 +30,10 @@ logger = logging.getLogger(__name__)
 T = TypeVar("T")
 
 INLINE_BODY_BYTES_MAX = 16 * KIB  # longer bodies are parsed on a worker thread
+SHORT_BODY_BYTES_MAX = 4 * MIB
 INLINE_VALUES_MAX = 20_000  # more are arranged as rows on a worker thread
 TABLES_AT_ONCE = 16  # of one request
+_PARSER = "iotdb_cluster.tables.line_protocol.parser"
 _STALE_COLUMNS = (TableStatus.TYPE_MISMATCH, TableStatus.CATEGORY_MISMATCH)
 
 
@@ -51,12 +53,13 @@ class LineWriter:
         """See `ClientHandler.insert_lines`."""
         node, rejections = self._node, Rejections()
         if self._collisions is None:
-            await node.world.workers.run(importlib.import_module, "iotdb_cluster.tables.line_protocol.parser")
+            await node.world.workers.run(importlib.import_module, _PARSER, pool=Pool.SHORT)
             self._collisions = self._collisions or Collisions()
         now_ns = node.world.clock.wall_ns()
         scope = user, database, node.meta.state.tables.dropped_count  # a new table has none of the recent points
         parse = partial(self._parse, body, unit_ns, now_ns, rejections, partial(self._collisions.reject, scope=scope))
-        by_table = parse() if len(body) <= INLINE_BODY_BYTES_MAX else await node.world.workers.run(parse)
+        pool = Pool.SHORT if len(body) <= SHORT_BODY_BYTES_MAX else Pool.LONG
+        by_table = parse() if len(body) <= INLINE_BODY_BYTES_MAX else await node.world.workers.run(parse, pool=pool)
         request = _Request(node, self._writer, user, database, rejections)
         pending = iter(by_table)
         if len(by_table) == 1:

@@ -88,7 +88,7 @@ def password_of(user: str) -> str:
     return "root" if user == "root" else PASSWORD
 
 
-def connect(port: int, user: str = "root", dialect: Dialect | None = V1_0) -> Connection:
+def connect(port: int, user: str = "root", dialect: Dialect | None = V1_0, tables: bool = False) -> Connection:
     """Log in; without a release, as 0.12 clients and Go 1.x clients do."""
     connection = Connection("127.0.0.1", port)
     try:
@@ -98,7 +98,7 @@ def connect(port: int, user: str = "root", dialect: Dialect | None = V1_0) -> Co
             connection.session = response.sessionId
             connection.socket.settimeout(WAIT_S)
         else:
-            connection.open(user, password_of(user), "UTC", dialect)
+            connection.open(user, password_of(user), "UTC", dialect, tables)
     except BaseException:
         connection.abandon()
         raise
@@ -208,13 +208,14 @@ class Interface:
         """Release what the request holds."""
 
 
-class _Thrift(Interface):
+class Thrift(Interface):
     modules = ("rpc/insert_calls.py",)
     dialect: Dialect | None = V1_0
+    tables = False
 
     def __init__(self, target: Target, points: Sequence[Point], user: str = "root") -> None:
         super().__init__(target, points, user)
-        self.connection = connect(target.port, user, self.dialect)
+        self.connection = connect(target.port, user, self.dialect, self.tables)
         weakref.finalize(self, self.connection.abandon)  # a node may be killed before the constructor returns
 
     def request(self) -> tuple[str, Any]:
@@ -238,7 +239,7 @@ class _Thrift(Interface):
         return self.connection.session, [point.device for point in self.points], [[point.name] for point in self.points]
 
 
-class Records(_Thrift):
+class Records(Thrift):
     def request(self) -> tuple[str, Any]:
         values = [bytes([ClientType[point.type]]) + point.packed for point in self.points]
         return "insertRecords", client().TSInsertRecordsReq(*self.lists(), values, [p.time for p in self.points])
@@ -250,7 +251,7 @@ class RecordsWithoutVersion(Records):
     dialect = None
 
 
-class Tablets(_Thrift):
+class Tablets(Thrift):
     def request(self) -> tuple[str, Any]:
         points = self.points
         return "insertTablets", client().TSInsertTabletsReq(
@@ -262,7 +263,7 @@ class Tablets(_Thrift):
         )
 
 
-class StringRecords(_Thrift):
+class StringRecords(Thrift):
     def request(self) -> tuple[str, Any]:
         values, times = [[point.text] for point in self.points], [point.time for point in self.points]
         return "insertStringRecords", client().TSInsertStringRecordsReq(*self.lists(), values, times)
@@ -277,7 +278,7 @@ def _insert(point: Point) -> str:
     return f"INSERT INTO {point.device}(timestamp, {point.name}) VALUES ({point.time}, {point.literal})"
 
 
-class SqlInsert(_Thrift):
+class SqlInsert(Thrift):
     modules = ("cluster/coordinator/statements.py",)
 
     def request(self) -> tuple[str, Any]:
@@ -379,7 +380,7 @@ class Import(Interface):
         return Reply.REJECTED if file.with_name(f"{file.name}.failed").exists() else Reply.SEND_AGAIN
 
 
-class SelectInto(_Thrift):
+class SelectInto(Thrift):
     """Copies the points from series that root has filled."""
 
     modules = ("query/planner/into.py",)

@@ -24,6 +24,7 @@ from tests.cluster.coordinator.write.interfaces import (
     rows_of,
     unique,
 )
+from tests.cluster.coordinator.write.table_interfaces import TABLE_INTERFACES
 
 T0 = 1_700_000_000_000
 every_interface = pytest.mark.parametrize("interface", INTERFACES, ids=lambda interface: interface.__name__)
@@ -210,7 +211,8 @@ def test_every_module_that_writes_belongs_to_an_interface() -> None:
     sources = {str(path.relative_to(package)): path.read_text() for path in package.rglob("*.py")}
     writers = {name for name, text in sources.items() if _WRITES.search(text) and not name.startswith("simulation/")}
     covered = {module for interface in INTERFACES for module in interface.modules}
-    assert writers <= covered, "add the new interface to tests/cluster/coordinator/write/interfaces.py"
+    of_tables = {module for interface in TABLE_INTERFACES for module in interface.modules}
+    assert writers <= covered | of_tables, "add the new interface to tests/cluster/coordinator/write/interfaces.py"
     assert [name for name in covered if _INTERPRETS.search(sources[name])] == []
     # Notations are classified where they are read, but only `series_type` turns the classes into a type.
     readers = covered | {
