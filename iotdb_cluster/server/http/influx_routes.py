@@ -50,8 +50,8 @@ _V2_CODES = {
 }
 _CREATE_DATABASE = re.compile(r'\s*+CREATE\s++DATABASE\s++(?:"([^"\\]++)"|([\w-]++))\s*+;?\s*+', re.IGNORECASE)
 _USE_SQL = (
-    "InfluxQL (except a plain CREATE DATABASE) and Flux are not supported: query the tables with SQL, through "
-    "`iotdb sql --database NAME` or POST /rest/table/v1/query; see docs/influx.md"
+    "InfluxQL (except a plain CREATE DATABASE) and Flux are not supported: query the tables with SQL in a table "
+    "session; see docs/influx.md"
 )
 
 
