@@ -18,16 +18,20 @@ from tests.cluster.coordinator.write.interfaces import (
     Interface,
     Point,
     Reply,
+    SqlInsert,
     Target,
     connect,
     reserved_port,
     unique,
     until,
 )
+from tests.cluster.coordinator.write.table_interfaces import TABLE_INTERFACES, TableInsert
+from tests.cluster.coordinator.write.table_interfaces import stored as stored_in_tables
 
+ALL = INTERFACES + TABLE_INTERFACES
 T0 = 1_700_000_000_000
 TIMEOUT_MS = 1_500
-every_interface = pytest.mark.parametrize("interface", INTERFACES, ids=lambda interface: interface.__name__)
+every_interface = pytest.mark.parametrize("interface", ALL, ids=lambda interface: interface.__name__)
 
 
 @pytest.fixture(scope="module")
@@ -42,6 +46,10 @@ def three_nodes(processes: ModuleType, tmp_path_factory: pytest.TempPathFactory)
             restart(node, 1)
             yield node
             node.admin.close()
+
+
+def stored_by(interface: type[Interface], target: Target, points: list[Point]) -> list[Point]:
+    return stored_in_tables(target, points) if interface in TABLE_INTERFACES else target.stored(points)
 
 
 def set_timeouts(target: Target, milliseconds: int) -> None:
@@ -76,11 +84,14 @@ class Outage:
 def outages(three_nodes: Target) -> dict[type[Interface], Outage]:
     """One outage for all interfaces. Each writes to a series that exists and to one that does not."""
     target = three_nodes
-    with ExitStack() as stack, ThreadPoolExecutor(len(INTERFACES)) as pool:
+    with ExitStack() as stack, ThreadPoolExecutor(len(ALL)) as pool:
         requests: list[Interface] = []
-        for interface in INTERFACES:
+        for interface in ALL:
             device = f"root.outage.{unique('d')}"
-            target.run(f"INSERT INTO {device}(time, v) VALUES ({T0}, 0.5)")
+            with closing(
+                (TableInsert if interface in TABLE_INTERFACES else SqlInsert)(target, [Point(device, T0, 0.5)])
+            ) as first:
+                assert first.send() is Reply.STORED
             points = [Point(device, T0 + 1, 1.5), Point(device, T0 + 2, 2.5, "fresh")]
             delay = {"delay_s": 3.0} if interface is ContinuousQuery else {}
             requests.append(stack.enter_context(closing(interface(target, points, **delay))))
@@ -112,7 +123,7 @@ def test_nothing_is_acknowledged_without_a_quorum(
 ) -> None:
     outage = outages[interface]
     assert (outage.during, outage.after) == (Reply.SEND_AGAIN, Reply.STORED)
-    assert three_nodes.stored(outage.points) == outage.points
+    assert stored_by(interface, three_nodes, outage.points) == outage.points
 
 
 # --- kill -9 ----------------------------------------------------------------------------------------------------------
@@ -136,14 +147,14 @@ def write_until(stop: threading.Event, interface: type[Interface], shared: Targe
 @pytest.fixture(scope="module")
 def acknowledged(three_nodes: Target) -> dict[type[Interface], list[Point]]:
     """The points that each interface acknowledged while one node, and then all nodes, were killed."""
-    points: dict[type[Interface], list[Point]] = {interface: [] for interface in INTERFACES}
+    points: dict[type[Interface], list[Point]] = {interface: [] for interface in ALL}
     stop = threading.Event()
 
     def wait_for_progress() -> None:
         before = {interface: len(written) for interface, written in points.items()}
         assert until(lambda: all(len(points[interface]) > count for interface, count in before.items()), 120), before
 
-    with ThreadPoolExecutor(len(INTERFACES)) as pool:
+    with ThreadPoolExecutor(len(ALL)) as pool:
         writers = [pool.submit(write_until, stop, interface, three_nodes, points[interface]) for interface in points]
         try:
             for numbers in ([2], [1, 2, 3]):
@@ -162,4 +173,4 @@ def test_acknowledged_points_survive_kill_9(
     interface: type[Interface], acknowledged: dict[type[Interface], list[Point]], three_nodes: Target
 ) -> None:
     assert len(acknowledged[interface]) >= 9
-    assert three_nodes.stored(acknowledged[interface]) == acknowledged[interface]
+    assert stored_by(interface, three_nodes, acknowledged[interface]) == acknowledged[interface]
