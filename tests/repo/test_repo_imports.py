@@ -58,7 +58,7 @@ LAYERS: dict[str, set[str]] = {
         "schema",
         "sql",
         "query",
-        "tables",
+        *("tables", "tables.catalog", "tables.errors"),
         "rpc",
         WORLD,
     },

@@ -117,6 +117,8 @@ class Connection:
         self._login = ("", "", "")  # user, password, zone
         self._seqid = 0
         self.dialect = DEFAULT_DIALECT
+        self.tables = False  # whether this is a table session
+        self.database: str | None = None
         self.session = 0
         self.statement = 0
         self.fetch_rows = 1_000
@@ -199,7 +201,7 @@ class Connection:
         self.socket.settimeout(None)
         self.dialect, self._login = dialect, (user, password, zone)
         self.require(answer.status)
-        self.session = answer.sessionId
+        self.session, self.tables = answer.sessionId, tables
         self.statement = self.call("requestStatementId", self.session)
 
     def open_another(self, dialect: Dialect, tables: bool = False) -> Connection:
@@ -247,8 +249,16 @@ class Connection:
         answer = self._cancellable("executeStatementV2" if self.uses_ts_blocks else "executeStatement", request)
         self.require(answer.status)
         if answer.columns is None:
+            self.tables = self.tables if answer.tableModel is None else answer.tableModel
+            self.database = answer.database or self.database
             return answer.status.message or ""
         return Results(self, text, answer)
+
+    def use_tables(self, database: str | None) -> None:
+        """Make this a table session, in the database if one is given. It must have the current dialect."""
+        self.execute("SET SQL_DIALECT = TABLE")
+        if database:
+            self.execute('USE "' + database.replace('"', '""') + '"')
 
     def _cancellable(self, method: str, request: Any, query_id: int = RUNNING) -> Any:
         """The answer of a call that Ctrl-C cancels: the server then ends it with an error, which is the answer.

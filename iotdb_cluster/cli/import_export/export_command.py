@@ -36,6 +36,9 @@ def _execute(
         statement_by_device,
     )
 
+    if connection.tables:
+        select = query if len(query.split()) > 1 else 'SELECT * FROM "' + query.strip('"').replace('"', '""') + '"'
+        return select, connection.execute(select)
     fallback = sessions.enter_context(closing(DialectFallback()))
     if not query.lower().startswith("root"):
         return query, fallback.execute(connection, query)
@@ -56,7 +59,7 @@ def _execute_wide(connection: Connection, fallback: DialectFallback, query: str)
     current = statement if query.split()[0].endswith("**") else f"SELECT ** FROM {query}"
     if not connection.dialect.exact_patterns:
         try:
-            return statement, connection.execute(statement)
+            return select, connection.execute(select)
         except Refused as error:
             if error.code != Status.SQL_PARSE_ERROR:
                 raise
@@ -82,6 +85,7 @@ def _execute_wide(connection: Connection, fallback: DialectFallback, query: str)
     default="0.12",
     help="SQL dialect (default: 0.12, and the current one for statements that 0.12 cannot parse).",
 )
+@click.option("--database", help="Query the tables of this database. QUERY can then be the name of a table.")
 @connection_options
 def export_command(
     query: str,
@@ -92,6 +96,7 @@ def export_command(
     numbers: bool,
     formula_escape: bool,
     dialect: str,
+    database: str | None,
     host: str,
     port: int,
     user: str,
@@ -108,10 +113,13 @@ def export_command(
         shown_in = zone_of(zone_name)
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="--zone") from None
-    connect = connector(host, port, user, password, compact, zone_name, DIALECTS_BY_NAME[dialect])
+    session_dialect = CURRENT_DIALECT if database else DIALECTS_BY_NAME[dialect]
+    connect = connector(host, port, user, password, compact, zone_name, session_dialect)
     try:
         with closing(connect()) as connection, ExitStack() as sessions:
             connection.fetch_rows, connection.timeout_ms = FETCH_ROWS, TIMEOUT_MS
+            if database:
+                connection.use_tables(database)
             statement, results = _execute(connection, sessions, query)
             if isinstance(results, str):
                 raise click.UsageError(f"{query} gives no rows")

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
+from typing import TYPE_CHECKING, Any
 
 import click
 from thriftpy2.thrift import TApplicationException
@@ -18,7 +19,11 @@ from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE, INTERRUPTED, UNREACHABLE
 from iotdb_cluster.server.local_zone import machine_zone, zone_of
 
-TSFILE_OPTIONS = ("source_version", "database")
+if TYPE_CHECKING:
+    from iotdb_cluster.cli.import_export.files.options import Options
+
+TARGET_OPTIONS = ("source_version", "database", "table")  # the others say how to read a file
+LINE_PROTOCOL_SUFFIXES = (".lp", ".line")
 RESUME = "run the same command again to resume"
 
 
@@ -62,7 +67,11 @@ def progress_bar(title: str, size: int) -> Iterator[Callable[[int], None]]:
 @click.option("--dry-run", is_flag=True, help="Check the files and show the plan, but write nothing.")
 @click.option("--device", help="Device for columns without a path, such as root.plant.boiler (default: the file name).")
 @click.option(
-    "--device-column", "device_columns", multiple=True, help="Column with each row's device; can be repeated."
+    "--device-column",
+    "--tag",
+    "device_columns",
+    multiple=True,
+    help="Column with each row's device, or a tag of --table; can be repeated.",
 )
 @click.option("--measurement-column", help="Column with the quantity that each row measures.")
 @click.option("--wide", is_flag=True, help="Do not detect tag columns: store every column as a series.")
@@ -81,7 +90,8 @@ def progress_bar(title: str, size: int) -> Iterator[Callable[[int], None]]:
 @click.option("--type", "types", multiple=True, metavar="COLUMN=TYPE", help="`*=DOUBLE` applies to all other columns.")
 @click.option("--rename", multiple=True, metavar="COLUMN=NAME", help="Measurement or path; `COLUMN=` excludes it.")
 @click.option("--last-wins", is_flag=True, help="Keep only the last of several values for one series and time.")
-@click.option("--database", help="Database for the tables in TsFiles (default: that of the data directory).")
+@click.option("--database", help="Database of the tables: for --table, line protocol files, and tables in TsFiles.")
+@click.option("--table", help="Import into this table of --database instead of the tree.")
 @click.option("--source-version", metavar="VERSION", help="IoTDB release that wrote the TsFiles, such as 0.12.")
 @click.option("--state", type=click.Path(path_type=Path, file_okay=False), help="Folder for the resume position.")
 @click.option(
@@ -110,7 +120,7 @@ def import_command(
     compact: bool,
     **as_given: object,
 ) -> None:
-    """Import CSV, JSON, Parquet, .xlsx or TsFile files. FILE can be a folder, or - for standard input."""
+    """Import CSV, JSON, Parquet, .xlsx, TsFile or line protocol. FILE can be a folder, or - for standard input."""
     from iotdb_cluster.cli.import_export.files import TIME_FORMATS, Options, Unclear  # slow to load
     from iotdb_cluster.cli.import_export.import_tsfiles import import_if_tsfiles
     from iotdb_cluster.cli.import_export.importer import Screen, import_files
@@ -143,11 +153,12 @@ def import_command(
             types=_types(types),
             rename=_pairs(rename, "--rename"),
             precision=precision,
-            **{key: value for key, value in as_given.items() if key not in TSFILE_OPTIONS},  # type: ignore[arg-type]
+            **{key: value for key, value in as_given.items() if key not in TARGET_OPTIONS},  # type: ignore[arg-type]
         )
-        good = import_files(
-            connect, files, options, screen, dry_run=dry_run, state_directory=state, retry_s=retry_seconds
-        )
+        if (good := _import_if_tables(connect, options, click.get_current_context().params)) is None:
+            good = import_files(
+                connect, files, options, screen, dry_run=dry_run, state_directory=state, retry_s=retry_seconds
+            )
     except (Unclear, Refused, OSError) as error:
         click.echo(str(error), err=True)
         sys.exit(BAD_ARGUMENTS)
@@ -158,6 +169,23 @@ def import_command(
         click.echo(f"interrupted; {RESUME}", err=True)
         sys.exit(INTERRUPTED)
     sys.exit(DONE if good else BAD_ARGUMENTS)
+
+
+def _import_if_tables(connect: Callable[[], Connection], options: Options, given: dict[str, Any]) -> bool | None:
+    """Import into tables if the options name a database, and return whether all was stored. Otherwise return None."""
+    database, table, files = given["database"], given["table"], given["files"]
+    if database is None:
+        if table is not None or any(Path(name).suffix.lower() in LINE_PROTOCOL_SUFFIXES for name in files):
+            raise click.UsageError("tables and line protocol need --database")
+        return None
+    from iotdb_cluster.cli.import_export.import_lines import import_line_files  # slow to load
+    from iotdb_cluster.cli.import_export.import_tables import import_table_files
+    from iotdb_cluster.cli.import_export.table_writer import TableWriter
+
+    with closing(TableWriter(connect, given["retry_seconds"])) as writer:
+        if table is None:
+            return import_line_files(writer, database.lower(), files, options, _say, given["dry_run"])
+        return import_table_files(writer, (database.lower(), table.lower()), files, options, _say, given["dry_run"])
 
 
 def import_path(

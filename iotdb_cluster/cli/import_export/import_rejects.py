@@ -7,7 +7,7 @@ import tempfile
 from pathlib import Path
 from typing import IO
 
-from iotdb_cluster.cli.import_export.files import Plan, Refusal
+from iotdb_cluster.cli.import_export.files import Refusal, Source
 
 REASONS_SHOWN_MAX = 20
 
@@ -15,14 +15,14 @@ REASONS_SHOWN_MAX = 20
 class RejectedRows:
     """The file of rows can be corrected and imported. `first` has the first reasons of this run."""
 
-    def __init__(self, plan: Plan, *, append: bool) -> None:
-        beside = () if plan.source.stdin else (plan.source.path.parent,)
+    def __init__(self, source: Source, header: str, *, append: bool) -> None:
+        beside = () if source.stdin else (source.path.parent,)
         folders = (*beside, Path(), Path(tempfile.gettempdir()))
         folder = next((folder for folder in folders if os.access(folder, os.W_OK)), folders[-1])
-        self.path = folder / f"{plan.source.file_name}.failed"
-        self.reasons_path = folder / f"{plan.source.file_name}.failed.reasons"
+        self.path = folder / f"{source.file_name}.failed"
+        self.reasons_path = folder / f"{source.file_name}.failed.reasons"
         self.first: list[str] = []
-        self._header = plan.layout.head
+        self._header = header
         self._mode = "a" if append else "w"
         self._files: tuple[IO[str], IO[str]] | None = None
 

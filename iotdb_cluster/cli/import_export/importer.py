@@ -147,7 +147,7 @@ class _Run:
         self._command, self._number, self._plan, self._state = command, number, plan, state
         self._say = command.screen.say
         self._progress = Progress() if state is None else state.progress
-        self._rejected = RejectedRows(plan, append=self._progress.refused > 0)
+        self._rejected = RejectedRows(plan.source, plan.layout.head, append=self._progress.refused > 0)
         self._series: set[tuple[str, str]] = set()
         self._saved = time.monotonic()
 

@@ -10,8 +10,9 @@ from iotdb_cluster.cli.client.connection import Connection
 from iotdb_cluster.cli.import_export.import_session import ImportSession
 from iotdb_cluster.cli.import_export.tablets import request_of, split_rows
 from iotdb_cluster.cli.tsfile.index import TableColumn
-from iotdb_cluster.common.columns import Column, Int64Array, Tablet, client_shape
+from iotdb_cluster.common.columns import ClientType, Column, Int64Array, Tablet, client_shape
 from iotdb_cluster.dialects import CURRENT_DIALECT
+from iotdb_cluster.tables import catalog
 
 
 def quoted(name: str) -> str:
@@ -48,6 +49,14 @@ class TableWriter:
             return refused or reason
         self._database = database
         return None
+
+    def describe(self, database: str, table: str) -> dict[str, catalog.TableColumn]:
+        """Return the columns by name; none if the table does not exist or the user has no privilege on it."""
+        rows = self._session.query(f"DESC {quoted(database)}.{quoted(table)}")
+        return {
+            name: catalog.TableColumn(name, ClientType[kind], catalog.Category[category])
+            for name, kind, category in ([cell.decode() for cell in row] for row in rows)
+        }
 
     def write(
         self, database: str, table: str, schema: Sequence[TableColumn], times: Int64Array, columns: list[Column]

@@ -60,11 +60,13 @@ class Shell:
         time_kind: str = "default",
         style: str = "table",
         ask: Callable[[str], str] | None = None,
+        tables: bool = False,
+        database: str | None = None,
     ) -> None:
         """`connect` opens a session in a dialect; failures are printed to `errors`.
 
         With `fallback`, statements that 0.12 cannot parse run in the current dialect. `ask` prompts before each
-        further page; None prints all pages.
+        further page; None prints all pages. `tables` starts a table session, in `database` if that is given.
         """
         self.dialect = dialect
         self._fallback = DialectFallback() if fallback else None
@@ -77,6 +79,7 @@ class Shell:
         self._ask = ask
         self._fetch_rows = 1_000
         self._zone = ""
+        self._tables, self._database = tables, database
         self._connection: Connection | None = None
         self._precision = "ms"
         self._version = ""
@@ -109,8 +112,15 @@ class Shell:
             made.fetch_rows = self._fetch_rows
             known = made.properties
             self._version, self._precision = known.version, known.timestampPrecision
-            if self._zone:
-                made.set_zone(self._zone)
+            try:
+                if self._zone:
+                    made.set_zone(self._zone)
+                if self._tables:
+                    made.use_tables(self._database)
+            except Refused:
+                self._database = None  # it may have been dropped; the next statement can choose another
+                made.close()
+                raise
             self._connection = made
         return self._connection
 
@@ -174,6 +184,7 @@ class Shell:
         )
         if isinstance(found, Results):
             return self._print(found, began)
+        self._tables, self._database = connection.tables, connection.database  # for a new connection
         if self._style == "table":
             self.say(DONE, *([found] if found and found != PLAIN_SUCCESS else []))
         return True
@@ -298,6 +309,8 @@ class Shell:
             path = path[1:-1]
         if not path:
             return self._bad("Please input like: import /User/myfile")
+        if self._tables:
+            return self._bad("In a table session, run: iotdb import --database NAME --table NAME FILE")
         self.say(path)
         if not Path(path).exists():
             return self._bad("File not found!")
@@ -307,6 +320,8 @@ class Shell:
 
 def completions(connection: Connection, text: str) -> list[str]:
     """The children of the path before the last dot."""
+    if connection.tables:
+        return []
     found: Any = connection.execute(f"SHOW CHILD PATHS {text.rpartition('.')[0]}")
     if not isinstance(found, Results):
         return []

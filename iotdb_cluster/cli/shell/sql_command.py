@@ -52,6 +52,8 @@ _PROMPT_FOR_PASSWORD = "\0"  # cannot be part of a command line
     show_default=True,
     help="SQL dialect; 1.0 and 2.0 are the current one.",
 )
+@click.option("--tables", is_flag=True, help="Use the table model instead of the tree.")
+@click.option("-d", "--database", help="Use the tables of this database; implies --tables.")
 @click.option("-e", "--execute", "texts", multiple=True, metavar="SQL", help="Run statements and exit. Repeatable.")
 @click.option(
     "-f",
@@ -75,6 +77,8 @@ def sql(
     user: str,
     password: str,
     dialect: str,
+    tables: bool,
+    database: str | None,
     texts: tuple[str, ...],
     file: Path | None,
     style: str,
@@ -87,6 +91,9 @@ def sql(
 
     Results go to standard output and errors to standard error. The exit code is 1 if the login or any statement failed.
     """
+    tables = tables or database is not None
+    if tables and not DIALECTS_BY_NAME[dialect].ts_blocks:
+        raise click.UsageError("tables need the current dialect: leave out --dialect")
     scripts = _scripts(file, texts)
     if password == _PROMPT_FOR_PASSWORD:
         password = click.prompt("Password", hide_input=True, err=True)
@@ -101,6 +108,8 @@ def sql(
         time_kind="long" if numbers else "default",
         style=style,
         ask=input if interactive else None,
+        tables=tables,
+        database=database,
     )
     address = place_text(plain_host(host), port)
     with closing(shell):

@@ -54,12 +54,19 @@ def parse(
     start = 0
     while start < len(body):
         interruption_point()
-        end = body.find(b"\n", start + chunk_bytes) + 1 or len(body)
-        tokens = tokenize(body, start, end, first_line, rejections)
-        if tokens.records.size:
-            parsed += _Chunk(tokens, first_line, rejections).lines(clock)
-        start, first_line = tokens.end, first_line + tokens.line_count
+        lines, start, line_count = parse_chunk(body, start, clock, rejections, first_line, chunk_bytes)
+        parsed += lines
+        first_line += line_count
     return parsed
+
+
+def parse_chunk(
+    body: bytes, start: int, clock: Clock, rejections: Rejections, first_line: int, chunk_bytes: int = CHUNK_BYTES
+) -> tuple[list[Lines], int, int]:
+    """Parse about `chunk_bytes` from `start`. Return the valid lines, the next offset and the number of lines read."""
+    tokens = tokenize(body, start, body.find(b"\n", start + chunk_bytes) + 1 or len(body), first_line, rejections)
+    lines = list(_Chunk(tokens, first_line, rejections).lines(clock)) if tokens.records.size else []
+    return lines, tokens.end, tokens.line_count
 
 
 class _Chunk:

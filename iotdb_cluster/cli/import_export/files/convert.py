@@ -86,8 +86,8 @@ def converted(plan: Plan, part: Part, known: Known, replaced: Replaced | None = 
     batch = Batch(part, cells, np.zeros(len(cells.columns[0]), np.bool_))
     groups = group_rows(cells, plan.tags.places, formulas=plan.formulas)
     times, has_time, _ = plan.clock.read(cells, groups, plan.positions.get(part.line, {}))
-    present = np.ones(len(times), np.bool_) if has_time.all() else ~_blank(cells)
-    _refuse_times(plan, batch, times, has_time, present)
+    present = np.ones(len(times), np.bool_) if has_time.all() else ~blank_rows(cells)
+    refuse_times(plan, batch, times, has_time, present)
     routes = [plan.destinations(key, known) for key in groups.keys]
     untagged = np.array([route is None for route in routes], np.bool_)[groups.codes]
     names = ", ".join(plan.layout.names[place] for place in plan.tags.places)
@@ -114,7 +114,7 @@ def converted(plan: Plan, part: Part, known: Known, replaced: Replaced | None = 
     return batch
 
 
-def _blank(cells: Cells) -> BoolArray:
+def blank_rows(cells: Cells) -> BoolArray:
     """Find rows in which every cell is empty, as spreadsheets leave them below a table."""
     blank = np.ones(len(cells.columns[0]), np.bool_)
     for column in cells.columns:
@@ -122,18 +122,18 @@ def _blank(cells: Cells) -> BoolArray:
     return blank
 
 
-def _cell_texts(column: object) -> Callable[[int], str]:
+def cell_texts(column: object) -> Callable[[int], str]:
     """Return a function that gives a cell as one short line for a message."""
     texts = unmarked(column)
     return lambda row: repr((texts[row].as_py() or "")[:REASON_CELL_CHARS_MAX])
 
 
-def _refuse_times(plan: Plan, batch: Batch, times: Int64Array, has_time: BoolArray, present: BoolArray) -> None:
+def refuse_times(plan: Plan, batch: Batch, times: Int64Array, has_time: BoolArray, present: BoolArray) -> None:
     # The server would reject a whole tablet for one time beyond its limit.
     is_late = has_time & (times > min(INSERTED_TIME_MS_MAX * PER_MS[plan.clock.rule.precision], np.iinfo(np.int64).max))
     rows = np.flatnonzero((~has_time & present) | is_late)
     if len(rows):
-        text, title = _cell_texts(plan.clock.columns.texts(batch.cells)), " ".join(plan.clock.columns.names)
+        text, title = cell_texts(plan.clock.columns.texts(batch.cells)), " ".join(plan.clock.columns.names)
         problems = "is not a time", "is later than the server accepts (the year 2286)"
         batch.refuse_rows(rows, lambda row: f", column '{title}': {text(row)} {problems[int(is_late[row])]}")
 
@@ -160,7 +160,7 @@ def _columns(
             rows = np.isin(groups.codes, list(destinations))
             wrong, is_filled = wrong & rows, is_filled & rows
         if wrong.any():
-            batch.refuse_rows(np.flatnonzero(wrong), _conversion_reason(_cell_texts(cells), groups, destinations))
+            batch.refuse_rows(np.flatnonzero(wrong), _conversion_reason(cell_texts(cells), groups, destinations))
         columns[index, kind] = column
         filled[index] |= is_filled
     return columns, filled

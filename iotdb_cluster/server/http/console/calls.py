@@ -9,6 +9,7 @@ import msgspec
 from iotdb_cluster.server.http.rest.bodies import Form
 from iotdb_cluster.server.http.rest.calls import Asked, Call, query, read_query
 from iotdb_cluster.server.http.rest.responses import Found, write_rows
+from iotdb_cluster.server.http.rest.tables import in_table_session
 
 
 def _read_first(data: bytes) -> Asked:
@@ -20,4 +21,5 @@ def _write_first(found: Found) -> bytes:
     return b'%b,"more":%b}' % (write_rows(Form.V2, found)[:-1], msgspec.json.encode(found.more))
 
 
-CONSOLE_CALLS = {"query": Call(_read_first, query, _write_first, is_query=True)}  # POST, by path below the console's
+_QUERY = Call(_read_first, query, _write_first, is_query=True)
+CONSOLE_CALLS = {"query": _QUERY, "table-query": in_table_session(_QUERY)}  # POST, by path below the console's

@@ -27,7 +27,7 @@ class Rows:
     aligned: bool
 
 
-def _refused(text: str) -> CallerError:
+def invalid(text: str) -> CallerError:
     return CallerError(Status.ILLEGAL_PARAMETER, text, detailed_code=NO_VALUE)
 
 
@@ -42,29 +42,29 @@ def read_tablet(form: Form, data: bytes) -> Rows:
         device=str,
     )
     if not (len(names) == len(kinds) == len(columns)):
-        raise _refused(f"{len(names)} measurements with {len(kinds)} data types and {len(columns)} lists of values")
+        raise invalid(f"{len(names)} measurements with {len(kinds)} data types and {len(columns)} lists of values")
     cells = [read_json(column, list[Any], f"the values of {name}") for name, column in zip(names, columns, strict=True)]
-    return Rows([_tablet(device, names, kinds, times, cells)] if times else [], aligned)
+    return Rows([tablet_of(device, names, kinds, times, cells)] if times else [], aligned)
 
 
-def _tablet(
+def tablet_of(
     device: str, names: Sequence[str], kinds: Sequence[str], times: Sequence[int], columns: Sequence[Sequence[Any]]
 ) -> Tablet:
     if not names:
-        raise _refused(f"nothing to insert into {device}: measurements is empty")
+        raise invalid(f"nothing to insert into {device}: measurements is empty")
     if len(names) > TABLET_COLUMNS_MAX or len(times) > TABLET_ROWS_MAX:
         text = f"{len(times)} rows of {len(names)} columns: at most {TABLET_ROWS_MAX} of {TABLET_COLUMNS_MAX} in a call"
-        raise _refused(text)
+        raise invalid(text)
     types = tuple([_type_of(kind, f"{device}.{name}") for kind, name in zip(kinds, names, strict=True)])
     read = []
     for name, kind, cells in zip(names, types, columns, strict=True):
         if len(cells) != len(times):
-            raise _refused(f"{name} has {len(cells)} values for {len(times)} timestamps")
+            raise invalid(f"{name} has {len(cells)} values for {len(times)} timestamps")
         read.append(read_column(kind, cells, f"{device}.{name}"))
     try:
         return Tablet(device, client_shape(tuple(names), types), np.array(times, np.int64), read)
     except OverflowError:
-        raise _refused("a timestamp is beyond 64 bits") from None
+        raise invalid("a timestamp is beyond 64 bits") from None
 
 
 def _type_of(name: str, path: str) -> ClientType:
@@ -72,7 +72,7 @@ def _type_of(name: str, path: str) -> ClientType:
         return ClientType[name.upper()]
     except KeyError:
         known = ", ".join(kind.name for kind in ClientType)
-        raise _refused(f"The {name} data type of {path} is illegal: it must be one of {known}") from None
+        raise invalid(f"The {name} data type of {path} is illegal: it must be one of {known}") from None
 
 
 def read_records(form: Form, data: bytes) -> Rows:
@@ -88,7 +88,7 @@ def read_records(form: Form, data: bytes) -> Rows:
     times, names, kinds, rows, aligned, devices = lists
     lengths = {len(times), len(names), len(kinds), len(rows), len(devices)}
     if len(lengths) > 1:
-        raise _refused(f"the lists of insertRecords differ in length: {sorted(lengths)} entries")
+        raise invalid(f"the lists of insertRecords differ in length: {sorted(lengths)} entries")
     if not list(map(len, names)) == list(map(len, kinds)) == list(map(len, rows)):
         row = next(row for row, cells in enumerate(rows) if not len(names[row]) == len(kinds[row]) == len(cells))
         sizes = f"{len(names[row])} measurements, {len(kinds[row])} data types and {len(rows[row])} values"
@@ -97,7 +97,7 @@ def read_records(form: Form, data: bytes) -> Rows:
         return Rows(_blocks(devices, names, kinds, times, rows) if times else [], aligned)
     except (CallerError, OverflowError):
         for device, measurements, types, time, cells in zip(devices, names, kinds, times, rows, strict=True):
-            _tablet(device, measurements, types, [time], [[cell] for cell in cells])  # raises with the series' path
+            tablet_of(device, measurements, types, [time], [[cell] for cell in cells])  # raises with the series' path
         raise
 
 
@@ -111,7 +111,7 @@ def _blocks(
     codes = {types: bytes([_type_of(name, "a record") for name in types]) for types in dict.fromkeys(kinds)}
     layouts = _layouts.of(names, list(map(codes.__getitem__, kinds)))
     if not all(layouts):
-        raise _refused("a record has no measurements, or too many")
+        raise invalid("a record has no measurements, or too many")
     timestamps = np.array(times, np.int64)
     grouping = Grouping(cast(list[Layout], layouts), devices, timestamps)
     blocks: list[Block] = []

@@ -18,6 +18,7 @@ from iotdb_cluster.server.http.rest.calls import (
 from iotdb_cluster.server.http.rest.grafana import panel, read_node, read_panel
 from iotdb_cluster.server.http.rest.inserts import read_records, read_tablet
 from iotdb_cluster.server.http.rest.responses import write_choices, write_rows
+from iotdb_cluster.server.http.rest.tables import TABLE_CALLS
 
 PING = "/ping"  # GET, without a password
 LOGINS = ("/grafana/v1/login", "/grafana/v2/login")  # GET: whether the password is right
@@ -38,6 +39,7 @@ def _calls(form: Form) -> dict[str, Call]:
 CALLS = {  # POST, with a body of JSON
     **_calls(Form.V1),
     **_calls(Form.V2),
+    **TABLE_CALLS,
     "/rest/v2/insertRecords": Call(partial(read_records, Form.V2), insert, success),
     "/rest/v2/fastLastQuery": Call(partial(read_last, Form.V2), query, partial(write_rows, Form.V2), is_query=True),
 }

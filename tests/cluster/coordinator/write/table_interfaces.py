@@ -91,8 +91,9 @@ class TableInsert(Thrift):
 
 
 class TableTablets(Thrift):
-    """A relational tablet for each point."""
+    """A relational tablet for each point. REST passes its tablets to the same entry point."""
 
+    modules = ("server/http/rest/tables.py",)
     tables = True
 
     def __init__(self, target: Target, points: Sequence[Point], user: str = "root") -> None:

@@ -62,11 +62,14 @@ export async function call(path, body = {}, signal = undefined) {
 
 /**
  * The first rows of an answer: names, types, times (null for tables) and columns, and whether there are `more` rows.
- * A row of the table is the same place in all columns.
+ * A row of the table is the same place in all columns. With a `database`, it is SQL of the table model.
  */
-export async function rows(sql, limit = 1000, signal = undefined) {
-  const found = await call("console/query", { sql, row_limit: limit }, signal);
+export async function rows(sql, limit = 1000, signal = undefined, database = undefined) {
+  const ofTables = database !== undefined;
+  const path = ofTables ? "console/table-query" : "console/query";
+  const found = await call(path, { sql, row_limit: limit, database }, signal);
   return {
+    ofTables,
     names: found.expressions ?? found.column_names ?? [],
     types: found.data_types,
     times: found.timestamps,
@@ -82,7 +85,8 @@ export async function table(sql, limit = 1000, signal = undefined) {
   return Object.assign(found, { more });
 }
 
-export const change = (sql) => call("rest/v2/nonQuery", { sql });
+export const change = (sql, database = undefined) =>
+  call(database === undefined ? "rest/v2/nonQuery" : "rest/table/v1/nonQuery", { sql, database });
 
 let precision;
 

@@ -17,7 +17,11 @@ const cell = (value) =>
     ? make("td", { class: "null" }, "null")
     : make("td", { class: isNumber(value) ? "number" : "" }, String(value));
 
-function tableOf({ names, types, columns, times }, per) {
+function tableOf({ names, types, columns, times, ofTables }, per) {
+  const cellOf = (value, type) =>
+    ofTables && type === "TIMESTAMP" && isNumber(value)
+      ? make("td", { class: "time" }, exactMoment(value, per))
+      : cell(value);
   const shown = names.slice(0, COLUMNS_MAX);
   const heads = shown.map((name, at) =>
     make(
@@ -45,7 +49,7 @@ function tableOf({ names, types, columns, times }, per) {
           "tr",
           {},
           times && make("td", { class: "time" }, exactMoment(times[at], per)),
-          shown.map((_, of) => cell(columns[of]?.[at])),
+          shown.map((_, of) => cellOf(columns[of]?.[at], types?.[of])),
         ),
       );
     }

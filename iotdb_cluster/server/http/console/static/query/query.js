@@ -32,13 +32,13 @@ async function knownWords() {
 }
 
 /** Rows; null for a statement that has none. */
-async function carriedOut(sql, limit, signal) {
+async function carriedOut(sql, limit, signal, database) {
   try {
-    return await rows(sql, limit, signal);
+    return await rows(sql, limit, signal, database);
   } catch (error) {
     if (!(error instanceof Refused) || error.code !== NO_QUERY) throw error;
   }
-  await change(sql); // what has begun to be written is completed
+  await change(sql, database); // what has begun to be written is completed
   return null;
 }
 
@@ -57,6 +57,8 @@ export function showQuery(view, words, remember) {
     title: "Ctrl-Enter; a selection alone is run where there is one",
   });
   const cancels = button("Cancel", () => running?.abort(), { symbol: "close", hidden: true });
+  const hint = "Database of tables (empty: tree)";
+  const model = make("input", { placeholder: hint, "aria-label": hint, size: 28, value: words.get("database") ?? "" });
   const editor = new Editor(place, { run, changed: () => completion?.offer() });
   fill(
     top,
@@ -66,6 +68,7 @@ export function showQuery(view, words, remember) {
       { class: "tools" },
       runs,
       cancels,
+      model,
       make("span", { class: "soft hint" }, "Ctrl-Enter runs, Ctrl-Space completes"),
     ),
   );
@@ -107,7 +110,8 @@ export function showQuery(view, words, remember) {
     const offset = from < to ? from : 0;
     const statements = split(from < to ? editor.text.slice(from, to) : editor.text);
     if (!statements.length) return editor.field.focus();
-    remember(new URLSearchParams({ sql: editor.text }), false);
+    const database = model.value.trim() || undefined;
+    remember(new URLSearchParams({ sql: editor.text, ...(database && { database }) }), false);
     running = new AbortController();
     [runs.disabled, cancels.hidden] = [true, false];
     answer.classList.add("busy");
@@ -120,7 +124,7 @@ export function showQuery(view, words, remember) {
       let found = null;
       for (; at < statements.length; at++) {
         keep(statements[at].sql);
-        found = await carriedOut(statements[at].sql, limit, running.signal);
+        found = await carriedOut(statements[at].sql, limit, running.signal, database);
       }
       leaveAnswer();
       leaveAnswer = () => {};
@@ -182,6 +186,7 @@ export function showQuery(view, words, remember) {
   return {
     follow(now) {
       editor.text = now.get("sql") ?? "";
+      model.value = now.get("database") ?? "";
     },
     leave() {
       running?.abort();
