@@ -59,7 +59,7 @@ def _execute_wide(connection: Connection, fallback: DialectFallback, query: str)
     current = statement if query.split()[0].endswith("**") else f"SELECT ** FROM {query}"
     if not connection.dialect.exact_patterns:
         try:
-            return select, connection.execute(select)
+            return statement, connection.execute(statement)
         except Refused as error:
             if error.code != Status.SQL_PARSE_ERROR:
                 raise
