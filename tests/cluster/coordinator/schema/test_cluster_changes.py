@@ -36,7 +36,7 @@ class Fakes(Catalog):
         self.sequence = 0
         self._node = context_of(world_of(1), proposals=self, settings=SETTINGS)
 
-    async def storage_group(self, _device: str, _deadline: Deadline) -> StorageGroupRef:
+    async def storage_group(self, _device: str, _deadline: Deadline, **_: bool) -> StorageGroupRef:
         return self.seen
 
     def schema_place(self, _: StorageGroupRef) -> Place:
