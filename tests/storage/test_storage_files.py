@@ -186,7 +186,6 @@ def test_every_flipped_bit_is_noticed(tools: Any, name: str) -> None:
     whole = disk.open(path).read(0, size)
     rng = random.Random(4)
     spots = range(size) if size < 700 else sorted(rng.sample(range(size), 700))
-    missed = []
     with tools.tiny_pages():
         for offset in spots:
             disk.flip(path, offset, offset % 8)
@@ -194,8 +193,8 @@ def test_every_flipped_bit_is_noticed(tools: Any, name: str) -> None:
             try:
                 same = store.digest(U) == digest
                 # only in the empty record that closes a manifest may a bit go unnoticed
-                if not (same and name == "manifest" and offset >= size - 40):
-                    missed.append(offset)
+                harmless = same and name == "manifest" and offset >= size - 40
+                assert harmless, f"the flipped bit at {offset} was not noticed"
             except CorruptData:
                 assert U in store.corrupt
                 with pytest.raises(SystemFault):
@@ -205,7 +204,6 @@ def test_every_flipped_bit_is_noticed(tools: Any, name: str) -> None:
             file = disk.open(path)
             file.truncate(0)
             file.write(0, whole)
-    assert missed == []
 
 
 def test_a_missing_cut_or_strange_file_is_noticed(tools: Any) -> None:
