@@ -153,3 +153,13 @@ def test_counts_need_no_scan_where_one_file_has_all_rows(fleet: Fleet) -> None:
         assert PointCounts([reader], devices, wanted, 15, 75).remaining == [(15, 50)]
         series = [[fleet.model.points.get((device, *key), {}) for key in wanted] for device in devices]
         assert counts.of(wanted).tolist() == [sum(t in one for one in own for t in (10, 20, 60, 70)) for own in series]
+
+
+def test_one_device_is_read_from_all_unsorted_tablets(fleet: Fleet) -> None:
+    """The buffer is large enough that the reader picks the device's rows instead of sorting all."""
+    devices, key = names(3_000), ("a", DataType.DOUBLE)
+    for time in (10, 20, 30):
+        fleet.write(devices, time, ["a"])
+    with fleet.store.reader(UNIT) as reader:
+        batches = list(reader.read(devices[7], *key, MIN, MAX))
+    assert [time for times, _ in batches for time in times.tolist()] == [10, 20, 30]
