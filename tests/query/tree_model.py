@@ -30,6 +30,7 @@ class Node:
     reads: frozenset[str] = frozenset()
     calls: tuple[Call, ...] = ()
     judge: Callable[[frozenset[str], bool], bool] | None = None
+    prune: Callable[[frozenset[str], bool], frozenset[str] | None] | None = None
 
     @property
     def sql(self) -> str:
@@ -38,6 +39,12 @@ class Node:
     def never(self, has: frozenset[str], outcome: bool) -> bool:
         """Whether it cannot come out so where there are only these series, whatever their points are."""
         return not self.reads <= has if self.judge is None else self.judge(has, outcome)
+
+    def needs(self, has: frozenset[str], outcome: bool) -> frozenset[str] | None:
+        """Return the series outside the branches that missing series decide; None if the outcome is certain."""
+        if self.never(has, outcome):
+            return frozenset()
+        return self.reads if self.prune is None else self.prune(has, outcome)
 
 
 @dataclass(frozen=True)
@@ -113,7 +120,13 @@ def both(word: str, a: Node, b: Node) -> Node:
     def judge(has: frozenset[str], outcome: bool) -> bool:
         return (all if outcome == decisive else any)(part.never(has, outcome) for part in (a, b))
 
-    return joined(f"({a.text} {word} {b.text})", "BOOLEAN", [a, b], value, judge)
+    def prune(has: frozenset[str], outcome: bool) -> frozenset[str] | None:
+        sides = [part.needs(has, outcome) for part in (a, b)]
+        if (any if outcome == decisive else all)(side is None for side in sides):
+            return None
+        return frozenset().union(*filter(None, sides))
+
+    return replace(joined(f"({a.text} {word} {b.text})", "BOOLEAN", [a, b], value, judge), prune=prune)
 
 
 def opposite(a: Node) -> Node:
@@ -121,7 +134,8 @@ def opposite(a: Node) -> Node:
         cell = a.value(row)
         return None if cell is None else not cell
 
-    return joined(f"NOT ({a.text})", "BOOLEAN", [a], value, lambda has, outcome: a.never(has, not outcome))
+    node = joined(f"NOT ({a.text})", "BOOLEAN", [a], value, lambda has, outcome: a.never(has, not outcome))
+    return replace(node, prune=lambda has, outcome: a.needs(has, not outcome))
 
 
 def between(a: Node, low: Any, high: Any, negated: bool) -> Node:
@@ -142,10 +156,11 @@ def matches(a: Node, word: str, pattern: str) -> Node:
 
 def is_null(a: Node, negated: bool) -> Node:
     text = f"{a.text} IS {'NOT ' if negated else ''}NULL"
-    return joined(
+    node = joined(
         text, "BOOLEAN", [a], lambda row: (a.value(row) is None) != negated,
         lambda has, outcome: not a.reads <= has and outcome == negated,
     )  # fmt: skip
+    return replace(node, prune=lambda has, _: a.reads if a.reads <= has else None)
 
 
 def case(when: Node, then: Node, otherwise: Node | None) -> Node:
@@ -448,9 +463,8 @@ def rows_of(query: Query, own: dict[str, Series]) -> list[Row]:
     """The rows of one device, aggregated where the query says so, after HAVING."""
     nodes = [node for node in query.nodes if node.reads <= own.keys()]
     names = {name for node in nodes for name in node.reads}
-    names |= (query.where.reads if query.where else frozenset()) | (
-        query.grouping.reads if query.grouping else frozenset()
-    )
+    names |= (query.where and query.where.needs(frozenset(own), True)) or frozenset()
+    names |= query.grouping.reads if query.grouping else frozenset()
     names &= own.keys()
     times = sorted({time for name in names for time in own[name].points})
     rows = [{"time": time, **{name: own[name].points.get(time) for name in names}} for time in times]
