@@ -31,7 +31,7 @@ def _line(fact: dict[str, Any]) -> str:
 @click.option("--blocks", is_flag=True, help="also the statistics of each block of rows")
 @click.option("--json", "as_json", is_flag=True, help="a JSON object a line")
 def main(path: str, check: bool, blocks: bool, as_json: bool) -> None:
-    """Print what stands in the chunk file FILE."""
+    """Print the contents of the chunk file FILE."""
     try:
         for fact in chunk_facts(RealFileSystem(), path, check=check, blocks=blocks):
             click.echo(json.dumps(fact, sort_keys=True) if as_json else _line(fact))

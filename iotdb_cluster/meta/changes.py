@@ -56,7 +56,7 @@ def require_change(cluster: Cluster, *, step: bool = False) -> Change:
 
 
 def begin_or_alter(cluster: Cluster, index: int, kind: ChangeKind, node: int = 0) -> None:
-    """Begin a change, or add a join or the removal of a dead node to the one under way.
+    """Begin a change, or add a join or the removal of a dead node to the one in progress.
 
     A rebalance under way loses its remaining moves: they were planned for the previous members.
     """

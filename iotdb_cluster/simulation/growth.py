@@ -292,7 +292,7 @@ class Growth:
         await self._finished(world)
 
     async def _finished(self, world: World, joined: Iterable[str] = ()) -> None:
-        """Until a member says that no change is under way, and that the nodes in `joined` are members."""
+        """Wait until a member reports no change in progress and lists the nodes in `joined` as members."""
         while True:
             try:
                 through = self.random.choice(self.serving)

@@ -378,7 +378,7 @@ class Nemesis:
                 if name not in self._left_out and not self._simulation.is_running(name):
                     self._start(name)
 
-    def mend(self, but: Sequence[str] = ()) -> None:
+    def clear_faults(self, but: Sequence[str] = ()) -> None:
         """Undo all faults and start every node, except those that are left out."""
         self._left_out = but
         self._undoing.clear()
@@ -395,7 +395,7 @@ class Nemesis:
 
     def leave_out(self, names: Sequence[str], manner: str) -> None:
         """Heal all nodes except these, which stay away in one of the manners `LEFT_OUT`."""
-        self.mend(but=names)
+        self.clear_faults(but=names)
         for name in names:
             self._keep_away(name, manner)
 

@@ -260,7 +260,7 @@ class Swarm:
             if nemesis.damaged:
                 serving = healed
             else:
-                nemesis.mend()
+                nemesis.clear_faults()
         else:
             simulation.run_until(self.plan.faults_ms)
         simulation.run(until_serving(world, serving), SERVES_AGAIN_MS)

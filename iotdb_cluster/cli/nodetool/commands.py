@@ -182,7 +182,7 @@ for _command in (*backup.COMMANDS, *nodetool_members.COMMANDS, placement):
 
 
 def run(words: Sequence[str] | None = None) -> int:
-    """Usage errors in the words that scripts around the original know; exit 1."""
+    """Report usage errors in Apache IoTDB's wording, which scripts expect; exit 1."""
     given = list(sys.argv[1:] if words is None else words)
     try:
         main.main(["help"] if given == ["--help"] else given, "nodetool", standalone_mode=False)

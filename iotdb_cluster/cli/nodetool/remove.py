@@ -102,7 +102,7 @@ def main(words: Sequence[str] | None = None) -> int:
 
 
 class _Cluster:
-    """Whoever of the members answers; at first the seeds are known."""
+    """Any member that responds; initially only the seeds are known."""
 
     def __init__(self, world: World, settings: Settings, name: str = "") -> None:
         """Under the cluster's name it answers more than questions of strangers."""
