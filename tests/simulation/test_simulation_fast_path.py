@@ -221,3 +221,22 @@ def test_remembered_results_have_a_bound() -> None:
     known.pop(17)
     known.pop(16)
     assert (len(known), known.bytes) == (0, 0)
+
+
+def test_series_created_during_the_confirmation_cause_no_further_round(monkeypatch: pytest.MonkeyPatch) -> None:
+    set_fast_path(monkeypatch, works=True)
+    rounds: list[set[int]] = []
+    confirm = local_queries.current_here
+    with Simulation(5) as simulation:
+        reader, writer, _ = cluster(simulation)
+        simulation.run(insert(writer, 1.0))
+
+        async def create_and_confirm(driver: Any, groups: set[int], deadline: Any) -> None:
+            rounds.append(set(groups))
+            await writer.execute(f"INSERT INTO root.a.d(time, new{len(rounds)}) VALUES (1, 2.0)")
+            await confirm(driver, groups, deadline)
+
+        assert simulation.run(reader.query("SELECT s FROM root.a.d")) == [(1, (1.0,))]
+        monkeypatch.setattr(local_queries, "current_here", create_and_confirm)
+        assert simulation.run(reader.query("SELECT * FROM root.a.d")) == [(1, (2.0, 1.0))]
+    assert len(rounds) == 1

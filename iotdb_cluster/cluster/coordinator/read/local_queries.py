@@ -142,11 +142,12 @@ class LocalQueries:
                 self._results.pop(key)
             if self._slow.skips(text):
                 return None
+            confirmed: set[int] = set()  # shared, so that planning again after a schema change needs no new round
             for _ in range(PLANS_MAX):
-                found = await self._attempt(key, statement, context, rows)
-                if found is not None:
+                result = await self._attempt(key, statement, context, rows, confirmed)
+                if result is not None:
                     self._slow.succeeded(text)
-                    return found
+                    return result
         except Abandoned:
             self._slow.add(text)
         except (CallerError, CorruptData, NotHere, RecursionError):
@@ -180,13 +181,13 @@ class LocalQueries:
         return cached.dependencies.are_valid_at(node)
 
     async def _attempt(
-        self, key: Hashable, statement: Statement, context: QueryContext, rows: int
+        self, key: Hashable, statement: Statement, context: QueryContext, rows: int, confirmed: set[int]
     ) -> BufferedResult | None:
         """Return None if a schema changed meanwhile. Raises Abandoned if it takes too long or has too many rows."""
         node = self._node
         reader = context.user if context.dialect.exact_patterns else ""
         privileges = QueryPrivileges(node.meta.state.auth, context.user, context.dialect, statement)
-        reads = LocalReads(node, self._catalog, self._matches, context.now_ms, reader)
+        reads = LocalReads(node, self._catalog, self._matches, context.now_ms, reader, confirmed)
         steps = _all_rows(statement, context, rows)
         run = _Run(steps, reads, privileges)
         account = Account(node.query_budget, node.settings)
@@ -194,7 +195,7 @@ class LocalQueries:
             while not node.world.workers.inline(lambda: account.run(run.advance)):
                 await current_here(node.driver, reads.unconfirmed, node.deadline(CONFIRM_MS_MAX))
                 reads.confirm()
-                if not reads.stands:
+                if not reads.is_unchanged:
                     return None
             if run.result is None or not run.result[0].ended:
                 raise Abandoned

@@ -1,8 +1,8 @@
-"""The reads of one statement that this node answers itself, on the event loop, from its own replicas.
+"""Serves the reads of one statement on the event loop, from this node's own replicas.
 
-No other node is asked for data, and nothing is encoded. Whether replicas are up to date may have to be asked: their
-groups gather in `unconfirmed`, and points are not read before `confirm` was called. Schemas are read before that,
-so that all groups can be asked together; `stands` says whether they have remained as they were read.
+No data comes from other nodes, and nothing is encoded. Groups whose replicas need a read barrier are collected in
+`unconfirmed`, and points are read only after `confirm`. Schemas are read earlier, so that one round confirms all
+groups; `is_unchanged` says whether they are still as they were read.
 """
 
 from __future__ import annotations
@@ -112,8 +112,13 @@ class Matches:
 class LocalReads:
     """See the module. `close` must be called in any case."""
 
-    def __init__(self, node: NodeContext, catalog: Catalog, matches: Matches, now_ms: int, reader: str) -> None:
-        """`reader`: the user from whom patterns of the tree dialect hide what they may not read."""
+    def __init__(
+        self, node: NodeContext, catalog: Catalog, matches: Matches, now_ms: int, reader: str, confirmed: set[int]
+    ) -> None:
+        """`reader`: the user from whom patterns of the tree dialect hide what they may not read.
+
+        `confirmed`: the groups that were confirmed since the statement arrived. This object adds to the set.
+        """
         self._node = node
         self._catalog = catalog
         self._matches = matches
@@ -128,7 +133,7 @@ class LocalReads:
         self._lasting = True  # no TTL makes the answers depend on the moment
         self._readers: list[UnitReader] = []
         self._streams: list[Iterator[RowBatch]] = []
-        self._confirmed: set[int] = set()
+        self._confirmed = confirmed
         self.unconfirmed: set[int] = set()
         self._need(META_GROUP)
 
@@ -149,7 +154,7 @@ class LocalReads:
         self.unconfirmed = set()
 
     @property
-    def stands(self) -> bool:
+    def is_unchanged(self) -> bool:
         """Whether meta and the schemas are as they were read."""
         return self._node.meta.index == self._index and all(
             schema.is_valid_at(self._node) for schema in self._schemas.values()
