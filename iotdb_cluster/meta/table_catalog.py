@@ -48,11 +48,6 @@ class TableCatalog:
     def databases(self) -> list[Database]:
         return [database for _, database in sorted(self._databases.items())]
 
-    @property
-    def dropped_count(self) -> int:
-        """How many tables and views have been dropped so far."""
-        return self._last_id - sum(map(len, self._tables.values()))
-
     def database(self, name: str) -> Database | None:
         return self._databases.get(name)
 
@@ -161,7 +156,7 @@ class TableCatalog:
                 if (other := self.get(table.database, name)) is not None:
                     raise _exists(other)
                 _check_name(name, "table")
-                return structs.replace(table, name=name)
+                return structs.replace(table, name=name, spelling=None)
             case changes.SetTableTtl(ttl_ms=ttl_ms):
                 return structs.replace(table, ttl_ms=self._ttl(table.database, ttl_ms, table.view is not None))
             case changes.AddColumns(columns=columns, if_column_not_exists=skips):
@@ -171,6 +166,8 @@ class TableCatalog:
                 return structs.replace(table, comment=comment)
             case changes.DropColumn() | changes.RenameColumn() | changes.SetComment():
                 return _with_changed_column(table, change)
+            case changes.RecordLineSource():
+                return _with_line_source(table, change)
         raise semantic_error(f"{type(change).__name__} does not apply to a table")
 
     # --- snapshots ----------------------------------------------------------------------------------------------------
@@ -247,6 +244,15 @@ def _with_columns(table: Table, added: Sequence[TableColumn]) -> Table:
     return new
 
 
+def _with_line_source(table: Table, change: changes.RecordLineSource) -> Table:
+    if table.spelling not in (None, change.measurement):
+        return table
+    spellings = {key.lower(): key for key in change.keys}
+    columns = (structs.replace(old, spelling=old.spelling or spellings.get(old.name)) for old in table.columns)
+    is_truncated = table.has_truncated_times or change.has_truncated_times
+    return structs.replace(table, columns=tuple(columns), spelling=change.measurement, has_truncated_times=is_truncated)
+
+
 def _with_changed_column(table: Table, change: changes.DropColumn | changes.RenameColumn | changes.SetComment) -> Table:
     old = table.by_name.get(change.column or "")
     if old is None:
@@ -262,6 +268,6 @@ def _with_changed_column(table: Table, change: changes.DropColumn | changes.Rena
     elif change.new_name in table.by_name:
         raise _column_exists(change.new_name)
     else:
-        new = structs.replace(old, name=change.new_name)
+        new = structs.replace(old, name=change.new_name, spelling=None)
     _check_column(table, new)
     return structs.replace(table, columns=tuple(new if column is old else column for column in table.columns))

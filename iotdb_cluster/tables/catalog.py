@@ -24,7 +24,10 @@ class Category(IntEnum):
 
 
 class TableColumn(msgspec.Struct, frozen=True, array_like=True):
-    """`id` is never reused within a table. `source` is the measurement that a field of a view reads."""
+    """`id` is never reused within a table. `source` is the measurement that a field of a view reads.
+
+    `spelling` is the name in the case in which line protocol first used it.
+    """
 
     name: str
     type: ClientType
@@ -32,6 +35,7 @@ class TableColumn(msgspec.Struct, frozen=True, array_like=True):
     id: int = 0
     comment: str | None = None
     source: str | None = None
+    spelling: str | None = None
 
 
 class TreeSource(msgspec.Struct, frozen=True, array_like=True):
@@ -45,6 +49,7 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True):
     """A table, a view over the tree (`view` is set), or a table of information_schema.
 
     `id` is never reused; it names the hidden storage group with a table's rows. `ttl_ms` None means no limit.
+    `spelling` is as in `TableColumn`. `has_truncated_times`: line protocol has truncated a timestamp for this table.
     """
 
     database: str
@@ -55,6 +60,8 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True):
     comment: str | None = None
     view: TreeSource | None = None
     next_column_id: int = 0
+    spelling: str | None = None
+    has_truncated_times: bool = False
 
     @property
     def full_name(self) -> str:
@@ -71,6 +78,10 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True):
     @cached_property
     def by_name(self) -> dict[str, TableColumn]:
         return {column.name: column for column in self.columns}
+
+    @cached_property
+    def spellings(self) -> frozenset[str | None]:
+        return frozenset(column.spelling for column in self.columns)
 
     @cached_property
     def time(self) -> TableColumn:

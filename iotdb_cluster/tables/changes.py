@@ -88,6 +88,14 @@ class SetComment(TableChange, frozen=True, kw_only=True):
     comment: str | None
 
 
+class RecordLineSource(TableChange, frozen=True, kw_only=True):
+    """Record how line protocol spells the table and some columns, unless an earlier spelling is recorded."""
+
+    measurement: str
+    keys: tuple[str, ...]
+    has_truncated_times: bool
+
+
 AnyChange: TypeAlias = (
     CreateDatabase
     | AlterDatabase
@@ -100,4 +108,5 @@ AnyChange: TypeAlias = (
     | DropColumn
     | RenameColumn
     | SetComment
+    | RecordLineSource
 )

@@ -52,3 +52,9 @@ def unknown_table(database: str, name: str) -> CallerError:
 
 def unknown_column(name: str) -> CallerError:
     return table_error(TableStatus.COLUMN_NOT_EXIST, f"column '{name}' does not exist")
+
+
+def time_collision() -> CallerError:
+    return semantic_error(
+        "the line would overwrite another point whose timestamp differs only below the cluster's timestamp_precision"
+    )

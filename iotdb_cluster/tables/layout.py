@@ -2,7 +2,8 @@
 
 A device's path has one node per tag: `v` and the escaped value, or `n` for null. Trailing nulls are left out, so a new
 tag changes no path. A field is the series `f<column id>`. Every row also has a point in the series `ROW_MARKER`, which
-keeps rows without values, and whose attributes are those of the device, by column id.
+keeps rows without values, and whose attributes are those of the device, by column id. Line protocol stores the
+nanoseconds that it cuts off a row's timestamp in the series `REMAINDER`.
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ from iotdb_cluster.tables.catalog import TableColumn
 from iotdb_cluster.tables.errors import semantic_error
 
 ROW_MARKER = "r"
+REMAINDER = "s"
 NULL_NODE = "n"
 STORAGE_NODES = 2  # of the storage group's own path
 DEVICE_CHARS_MAX = PATH_CHARS_MAX - 100  # leaves space for the measurement

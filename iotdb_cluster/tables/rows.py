@@ -26,7 +26,7 @@ from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.schema import takes
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.errors import TableStatus, semantic_error, table_error
-from iotdb_cluster.tables.layout import ROW_MARKER, attribute_key, devices_of_tags, measurement_name
+from iotdb_cluster.tables.layout import REMAINDER, ROW_MARKER, attribute_key, devices_of_tags, measurement_name
 
 _STRINGS = (ClientType.STRING, ClientType.TEXT)
 
@@ -37,6 +37,7 @@ class TableRows:
 
     `shape` (see `common.columns.client_shape`) has the names and types of `columns`, without the time. Case is ignored
     in column names; `table` must be in lower case. `tables.arrays.from_arrow` makes columns from Arrow arrays.
+    With `remainders`, the nanoseconds cut off `times`, a row fails if it would overwrite a value of another timestamp.
     """
 
     table: Scope
@@ -44,6 +45,18 @@ class TableRows:
     categories: tuple[Category, ...]
     times: Int64Array
     columns: list[Column]
+    remainders: Int64Array | None = None
+
+    def take(self, positions: Int64Array) -> TableRows:
+        columns = [column[positions] for column in self.columns]
+        remainders = None if self.remainders is None else self.remainders[positions]
+        return TableRows(self.table, self.shape, self.categories, self.times[positions], columns, remainders)
+
+
+def with_remainders(tablet: Tablet, remainders: Int64Array) -> Tablet:
+    shape = client_shape((*tablet.shape.measurements, REMAINDER), (*tablet.shape.client_types, ClientType.INT32))
+    columns = [*tablet.columns, Column(DataType.INT32, remainders.astype(np.int32))]
+    return Tablet(tablet.device, shape, tablet.times, columns)
 
 
 def declared_columns(shape: Shape, categories: tuple[Category, ...]) -> list[TableColumn]:

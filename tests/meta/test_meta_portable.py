@@ -23,8 +23,8 @@ RESTORED = {
     "MetaState": "_storage_groups _auth _ttls _templates _continuous tables",
     "TableCatalog": "_databases _tables",
     "Database": "name ttl_ms",
-    "Table": "database name columns id ttl_ms comment view next_column_id",
-    "TableColumn": "name type category id comment source",
+    "Table": "database name columns id ttl_ms comment view next_column_id spelling has_truncated_times",
+    "TableColumn": "name type category id comment source spelling",
     "TreeSource": "prefix restrict",
     "TableGrants": "_scopes",
     "StorageGroups": "_by_path _nodes",
@@ -45,6 +45,7 @@ VIEW_FIELD = TableColumn("flow", ClientType.DOUBLE, Category.FIELD, source="Flow
 TABLE_CHANGES = (
     changes.CreateDatabase("plant", 7_000),
     changes.CreateTable("plant", "pumps", (FIELD,), comment="all pumps"),
+    changes.RecordLineSource("plant", table="pumps", measurement="Pumps", keys=("Flow",), has_truncated_times=True),
     changes.CreateTable("plant", "tree", (VIEW_FIELD,), view=TreeSource("root.plant", restrict=True)),
 )
 DATABASES = ("root.plant", "root.fleet")

@@ -38,9 +38,9 @@ class SqlSession:
         return self._trial.nodes[self._node].coordinator.port.service
 
     def __call__(self, text: str) -> list[tuple[Any, ...]]:
-        return list(self._trial.run(self._rows(text)))
+        return list(self._trial.run(self.rows(text)))
 
-    async def _rows(self, text: str) -> list[tuple[Any, ...]]:
+    async def rows(self, text: str) -> list[tuple[Any, ...]]:
         options = {"fetch_rows": 5_000, "timeout_ms": 0, "query_id": self.service.next_query_id()}
         result = await self.service.handler.execute(self.session, text, "any", **options)
         rows: list[tuple[Any, ...]] = []

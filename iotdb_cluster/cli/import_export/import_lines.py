@@ -18,7 +18,7 @@ from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.tables.catalog import TableColumn
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.line_protocol.collisions import Collisions
-from iotdb_cluster.tables.line_protocol.fitting import NEW_TABLE, fit, table_rows
+from iotdb_cluster.tables.line_protocol.fitting import NEW_TABLE, case_conflict, fit, table_rows
 from iotdb_cluster.tables.line_protocol.lines import Lines, Rejections
 from iotdb_cluster.tables.line_protocol.parser import CHUNK_BYTES, Clock, parse_chunk
 
@@ -65,13 +65,14 @@ class _Import:
         self._writer, self._database, self._clock, self._dry_run = writer, database, clock, dry_run
         self._collisions = Collisions()
         self._columns: dict[str, dict[str, TableColumn]] = {}  # by table
+        self._spellings: dict[str, str] = {}  # by table
 
     def import_file(self, source: Source, say: Callable[..., None]) -> bool:
         stored = refused = truncated = 0
         with closing(RejectedRows(source, "", append=False)) as rejected:
             for text, first_line, parsed, rejections in _chunks(source, self._clock):
                 self._collisions.reject(parsed, None, rejections)
-                for lines in parsed:
+                for lines in sorted(parsed, key=lambda lines: lines.numbers[0]):
                     self._write(lines, rejections)
                     stored += int(np.count_nonzero(lines.accepted))
                     truncated += int(np.count_nonzero(lines.remainders[lines.accepted]))
@@ -87,6 +88,10 @@ class _Import:
         return not refused
 
     def _write(self, lines: Lines, rejections: Rejections) -> None:
+        if (spelling := self._spellings.setdefault(lines.table, lines.measurement)) != lines.measurement:
+            error = semantic_error(case_conflict(lines.measurement, spelling))
+            lines.reject(np.flatnonzero(lines.accepted), error, rejections)
+            return
         known = self._columns.get(lines.table) or self._writer.describe(self._database, lines.table) or NEW_TABLE
         columns = self._columns[lines.table] = fit(lines, known, None, rejections)
         for indexes, rows in () if self._dry_run else table_rows(lines, self._database, columns):

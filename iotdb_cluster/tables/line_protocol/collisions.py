@@ -1,8 +1,7 @@
-"""Rejects lines whose points are distinct in InfluxDB but would overwrite each other in a table.
+"""Rejects lines that would overwrite a point that is not stored yet; `stored_rows` compares with the stored ones.
 
-That happens if their timestamps differ only below the cluster's precision, or their names only in case. Each point gets
-a 64-bit fingerprint: the upper bits identify its cell in the table, and the lower bits its variant, which is what the
-table does not store. Two points collide if they have the same cell and different variants.
+Each point gets a 64-bit fingerprint: the upper bits identify its cell in the table, and the lower bits its variant, the
+nanoseconds cut off its timestamp. Two points collide if they have the same cell and different variants.
 """
 
 from __future__ import annotations
@@ -12,16 +11,12 @@ from collections.abc import Hashable, Sequence
 import numpy as np
 
 from iotdb_cluster.common.columns import Array, BoolArray, offsets_of
-from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.errors import time_collision
 from iotdb_cluster.tables.line_protocol.lines import Lines, Rejections
 
 _VARIANT_BITS = 20  # enough for the nanoseconds of a millisecond
 _VARIANT_MASK = (1 << _VARIANT_BITS) - 1
 RECENT_POINTS_MAX = 1 << _VARIANT_BITS  # 8 MiB
-_MESSAGE = (
-    "the line would overwrite another point whose timestamp differs only below the cluster's timestamp_precision, or "
-    "whose names differ only in case"
-)
 
 
 def _mixed(values: Array) -> Array:
@@ -40,16 +35,13 @@ class _Fingerprints:
     def __init__(self, lines: Lines, scope: Hashable) -> None:
         is_tag = lines.is_tag()
         tags, fields = np.flatnonzero(is_tag), np.flatnonzero(~is_tag)
-        names = np.array([hash(key.name.lower()) for key in lines.keys], np.int64)
-        spellings = np.array([hash(key.name) for key in lines.keys], np.int64)
+        names = np.array([hash(key.name) for key in lines.keys], np.int64)
         tag_values = np.fromiter(map(hash, lines.strings(lines.values[tags]).tolist()), np.int64, len(tags))
-        self.row_hashes = _mixed(lines.times ^ hash((scope, lines.table)))
+        self.row_hashes = _mixed(lines.times ^ hash((scope, lines.measurement)))
         np.add.at(self.row_hashes, lines.rows[tags], _mixed(tag_values + 3 * names[lines.columns[tags]]))
-        row_variants = lines.remainders + (hash(lines.measurement) >> 1)
-        np.add.at(row_variants, lines.rows[tags], spellings[lines.columns[tags]])
         self.rows, columns = lines.rows.take(fields), lines.columns.take(fields)
         self.cells = self.row_hashes.take(self.rows) + names.take(columns)
-        self.variants = ((row_variants.take(self.rows) + spellings.take(columns)) & _VARIANT_MASK).astype(np.int32)
+        self.variants = lines.remainders.astype(np.int32).take(self.rows)
 
 
 class Collisions:
@@ -61,18 +53,27 @@ class Collisions:
     def __init__(self) -> None:
         self._recent = np.zeros(RECENT_POINTS_MAX, np.int64)  # indexed by the lower bits of a cell
 
-    def reject(self, parsed: Sequence[Lines], scope: Hashable, rejections: Rejections) -> None:
-        """Reject the later line of each collision. Calls with different scopes never collide."""
+    def reject(self, parsed: Sequence[Lines], scope: Hashable, rejections: Rejections) -> list[Array]:
+        """Reject the later line of each collision, and return the cached cells. Different scopes never collide."""
         prints = [_Fingerprints(lines, scope) for lines in parsed]
         for lines, own in zip(parsed, prints, strict=True):
             difference = self._recent.take(own.cells & _VARIANT_MASK) ^ (own.cells & ~_VARIANT_MASK | own.variants)
             if (collides := (difference > 0) & (difference <= _VARIANT_MASK)).any():
-                lines.reject(own.rows[collides], semantic_error(_MESSAGE), rejections)
+                lines.reject(own.rows[collides], time_collision(), rejections)
         _reject_within(parsed, prints, rejections)
+        cached = []
         for lines, own in zip(parsed, prints, strict=True):
             kept: slice | BoolArray = slice(None) if lines.accepted.all() else lines.accepted[own.rows]
             cells = own.cells[kept]
             self._recent[cells & _VARIANT_MASK] = cells & ~_VARIANT_MASK | own.variants[kept]
+            cached.append(cells)
+        return cached
+
+    def evict(self, cached: Sequence[Array]) -> None:
+        """Remove the cells that `reject` returned, once their points are stored or have failed."""
+        for cells in cached:
+            slots = cells & _VARIANT_MASK
+            self._recent[slots[(self._recent.take(slots) ^ cells) >> _VARIANT_BITS == 0]] = 0
 
 
 def _reject_within(parsed: Sequence[Lines], prints: Sequence[_Fingerprints], rejections: Rejections) -> None:
@@ -95,4 +96,4 @@ def _reject_within(parsed: Sequence[Lines], prints: Sequence[_Fingerprints], rej
     collides[order] = variants[order] != variants[order[first]][inverse]
     bounds = offsets_of(np.array([len(part) for part in rows]))
     for index, lines in enumerate(parsed):
-        lines.reject(rows[index][collides[bounds[index] : bounds[index + 1]]], semantic_error(_MESSAGE), rejections)
+        lines.reject(rows[index][collides[bounds[index] : bounds[index + 1]]], time_collision(), rejections)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 import numpy as np
+from msgspec import structs
 
 from iotdb_cluster.auth.table_privileges import Scope
 from iotdb_cluster.common.columns import Array, ClientType, Column, Int64Array, client_shape
@@ -26,10 +27,11 @@ def fit(
 ) -> dict[str, TableColumn]:
     """Reject the lines that do not fit the columns, and return the columns with those that the other lines add.
 
-    The first accepted line that has a new column decides its type. `cannot_add` rejects the lines with new columns.
+    The first accepted line that has a new column decides its type, and the first that uses a column its spelling.
+    `cannot_add` rejects the lines with new columns.
     """
     columns = dict(existing)
-    if all((column := columns.get(key.name.lower())) and not _conflict(key, column) for key in lines.keys):
+    if all((old := columns.get(key.name.lower())) and old.spelling and not _conflict(key, old) for key in lines.keys):
         return columns
     order = np.argsort(lines.rows, kind="stable")
     bounds = lines.rows[order].searchsorted(np.arange(len(lines.numbers) + 1))
@@ -51,7 +53,13 @@ def fit(
     return columns
 
 
+def case_conflict(name: str, spelling: str) -> str:
+    return f"'{name}' differs only in case from '{spelling}', which was written first: rename it in the sender"
+
+
 def _conflict(key: Key, column: TableColumn) -> str:
+    if column.spelling not in (None, key.name):
+        return case_conflict(key.name, column.spelling or "")
     if column.category is Category.TIME:
         return f"'{column.name}' is the time column and cannot be a tag or field"
     if column.category is Category.ATTRIBUTE:
@@ -67,14 +75,17 @@ def _add_columns(
     columns: dict[str, TableColumn], keys: list[Key], cannot_add: CallerError | None
 ) -> CallerError | None:
     """Add the new columns of one line, or return why it is rejected."""
-    added = {}
+    added, spelled = {}, {}
     for key in keys:
         name = key.name.lower()
         if name not in columns:
-            added[name] = TableColumn(name, key.type, key.category)
+            added[name] = TableColumn(name, key.type, key.category, spelling=key.name)
         elif conflict := _conflict(key, columns[name]):
             return semantic_error(conflict)
+        elif columns[name].spelling is None:
+            spelled[name] = structs.replace(columns[name], spelling=key.name)
     if not added:
+        columns |= spelled
         return None
     if cannot_add is not None:
         return cannot_add
@@ -82,7 +93,7 @@ def _add_columns(
     tags = new_tags and new_tags + sum(column.category is Category.TAG for column in columns.values())
     if len(columns) + len(added) > TABLE_COLUMNS_MAX or tags > TABLE_TAGS_MAX:
         return semantic_error(f"a table may have at most {TABLE_COLUMNS_MAX} columns, {TABLE_TAGS_MAX} of them tags")
-    columns |= added
+    columns |= spelled | added
     return None
 
 

@@ -195,9 +195,7 @@ def test_exact_timestamps_are_not_truncated() -> None:
     ("second", "collides"),
     [
         ("m,t=x a=2 1000001", True),
-        ("M,t=x a=2 1000000", True),
-        ("m,T=x a=2 1000000", True),
-        ("m,t=x A=2,b=1 1000000", True),
+        ("m,t=x a=2,b=1 1000001", True),
         ("m,t=x a=2 1000000", False),
         ("m,t=X a=2 1000001", False),
         ("m,t=x b=2 1000001", False),
@@ -213,11 +211,11 @@ def test_distinct_points_do_not_overwrite_each_other(second: str, collides: bool
 
 
 def test_the_first_accepted_line_decides_a_type() -> None:
-    body = b'm time=1,a="x" 1\nm a=1.5,B=t 2\nm a="x",c=1 3\nm,b=x a=1 4\nm,t=x A=2i,c="y" 5'
+    body = b'm time=1,a="x" 1\nm a=1.5,B=t 2\nm a="x",c=1 3\nm,b=x a=1 4\nm,t=x a=2i,c="y" 5\nm A=1 6'
     rejections = Rejections()
     (lines,) = parse(body, NANOSECONDS, rejections)
     ((_, rows),) = table_rows(lines, "db", fit(lines, NEW_TABLE, None, rejections))
-    assert numbers_of(rejections) == [1, 3, 4]
+    assert numbers_of(rejections) == [1, 3, 4, 6]
     assert rows.times.tolist() == [2, 5]
     columns = {name: column.tolist() for name, column in zip(rows.shape.measurements, rows.columns, strict=True)}
     assert columns == {"a": [1.5, 2.0], "b": [True, None], "c": [None, b"y"], "t": [None, b"x"]}

@@ -15,6 +15,7 @@ from iotdb_cluster.cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.cluster.coordinator.tables.attributes import AttributeWriter, Values
 from iotdb_cluster.cluster.coordinator.tables.queries import TableQueries
 from iotdb_cluster.cluster.coordinator.tables.results import columns_result, rows_result
+from iotdb_cluster.cluster.coordinator.tables.truncated_rows import advance
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.columns import ClientType, Column, DataType, Int64Array, pick
 from iotdb_cluster.common.errors import CallerError
@@ -37,13 +38,6 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 _ALL_TIMES = (INT64_MIN, INT64_MAX)
 _READER = "iotdb_cluster.cluster.coordinator.tables.reader"
-
-
-def _step(steps: Steps[T], response: Any) -> tuple[bool, Any]:
-    try:
-        return False, steps.send(response)
-    except StopIteration as stop:
-        return True, stop.value
 
 
 def _strings(array: Any) -> Column:
@@ -72,9 +66,9 @@ class TableDevices:
         node, session = self._node, call.session
         deadline = node.deadline(call.timeout_ms or node.settings.query_timeout_ms)
         reads = StatementReads(self._services, deadline, node.world.clock.wall_ms(), session.client, session.user)
-        ended, value = await node.world.workers.run(_step, steps, None, pool=Pool.SHORT)
+        ended, value = await node.world.workers.run(advance, steps, None, pool=Pool.SHORT)
         while not ended:
-            ended, value = await node.world.workers.run(_step, steps, await reads.answer(value), pool=Pool.LONG)
+            ended, value = await node.world.workers.run(advance, steps, await reads.answer(value), pool=Pool.LONG)
         result: T = value
         return result
 

@@ -6,6 +6,7 @@ import asyncio
 import importlib
 import logging
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from functools import partial
 from typing import TypeVar
 
@@ -16,15 +17,19 @@ from iotdb_cluster.cluster.coordinator.tables.access import TableAccess, denial
 from iotdb_cluster.cluster.coordinator.tables.writer import Creates, TableWriter
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.common.columns import Array
 from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
 from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.common.outcomes import outcome_of
+from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.catalog import Table
+from iotdb_cluster.tables.changes import RecordLineSource
 from iotdb_cluster.tables.errors import TableStatus, semantic_error
 from iotdb_cluster.tables.line_protocol.collisions import Collisions
-from iotdb_cluster.tables.line_protocol.fitting import NEW_TABLE, fit, table_rows
+from iotdb_cluster.tables.line_protocol.fitting import NEW_TABLE, case_conflict, fit, table_rows
 from iotdb_cluster.tables.line_protocol.lines import Lines, Rejections
+from iotdb_cluster.tables.rows import TableRows
 
 logger = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -33,7 +38,7 @@ INLINE_BODY_BYTES_MAX = 16 * KIB  # longer bodies are parsed on a worker thread
 SHORT_BODY_BYTES_MAX = 4 * MIB
 INLINE_VALUES_MAX = 20_000  # more are arranged as rows on a worker thread
 TABLES_AT_ONCE = 16  # of one request
-_PARSER = "iotdb_cluster.tables.line_protocol.parser"
+_MODULES = ("iotdb_cluster.tables.line_protocol.parser", "iotdb_cluster.tables.line_protocol.stored_rows")
 _STALE_COLUMNS = (TableStatus.TYPE_MISMATCH, TableStatus.CATEGORY_MISMATCH)
 
 
@@ -47,49 +52,51 @@ class LineWriter:
         self._node = node
         self._writer = writer
         self._collisions: Collisions | None = None
-        self._has_warned = False
 
     async def write(self, user: str, database: str, body: bytes, unit_ns: int) -> None:
         """See `ClientHandler.insert_lines`."""
-        node, rejections = self._node, Rejections()
         if self._collisions is None:
-            await node.world.workers.run(importlib.import_module, _PARSER, pool=Pool.SHORT)
+            for module in _MODULES:
+                await self._node.world.workers.run(importlib.import_module, module, pool=Pool.SHORT)
             self._collisions = self._collisions or Collisions()
+        node, collisions, rejections = self._node, self._collisions, Rejections()
         now_ns = node.world.clock.wall_ns()
-        scope = user, database, node.meta.state.tables.dropped_count  # a new table has none of the recent points
-        parse = partial(self._parse, body, unit_ns, now_ns, rejections, partial(self._collisions.reject, scope=scope))
+        parse = partial(
+            self._parse, body, unit_ns, now_ns, rejections, partial(collisions.reject, scope=(user, database))
+        )
         pool = Pool.SHORT if len(body) <= SHORT_BODY_BYTES_MAX else Pool.LONG
-        by_table = parse() if len(body) <= INLINE_BODY_BYTES_MAX else await node.world.workers.run(parse, pool=pool)
-        request = _Request(node, self._writer, user, database, rejections)
-        pending = iter(by_table)
-        if len(by_table) == 1:
-            await request.write_tables(pending)
-        else:
-            await asyncio.gather(*(request.write_tables(pending) for _ in by_table[:TABLES_AT_ONCE]))
-        if request.unconfirmed is not None:
-            raise request.unconfirmed
-        if node.world.clock.wall_ns() // 1_000_000 == now_ns // 1_000_000:
-            await asyncio.sleep(0.001)  # the sender's next lines without timestamps must get a later time
+        is_inline = len(body) <= INLINE_BODY_BYTES_MAX
+        by_table, in_flight = parse() if is_inline else await node.world.workers.run(parse, pool=pool)
+        try:
+            await _Request(node, self._writer, user, database, rejections, now_ns).write(by_table)
+        finally:
+            if sum(map(len, in_flight)) <= INLINE_VALUES_MAX:
+                collisions.evict(in_flight)
+            else:
+                await node.world.workers.run(collisions.evict, in_flight, pool=pool)
         if rejections:
             raise await node.world.workers.run(_rejection, rejections, pool=Pool.SHORT)
 
     def _parse(
-        self, body: bytes, unit_ns: int, now_ns: int, rejections: Rejections, reject_collisions: Callable[..., None]
-    ) -> list[list[Lines]]:
+        self,
+        body: bytes,
+        unit_ns: int,
+        now_ns: int,
+        rejections: Rejections,
+        reject_collisions: Callable[..., list[Array]],
+    ) -> tuple[list[list[Lines]], list[Array]]:
+        """Return the lines of each table, and the cells to evict from `Collisions` after the write."""
         from iotdb_cluster.tables.line_protocol.parser import Clock, parse
 
         settings = self._node.settings
         clock = Clock(unit_ns, settings.timestamp_precision, now_ns, settings.influx_exact_timestamps)
         parsed = parse(body, clock, rejections)
-        reject_collisions(parsed, rejections=rejections)
+        is_truncated = any(lines.remainders.any() for lines in parsed)
+        in_flight = reject_collisions(parsed, rejections=rejections) if is_truncated else []
         by_table: dict[str, list[Lines]] = {}
-        now_remainder = now_ns % clock.stored_unit_ns
-        for lines in parsed:
+        for lines in sorted(parsed, key=lambda lines: lines.numbers[0]):
             by_table.setdefault(lines.table, []).append(lines)
-            if not self._has_warned and lines.remainders[lines.remainders != now_remainder].any():
-                self._has_warned = True
-                logger.warning("line protocol timestamps are truncated to %s: see docs/influx.md", clock.precision)
-        return list(by_table.values())
+        return list(by_table.values()), in_flight
 
 
 def _rejection(rejections: Rejections) -> CallerError:
@@ -102,23 +109,36 @@ def _rejection(rejections: Rejections) -> CallerError:
 class _Request:
     """`unconfirmed` is the first error after which the sender must repeat the request; it stops all writing."""
 
-    def __init__(self, node: NodeContext, writer: TableWriter, user: str, database: str, rejections: Rejections):
+    def __init__(
+        self, node: NodeContext, writer: TableWriter, user: str, database: str, rejections: Rejections, now_ns: int
+    ) -> None:
         self._node, self._writer, self._user, self._database = node, writer, user, database
         self._access = TableAccess(node, user)
-        self._rejections = rejections
+        self._rejections, self._now_ns = rejections, now_ns
         self.unconfirmed: CallerError | None = None
 
     def _deadline(self) -> Deadline:
         return self._node.deadline(self._node.settings.write_timeout_ms)
 
-    async def write_tables(self, pending: Iterator[list[Lines]]) -> None:
+    async def write(self, by_table: list[list[Lines]]) -> None:
+        pending = iter(by_table)
+        if len(by_table) == 1:
+            await self._write_tables(pending)
+        else:
+            await asyncio.gather(*(self._write_tables(pending) for _ in by_table[:TABLES_AT_ONCE]))
+        if self.unconfirmed is not None:
+            raise self.unconfirmed
+        if self._node.world.clock.wall_ns() // 1_000_000 == self._now_ns // 1_000_000:
+            await asyncio.sleep(0.001)  # the sender's next lines without timestamps must get a later time
+
+    async def _write_tables(self, pending: Iterator[list[Lines]]) -> None:
         for parts in pending:
             for lines in parts:
                 if self.unconfirmed is not None:
                     return
                 try:
-                    if not await self._write(lines, may_refit=True):
-                        await self._write(lines, may_refit=False)
+                    if not await self._write(lines, may_refit=True) and not await self._write(lines, may_refit=False):
+                        raise CallerError(Status.STORAGE_GROUP_NOT_READY, f"'{lines.table}' keeps changing: try again")
                 except CallerError as error:
                     self._fail(lines, np.flatnonzero(lines.accepted), error)
             await asyncio.sleep(0)  # tables that are refused never wait
@@ -149,11 +169,47 @@ class _Request:
             return None
         return CreationDenied(f"the line has a new column. {denial(TablePrivilege.ALTER, scope)}")
 
+    def _is_truncated(self, lines: Lines, indexes: Array) -> bool:
+        """Lines without a timestamp do not count: only concurrent requests can give them the same time."""
+        remainders = lines.remainders[indexes]
+        if not remainders.any():
+            return False
+        now, now_remainder = divmod(self._now_ns, 1_000_000 // PER_MS[self._node.settings.timestamp_precision])
+        return bool(remainders[(remainders != now_remainder) | (lines.times[indexes] != now)].any())
+
+    async def _recorded(self, lines: Lines, indexes: Array, rows: TableRows, keys: tuple[str, ...]) -> Table | None:
+        """Return the table once the catalog has the lines' spellings and truncation; None if it has other spellings."""
+        is_truncated = self._is_truncated(lines, indexes)
+
+        def matching() -> Table | None:
+            table = self._node.meta.state.tables.get(*rows.table)
+            if table is None or table.spelling != lines.measurement or is_truncated > table.has_truncated_times:
+                return None
+            return table if table.spellings.issuperset(keys) else None
+
+        if (table := matching()) is not None:
+            return table
+        source = RecordLineSource(
+            self._database,
+            table=lines.table,
+            if_exists=True,
+            measurement=lines.measurement,
+            keys=keys,
+            has_truncated_times=is_truncated,
+        )
+        earlier = self._node.meta.state.tables.get(*rows.table)
+        await self._writer.record_source(self._user, rows, source, self._deadline())
+        if is_truncated and (earlier is None or not earlier.has_truncated_times):
+            logger.warning("line protocol timestamps for %s are truncated: see docs/influx.md", rows.table)
+        return matching()
+
     async def _write(self, lines: Lines, *, may_refit: bool) -> bool:
-        """Return False if another request has meanwhile created a column differently."""
+        """Return False if another request has meanwhile created or spelled the table or a column differently."""
         scope = Scope(self._database, lines.table)
         self._access.require(TablePrivilege.INSERT, scope)
         table = await self._table(lines, scope)
+        if table is not None and table.spelling is not None and table.spelling != lines.measurement:
+            raise semantic_error(case_conflict(lines.measurement, table.spelling))
         existing, cannot_add = (NEW_TABLE, None) if table is None else (table.by_name, self._cannot_add_columns(scope))
         misfits = Rejections()  # the request's own are not thread-safe
         columns = await self._computed(lines, partial(fit, lines, existing, cannot_add, misfits))
@@ -165,6 +221,11 @@ class _Request:
             indexes, rows = await self._computed(lines, partial(next, batches))
             remaining -= len(indexes)
             try:
+                keys = tuple([columns[name].spelling or name for name in rows.shape.measurements])
+                if (table := await self._recorded(lines, indexes, rows, keys)) is None:
+                    return False
+                if table.has_truncated_times:
+                    rows = replace(rows, remainders=lines.remainders[indexes])
                 failures = await self._writer.write(self._user, rows, Creates.DATABASE, self._deadline())
                 errors = [(indexes if each.rows is None else indexes[each.rows], each.error) for each in failures]
             except CallerError as error:

@@ -69,7 +69,7 @@ class TableStatements:
         self._shared, self._privileges, self._audit = shared, privileges, audit
         self._next_query_id = next_query_id
         attributes = AttributeWriter(services.catalog, schema)
-        self.writer = TableWriter(node, services.catalog, privileges, writes, attributes)
+        self.writer = TableWriter(services, privileges, writes, attributes)
         self._queries = TableQueries(services, queries)
         self._inserts = TableInserts(node, self.writer, self._queries)
         self._devices = TableDevices(services, schema, attributes, self._queries)

@@ -8,22 +8,22 @@ import numpy as np
 
 from iotdb_cluster.auth.table_privileges import Scope, TablePrivilege
 from iotdb_cluster.cluster.coordinator.access.privileges import Privileges
-from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog
+from iotdb_cluster.cluster.coordinator.read.reads import ReadServices
 from iotdb_cluster.cluster.coordinator.tables.access import TableAccess, denial
 from iotdb_cluster.cluster.coordinator.tables.attributes import AttributeWriter
 from iotdb_cluster.cluster.coordinator.tables.definitions import change_catalog
+from iotdb_cluster.cluster.coordinator.tables.truncated_rows import compare_with_stored
 from iotdb_cluster.cluster.coordinator.write.parts import Failure
 from iotdb_cluster.cluster.coordinator.write.service import WriteService
-from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.cache import Cache
-from iotdb_cluster.common.columns import Shape
+from iotdb_cluster.common.columns import Shape, Tablet
 from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import Category, Table
-from iotdb_cluster.tables.errors import TableStatus, unknown_column, unknown_database, unknown_table
-from iotdb_cluster.tables.rows import TableRows, WritePlan, declared_columns, write_plan
+from iotdb_cluster.tables.errors import TableStatus, time_collision, unknown_column, unknown_database, unknown_table
+from iotdb_cluster.tables.rows import TableRows, WritePlan, declared_columns, with_remainders, write_plan
 
 PLANS_MAX = 4_096
 INLINE_ROWS_MAX = 12_000  # the devices of more rows are computed on a worker thread
@@ -42,15 +42,11 @@ class TableWriter:
     """Checks privileges and the read-only mode. Rows without a failure are durable, with their attributes."""
 
     def __init__(
-        self,
-        node: NodeContext,
-        catalog: Catalog,
-        privileges: Privileges,
-        writes: WriteService,
-        attributes: AttributeWriter,
+        self, services: ReadServices, privileges: Privileges, writes: WriteService, attributes: AttributeWriter
     ) -> None:
-        self._node = node
-        self._catalog = catalog
+        self._services = services
+        self._node = services.node
+        self._catalog = services.catalog
         self._privileges = privileges
         self._writes = writes
         self._attributes = attributes
@@ -71,6 +67,16 @@ class TableWriter:
             if current is plan.table or (current is not None and _has_columns_of(current, plan.table)):
                 return failures
         raise CallerError(Status.STORAGE_GROUP_NOT_READY, f"the table {rows.table} keeps changing: try again")
+
+    async def record_source(
+        self, user: str, rows: TableRows, source: changes.RecordLineSource, deadline: Deadline
+    ) -> None:
+        """Create what is missing for rows of line protocol, and apply `source` on this node. Raises CallerError."""
+        access = TableAccess(self._node, user)
+        access.require(TablePrivilege.INSERT, rows.table)
+        self._privileges.require_writable()
+        await self._prepared(access, rows, Creates.DATABASE, deadline)
+        await self._change(source, deadline)
 
     def _plan(self, table: Table, rows: TableRows) -> WritePlan:
         key = id(table), rows.shape, rows.categories
@@ -128,8 +134,27 @@ class TableWriter:
         await self._node.meta.barrier(deadline)  # without it, a node that lags would report a final error
 
     async def _write(self, plan: WritePlan, rows: TableRows, deadline: Deadline) -> list[Failure]:
+        tablet = await self._tablet(plan, rows)
+        if rows.remainders is None:
+            return await self._store(plan, rows, tablet, deadline)
+        collides, remainders = await compare_with_stored(self._services, plan.table, tablet, rows.remainders, deadline)
+        if not collides.any():
+            return await self._store(plan, rows, with_remainders(tablet, remainders), deadline)
+        failures, kept = [Failure(0, np.flatnonzero(collides), time_collision())], np.flatnonzero(~collides)
+        if len(kept):
+            rows = await self._node.world.workers.run(rows.take, kept, pool=Pool.SHORT)
+            tablet = with_remainders(await self._tablet(plan, rows), remainders[kept])
+            others = await self._store(plan, rows, tablet, deadline)
+            failures += [Failure(0, kept if each.rows is None else kept[each.rows], each.error) for each in others]
+        return failures
+
+    async def _tablet(self, plan: WritePlan, rows: TableRows) -> Tablet:
+        if len(rows.times) <= INLINE_ROWS_MAX:
+            return plan.tablet(rows)
+        return await self._node.world.workers.run(plan.tablet, rows, pool=Pool.SHORT)
+
+    async def _store(self, plan: WritePlan, rows: TableRows, tablet: Tablet, deadline: Deadline) -> list[Failure]:
         is_long, run = len(rows.times) > INLINE_ROWS_MAX, self._node.world.workers.run
-        tablet = await run(plan.tablet, rows, pool=Pool.SHORT) if is_long else plan.tablet(rows)
         failures = await self._writes.write_table_rows(tablet, deadline)
         if plan.attributes:
             stored = np.ones(len(tablet), np.bool_)

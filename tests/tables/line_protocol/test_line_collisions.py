@@ -1,0 +1,139 @@
+"""Points that InfluxDB keeps apart never overwrite each other, on any node and after a restart."""
+
+import asyncio
+import re
+from collections.abc import Iterator
+from unittest.mock import patch
+
+import pytest
+
+from iotdb_cluster.cluster.coordinator.read.reads import StatementReads
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.outcomes import outcome_of
+from tests.cluster.operations.test_cluster_restore import SETTINGS, files_below, run_job, target_with
+from tests.cluster.trial import Trial
+from tests.tables.sessions import SqlSession
+
+DAY_NS = 86_400 * 10**9
+
+
+async def rejected_lines(sql: SqlSession, body: str) -> list[int]:
+    try:
+        await sql.service.handler.insert_lines(sql.session, "plant", body.encode(), 1)
+    except CallerError as error:
+        if not error.message.startswith("partial write"):
+            raise
+        return sorted(
+            int(number) for part in re.findall(r"lines? ([\d, ]+):", error.message) for number in part.split(",")
+        )
+    return []
+
+
+def send(trial: Trial, node: int, body: str) -> list[int]:
+    return list(trial.run(rejected_lines(SqlSession(trial, node), body)))
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Trial]:
+    with Trial(1, nodes=2, replication=1) as trial:
+        yield trial
+
+
+@pytest.fixture
+def trial(cluster: Trial) -> Iterator[Trial]:
+    yield cluster
+    SqlSession(cluster)("DROP DATABASE plant")
+
+
+@pytest.mark.parametrize("first_ns", [1_000_000, 1_000_007])
+@pytest.mark.parametrize(
+    ("second", "is_rejected", "values"),
+    [
+        ("m,t=x a=2 1000001", True, [1]),
+        ("m,t=x a=1,b=1 1000001", True, [1]),
+        ("M,t=x a=2 {}", True, [1]),
+        ("m,T=x a=2 {}", True, [1]),
+        ("m,t=x A=2 {}", True, [1]),
+        ("m,t=x a=2 {}", False, [2]),
+        ("m,t=X a=2 1000001", False, [1, 2]),
+        ("m,t=x b=2 1000001", False, [1]),
+        ("m,t=x a=2 2000001", False, [1, 2]),
+    ],
+)
+def test_the_second_point_goes_to_another_node(
+    trial: Trial, first_ns: int, second: str, is_rejected: bool, values: list[int]
+) -> None:
+    assert send(trial, 1, f"m,t=x a=1 {first_ns}") == []
+    assert send(trial, 2, second.format(first_ns)) == [1] * is_rejected
+    assert SqlSession(trial)("SELECT a FROM m ORDER BY a") == [(value,) for value in values]
+
+
+def test_only_the_colliding_lines_of_a_request_are_rejected(trial: Trial) -> None:
+    def line(number: int, value: int, remainder: int) -> str:
+        return f"m,t=d{number % 3} a={value} {number % 4 * DAY_NS + number * 10**6 + remainder}"
+
+    assert send(trial, 1, "\n".join(line(number, 1, 5) for number in range(1, 41))) == []
+    second = "\n".join(line(number, 2, 5 if number % 2 else number % 4 * 3) for number in range(1, 61))
+    with patch("iotdb_cluster.tables.row_scans.SCAN_BATCH_BYTES", 50):
+        assert send(trial, 2, second) == list(range(2, 41, 2))
+    assert SqlSession(trial)("SELECT a, count(*) FROM m GROUP BY a ORDER BY a") == [(1, 20), (2, 40)]
+
+
+@pytest.mark.parametrize("requests", [["m a=1 1\nm b=1 2"], ["m a=1 1", "m b=1 2"]])
+def test_a_row_from_two_timestamps_keeps_both_values(trial: Trial, requests: list[str]) -> None:
+    assert [send(trial, 1, body) for body in requests] == [[]] * len(requests)
+    assert [send(trial, 2, body) for body in ("m a=2 2", "m b=2 1", "m c=3 3")] == [[1], [1], []]
+    assert SqlSession(trial)("SELECT a, b, c FROM m") == [(1, 1, 3)]
+
+
+def test_a_rejected_or_deleted_point_does_not_block_others(trial: Trial) -> None:
+    assert [send(trial, *each) for each in ((1, "m a=1 1"), (2, "m a=2 2"), (2, "m a=3 1"))] == [[], [1], []]
+    SqlSession(trial)("DELETE FROM m")
+    assert send(trial, 2, "m a=4 4") == []
+    assert SqlSession(trial)("SELECT * FROM m") == [(0, 4)]
+
+
+@pytest.mark.parametrize(("node", "second"), [(1, "m a=2 2"), (2, "M a=2 1"), (2, "m A=2 1")])
+def test_one_of_two_concurrent_requests_wins(trial: Trial, node: int, second: str) -> None:
+    async def both() -> list[list[int]]:
+        first = rejected_lines(SqlSession(trial, 1), "m a=1 1")
+        return list(await asyncio.gather(first, rejected_lines(SqlSession(trial, node), second)))
+
+    results = trial.run(both())
+    assert sorted(results) == [[], [1]]
+    assert SqlSession(trial)("SELECT a FROM m") == [(results.index([]) + 1,)]
+
+
+def test_the_first_line_decides_the_spelling_in_a_table_from_sql(trial: Trial) -> None:
+    sql = SqlSession(trial)
+    sql("CREATE DATABASE plant")
+    sql("CREATE TABLE cpu (host TAG, idle DOUBLE)")
+    assert send(trial, 1, "cpu,Host=a Idle=1 0\nCPU,Host=a Idle=2 0\ncpu,Host=a idle=3 0") == [2, 3]
+    assert send(trial, 2, "cpu,host=a Idle=4 0") == [1]
+    sql("ALTER TABLE cpu RENAME TO old")
+    assert send(trial, 2, "Old,Host=b Idle=5 0\nCPU idle=6 0") == []
+    assert sql("SELECT host, idle FROM old ORDER BY host") == [("a", 1), ("b", 5)]
+
+
+def test_only_tables_with_truncated_timestamps_are_read_before_a_write(trial: Trial) -> None:
+    with patch.object(StatementReads, "answer", side_effect=CallerError(Status.QUERY_PROCESS_ERROR, "unreadable")):
+        assert send(trial, 1, "m a=1 1000000\nm a=2") == []
+        with pytest.raises(CallerError, match="unreadable") as failure:
+            send(trial, 1, "m a=1 1000001")
+    assert not outcome_of(failure.value).is_final
+
+
+def test_collisions_are_found_after_a_restart_and_a_restore() -> None:
+    def check(trial: Trial) -> None:
+        assert [send(trial, 1, body) for body in ("m a=2 6", "M a=2 5", "m A=2 5", "m a=1 5")] == [[1], [1], [1], []]
+        assert SqlSession(trial)("SELECT * FROM m") == [(0, 1)]
+
+    with Trial(1, nodes=1, replication=1, partition_interval_ms=SETTINGS["partition_interval_ms"]) as source:
+        assert send(source, 1, "m a=1 5") == []
+        source.restart_all()
+        check(source)
+        assert not run_job(source, "backup")["failure"]
+        backup = dict(files_below(source.disk(1), "/backup"))
+    with target_with(backup) as target:
+        assert not run_job(target, "restore")["failure"]
+        check(target)
