@@ -16,7 +16,7 @@ DENIED = 803
 NEEDS = {
     "SELECT": ["SELECT * FROM t", "SHOW DEVICES FROM t", "COUNT DEVICES FROM t"],
     "INSERT": ["INSERT INTO t(time, k, v) VALUES (2, 'b', 2)", "UPDATE t SET m = 'x'"],
-    "DELETE": ["DELETE FROM t WHERE time = 2", "DELETE DEVICES FROM t WHERE k = 'b'"],
+    "DELETE": ["DELETE FROM t WHERE time = 2 AND k = 'b'", "DELETE DEVICES FROM t"],
     "ALTER": ["ALTER TABLE t ADD COLUMN IF NOT EXISTS w INT32", "COMMENT ON TABLE t IS 'x'"],
     "CREATE": ["CREATE TABLE IF NOT EXISTS t (k TAG)"],
     "DROP": ["DROP TABLE t"],
@@ -58,6 +58,27 @@ def test_each_statement_needs_its_privilege(trial: Trial, root: SqlSession, priv
     root(f"GRANT {privilege} ON {scope}")
     for text in NEEDS[privilege]:
         anna(text)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "UPDATE t SET m = 'x' WHERE k = 'a'",
+        "UPDATE t SET m = 'x' WHERE m IS NULL",
+        "UPDATE t SET m = k",
+        "UPDATE t SET m = CAST(CAST(m AS INT32) AS STRING)",
+        "DELETE DEVICES FROM t WHERE k = 'a'",
+        "DELETE DEVICES FROM t WHERE 1 / length(m) = 1",
+    ],
+)
+def test_reading_tags_or_attributes_in_a_change_needs_select(trial: Trial, root: SqlSession, text: str) -> None:
+    anna = SqlSession(trial, user="anna")
+    root("GRANT INSERT, DELETE ON t TO USER anna")
+    with pytest.raises(CallerError, match=r"privilege SELECT ON plant\.t"):
+        anna(text)
+    assert root("SHOW DEVICES FROM t") == [("a", None)]
+    root("GRANT SELECT ON t TO USER anna")
+    anna(text)
 
 
 def test_listings_and_grant_options(trial: Trial, root: SqlSession) -> None:

@@ -12,6 +12,7 @@ from sqlglot import exp
 
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.columns import ClientType, Column, DataType, Int64Array, RowBatch
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB, MIB, STATEMENT_CACHE_CHARS_MAX
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.sql.times import ParseContext
@@ -165,9 +166,17 @@ def _batch_rows(query: Translation, inputs: Mapping[str, OpenInput]) -> int:
 
 
 def evaluate_devices(
-    connection: Connection, times: ParseContext, devices: DeviceList, where: str | None, expressions: Sequence[str]
+    connection: Connection,
+    times: ParseContext,
+    devices: DeviceList,
+    where: str | None,
+    expressions: Sequence[str],
+    unreadable: CallerError | None,
 ) -> tuple[Int64Array, list[tuple[ClientType | None, pa.Array]]]:
-    """Return the positions of the devices that satisfy `where`, and each expression's type and values for them."""
+    """Return the positions of the devices that satisfy `where`, and each expression's type and values for them.
+
+    Raises `unreadable` if any column is read: even an error or a row count would reveal its values.
+    """
     table, labels, fields = devices.table, {}, []
     for index, column in enumerate(table.columns):
         fields.append(Field(column.name, Value(f"c{index}", column.type), (table.database, table.name)))
@@ -186,6 +195,8 @@ def evaluate_devices(
             value = Compiler(workspace, Scope(fields), "an expression over devices").value(node.expressions[0])
         except RecursionError:
             raise too_complex() from None
+        if unreadable is not None and names_in(value.sql):
+            raise unreadable
         for name in set(names_in(value.sql)) - labels.keys():
             raise semantic_error(
                 f"only tags and attributes are allowed here, not '{table.columns[int(name[1:])].name}'"

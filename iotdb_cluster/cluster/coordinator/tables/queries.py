@@ -6,8 +6,10 @@ from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from iotdb_cluster.auth.table_privileges import Scope, TablePrivilege
 from iotdb_cluster.cluster.coordinator.read.queries import Queries, RowSource, Runner, StatementCall
 from iotdb_cluster.cluster.coordinator.read.reads import ReadServices
+from iotdb_cluster.cluster.coordinator.tables.access import TableAccess, denial
 from iotdb_cluster.cluster.coordinator.tables.queries_engine import QueryEngine
 from iotdb_cluster.common.columns import ClientType, Int64Array, RowBatch
 from iotdb_cluster.common.errors import CallerError, Status
@@ -43,16 +45,21 @@ class TableQueries:
     async def evaluate(
         self, call: StatementCall, devices: DeviceList, where: str | None, expressions: Sequence[str]
     ) -> tuple[Int64Array, list[tuple[ClientType | None, pa.Array]]]:
-        """Evaluate SQL over tags and attributes; see `execution.evaluate_devices`. Raises CallerError."""
+        """Evaluate SQL over tags and attributes; see `execution.evaluate_devices`. Naming one needs SELECT."""
         node = self._node
         times = ParseContext(call.zone, node.world.clock.wall_ms(), node.settings.timestamp_precision)
+        scope = Scope(devices.table.database, devices.table.name)
+        may_read = TableAccess(node, call.session.user).permits(TablePrivilege.SELECT, scope)
+        unreadable = None if may_read else CallerError(Status.NO_PERMISSION, denial(TablePrivilege.SELECT, scope))
         connection = await self._engine.connect()
         try:
             from iotdb_cluster.tables.select.execution import evaluate_devices
 
             calls: NativeCalls[None] = NativeCalls(self._submit, _no_reads, connection.interrupt)
             async with node.deadline(call.timeout_ms or node.settings.query_timeout_ms).timeout():
-                return await calls.run(partial(evaluate_devices, connection, times, devices, where, expressions))
+                return await calls.run(
+                    partial(evaluate_devices, connection, times, devices, where, expressions, unreadable)
+                )
         except TimeoutError:
             raise CallerError(Status.TIME_OUT, "timed out while evaluating the statement's expressions") from None
         finally:
