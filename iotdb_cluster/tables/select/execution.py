@@ -51,11 +51,15 @@ _translations: Cache[Hashable, Translation] = Cache("table_query_plans", bytes_m
 
 @dataclass(frozen=True, slots=True)
 class QueryOptions:
-    """What a query's meaning depends on besides its text and the catalog."""
+    """What a query's meaning depends on besides its text and the catalog.
+
+    `target_id` is the table to which the result is written: the query finishes reading it before it returns a row.
+    """
 
     times: ParseContext
     database: str | None = None
     pushdown: bool = True
+    target_id: int | None = None
 
 
 class Execution:
@@ -88,7 +92,9 @@ class Execution:
             yield ClusterRead(_read_ahead(inputs, math.inf if self._read is None else READ_AHEAD_BYTES))
             sources = {name: opened.as_input(self._read) for name, opened in inputs.items()}
             direct, first = query.direct, next(iter(inputs.values()), None)
-            if direct is not None and first is not None and (first.devices <= 1 or not direct.by_time):
+            if any(item.plan.table.id == self._options.target_id and not item.is_complete for item in inputs.values()):
+                self._connection.start(_materialized(query.sql), sources, _batch_rows(query, inputs))
+            elif direct is not None and first is not None and (first.devices <= 1 or not direct.by_time):
                 self._batches = (batch.select(direct.columns) for batch in sources[first.plan.name].batches())
             else:
                 self._connection.start(query.sql, sources, _batch_rows(query, inputs))
@@ -144,6 +150,12 @@ class Execution:
         lines = Column.of(DataType.TEXT, list(explanation(query, inputs, self._options.times.precision, rows)))
         self.columns = [("distribution plan" if rows is None else "Explain Analyze", TEXT)]
         self._pending, self._is_drained = pa.Table.from_arrays([to_arrow(lines, TEXT)], names=["line"]), True
+
+
+def _materialized(sql: str) -> str:
+    """Return the same rows in the same order through a sort, which consumes its whole input first and can spill."""
+    numbered = f"SELECT *, row_number() OVER () AS result_row FROM ({sql})"
+    return f"SELECT * EXCLUDE (result_row) FROM ({numbered}) ORDER BY result_row"
 
 
 def _read_ahead(inputs: Mapping[str, OpenInput], bytes_max: float) -> Steps[None]:

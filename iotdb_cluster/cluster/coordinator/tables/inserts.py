@@ -83,7 +83,7 @@ class TableInserts:
         """Write the result batch by batch; those before a failure stay."""
         if table.time not in columns:
             raise semantic_error(f"INSERT ... SELECT must have the column '{table.time.name}'")
-        result = await self._queries.execute(query)
+        result = await self._queries.execute(query, target_id=table.id)
         try:
             kinds = [ClientType[name] for name in result.header.type_names or ()]
             if len(kinds) != len(columns):

@@ -38,9 +38,10 @@ class TableQueries:
         self._engine = QueryEngine(services.node)
         self._submit = partial(services.node.world.workers.run, pool=Pool.ENGINE)
 
-    async def execute(self, call: StatementCall) -> ResultSet:
-        """Run a query or its EXPLAIN up to the first rows. Raises CallerError."""
-        return await self._queries.execute_with(call, lambda runner: runner.bounded(partial(self._start, call, runner)))
+    async def execute(self, call: StatementCall, target_id: int | None = None) -> ResultSet:
+        """Run a query or its EXPLAIN up to the first rows; see `QueryOptions` for `target_id`. Raises CallerError."""
+        start = partial(self._start, call, target_id)
+        return await self._queries.execute_with(call, lambda runner: runner.bounded(partial(start, runner)))
 
     async def evaluate(
         self, call: StatementCall, devices: DeviceList, where: str | None, expressions: Sequence[str]
@@ -65,7 +66,7 @@ class TableQueries:
         finally:
             await self._engine.release(connection)
 
-    async def _start(self, call: StatementCall, runner: Runner) -> tuple[RowSource, RowBatch]:
+    async def _start(self, call: StatementCall, target_id: int | None, runner: Runner) -> tuple[RowSource, RowBatch]:
         node = self._node
         connection = await self._engine.connect()
         runner.release = partial(self._engine.release, connection)
@@ -80,7 +81,7 @@ class TableQueries:
         execution = Execution(
             connection,
             table_reader(node, call.session, runner.start_ms),
-            QueryOptions(times, call.session.database, node.settings.table_query_pushdown),
+            QueryOptions(times, call.session.database, node.settings.table_query_pushdown, target_id),
             calls.ask if node.world.workers.has_threads else None,
         )
         reads = execution.start(call.text, call.fetch_rows)
