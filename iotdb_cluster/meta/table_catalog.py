@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -169,6 +169,15 @@ class TableCatalog:
             case changes.RecordLineSource():
                 return _with_line_source(table, change)
         raise semantic_error(f"{type(change).__name__} does not apply to a table")
+
+    def update_columns(self, newer: Mapping[int, Table]) -> None:
+        """Take the columns of later versions of the tables, by id. For a copy of the catalog in a backup."""
+        for old in self.all_tables():
+            if old.view is None and (new := newer.get(old.id)) is not None:
+                spelling = new.spelling if new.name == old.name else old.spelling
+                self._tables[old.database][old.name] = structs.replace(
+                    new, name=old.name, spelling=spelling, ttl_ms=old.ttl_ms
+                )
 
     # --- snapshots ----------------------------------------------------------------------------------------------------
 

@@ -5,7 +5,7 @@ has begun. It contains everything that was acknowledged before that, and some of
 Each group is copied from its leader, which confirms its leadership first and pins the files, so that writes go on.
 
     DIR/backup.json          lists the files; it is written last: a directory without it is not a backup
-    DIR/meta                 meta's state, as in its checkpoint
+    DIR/meta                 meta's state at the start, with table columns that are as new as the groups' copies
     DIR/group-<id>/...       as in a replica's directory
 """
 
@@ -28,8 +28,10 @@ from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import BACKUP_OPEN, BackedUpGroup, OfGroup
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status, check
 from iotdb_cluster.data.copies import GroupCopy
+from iotdb_cluster.meta import MetaState
 from iotdb_cluster.raft import Snapshot
-from iotdb_cluster.runtime.world import make_durable_directories, replace_file
+from iotdb_cluster.runtime.world import Pool, make_durable_directories, replace_file
+from iotdb_cluster.tables.catalog import Table
 
 BACKUP_FILE, META_FILE = "backup.json", "meta"
 BACKUP_VERSION = 1
@@ -105,10 +107,11 @@ class Backup:
         state = self._node.meta.state
         self._check_at_rest()
         meta, table, nodes = state.dump(), state.table.dump(), len(state.nodes)
-        await self._node.world.workers.run(replace_file, self._node.world.files, f"{directory}/{META_FILE}", meta)
         groups = []
+        tables: dict[int, Table] = {}
         for place, group in enumerate(state.groups, 1):
-            groups.append(await self._copy_group(group.id, directory, job, f"group {place} of {len(state.groups)}"))
+            phase = f"group {place} of {len(state.groups)}"
+            groups.append(await self._copy_group(group.id, directory, job, phase, tables))
         await self._node.meta.barrier(self._node.deadline(BARRIER_MS))
         self._check_at_rest()
         if self._node.meta.state.table.dump() != table:
@@ -116,6 +119,9 @@ class Backup:
                 Status.QUERY_PROCESS_ERROR,
                 "slots were moved during the backup: start it again with an empty directory",
             )
+        if tables:
+            meta = await self._node.world.workers.run(_with_columns_of, meta, tables, pool=Pool.LONG)
+        await self._node.world.workers.run(replace_file, self._node.world.files, f"{directory}/{META_FILE}", meta)
         description = {
             "version": BACKUP_VERSION,
             "settings": dict(state.settings),
@@ -143,7 +149,11 @@ class Backup:
             raise CallerError(Status.ILLEGAL_PARAMETER, f"{directory} is not empty: use a new directory")
         make_durable_directories(self._node.world.files, directory)
 
-    async def _copy_group(self, group: int, directory: str, job: Job, phase: str) -> dict[str, Any]:
+    async def _copy_group(
+        self, group: int, directory: str, job: Job, phase: str, tables: dict[int, Table]
+    ) -> dict[str, Any]:
+        """Copy a group, and update `tables`, by id, with definitions that are at least as new as the copy."""
+
         async def attempt(node: int, within: Deadline) -> tuple[int, BackedUpGroup]:
             return node, await self._node.calls.call(node, BACKUP_OPEN, OfGroup(group), within)
 
@@ -156,6 +166,8 @@ class Backup:
             job.done += size
 
         try:
+            await self._node.meta.barrier(self._node.deadline(BARRIER_MS))
+            tables.update((table.id, table) for table in self._node.meta.state.tables.all_tables())
             await self._node.world.workers.run(self._make_directories, target, files)
             wanted = [(file, f"{target}/{file.name}") for file in files]
             await self._fetcher.fetch(node, copy.copy, wanted, received, urgent=True)
@@ -175,6 +187,13 @@ class Backup:
         check(bool(files), "a copy of a group without files")
         for directory in _directories(target, files):
             self._node.world.files.sync_directory(directory)
+
+
+def _with_columns_of(meta: bytes, tables: dict[int, Table]) -> bytes:
+    """Add the columns that the copies may have data for; a restored table would otherwise reuse their ids."""
+    state = MetaState.load(meta)
+    state.tables.update_columns(tables)
+    return state.dump()
 
 
 def _directories(target: str, files: list[ListedFile]) -> list[str]:
