@@ -109,7 +109,7 @@ bench: env       ## what each kind of request costs beside BASE=d08a80a, on one 
 	$(PY) bench/request_cost.py $(if $(BASE),--base $(BASE)) $(if $(SMALL),--small) $(if $(NODES),--nodes $(NODES)) \
 		$(if $(PARTS),--parts $(PARTS))
 
-curves: env      ## how costs follow clients, series and points, as docs/pictures/*.svg; SMALL=1 for a short form; POINTS=20000000
+curves: env      ## how costs follow clients, series and points, as SVG plots; SMALL=1 for a short form; POINTS=20000000
 	-@$(PY) -m pip install --quiet --disable-pip-version-check --no-input --no-deps --requirement requirements/clients.txt
 	$(PY) bench/curves.py $(if $(POINTS),--points $(POINTS)) $(if $(SMALL),--small)
 

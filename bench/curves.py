@@ -126,7 +126,7 @@ def main() -> None:
     parser.add_argument("--points", type=int, default=20_000_000, help="the most that are stored")
     parser.add_argument("--series", type=int, default=200_000, help="the most that there are")
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--into", type=Path, help="default: docs/pictures, of the small form a new directory")
+    parser.add_argument("--into", type=Path, help="directory for the plots (default: a new temporary one)")
     parser.add_argument("--small", action="store_true", help="a form of a minute or two: speeds are not judged")
     options = parser.parse_args()
     first, series, rounds = DEVICES * SENSORS * BLOCK, DEVICES * SENSORS, options.rounds
@@ -137,7 +137,7 @@ def main() -> None:
     }
     if options.small:
         places, rounds = {"clients": [1, 10], "points": [first, 2 * first], "series": [series, 2 * series]}, 1
-    into = options.into or (Path(tempfile.mkdtemp(prefix="curves-")) if options.small else ROOT / "docs" / "pictures")
+    into = options.into or Path(tempfile.mkdtemp(prefix="curves-"))
     began = time.monotonic()
     with cluster(ROOT, 1) as running:
         found = asyncio.run(measure(running, places["points"], places["series"], places["clients"], rounds))
