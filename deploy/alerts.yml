@@ -18,7 +18,7 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "Raft group {{ $labels.group }} has no leader: part of the data can be neither written nor read"
+          summary: "Raft group {{ $labels.group }} has no leader: part of the data cannot be read or written"
           description: >-
             More than half of its members do not answer. `nodetool groups` shows which: start them again. If they are
             lost for good: docs/operations.md, "A majority is dead".
@@ -42,7 +42,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B left in {{ $labels.directory }}"
           description: >-
-            Inserts are refused at half of that. Make room, set a TTL, delete what is old, or add a node.
+            Inserts are refused at half of that. Free disk space, set a TTL, delete old data, or add a node.
 
       - alert: IotdbDiskFillsUp
         expr: predict_linear(iotdb_disk_free_bytes[6h], 3 * 86400) < 0
@@ -91,4 +91,4 @@ groups:
         annotations:
           summary: "The clock of {{ $labels.instance }} differs from the others by {{ $value }} s"
           description: >-
-            now() and TTLs follow the clock of the node that a client asks. Let chrony or ntpd set it.
+            now() and TTLs follow the clock of the node that a client asks. Synchronize it with chrony or ntpd.

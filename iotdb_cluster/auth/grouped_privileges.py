@@ -175,7 +175,7 @@ def named_privileges(words: Sequence[str], paths: Sequence[str], grant: bool = T
     for word in words:
         if word not in TOGETHER and word not in GroupedPrivilege.__members__:
             known = ", ".join((*TOGETHER, *GroupedPrivilege))
-            raise CallerError(Status.SQL_PARSE_ERROR, f"there is no privilege {word}; known are {known}")
+            raise CallerError(Status.SQL_PARSE_ERROR, f"unknown privilege {word}; valid privileges are {known}")
     found: dict[GroupedPrivilege, None] = {}
     for word in words:
         some = TOGETHER[word] if word in TOGETHER else (GroupedPrivilege(word),)

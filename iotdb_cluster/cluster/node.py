@@ -184,7 +184,7 @@ class Node:
             lock = files.lock(f"{self._settings.system_path}/lock")
             self._endings.callback(lock.close)
         except BlockingIOError:
-            raise BlockingIOError(f"{self._settings.system_path} is used by another process") from None
+            raise BlockingIOError(f"{self._settings.system_path} is in use by another process") from None
 
     # --- assembly -----------------------------------------------------------------------------------------------------
 

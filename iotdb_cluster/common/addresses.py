@@ -31,6 +31,8 @@ def read_place(text: str) -> tuple[str, tuple[int, ...]]:
     host = plain_host(head + bracket) if bracket else host
     ports = rest.split(":") if colon else []
     if not host or not all(port.isascii() and port.isdigit() and 0 < int(port) < 65_536 for port in ports):
-        hint = "an IPv6 address must stand in brackets: [::1]:9003; " if text.count(":") > 1 and not bracket else ""
+        hint = (
+            "an IPv6 address must be enclosed in brackets: [::1]:9003; " if text.count(":") > 1 and not bracket else ""
+        )
         raise ValueError(f"{hint}expected a host and ports from 1 to 65535")
     return host, tuple(map(int, ports))

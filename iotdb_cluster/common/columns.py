@@ -240,7 +240,7 @@ class TextColumn:
             return error.reason
         starts = self.offsets[:-1][self.lengths > 0] - self.offsets[0]
         inside = (np.frombuffer(data, np.uint8)[starts] & 0xC0 == 0x80).any()
-        return "it begins within a character" if inside else ""
+        return "it begins in the middle of a character" if inside else ""
 
     def equal_to(self, text: bytes) -> BoolArray:
         """bool[n]: which cells are this text."""

@@ -58,19 +58,19 @@ def split(data: bytes | memoryview) -> tuple[memoryview, list[memoryview]]:
         raise CorruptData(f"a packed message of {len(view)} bytes is too short")
     version, length = _HEAD.unpack_from(view)
     if version != VERSION:
-        raise CorruptData(f"a packed message has version {version}, this program knows {VERSION}")
+        raise CorruptData(f"a packed message has unsupported version {version} (supported: {VERSION})")
     at = _HEAD.size + length
     if at > len(view):
-        raise CorruptData(f"a packed message of {len(view)} bytes says that its head has {length}")
+        raise CorruptData(f"a packed message of {len(view)} bytes declares a header of {length} bytes")
     text = view[_HEAD.size : at]
     buffers = []
     while at < len(view):
         if at + 4 > len(view):
-            raise CorruptData("a packed message is cut within a length")
+            raise CorruptData("a packed message is truncated within a length")
         (length,) = _LENGTH.unpack_from(view, at)
         at += 4
         if at + length > len(view):
-            raise CorruptData(f"a packed message is cut within a buffer of {length} bytes")
+            raise CorruptData(f"a packed message is truncated within a buffer of {length} bytes")
         buffers.append(view[at : at + length])
         at += length
     return text, buffers
@@ -105,7 +105,7 @@ class Envelope:
             raise CorruptData(f"{what} of {len(data)} bytes is too short")
         magic, version, checksum, *length = self._head.unpack_from(data)
         if magic != self._magic or version not in self._versions:
-            raise CorruptData(f"{what} is of version {version} of {magic!r}, this program knows {self._versions}")
+            raise CorruptData(f"{what} has unsupported version {version} of {magic!r} (supported: {self._versions})")
         content = memoryview(data)[self._head.size :]
         if length not in ([], [len(content)]) or crc32c.crc32c(content) != checksum:
             raise CorruptData(f"{what} does not match its checksum")

@@ -110,7 +110,7 @@ def _read_shape(text: bytes) -> _Form:
     if at != len(text) or len(types) != columns:
         raise CorruptData(f"the columns of an insert take {at} bytes of {len(text)}")
     if len(set(names)) != columns or not columns:
-        raise CorruptData("an insert has no columns, or one of them twice")
+        raise CorruptData("an insert has no columns, or a duplicate column")
     return _Form(shape_of(tuple(names), types))
 
 
@@ -230,7 +230,7 @@ def decode_blocks(payload: bytes, at: int, strict: bool) -> list[Block]:
             (length,) = _SHAPE.unpack_from(payload, at)
             at += 4
             if at + length > len(payload):
-                raise CorruptData("an insert is cut within the names of its columns")
+                raise CorruptData("an insert is truncated within the names of its columns")
             forms.append(_read_shape(payload[at : at + length]))
             at += length
         blocks: list[Block] = []
@@ -270,7 +270,7 @@ def _decode_devices(payload: bytes, at: int, rows: int, flags: int, strict: bool
     at = start + size
     end = at + (4 * rows if flags & _INDEXED else 0)
     if end > len(payload):
-        raise CorruptData(f"an insert is cut within {count} device names")
+        raise CorruptData(f"an insert is truncated within {count} device names")
     names = payload[start:at].decode().split("\0")
     if len(names) != count or (strict and not all(names)):
         raise CorruptData(f"a block should have {count} device names, none of them empty, and has {len(names)}")
@@ -294,7 +294,7 @@ def _decode_rows(
         end = start + _TEXTS.unpack_from(payload, end)[0]
         block.texts = payload[start:end]
     if end > len(payload):
-        raise CorruptData(f"an insert is cut within {rows} packed rows")
+        raise CorruptData(f"an insert is truncated within {rows} packed rows")
     return block, end
 
 
@@ -306,7 +306,7 @@ def _decode_tablet(
     at += count
     end = len(payload)
     if at + 8 * rows > end or max(flags) > 3:
-        raise CorruptData(f"an insert is cut within {rows} times, or has unknown flags")
+        raise CorruptData(f"an insert is truncated within {rows} times, or has unknown flags")
     times = np.frombuffer(payload, _TIME_LITTLE if block_flags & _TIMES_LITTLE else _TIME_WIRE, rows, at)
     at += 8 * rows
     columns: list[Column] = []
@@ -317,13 +317,13 @@ def _decode_tablet(
         else:
             size = width * rows
             if at + size > end:
-                raise CorruptData(f"an insert is cut within {rows} values of type {kind.name}")
+                raise CorruptData(f"an insert is truncated within {rows} values of type {kind.name}")
             column = Column(kind, np.frombuffer(payload, little if flag & _LITTLE else wire, rows, at))
             at += size
         if flag & _BITMAP:
             size = (rows + 7) // 8
             if at + size > end:
-                raise CorruptData(f"an insert is cut within the bitmap of {rows} cells")
+                raise CorruptData(f"an insert is truncated within the bitmap of {rows} cells")
             bits = np.frombuffer(payload, np.uint8, size, at)
             valid: BoolArray = np.unpackbits(bits, count=rows).view(np.bool_)
             column.valid = valid
@@ -334,12 +334,12 @@ def _decode_tablet(
 
 def _decode_text(payload: bytes, at: int, rows: int) -> tuple[TextColumn, int]:
     if at + 4 * rows > len(payload):
-        raise CorruptData(f"an insert is cut within the lengths of {rows} texts")
+        raise CorruptData(f"an insert is truncated within the lengths of {rows} texts")
     offsets = offsets_of(np.frombuffer(payload, _LENGTH_WIRE, rows, at))
     at += 4 * rows
     size = int(offsets[-1])
     if at + size > len(payload):
-        raise CorruptData(f"an insert is cut within {rows} texts of {size} bytes")
+        raise CorruptData(f"an insert is truncated within {rows} texts of {size} bytes")
     return TextColumn(offsets, memoryview(payload)[at : at + size]), at + size
 
 
@@ -353,7 +353,7 @@ def _check_rows(form: _Form, block: Rows) -> None:
         valid = bool(((codes == form.types) | (codes == NULL) if block.nullable else codes == form.types).all())
     device = block.device if isinstance(block.device, str) else "a block of several devices"
     if not valid:
-        raise CorruptData(f"a packed row of {device} has other types than its columns")
+        raise CorruptData(f"a packed row of {device} does not match the types of its columns")
     if len(form.booleans) and np.frombuffer(view, np.uint8).reshape(-1, width).take(form.booleans, axis=1).max() > 1:
         raise CorruptData(f"a value of {device} is neither true nor false")
     if form.shape.has_text:

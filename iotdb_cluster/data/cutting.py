@@ -325,7 +325,7 @@ def _small(pieces: Iterable[Piece], bytes_max: int) -> Iterable[Piece]:
                 (device,), _ = device_numbers(take_rows(piece.block, slice(start, start + 1)))
                 raise CallerError(
                     Status.WRITE_PROCESS_REJECT,
-                    f"a row of {device} takes {int(ends[start]) - before} bytes, the limit is {bytes_max}",
+                    f"a row of {device} has {int(ends[start]) - before} bytes; the limit is {bytes_max}",
                 )
             yield _take(piece, slice(start, stop))
             start = stop

@@ -380,7 +380,7 @@ def decode_header(payload: bytes) -> tuple[Kind, Header]:
     head = _HEADER.unpack_from(payload)
     version, kind, slot, node, start, sequence, low, storage_group, slot_epoch, schema_epoch, partition = head
     if version != VERSION:
-        raise CorruptData(f"a data entry has version {version}, this program knows {VERSION}")
+        raise CorruptData(f"a data entry has unsupported version {version} (supported: {VERSION})")
     known = _KINDS.get(kind)
     if known is None:
         raise CorruptData(f"a data entry has the unknown kind {kind}")
@@ -411,7 +411,7 @@ def _read_units(payload: bytes) -> list[tuple[int, int, int, int, int, int]]:
     start = HEADER_BYTES + _UNITS.size
     stop = start + count * UNIT_BYTES
     if not count or stop > len(payload):
-        raise CorruptData(f"an insert of {len(payload)} bytes cannot have {count} units")
+        raise CorruptData(f"an insert of {len(payload)} bytes cannot have {count} shards")
     return list(_UNIT.iter_unpack(memoryview(payload)[start:stop]))
 
 
@@ -431,7 +431,7 @@ def decode_points(kind: Kind, payload: bytes, strict: bool = False) -> list[list
     blocks = decode_blocks(payload, HEADER_BYTES + _UNITS.size + len(counts) * UNIT_BYTES, strict)
     ends = list(accumulate(counts, initial=0))
     if ends[-1] != len(blocks) or not all(counts):
-        raise CorruptData(f"an insert has {len(blocks)} blocks for {ends[-1]} of {len(counts)} units")
+        raise CorruptData(f"an insert has {len(blocks)} blocks for {ends[-1]} of {len(counts)} shards")
     return [blocks[start:stop] for start, stop in pairwise(ends)]
 
 

@@ -239,7 +239,7 @@ class DataGroup(GroupView):
         known = self._schema_here(header.storage_group, header.slot, header.slot_epoch)
         if known is None:
             raise CallerError(
-                Status.TIMESERIES_NOT_EXIST, f"no series was ever created in storage group {header.storage_group}"
+                Status.TIMESERIES_NOT_EXIST, f"no series has been created in storage group {header.storage_group}"
             )
         return known
 
@@ -290,7 +290,7 @@ class DataGroup(GroupView):
         known = self._state.units.get((header.storage_group, header.partition))
         last = body.opening.last_intent if known is None else known.last_intent
         if last < body.previous:
-            raise NotReady(f"delete {body.number} comes after {body.previous}, the unit has {last}")
+            raise NotReady(f"delete {body.number} comes after {body.previous}, the shard has {last}")
         unit = self.open_if_closed(index, header, body.opening)
         if unit.last_intent >= body.number:
             return "done"
@@ -490,7 +490,7 @@ class DataGroup(GroupView):
                 continue
             check(
                 self.store.is_absent(UnitId(*key)),  # repair fetches a copy that goes at least up to here
-                "group %d: checkpoint at %d, but unit %s still has index %s in memory",
+                "group %d: checkpoint at %d, but shard %s still has index %s in memory",
                 self.number,
                 checkpoint.index,
                 key,

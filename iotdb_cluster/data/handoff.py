@@ -248,14 +248,17 @@ class Handoff:
         for number, known in sorted(arriving.storage_groups.items()):
             if number not in state.dropped:
                 check(
-                    number not in state.storage_groups, "move %d brings schema %d, which is here already", move, number
+                    number not in state.storage_groups,
+                    "move %d brings schema %d, which already exists here",
+                    move,
+                    number,
                 )
                 known.changed = index
                 state.storage_groups[number] = known
         staged, reason = self._staged(move, one)
         for key, unit in sorted(arriving.units.items()):
             if key[0] not in state.dropped:
-                check(key not in state.units, "move %d brings unit %s, which is here already", move, key)
+                check(key not in state.units, "move %d brings shard %s, which already exists here", move, key)
                 state.units[key] = unit
                 name = UnitId(*key)
                 epoch = state.slots[unit.slot].epoch

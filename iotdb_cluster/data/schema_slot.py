@@ -161,9 +161,9 @@ def _add_shard(state: StorageGroupState, header: Header, body: ListPartition) ->
     elif partitions >= PARTITIONS_PER_STORAGE_GROUP_MAX:
         raise CallerError(
             Status.WRITE_PROCESS_REJECT,
-            f"storage group {header.storage_group} has {partitions} time partitions, the maximum: check "
-            "that the timestamps are in the server's precision; a cluster of us or ns that release 0.1 founded has "
-            "short partitions: restore a backup of it into a new cluster",
+            f"storage group {header.storage_group} has reached the limit of {partitions} time partitions: check that "
+            "the timestamps are in the server's precision; a cluster with us or ns precision created by release 0.1 "
+            "has short partitions: restore a backup of it into a new cluster",
         )
     elif body.buckets > 1:
         sharding.layouts[key] = body.buckets, body.fill
@@ -193,7 +193,7 @@ def check_intent(state: StorageGroupState, storage_group: int, body: DeleteInten
     if state.intents and pairs > OPEN_UNIT_DELETES_MAX:
         raise CallerError(
             Status.WRITE_PROCESS_REJECT,
-            f"the unfinished deletes in storage group {storage_group} concern {pairs} partitions: try again later",
+            f"the unfinished deletes in storage group {storage_group} cover {pairs} partitions: try again later",
         )
     if body.intent is IntentKind.TIMESERIES and not any(state.tree.match(one, limit=1) for one in body.patterns):
         texts = " ".join(str(pattern) for pattern in body.patterns)
@@ -244,7 +244,7 @@ def repeated_intent(state: StorageGroupState, request: RequestId) -> dict[str, i
 def retire(state: StorageGroupState, body: DeleteRetire, index: int) -> dict[str, int]:
     """{"series": how many series were removed}; 0 if the intent had been retired before."""
     if body.number > state.last_intent:
-        raise CallerError(Status.INTERNAL_SERVER_ERROR, f"delete {body.number} was never begun")
+        raise CallerError(Status.INTERNAL_SERVER_ERROR, f"delete {body.number} was never started")
     intent = state.remove_intent(body.number) if body.high is None else state.intents.get(body.number)
     if intent is None or intent.delete.intent is not IntentKind.TIMESERIES:
         return {"series": 0}

@@ -272,7 +272,9 @@ class GroupState:
         """The inverse of `to_json`, for this version and the one before. CorruptData if it cannot be read."""
         try:
             if value["version"] not in _READABLE:
-                raise CorruptData(f"a group's state has version {value['version']}, this program knows {STATE_VERSION}")
+                raise CorruptData(
+                    f"a group's state has unsupported version {value['version']} (supported: {STATE_VERSION})"
+                )
             state = cls(requests=RequestWindow.load(value["requests"]), dropped=dict(map(tuple, value["dropped"])))
             for first, last, epoch, meta_index, *rest in value["slots"]:
                 owned, move, fence = rest or (1, 0, 0)

@@ -108,7 +108,7 @@ class GroupView:
     def check_current(self, slot: int, epoch: int) -> None:
         """Raise Moved if meta has a newer epoch for the slot. For reads only, never for log entries."""
         if epoch < self.decided(slot):
-            raise Moved(f"slot {slot} has a later epoch in meta than the request's {epoch}")
+            raise Moved(f"slot {slot} has a later epoch in the meta group than the request's {epoch}")
 
     def check_synced(self, slot: int, epoch: int) -> None:
         """The same check for proposals, with NotReady: Moved is final for a request, so only the log may decide it.
@@ -117,7 +117,8 @@ class GroupView:
         """
         if epoch < self.decided(slot):
             raise NotReady(
-                f"slot {slot} has a later epoch in meta than the request's {epoch}: waiting for this group's log"
+                f"slot {slot} has a later epoch in the meta group than the request's {epoch}: waiting for this "
+                "group's log"
             )
 
     # --- reads --------------------------------------------------------------------------------------------------------
@@ -238,7 +239,7 @@ class GroupView:
         """The export of the fenced slots for the target's log; NotReady if the move has fenced none here."""
         slots = self.fenced(move)
         if not slots:
-            raise NotReady(f"move {move} has fenced nothing in group {self.number}")
+            raise NotReady(f"move {move} has no fenced slots in group {self.number}")
         return Export(move, slots, self._state, self.store.table_groups)
 
     def pin_fenced(self, move: int) -> list[tuple[PinnedUnit, int]]:
@@ -248,14 +249,14 @@ class GroupView:
         """
         epochs = {slot: known.fence for slot, known in self._state.slots.items() if known.move == move}
         if not epochs:
-            raise NotReady(f"move {move} has fenced nothing in group {self.number}")
+            raise NotReady(f"move {move} has no fenced slots in group {self.number}")
         found: list[tuple[PinnedUnit, int]] = []
         try:
             for unit in self.units_in(epochs):
                 if self.store.oldest_unflushed(unit) is not None:
-                    raise NotReady(f"unit {unit} is not flushed yet")
+                    raise NotReady(f"shard {unit} is not flushed yet")
                 if self.store.shares(unit):
-                    raise NotReady(f"unit {unit} has no files of its own yet")
+                    raise NotReady(f"shard {unit} has no files of its own yet")
                 found.append((self.store.pin_files(unit), epochs[self._state.units[unit].slot]))
         except BaseException:
             for pinned, _ in found:

@@ -15,11 +15,11 @@ from iotdb_cluster.meta.records import META_GROUP, Change, ChangeKind, NodeState
 UNDER_WAY = "the previous membership change has not finished"
 _GROWING = (ChangeKind.JOIN, ChangeKind.REPLACE)
 _TEXTS = {
-    ChangeKind.JOIN: "node {} joins",
-    ChangeKind.LEAVE: "node {} leaves",
-    ChangeKind.REPLACE: "node {} replaces another",
-    ChangeKind.REBALANCE: "slots are rebalanced",
-    ChangeKind.REPLICATION: "the replication number changes",
+    ChangeKind.JOIN: "node {} is joining",
+    ChangeKind.LEAVE: "node {} is leaving",
+    ChangeKind.REPLACE: "node {} is replacing another node",
+    ChangeKind.REBALANCE: "slots are being rebalanced",
+    ChangeKind.REPLICATION: "the replication factor is changing",
 }
 
 
@@ -32,8 +32,8 @@ def may_begin(cluster: Cluster, newcomer: int | None = None, *, merges: bool = F
     change = cluster.change
     if change is not None and not (merges and change.spread and change.kind in _GROWING and not change.paused):
         raise refused(
-            f"{UNDER_WAY} ({_TEXTS[change.kind].format(change.node)}): try again "
-            "when it has; nodetool migration shows its progress, and a dead node that it waits for can be removed"
+            f"{UNDER_WAY} ({_TEXTS[change.kind].format(change.node)}): try again when it is complete; nodetool "
+            "migration shows its progress; if it is waiting for a dead node, remove that node"
         )
     known = {node.id: node.level for node in cluster.nodes.values() if node.start and not node.dead}
     newest = max([*known.values(), newcomer or 0], default=0)
@@ -41,15 +41,15 @@ def may_begin(cluster: Cluster, newcomer: int | None = None, *, merges: bool = F
     if older:
         names = ", ".join(map(str, older))
         raise refused(
-            f"nodes {names} run an older release than others, which know cluster level {newest}: upgrade them first, "
-            "then change the members"
+            f"nodes {names} run an older release than the others, which support cluster level {newest}: upgrade them "
+            "first, then change the members"
         )
 
 
 def require_change(cluster: Cluster, *, step: bool = False) -> Change:
     """The change under way. Raises if there is none, or if it is paused and a new `step` is to begin."""
     if cluster.change is None:
-        raise refused("no membership change is under way")
+        raise refused("no membership change is in progress")
     if step and cluster.change.paused:
         raise refused("the membership change is paused: resume it first")
     return cluster.change
@@ -81,7 +81,9 @@ def _is_complete(cluster: Cluster) -> bool:
 def _set_replication(cluster: Cluster, index: int, fields: Fields) -> Any:
     replication = fields.number("replication")
     if replication < 1:
-        raise CallerError(Status.ILLEGAL_PARAMETER, f"a replication number of {replication}: it must be above 0")
+        raise CallerError(
+            Status.ILLEGAL_PARAMETER, f"invalid replication factor {replication}: it must be greater than 0"
+        )
     may_begin(cluster)
     if replication == cluster.replication and _is_complete(cluster):
         return {"change": 0}
@@ -137,7 +139,7 @@ def _finish(cluster: Cluster, index: int, fields: Fields) -> Any:
     if leaving or headless or unsettled or cluster.moves or cluster.change.id != number:
         raise refused(
             f"change {number} is not finished: nodes {leaving} are leaving, {headless} head no group, groups "
-            f"{unsettled} change their members, {len(cluster.moves)} moves are under way"
+            f"{unsettled} are changing members, {len(cluster.moves)} moves are in progress"
         )
     for identifier, node in cluster.nodes.items():
         cluster.nodes[identifier] = replace(node, state=NodeState.NORMAL)

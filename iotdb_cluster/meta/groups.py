@@ -16,7 +16,7 @@ from iotdb_cluster.meta.records import META_GROUP, Group, Loss, NodeState, Repli
 def _group(cluster: Cluster, number: int) -> Group:
     group = cluster.groups.get(number)
     if group is None:
-        raise refused(f"there is no group {number}")
+        raise refused(f"group {number} does not exist")
     return group
 
 
@@ -26,7 +26,7 @@ def _create(cluster: Cluster, index: int, fields: Fields) -> Any:
         return
     require_change(cluster, step=True)
     if header not in cluster.ring.nodes:
-        raise refused(f"node {header} is leaving or no member, so it cannot head a group")
+        raise refused(f"node {header} is leaving or is not a member, so it cannot head a group")
     members = cluster.ring.members(header, cluster.replication)
     if fields.has("members"):
         placed = tuple(fields.numbers("members"))
@@ -43,12 +43,12 @@ def _shift(cluster: Cluster, index: int, fields: Fields) -> Any:
     group = _group(cluster, number)
     require_change(cluster, step=True)
     if number == META_GROUP:
-        raise refused("the members of the meta group follow from the nodes and cannot be set")
+        raise refused("the members of the meta group are derived from the cluster's nodes and cannot be set")
     if cluster.moving(number):
         raise refused(f"slots of group {number} are moving: its members cannot change until that is done")
     absent = [node for node in add if node not in cluster.ring.nodes]
     if absent:
-        raise refused(f"nodes {absent} are leaving or no members")
+        raise refused(f"nodes {absent} are leaving or are not members")
     replicas = []
     for replica in group.replicas:
         role = replica.role
@@ -79,7 +79,7 @@ def _shaped(cluster: Cluster, index: int, fields: Fields) -> Any:
         target = sorted(replica.id for replica in group.target)
         if sorted(voters) != target or learners:
             raise refused(
-                f"group {number} has the target voters {target}; reported are voters {voters}, learners {learners}"
+                f"group {number} has the target voters {target}; the report has voters {voters}, learners {learners}"
             )
         shaped = tuple(replace(replica, role=Role.VOTER) for replica in group.target)
     known = replace(group, replicas=shaped, earlier=())
@@ -142,9 +142,9 @@ def _force(cluster: Cluster, index: int, fields: Fields) -> Any:
     unmet, slots = group.unmet_majorities(dead), cluster.owners.slots_of(number)
     if unmet and not accept_loss:
         raise refused(
-            f"the dead replicas {sorted(dead)} were a majority of {list(unmet[0])} of group {number}: what they alone "
-            f"have acknowledged in its {slots_text(slots)} would be lost; bring one back, or accept the loss with "
-            "--accept-loss"
+            f"the dead replicas {sorted(dead)} were a majority of {list(unmet[0])} of group {number}: writes that "
+            f"only they acknowledged in its {slots_text(slots)} would be lost; bring one back, or accept the loss "
+            "with --accept-loss"
         )
     roles = [replica.role if replica.role is Role.LEARNER else Role.VOTER for replica in survivors]
     replicas = tuple(replace(replica, role=role) for replica, role in zip(survivors, roles, strict=True))

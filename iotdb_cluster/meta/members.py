@@ -30,7 +30,7 @@ def bootstrap(cluster: Cluster, index: int, fields: Fields) -> bool:
     replication, interval = named.number("replication"), named.number("partition_interval_ms")
     named.text("cluster_name")
     if replication < 1 or interval < 1:
-        raise refused(f"replication {replication} and partition interval {interval} must be above 0")
+        raise refused(f"replication {replication} and partition interval {interval} must be greater than 0")
     strategy = settings.get("slot_strategy", SlotStrategy.HASH)
     if strategy not in list(SlotStrategy):
         raise refused(f"slot_strategy is {strategy!r}: it must be one of {', '.join(SlotStrategy)}")
@@ -43,7 +43,7 @@ def bootstrap(cluster: Cluster, index: int, fields: Fields) -> bool:
     if cluster.table is not None:
         if settings == cluster.settings and set(nodes) == set(cluster.nodes):
             return False
-        raise refused(f"the cluster {cluster.settings['cluster_name']} exists already")
+        raise refused(f"the cluster {cluster.settings['cluster_name']} already exists")
     cluster.settings, cluster.level, cluster.nodes = settings, level, nodes
     cluster.first_replica = cluster.next_replica = first
     cluster.highest_node = max(nodes)
@@ -73,18 +73,20 @@ def _register(cluster: Cluster, index: int, fields: Fields) -> Any:
     if node is None:
         raise refused(f"node {identifier} is not a member of the cluster")
     if cluster.left_out(identifier):
-        raise refused(f"node {identifier} is no longer a member of the meta group, which was forced without it")
+        raise refused(
+            f"node {identifier} is no longer a member of the meta group, which was recovered by force-meta without it"
+        )
     if node.incarnation not in (0, incarnation):
         raise refused(f"node {identifier} was registered with other data: if its disks were emptied, replace the node")
     if start < max(node.start, 1):
         raise refused(f"node {identifier} reports start {start} after start {node.start}")
     if level < cluster.level:
         raise refused(
-            f"the cluster is at level {cluster.level}, node {identifier} only knows level {level}: upgrade it"
+            f"the cluster is at level {cluster.level}, node {identifier} only supports level {level}: upgrade it"
         )
     other = cluster.node_at(address)
     if other is not None and other.id != identifier:
-        raise refused(f"node {other.id} has the address {address.name} already")
+        raise refused(f"node {other.id} already has the address {address.name}")
     labels = fields.labels(node.labels)
     cluster.nodes[identifier] = replace(
         node, incarnation=incarnation, start=start, address=address, level=level, labels=labels
@@ -137,18 +139,20 @@ def join(cluster: Cluster, index: int, fields: Fields, schemas_in: SchemasIn) ->
     if unequal:
         raise refused(f"{'; '.join(unequal)}: put the cluster's values into the configuration of {name}")
     if level < cluster.level:
-        raise refused(f"the cluster is at level {cluster.level}, {name} only knows level {level}: upgrade it")
+        raise refused(f"the cluster is at level {cluster.level}, {name} only supports level {level}: upgrade it")
     twin = next((node for node in cluster.nodes.values() if node.incarnation == incarnation != 0), None)
     if twin is not None and twin is at:
-        raise refused(f"node {twin.id} is still leaving the cluster: then it can join again, with empty disks")
+        raise refused(
+            f"node {twin.id} is still leaving the cluster: after it has left, it can join again with empty disks"
+        )
     if twin is not None:
         raise refused(
             f"{name} has the identity of node {twin.id}: its disks are a copy of that node's; start it with empty disks"
         )
     if at is not None and replaces != at.id:
         raise refused(
-            f"node {at.id} is at {name} already, with other data: replace it by this node (add-node.sh --replace "
-            f"{at.id}), or remove it first"
+            f"node {at.id} is already at {name}, with different data: replace it with this node (add-node.sh "
+            f"--replace {at.id}), or remove it first"
         )
     replaced, lost = cluster.nodes.get(replaces), list[Group]()
     if replaced is not None:
@@ -183,8 +187,8 @@ def _accepted_loss(cluster: Cluster, dead: Sequence[int], fields: Fields, schema
         paths = schemas_in({slot for group in lost for slot in cluster.owners.slots_of(group.id)})
         holders = f"node {dead[0]} holds {held}: bring it" if len(dead) == 1 else f"nodes {dead} hold {held}: bring one"
         raise refused(
-            f"{holders} back, or accept the loss with --accept-loss: then these slots "
-            f"start over empty, and the storage groups whose schema is in them are dropped entirely ({_shown(paths)})"
+            f"{holders} back, or accept the loss with --accept-loss: these slots are then reset to empty, and the "
+            f"databases whose schema is in them are dropped entirely ({_shown(paths)})"
         )
     return lost
 
@@ -257,7 +261,7 @@ def _check_remaining(cluster: Cluster, leaving: Sequence[int]) -> None:
         which = "no node can" if len(leaving) == 1 else f"{len(leaving)} nodes cannot"
         raise refused(
             f"the cluster size is too small, {which} be removed: {remaining + len(leaving)} nodes for "
-            f"{cluster.replication} replicas; add a node or lower the replication number first"
+            f"{cluster.replication} replicas; add a node or lower the replication factor first"
         )
 
 

@@ -21,13 +21,13 @@ def _begin(cluster: Cluster, index: int, fields: Fields) -> Any:
         if group is None or number == META_GROUP or source == target:
             raise refused(f"no slots move from group {source} to group {target}")
         if not group.settled:
-            raise refused(f"group {number} changes its members: its slots cannot move until that is done")
+            raise refused(f"group {number} is changing its members: its slots cannot move until that is done")
     if not cluster.nodes[target].stays:
-        raise refused(f"node {target} is leaving: its group takes no slots")
+        raise refused(f"node {target} is leaving: its group cannot receive slots")
     under_way = {slot for move in cluster.moves.values() for slot, _ in move.slots}
     for slot in slots:
         if not 0 <= slot < SLOTS or cluster.owners.owner(slot)[0] != source or slot in under_way:
-            raise refused(f"slot {slot} is not owned by group {source}, or is moving already")
+            raise refused(f"slot {slot} is not owned by group {source}, or is already moving")
     if not slots:
         raise CallerError(Status.ILLEGAL_PARAMETER, "a move needs at least one slot")
     reserved = tuple((slot, cluster.owners.owner(slot)[1] + 1) for slot in slots)

@@ -35,7 +35,7 @@ from iotdb_cluster.schema.paths import PathPattern
 LEVEL = 5
 FLEET_LEVEL = 5
 _ENVELOPE = packing.Envelope("a meta snapshot", b"META", 1, 2)
-_NOT_FOUNDED = "the cluster is not founded yet: try again later"
+_NOT_FOUNDED = "the cluster is not bootstrapped yet: try again later"
 
 
 class MetaState:
@@ -246,7 +246,7 @@ class MetaState:
         is_empty = not len(self._storage_groups) and not any(self.tables.all_tables())
         if is_empty or (self._restore is not None and self._restore.backup == backup):
             return
-        text = "this cluster already has storage groups, tables or views: restore into a new cluster"
+        text = "this cluster already has databases, tables or views: restore into a new cluster"
         if self._restore is not None:
             text = "the restore of another backup is incomplete: repeat that one, or drop all databases first"
         raise CallerError(Status.QUERY_PROCESS_ERROR, text)
@@ -266,7 +266,9 @@ class MetaState:
         head, _ = packing.unpack(payload)
         if not isinstance(head, dict) or head.get("v") != COMMAND_VERSION or head.get("kind") not in _HANDLERS:
             version, kind = (head.get("v"), head.get("kind")) if isinstance(head, dict) else (None, None)
-            raise CorruptData(f"meta entry {index} has kind {kind!r}, version {version!r}: unknown to this program")
+            raise CorruptData(
+                f"meta entry {index} has kind {kind!r}, version {version!r}: not supported by this release"
+            )
         request = RequestId(*head["request"])
         self._applied = index
         admission = self._window.admit(request)

@@ -93,7 +93,7 @@ class StorageGroups:
     @staticmethod
     def _refuse_while_dropping(group: StorageGroup) -> None:
         if group.dropping:
-            text = f"storage group {group.path} is being deleted, try again when it is gone"
+            text = f"storage group {group.path} is being deleted, try again when the deletion is complete"
             raise CallerError(Status.STORAGE_GROUP_NOT_READY, text)
 
     def begin_drop(self, paths: Iterable[str], index: int, *, hidden: bool = False) -> list[StorageGroup]:

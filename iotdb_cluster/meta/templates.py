@@ -67,7 +67,7 @@ class Templates:
         if name in self._known:
             raise _refused(f"Duplicated template name: {name}")
         if len(self._known) >= TEMPLATES_MAX:
-            raise _refused(f"there are {TEMPLATES_MAX} templates already: drop some")
+            raise _refused(f"the limit of {TEMPLATES_MAX} templates is reached: drop some")
         self._put(Template(name, aligned, ()), columns)
 
     def extend(self, name: str, columns: Sequence[Any]) -> None:
@@ -81,7 +81,7 @@ class Templates:
                 raise _refused(f"Measurement [{column.name}] already exist in schemaengine template {template.name}")
             known.add(column.name)
         if len(known) > TEMPLATE_COLUMNS_MAX:
-            raise _refused(f"a template has at most {TEMPLATE_COLUMNS_MAX} series")
+            raise _refused(f"a template can have at most {TEMPLATE_COLUMNS_MAX} series")
         self._known[template.name] = template._replace(columns=template.columns + added)
 
     def drop(self, name: str) -> None:

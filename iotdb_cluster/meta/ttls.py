@@ -112,7 +112,8 @@ class TtlRules:
     def set(self, path: str, ttl_ms: int | None) -> None:
         if path not in self._rules and len(self._rules) >= TTL_RULES_MAX:
             raise CallerError(
-                Status.METADATA_ERROR, f"there are {TTL_RULES_MAX} TTL rules already: UNSET TTL of some of them first"
+                Status.METADATA_ERROR,
+                f"the limit of {TTL_RULES_MAX} TTL rules is reached: remove some with UNSET TTL first",
             )
         self._rules[path] = ttl_ms
 

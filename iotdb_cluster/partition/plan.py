@@ -273,7 +273,7 @@ def waiting_for(cluster: ClusterView) -> list[str]:
                 continue
             joining = sorted(r.node for r in group.replicas if r.wanted and not r.settled)
             leaving = sorted(r.node for r in group.replicas if not r.wanted)
-            texts.append(f"group {group.id} changes its members: {joining} join, {leaving} leave")
+            texts.append(f"group {group.id} is changing its members: {joining} joining, {leaving} leaving")
     texts += [
         f"move {move.id}: {len(move.slots)} slots from group {move.source} to group {move.target}"
         for move in cluster.moves

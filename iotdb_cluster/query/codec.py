@@ -80,7 +80,7 @@ def decode_request(data: bytes | memoryview) -> Request:
             return AggregateDevices(parts, with_times, latest, *windows)
         request: Request = typed([*unpack(data)[0], *windows], _REQUEST)
     except (TypeError, ValueError, msgspec.DecodeError) as error:
-        raise CorruptData(f"a packed request is damaged: {error!r}") from None
+        raise CorruptData(f"a packed request is corrupt: {error!r}") from None
     return request
 
 
@@ -259,4 +259,4 @@ def decode_answer(request: Request, data: bytes | memoryview) -> Any:
     try:
         return _ANSWERS[type(request)][1](head, buffers)
     except (IndexError, KeyError, TypeError, ValueError) as error:
-        raise CorruptData(f"a packed answer of {type(request).__name__} is damaged: {error!r}") from None
+        raise CorruptData(f"a packed response of {type(request).__name__} is corrupt: {error!r}") from None

@@ -95,15 +95,15 @@ class TextPattern:
                 return found
             limit *= min(REGEX_LONGER_MAX, 1.1 * REGEX_SECONDS_MAX / max(spent, REGEX_INLINE_SECONDS))
         raise refuse(
-            f"The regular expression [{self.text[:100]}] takes more than {REGEX_SECONDS_MAX} s on one text: "
-            "write it without nested repetitions"
+            f"The regular expression [{self.text[:100]}] takes more than {REGEX_SECONDS_MAX} s on one string: rewrite "
+            "it without nested repetitions"
         )
 
 
 def compile_regex(pattern: str) -> TextPattern:
     """Raises CallerError where the pattern is invalid or too large."""
     if len(pattern) > REGEX_CHARS_MAX:
-        raise refuse(f"A regular expression has at most {REGEX_CHARS_MAX} characters, this one {len(pattern)}")
+        raise refuse(f"A regular expression can have at most {REGEX_CHARS_MAX} characters; this one has {len(pattern)}")
     if _RECURSION.search(re.sub(r"\\.", "", pattern)):
         raise refuse(f"The regular expression [{pattern[:100]}] is recursive: use a repetition instead")
     nodes = compiled_nodes(pattern)

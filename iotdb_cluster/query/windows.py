@@ -114,7 +114,7 @@ def add_months(time: int, months: int, zone: tzinfo, precision: str = "ms") -> i
         moved = local.replace(year=year, month=month, day=min(local.day, days), fold=0)
         return (moved.astimezone(UTC) - _EPOCH) // timedelta(seconds=1) * PER_SECOND[precision] + fraction
     except (OverflowError, ValueError):
-        raise refuse(f"Time {time} plus {months} months is beyond the calendar") from None
+        raise refuse(f"Time {time} plus {months} months is out of the supported date range") from None
 
 
 class MonthWindows:

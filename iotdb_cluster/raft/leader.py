@@ -76,12 +76,12 @@ def _propose(core: Core, entries: Entries) -> None:
     if core.id not in core.progress:
         raise ProposalDropped("the leader was removed from the group")
     if core.transferee != NO_NODE:
-        raise ProposalDropped(f"replica {core.transferee} is about to take over")
+        raise ProposalDropped(f"leadership is being transferred to replica {core.transferee}")
     kinds, data = entries.kinds, entries.data
     if any(kinds):
         kinds, data = _admit_conf_changes(core, kinds, data)
     if not core.append(kinds, data):
-        raise ProposalDropped("too much is proposed and not committed")
+        raise ProposalDropped("too many uncommitted proposals")
     core.broadcast_append()
 
 

@@ -172,7 +172,7 @@ class RaftLog:
         at = index - self.offset
         self._forget_fast()
         check(index > self.committed, "entries from %d replace committed ones, up to %d", index, self.committed)
-        check(at <= len(self._terms), "entries from %d leave a gap behind %d", index, self.last_index)
+        check(at <= len(self._terms), "entries from %d leave a gap after %d", index, self.last_index)
         if at < 0:
             self.offset = self.offset_in_progress = index
             at = 0
@@ -260,9 +260,7 @@ class RaftLog:
     # --- commit and apply -------------------------------------------------------------------------------------------
     def commit_to(self, index: int) -> None:
         if index > self.committed:
-            check(
-                index <= self.last_index, "commit %d lies behind the last index %d: log lost?", index, self.last_index
-            )
+            check(index <= self.last_index, "commit %d is beyond the last index %d: log lost?", index, self.last_index)
             self.committed = index
 
     def maybe_commit(self, term: int, index: int) -> bool:
@@ -352,7 +350,7 @@ class RaftLog:
 
     def begin_applied(self, index: int) -> None:
         """At the start: the state machine holds the entries up to `index`, hence they are committed."""
-        check(self.applied <= index, "applied %d lies before the log, which begins behind %d", index, self.applied)
+        check(self.applied <= index, "applied %d is before the log, which begins after %d", index, self.applied)
         check(index <= self.last_index, "applied %d, last index %d", index, self.last_index)
         self.commit_to(index)
         self.applying = self.applied = index
@@ -382,7 +380,7 @@ class RaftLog:
 
         Raises Compacted, NotInMemory.
         """
-        check(low <= high <= self.last_index + 1, "log slice [%d, %d) behind %d", low, high, self.last_index)
+        check(low <= high <= self.last_index + 1, "log slice [%d, %d) after %d", low, high, self.last_index)
         if low >= self.offset:
             return self._tail(low, high).limit(bytes_max) if low < high else NO_ENTRIES
         if low < self.first_index:

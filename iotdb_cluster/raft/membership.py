@@ -144,7 +144,7 @@ def _verify(members: Members) -> None:
             raise ChangeRefused(f"there is no progress of member {node}")
     for node in configuration.learners_next:
         if node not in configuration.outgoing:
-            raise ChangeRefused(f"{node} is to become a learner but is no outgoing voter")
+            raise ChangeRefused(f"{node} is to become a learner but is not an outgoing voter")
         if progress[node].learner:
             raise ChangeRefused(f"{node} is to become a learner but is one already")
     for node in configuration.learners:

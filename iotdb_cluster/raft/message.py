@@ -293,7 +293,9 @@ def decode_conf_change(payload: bytes) -> ConfChange:
     try:
         version, transition, count = _CONF_CHANGE_HEAD.unpack_from(payload)
         if version != _CONF_CHANGE_VERSION:
-            raise CorruptData(f"a configuration entry has version {version}, this program knows {_CONF_CHANGE_VERSION}")
+            raise CorruptData(
+                f"a configuration entry has unsupported version {version} (supported: {_CONF_CHANGE_VERSION})"
+            )
         at = _CONF_CHANGE_HEAD.size
         changes = []
         for _ in range(count):
@@ -302,7 +304,7 @@ def decode_conf_change(payload: bytes) -> ConfChange:
             at += _CONF_CHANGE_PART.size
         return ConfChange(tuple(changes), ConfChangeTransition(transition), bytes(payload[at:]))
     except (struct.error, ValueError) as exception:
-        raise CorruptData(f"a configuration entry of {len(payload)} bytes is damaged: {exception}") from exception
+        raise CorruptData(f"a configuration entry of {len(payload)} bytes is corrupt: {exception}") from exception
 
 
 @dataclass(slots=True)

@@ -313,7 +313,7 @@ class RawNode:
             if kind in LOCAL_TYPES:
                 raise UnknownPeer(f"a message of type {kind} is local, {message.source} sent it")
             if kind in _RESPONSES and message.source not in self.core.progress and message.source != self.core.id:
-                raise UnknownPeer(f"{message.source} is no member")
+                raise UnknownPeer(f"{message.source} is not a member")
             if message.term == self.core.term and kind in _FROM_LEADER:
                 self._check_leader(message.source)
         self.core.step(message)

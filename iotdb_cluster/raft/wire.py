@@ -97,19 +97,19 @@ def decode_message(data: bytes | bytearray | memoryview) -> Message:
         _HEAD.unpack_from(frame)
     )
     if version != VERSION:
-        raise CorruptData(f"a raft message has version {version}, this program knows {VERSION}")
+        raise CorruptData(f"a raft message has unsupported version {version} (supported: {VERSION})")
     if kind >= len(_TYPES) or kind in LOCAL_TYPES or flags > 3:
         raise CorruptData(f"a raft message has type {kind} and flags {flags}")
     if not term and kind not in _TERMLESS_TYPES:
         raise CorruptData(f"a raft message of type {kind} has no term")
     at = _HEAD.size + context_bytes
     if at > len(frame):
-        raise CorruptData(f"a raft message of {len(frame)} bytes is cut within a context of {context_bytes}")
+        raise CorruptData(f"a raft message of {len(frame)} bytes is truncated within a context of {context_bytes}")
     entries = NO_ENTRIES
     if count:
         entries, at = _decode_entries(frame, at, count)
         if kind == MessageType.APP and entries.first != index + 1:
-            raise CorruptData(f"a raft message appends from {entries.first} behind {index}")
+            raise CorruptData(f"a raft message appends from {entries.first} after {index}")
     snapshot = None
     if flags & _SNAPSHOT_FOLLOWS:
         snapshot, at = _decode_snapshot(frame, at)
@@ -134,7 +134,7 @@ def decode_message(data: bytes | bytearray | memoryview) -> Message:
 
 def _decode_entries(frame: bytes, at: int, count: int) -> tuple[Entries, int]:
     if count * _ENTRY_HEAD_BYTES + 8 > len(frame) - at:
-        raise CorruptData(f"a raft message of {len(frame)} bytes says that it has {count} entries")
+        raise CorruptData(f"a raft message of {len(frame)} bytes declares {count} entries")
     if count == 1:
         first, term, kind, length = _ONE_ENTRY.unpack_from(frame, at)
         at += _ONE_ENTRY.size
@@ -151,7 +151,9 @@ def _decode_entries(frame: bytes, at: int, count: int) -> tuple[Entries, int]:
     at += 4 * count
     ends = list(accumulate(lengths, initial=at))
     if ends[-1] > len(frame):
-        raise CorruptData(f"a raft message of {len(frame)} bytes is cut within {count} entries of {sum(lengths)} bytes")
+        raise CorruptData(
+            f"a raft message of {len(frame)} bytes is truncated within {count} entries of {sum(lengths)} bytes"
+        )
     return Entries(first, terms, kinds, [frame[a:b] for a, b in pairwise(ends)]), ends[-1]
 
 
@@ -166,7 +168,7 @@ def _decode_snapshot(frame: bytes, at: int) -> tuple[Snapshot, int]:
             at += 2 + 8 * number
         (length,) = _U32.unpack_from(frame, at)
     except struct.error as exception:
-        raise CorruptData(f"a raft message of {len(frame)} bytes is cut within a snapshot") from exception
+        raise CorruptData(f"a raft message of {len(frame)} bytes is truncated within a snapshot") from exception
     at += 4
     if auto_leave > 1 or at + length > len(frame):
         raise CorruptData(f"a raft message of {len(frame)} bytes has a snapshot of {length} bytes at {at}")

@@ -141,7 +141,7 @@ async def open_session(caller: Caller, req: Any) -> Any:
 
 async def _opened(caller: Caller, req: Any) -> Session:
     if caller.limits.tls_only and not caller.is_encrypted:
-        raise CallerError(Status.NOT_LOGIN, "This server takes passwords by TLS alone: connect by TLS (--ca FILE)")
+        raise CallerError(Status.NOT_LOGIN, "This server accepts passwords only over TLS: connect with TLS (--ca FILE)")
     await caller.handler.login(req.username or "", req.password or "", caller.address)
     told = req.configuration or {}
     dialect = caller.handler.properties().dialect_for(told.get("version"))
@@ -154,7 +154,7 @@ async def _opened(caller: Caller, req: Any) -> Session:
         raise CallerError(Status.GENERATE_TIME_ZONE_ERROR, f"Cannot open a session: {error}") from None
     if len(caller.logins) >= SESSIONS_PER_CONNECTION_MAX:
         raise CallerError(
-            Status.QUERY_NOT_ALLOWED, f"too many sessions: a connection may have {SESSIONS_PER_CONNECTION_MAX}"
+            Status.QUERY_NOT_ALLOWED, f"too many sessions: a connection can have at most {SESSIONS_PER_CONNECTION_MAX}"
         )
     model = told.get("sql_dialect", "tree").lower()
     if model not in ("tree", "table"):
@@ -284,7 +284,7 @@ async def create_multi_timeseries(caller: Caller, req: Any) -> Any:
     optional = (req.propsList, req.tagsList, req.attributesList, req.measurementAliasList)
     require_equal("createMultiTimeseries", req.paths, req.dataTypes, req.encodings, req.compressors, *optional)
     if not req.paths:
-        raise CallerError(Status.QUERY_PROCESS_ERROR, "createMultiTimeseries names no series")
+        raise CallerError(Status.QUERY_PROCESS_ERROR, "createMultiTimeseries requires at least one series")
     specs = []
     for i, path in enumerate(req.paths):
         props, tags, attributes, alias = (None if values is None else values[i] for values in optional)
@@ -301,7 +301,7 @@ async def create_aligned_timeseries(caller: Caller, req: Any) -> Any:
     optional = (req.tagsList, req.attributesList, req.measurementAlias)
     require_equal("createAlignedTimeseries", req.measurements, req.dataTypes, req.encodings, req.compressors, *optional)
     if not req.measurements:
-        raise CallerError(Status.QUERY_PROCESS_ERROR, "createAlignedTimeseries names no series")
+        raise CallerError(Status.QUERY_PROCESS_ERROR, "createAlignedTimeseries requires at least one series")
     if len(set(req.measurements)) < len(req.measurements):
         text = "Measurement under an aligned device is not allowed to have the same measurement name"
         raise CallerError(Status.QUERY_PROCESS_ERROR, text)
@@ -317,9 +317,7 @@ async def create_template(caller: Caller, req: Any) -> Any:
     session = login_of(caller, req.sessionId).session
     lists = (req.schemaNames, req.measurements, req.dataTypes, req.encodings, req.compressors)
     if any(values is None for values in lists):
-        raise CallerError(
-            Status.UNSUPPORTED_OPERATION, "createSchemaTemplate in the form of 0.13 clients is not supported"
-        )
+        raise CallerError(Status.UNSUPPORTED_OPERATION, "createSchemaTemplate in the 0.13 format is not supported")
     require_equal("createSchemaTemplate", *lists)
     await caller.handler.create_template(session, TemplateRequest(req.name, *lists))
     return done()

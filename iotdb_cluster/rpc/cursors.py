@@ -168,7 +168,7 @@ class Login:
         if len(self.cursors) >= SESSION_QUERIES_MAX:
             raise CallerError(
                 Status.QUERY_PROCESS_ERROR,
-                f"too many open queries: a session may have {SESSION_QUERIES_MAX}, close result sets after use",
+                f"too many open queries: a session can have at most {SESSION_QUERIES_MAX}; close result sets after use",
             )
         self.cursors[query_id] = cursor
 

@@ -58,7 +58,7 @@ def _claimed(frame: Buffer, extent: Extent, compressor: int) -> int:
     if compressor not in _EXPAND:
         return stop - start
     if stop - start < 4:
-        raise _refused("a packed tablet is too short to have a length")
+        raise _refused("a compressed tablet is too short to contain its length")
     return int(_U32(frame, stop - 4)[0])
 
 
@@ -69,16 +69,16 @@ def _expanded(frame: Buffer, extent: Extent, compressor: int) -> bytes:
         return bytes(frame[start:stop])
     expand = _EXPAND.get(compressor)
     if expand is None:
-        raise _refused(f"tablets compressed by method {compressor} are not supported: use LZ4, the client's default")
+        raise _refused(f"tablets compressed with method {compressor} are not supported: use LZ4, the client's default")
     length = _claimed(frame, extent, compressor)
     try:
         block = expand(memoryview(frame)[start : stop - 4], length)
     except (lz4.block.LZ4BlockError, MemoryError, ValueError) as error:
-        raise _refused(f"a packed tablet cannot be expanded: {error}") from None
+        raise _refused(f"cannot decompress the tablet: {error}") from None
     if len(block) > length:
-        raise _refused(f"a packed tablet has more than the {length} bytes that it claims")
+        raise _refused(f"a compressed tablet has more than the {length} bytes that it declares")
     if len(block) < length:
-        raise _refused(f"a packed tablet has {len(block)} bytes, it claims {length}")
+        raise _refused(f"a compressed tablet has {len(block)} bytes, but declares {length}")
     return block
 
 
@@ -86,7 +86,9 @@ def _expanded(frame: Buffer, extent: Extent, compressor: int) -> bytes:
 def _layout(codes: tuple[int, ...], encodings: bytes) -> tuple[bytes, int]:
     """(times and columns as `decoded` wants them, bytes of a row of cells); raises CallerError."""
     if len(encodings) != len(codes) + 1:
-        raise _refused(f"a packed tablet has {len(encodings)} encodings for its times and {len(codes)} columns")
+        raise _refused(
+            f"a compressed tablet has {len(encodings)} encodings for its timestamps and {len(codes)} columns"
+        )
     unknown = [code for code in codes if code not in _KINDS]
     if unknown:
         raise _refused(f"unknown data type {unknown[0]}")
@@ -94,7 +96,7 @@ def _layout(codes: tuple[int, ...], encodings: bytes) -> tuple[bytes, int]:
     for kind, code in zip(kinds, encodings, strict=True):
         if code != Encoding.PLAIN and code not in _ENCODINGS.get(kind, ()):
             name = next((known.name for known in Encoding if known == code), f"encoding {code}")
-            raise _refused(f"packed values of {kind.name} in {name} are not supported: use the client's default")
+            raise _refused(f"compressed {kind.name} values in {name} are not supported: use the client's default")
     widths = [kind.width for kind in kinds]
     return bytes(chain.from_iterable(zip(widths, encodings, strict=True))), sum(width or 8 for width in widths)
 
@@ -110,15 +112,15 @@ def unpacked(
 ) -> tuple[bytes, Extent, Extent]:
     """(a buffer, the extents of values and times in it), for `read_tablet`; raises CallerError."""
     if not 0 < rows <= TABLET_ROWS_MAX or len(codes) > TABLET_COLUMNS_MAX:
-        raise _refused(f"a packed tablet of {rows} rows and {len(codes)} columns")
+        raise _refused(f"invalid compressed tablet size: {rows} rows and {len(codes)} columns")
     columns, width = _layout(codes, encodings)
     received = values[1] - values[0] + times[1] - times[0]
     limit = min(max(EXPANDED_TABLET_BYTES, EXPANDED_TABLET_RATIO * received), FRAME_BYTES_MAX)
     expanded = max(rows * width, _claimed(frame, values, compressor) + _claimed(frame, times, compressor))
     if expanded > limit:
         raise _refused(
-            f"a packed tablet cannot be expanded: it claims {expanded} bytes, which exceeds the limit of {limit}; "
-            "send fewer rows in a tablet, or switch compression off in the client"
+            f"cannot decompress the tablet: it declares {expanded} bytes, which exceeds the limit of {limit}; send "
+            "fewer rows per tablet, or disable compression in the client"
         )
     with _one_large if expanded > LARGE_TABLET_BYTES else nullcontext():
         packed = _expanded(frame, values, compressor)

@@ -116,7 +116,7 @@ class _Outgoing(Frames):
         for future in calls.values():
             if not future.done():
                 future.set_exception(
-                    OutcomeUnknown(f"the connection to {self.name} broke before it answered: {error or 'closed'}")
+                    OutcomeUnknown(f"the connection to {self.name} was lost before it responded: {error or 'closed'}")
                 )
         self._on_end(self)
 
@@ -221,7 +221,7 @@ class PeerClient:
             return await future
         except TimeoutError:
             stream.abandon(seqid)
-            raise OutcomeUnknown(f"{self.name} did not answer {method!r} within {timeout_ms:.0f} ms") from None
+            raise OutcomeUnknown(f"{self.name} did not respond to {method!r} within {timeout_ms:.0f} ms") from None
         except asyncio.CancelledError:
             stream.abandon(seqid)
             raise
@@ -270,7 +270,9 @@ class PeerClient:
         left_ms = self._attempt_ms + patience_ms - self._world.clock.monotonic_ms()
         await asyncio.wait([attempt], timeout=max(0.0, left_ms) / 1000)
         if not attempt.done():
-            raise CallerError(Status.NO_CONNECTION, f"no connection to {self.name}: {self._failure or 'no answer yet'}")
+            raise CallerError(
+                Status.NO_CONNECTION, f"no connection to {self.name}: {self._failure or 'no response yet'}"
+            )
         if attempt.cancelled() or attempt.exception() is not None or attempt.result().closed:
             raise CallerError(Status.NO_CONNECTION, f"no connection to {self.name}: {self._failure or 'closed'}")
         return attempt.result()
@@ -304,7 +306,9 @@ class PeerClient:
                 return stream
             except (ssl.SSLError, ConnectionResetError, ConnectionAbortedError) as error:
                 if not self._security.optional():
-                    raise CallerError(Status.NO_CONNECTION, f"no TLS with it (internal_tls_...): {error}") from None
+                    raise CallerError(
+                        Status.NO_CONNECTION, f"TLS handshake failed (check internal_tls_...): {error}"
+                    ) from None
         stream = _Outgoing(self.name, self._budget, self._ended)
         await connect(self.host, self.port, lambda: stream, timeout_ms)
         return stream
@@ -343,7 +347,7 @@ class PeerClient:
             self._stream = None
             self._past.sent += stream.sent_bytes
             self._past.received += stream.received_bytes
-            self._failure = "the connection broke"
+            self._failure = "the connection was lost"
             self._broke = True
             self._connect_if_due()  # a refusal shows that the process has ended
         if self._watch is not None and self._stream is None:
@@ -369,7 +373,7 @@ class PeerClient:
         if self._ping is not None and not self._ping.done():
             if now - self._ping_ms > PEER_SILENCE_MS_MAX:
                 self._ping.cancel()
-                stream.end(f"no answer to a ping for {now - self._ping_ms:.0f} ms")
+                stream.end(f"no response to a ping for {now - self._ping_ms:.0f} ms")
                 return
         elif stream.written:
             _, self._ping = stream.start(lambda seqid: (hello_message(self.identity, seqid),))

@@ -225,7 +225,7 @@ def _walk_answer(frame: Buffer, at: int) -> tuple[int, tuple[int, int]]:
     """(code, extent of the body) of an answer in its result struct."""
     kind, number, at = BINARY.field(frame, at, 0)
     if kind != STRUCT or number != 0:
-        raise Malformed("an answer of a peer has no result")
+        raise Malformed("a response from a peer has no result")
     code, body = 0, (at, at)
     while True:
         kind, number, at = BINARY.field(frame, at, 0)

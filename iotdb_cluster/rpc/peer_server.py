@@ -84,7 +84,7 @@ class _PeerConnection(Frames):
         except Malformed as error:
             self.end(str(error))
         except Exception as error:
-            self._server.unexpected(error, "handling a message of a peer")
+            self._server.unexpected(error, "handling a message from a peer")
             self.end(f"{type(error).__name__}: {error}")
 
     def _greet(self, message: Message, frame: Buffer) -> None:
@@ -133,7 +133,7 @@ class _PeerConnection(Frames):
         if self._identity is not None and (
             lacks_secret or (security.tls is not None and not is_encrypted(self.transport))
         ):
-            self.end("the cluster's secret and TLS are optional no longer")
+            self.end("the cluster secret and TLS are no longer optional")
 
     def _start_call(self, identity: PeerIdentity, message: Message, method: str, body: memoryview) -> None:
         if method == CANCEL:
@@ -171,7 +171,7 @@ class _PeerConnection(Frames):
         except CallerError as error:
             self.send(failure_body(message, error))
         except Exception as error:
-            text = self._server.unexpected(error, f"answering {method} of node {identity.node}")
+            text = self._server.unexpected(error, f"serving {method} for node {identity.node}")
             self.send(failure_body(message, CallerError(Status.INTERNAL_SERVER_ERROR, text)))
 
 

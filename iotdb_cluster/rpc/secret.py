@@ -18,11 +18,12 @@ from iotdb_cluster.runtime.tls import Tls
 
 NONCE_BYTES = 32
 _CALLER, _CALLED = b"caller", b"called"  # neither end's proof can serve as the other's
-LACKS = "this cluster has a secret: set cluster_secret_file to a file that holds it, as on its other nodes"
+LACKS = "this cluster has a secret: set cluster_secret_file to a file that contains it, as on its other nodes"
 NO_TLS = (
-    "the nodes of this cluster talk by TLS alone: set internal_tls_certificate, internal_tls_key and internal_tls_ca"
+    "the nodes of this cluster accept only TLS connections: set internal_tls_certificate, internal_tls_key and "
+    "internal_tls_ca"
 )
-DIFFERS = "the cluster's secret is another one: cluster_secret_file must hold the same on all nodes"
+DIFFERS = "the cluster secret does not match: cluster_secret_file must have the same content on all nodes"
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,5 +86,5 @@ async def introduce(
         answer = bytes(await hello(Proof(nonce, security.proof(_CALLER, identity, nonces))))
     if not theirs or not hmac.compare_digest(answer, security.proof(_CALLED, identity, nonces)):
         raise CallerError(
-            Status.NO_CONNECTION, "it does not know the cluster's secret: set cluster_secret_file there, too"
+            Status.NO_CONNECTION, "it does not have the cluster secret: set cluster_secret_file on that node too"
         )

@@ -193,7 +193,7 @@ class _Connection(Frames):
         except Malformed as error:
             self.end(str(error))
         except Exception as error:
-            self._service.unexpected(error, "answering a client")
+            self._service.unexpected(error, "responding to a client")
         finally:
             await self._service.gone(self)
 
@@ -202,7 +202,7 @@ class _Connection(Frames):
             async with asyncio.timeout(CLIENT_STALL_MS_MAX / 1000):
                 await self.drained()
         except TimeoutError:
-            self.end(f"the client has not read its answers for {CLIENT_STALL_MS_MAX} ms")
+            self.end(f"the client has not read its responses for {CLIENT_STALL_MS_MAX} ms")
 
     async def run(self, method: Method, arguments: Any) -> Any:
         """Run a method; if it is a query, it is cancelled when the client disconnects."""
@@ -303,7 +303,7 @@ class ClientService:
         if len(self._connections) >= self.limits.connections_max:
             return f"the limit of {self.limits.connections_max} client connections is reached"
         if self.world.network.crowded(connection.transport):
-            return "the process may open few more files: raise its limit (ulimit -n)"
+            return "the process is close to its open file limit: raise it (ulimit -n)"
         self._connections[connection] = None
         return ""
 
@@ -416,7 +416,10 @@ class ClientService:
         if query_id is not None:
             for login in connection.logins.values():
                 await login.close_query(query_id)
-        text = f"the answer takes {len(encoded):,} bytes, clients take {ANSWER_BYTES_MAX:,}: ask for fewer columns"
+        text = (
+            f"the response of {len(encoded):,} bytes exceeds the client limit of {ANSWER_BYTES_MAX:,}: select fewer "
+            "columns"
+        )
         failure = CallerError(Status.QUERY_PROCESS_ERROR, text)
         self.tallies.of(message.name).failed(failure.code)
         return _failed(wire, message, method, request, status_of(failure, connection.dialect(request)))

@@ -55,7 +55,7 @@ def create_statement(data: bytes) -> str:
         name, aligned = reader.text(), reader.byte()
         while not reader.ended():
             if reader.text():
-                raise CallerError(Status.UNSUPPORTED_OPERATION, "templates of several levels are not supported")
+                raise CallerError(Status.UNSUPPORTED_OPERATION, "multi-level templates are not supported")
             reader.byte()  # whether the level is aligned: told above
             column, kind = _quoted(reader.text()), ClientType(reader.byte()).name
             encoding, compressor = Encoding(reader.byte()).name, Compressor(reader.byte()).name

@@ -23,18 +23,18 @@ _COLUMNS_AT = 64
 _PADDING = 32  # numbers are read and written eight bytes at a time
 _PAGE_BYTES = 1 << 16
 _REASONS = (
-    "it goes beyond the end of the values",  # an address outside the memory
-    "it goes beyond the end of the values",
-    "a pack of TS_2DIFF claims too much",
-    "a run of RLE claims too much",
-    "a number has no end",
-    "a window of GORILLA is wider than its cells",
+    "it extends beyond the end of the values",  # an address outside the memory
+    "it extends beyond the end of the values",
+    "a TS_2DIFF block declares too many values",
+    "an RLE run declares too many values",
+    "a variable-length integer is not terminated",
+    "a GORILLA window is wider than its data type",
 )
 
 
 def _unable(error: Exception) -> CallerError:
     """For a platform that wasmtime has no build for, and for a process that gets too little address space."""
-    text = f"this server cannot read compressed tablets, switch compression off in the client: {error}"
+    text = f"this server cannot read compressed tablets; disable compression in the client: {error}"
     return CallerError(Status.UNSUPPORTED_OPERATION, text)
 
 
@@ -116,7 +116,7 @@ def _release() -> None:
 
 
 def damaged(message: str) -> CallerError:
-    return CallerError(Status.ILLEGAL_PARAMETER, f"the packed values of a tablet are damaged: {message}")
+    return CallerError(Status.ILLEGAL_PARAMETER, f"the encoded values of a tablet are corrupt: {message}")
 
 
 def decoded(rows: int, columns: bytes, times: bytes, values: bytes, size: int) -> bytes:

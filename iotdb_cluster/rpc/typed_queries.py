@@ -82,7 +82,7 @@ def aggregation(req: Any, unit: str) -> str:
     if not req.interval:
         return text + _within(req.startTime, req.endTime)
     if req.startTime is None or req.endTime is None:
-        raise CallerError(Status.ILLEGAL_PARAMETER, "windows need the start and the end of their range")
+        raise CallerError(Status.ILLEGAL_PARAMETER, "windowed aggregation requires a start time and an end time")
     windows = "".join(f", {length}{unit}" for length in (req.interval, req.slidingStep) if length)
     return f"{text} GROUP BY ([{req.startTime}, {req.endTime}){windows})"
 
@@ -91,5 +91,5 @@ def _function(code: int) -> str:
     try:
         return Aggregation(code).name
     except ValueError:
-        text = f"aggregation {code} is not for this call: ask for it by SQL"
+        text = f"aggregation {code} is not supported by this call: use SQL"
         raise CallerError(Status.ILLEGAL_PARAMETER, text) from None

@@ -111,7 +111,9 @@ def read_tablet(
     if not 0 < size <= TABLET_ROWS_MAX:
         raise _refused(f"invalid tablet size: {size} rows, expected 1 to {TABLET_ROWS_MAX}")
     if times[1] - times[0] != 8 * size:
-        raise _refused(f"the times of a tablet of {size} rows have {times[1] - times[0]} bytes, expected {8 * size}")
+        raise _refused(
+            f"the timestamps of a tablet of {size} rows have {times[1] - times[0]} bytes, expected {8 * size}"
+        )
     shape = tablet_shape(measurements, codes)
     at, stop = values
     columns: list[Column] = []
@@ -159,7 +161,7 @@ def _unpacked_texts(frame: Buffer, at: int, size: int) -> tuple[TextColumn, int]
 def _read_texts(frame: Buffer, at: int, stop: int, size: int) -> tuple[TextColumn, int]:
     """(`size` length-prefixed texts, the offset after them)"""
     if 4 * size > stop - at:
-        raise _refused(f"{size} texts of a tablet need at least {4 * size} bytes, {stop - at} are left")
+        raise _refused(f"{size} strings of a tablet need at least {4 * size} bytes, {stop - at} are left")
     start = at
     (first,) = _U32(frame, at)
     stride = 4 + first
@@ -177,7 +179,7 @@ def _read_texts(frame: Buffer, at: int, stop: int, size: int) -> tuple[TextColum
     except struct.error:
         at = stop + 1
     if at > stop:
-        raise _refused(f"the values of a tablet end within text {len(heads)} of {size}")
+        raise _refused(f"the values of a tablet end within string {len(heads)} of {size}")
     places = np.array(heads, np.int64) - start
     offsets = np.empty(size + 1, np.int64)
     offsets[:size] = places

@@ -44,7 +44,7 @@ def trusting(purpose: ssl.Purpose, authority: str) -> ssl.SSLContext:
     try:
         context = ssl.create_default_context(purpose, cafile=authority or None)
     except OSError as error:  # also of TLS
-        reason = "no certificates in PEM form" if isinstance(error, ssl.SSLError) else error.strerror
+        reason = "no certificates in PEM format" if isinstance(error, ssl.SSLError) else error.strerror
         raise ValueError(f"{authority}: {reason}") from None
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # existing authorities may lack the keyUsage extension
     return context
@@ -58,9 +58,11 @@ def secured(plain: socket.socket, context: ssl.SSLContext | None, host: str) -> 
         return context.wrap_socket(plain, server_hostname=host)
     except ssl.SSLCertVerificationError as error:
         what = error.verify_message.rstrip(".")
-        raise OSError(f"its certificate is not accepted: {what} (--ca FILE names its authority)") from None
+        raise OSError(
+            f"its certificate is not accepted: {what} (--ca FILE specifies the certificate authority)"
+        ) from None
     except ssl.SSLError as error:
-        raise OSError(f"no TLS on this port, connect without --ca and --tls: {error.reason}") from None
+        raise OSError(f"this port does not use TLS; connect without --ca and --tls: {error.reason}") from None
 
 
 def is_encrypted(transport: asyncio.BaseTransport) -> bool:
@@ -103,7 +105,7 @@ class TlsServer:
         except (BlockingIOError, InterruptedError, ConnectionAbortedError):
             return
         except OSError as error:
-            logger.error("port %d accepts no connection for %.0f s: %s", self.port, PAUSE_S, error)
+            logger.error("port %d is not accepting connections for %.0f s: %s", self.port, PAUSE_S, error)
             self._loop.remove_reader(self._listener)
             self._loop.call_later(PAUSE_S, self._listen)
             return
@@ -151,4 +153,4 @@ class TlsServer:
     def _log_failure(self, host: str, error: Exception) -> None:
         if isinstance(error, ssl.SSLError) and self._loop.time() - self._failure_logged_s >= FAILURE_LOGGED_S:
             self._failure_logged_s = self._loop.time()
-            logger.warning("no TLS with %s on port %d: %s", host, self.port, error.reason or error)
+            logger.warning("TLS handshake with %s on port %d failed: %s", host, self.port, error.reason or error)

@@ -413,7 +413,7 @@ class _RealNetwork:
             async with asyncio.timeout(timeout_ms / 1000):
                 transport, protocol = await loop.create_connection(factory, host, port, ssl=tls)
         except TimeoutError:
-            raise OSError(errno.ETIMEDOUT, f"no answer from {host}:{port} within {timeout_ms:.0f} ms") from None
+            raise OSError(errno.ETIMEDOUT, f"no response from {host}:{port} within {timeout_ms:.0f} ms") from None
         # The system draws this end's port from a range that the usual ports of a node lie in: a node of this machine
         # that is down must get its port back when it starts again, also while this connection has it.
         transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

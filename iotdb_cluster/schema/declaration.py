@@ -73,7 +73,9 @@ def declared(
     kept = {key.lower(): value for key, value in (properties or {}).items()}
     hidden = next((key for key in kept if key.startswith(HIDDEN)), None)
     if hidden is not None:
-        raise CallerError(Status.ILLEGAL_PARAMETER, f"{path}: {hidden} is no property; properties begin with a letter")
+        raise CallerError(
+            Status.ILLEGAL_PARAMETER, f"{path}: {hidden} is not a valid property name; names must begin with a letter"
+        )
     if kind.kept.name != kind.name:
         kept[HIDDEN_TYPE] = kind.name
     if encoding in _LATER.get(kind, ()):

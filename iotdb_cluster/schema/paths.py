@@ -59,7 +59,7 @@ def split_path(path: str) -> tuple[str, ...]:
         if "" in nodes:
             raise _malformed_path(path)
     if len(nodes) > limits.PATH_NODES_MAX or len(path) > limits.PATH_CHARS_MAX:
-        raise illegal_path(path[:200], f"A path has at most {limits.PATH_NODES_MAX} nodes.")
+        raise illegal_path(path[:200], f"A path can have at most {limits.PATH_NODES_MAX} nodes.")
     return nodes
 
 
@@ -102,7 +102,7 @@ def is_node(name: str) -> bool:
 def check_measurement(name: str) -> None:
     """315 where the name of a measurement is more than one node."""
     if len(split_path(name)) > 1:
-        raise illegal_path(name, 'A measurement is one name; in double quotes it may hold dots: "a.b".')
+        raise illegal_path(name, 'A measurement must be a single name; to include dots, use double quotes: "a.b".')
 
 
 def _check_series_nodes(path: str, nodes: Sequence[str]) -> None:

@@ -163,7 +163,7 @@ def _check_properties(path: str, properties: Mapping[str, str]) -> None:
 
     declared = properties.get(_MAX_POINT_NUMBER)
     if declared is not None and not re.fullmatch(r"[0-9]{1,2}", declared):
-        refuse("MAX_POINT_NUMBER should be a whole number of at most two digits")
+        refuse("MAX_POINT_NUMBER should be an integer of at most two digits")
     if properties.get("loss", "").lower() != "sdt":
         return
     if "compdev" not in properties:
@@ -232,7 +232,7 @@ class Alter:
     def __post_init__(self) -> None:
         """ValueError for what none of these methods makes."""
         if self.action not in _ACTIONS or (self.action == "rename" and len(self.keys) != 2):
-            raise ValueError(f"{self.action!r} of {self.keys!r} is no change of a series")
+            raise ValueError(f"{self.action!r} of {self.keys!r} is not a valid series change")
 
     def apply(
         self, path: str, tags: Mapping[str, str], attributes: Mapping[str, str]

@@ -19,17 +19,17 @@ USAGE = """usage: {name} [-s | -a [--replace NODE]] [printgc] [-c CONF_DIR] [-ho
            [--processes N|auto]
        {name} -r IP META_PORT | host=NAME [-c CONF_DIR] [-seed_nodes LIST]
 
-One node in the foreground, or one per core with --processes, until Ctrl-C or SIGTERM.
+Run one node in the foreground, or several with --processes, until Ctrl-C or SIGTERM.
 
   -c CONF_DIR        directory of iotdb-cluster.properties and iotdb-engine.properties
-  -home DIR          where data/, logs/ and node.pid go; else the parent of CONF_DIR, or {home}
+  -home DIR          directory for data/, logs/ and node.pid; default: the parent of CONF_DIR, or {home}
   --processes N      run N nodes behind one client port and restart those that die; auto: one per core
-  -a                 join a running cluster: ask the seed nodes
-  --replace NODE     join in the place of this member, which is dead (its identifier)
-  --accept-loss      start without the damaged part of the log; join without what only NODE had
+  -a                 join a running cluster through the seed nodes
+  --replace NODE     join as the replacement of the dead member with this identifier
+  --accept-loss      start without the corrupt part of the log, or join without the data that only NODE had
   -r IP META_PORT    remove a member, or with host=NAME a whole machine, as {remove} does
-  -NAME VALUE        the other options are keys of the property files, which they override
-  -s, -sc, printgc   accepted, without effect"""
+  -NAME VALUE        any other option overrides the property file key of that name
+  -s, -sc, printgc   accepted and ignored"""
 OVERRIDES = {
     "-internal_meta_port",
     "-internal_data_port",
@@ -90,7 +90,7 @@ def parse_arguments(words: Sequence[str]) -> Arguments:
             value = rest.pop(0) if rest else ""
             if not value.isdigit() or not int(value):
                 raise BadConfiguration(
-                    f"--replace needs the identifier of the member that is dead, not {value!r}\n{_synopsis()}"
+                    f"--replace needs the identifier of the dead member, not {value!r}\n{_synopsis()}"
                 )
             found.joins, found.replaces = True, int(value)
         elif word in {"-c", "-home", *OVERRIDES}:
@@ -129,7 +129,7 @@ def read_settings(arguments: Arguments) -> Loaded:
     conf = arguments.conf or arguments.home / "conf"
     files = read_property_files(conf)
     if arguments.conf is not None and not files:
-        raise BadConfiguration(f"{conf} holds neither {FILES[0]} nor {FILES[1]}")
+        raise BadConfiguration(f"{conf} contains neither {FILES[0]} nor {FILES[1]}")
     usual = PropertyFile(FILES[1], "memory of this machine", f"memtable_memory_mb={default_memtable_mb()}")
     loaded = load([usual, *files], arguments.overrides, str(arguments.home.resolve()))
     settings = replace(
@@ -146,6 +146,6 @@ def read_settings(arguments: Arguments) -> Loaded:
         and all(seed.name == settings.address.name for seed in settings.seeds)
     ):
         raise BadConfiguration(
-            f"seed_nodes names only this node, {settings.address.name}: a node that joins needs a member to ask"
+            f"seed_nodes names only this node, {settings.address.name}: to join a cluster, list one of its members"
         )
     return replace(loaded, settings=settings, notices=(*loaded.notices, *open_to_all(settings)))

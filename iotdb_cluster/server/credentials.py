@@ -27,7 +27,7 @@ def open_to_all(settings: Settings) -> list[str]:
         "rpc_tls_key": settings.rpc_tls_key or settings.rpc_tls_certificate,
     }
     return [
-        f"{key}: every user of this machine can read {path}: chmod 600"
+        f"{key}: every user of this machine can read {path}: run chmod 600 on it"
         for key, path in secrets.items()
         if path and Path(path).stat().st_mode & 0o004
     ]
@@ -42,8 +42,8 @@ def _secret(path: str) -> bytes:
         raise BadConfiguration(f"cluster_secret_file={path}: {error.strerror}") from None
     if not SECRET_BYTES_MIN <= len(found) <= SECRET_BYTES_MAX:
         raise BadConfiguration(
-            f"cluster_secret_file={path}: a secret has {SECRET_BYTES_MIN} to {SECRET_BYTES_MAX} bytes, not "
-            f"{len(found)}; one is made by {MAKE_ONE}"
+            f"cluster_secret_file={path}: the secret must have {SECRET_BYTES_MIN} to {SECRET_BYTES_MAX} bytes, not "
+            f"{len(found)}; generate one with {MAKE_ONE}"
         )
     return found
 
@@ -57,7 +57,7 @@ def _internal_tls(settings: Settings) -> Tls | None:
     if not (certificate or key or authority):
         return None
     if not certificate or not authority:
-        raise BadConfiguration("TLS between nodes needs internal_tls_certificate and internal_tls_ca, not one of them")
+        raise BadConfiguration("TLS between nodes requires both internal_tls_certificate and internal_tls_ca")
     contexts = []
     for purpose in (ssl.Purpose.CLIENT_AUTH, ssl.Purpose.SERVER_AUTH):
         try:
@@ -74,7 +74,7 @@ def _internal_tls(settings: Settings) -> Tls | None:
 def _client_tls(settings: Settings) -> Tls | None:
     if not settings.rpc_tls_certificate:
         if settings.rpc_tls_key:
-            raise BadConfiguration("rpc_tls_key is set and rpc_tls_certificate is not")
+            raise BadConfiguration("rpc_tls_key is set, but rpc_tls_certificate is not")
         return None
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     _load_certificate(context, settings.rpc_tls_certificate, settings.rpc_tls_key, "rpc_tls_certificate")
@@ -87,5 +87,5 @@ def _load_certificate(context: ssl.SSLContext, certificate: str, key: str, name:
     except OSError as error:
         reason = error.strerror
         if isinstance(error, ssl.SSLError):
-            reason = "a certificate and its private key are wanted, in PEM form and without a password"
+            reason = "expected a certificate and its private key, in PEM format and without a password"
         raise BadConfiguration(f"{name}={certificate}{key and f', key {key}'}: {reason}") from None

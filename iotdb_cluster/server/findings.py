@@ -45,18 +45,23 @@ def findings(checkup: Mapping[str, Any], groups: Mapping[str, Any]) -> list[Find
 def _of_node(row: Mapping[str, Any], up: Mapping[int, str]) -> Iterator[Finding]:
     node = row["node"]
     if "report" not in row:
-        what = f"does not answer: {row['failure']}"
+        what = f"does not respond: {row['failure']}"
         yield Finding(
-            True, node, what, "start it, or see docs/operations.md, A node is dead; an older release: upgrade it"
+            True,
+            node,
+            what,
+            "start it, or see docs/operations.md, A node is dead; if it runs an older release, upgrade it",
         )
         return
     report = row["report"]
     for other in filter(up.__contains__, report["unreached"]):
-        what = f"has no connection to {up[other]}, which runs"
-        yield Finding(True, node, what, "let no firewall close that node's ports for meta and data, nor the next ones")
+        what = f"has no connection to {up[other]}, which is running"
+        yield Finding(
+            True, node, what, "allow that node's meta and data ports, and the port after each, in the firewall"
+        )
     if abs(row["clock_offset_ms"]) > CLOCK_MS_MAX:
-        what = f"its clock differs by {row['clock_offset_ms'] / 1000:.1f} s from that of the node asked"
-        yield Finding(True, node, what, "let chrony or ntpd set the clocks of all machines")
+        what = f"its clock differs by {row['clock_offset_ms'] / 1000:.1f} s from that of the queried node"
+        yield Finding(True, node, what, "synchronize the clocks of all machines with chrony or ntpd")
     for warning in report["warnings"]:
         what, _, do = warning.partition(": ")
         yield Finding(True, node, what, do)
@@ -66,13 +71,13 @@ def _of_node(row: Mapping[str, Any], up: Mapping[int, str]) -> Iterator[Finding]
 def _of_disk(node: str, report: Mapping[str, Any]) -> Iterator[Finding]:
     free, reserve, sync_ms = report["disk_free_bytes"], report["disk_reserve_bytes"], report["sync_ms"]
     if free < 2 * reserve:
-        what = f"{free / GIB:.1f} GiB of disk are free; below {reserve / GIB:.1f} inserts are refused"
-        yield Finding(True, node, what, "make room, set a TTL, or add a node")
+        what = f"{free / GIB:.1f} GiB of disk space is free; below {reserve / GIB:.1f} inserts are refused"
+        yield Finding(True, node, what, "free disk space, set a TTL, or add a node")
     if sync_ms is None:
-        yield Finding(True, node, "nothing could be written beside its log", "look at the disk, and at the node's log")
+        yield Finding(True, node, "a test write to its log directory failed", "check the disk and the node's log")
     elif sync_ms > SYNC_MS_GOOD:
         what = f"a small synced write takes {sync_ms:.0f} ms, and every insert waits for one"
-        yield Finding(sync_ms > SYNC_MS_MAX, node, what, "put wal_dir on a local SSD that nothing else keeps busy")
+        yield Finding(sync_ms > SYNC_MS_MAX, node, what, "put wal_dir on a dedicated local SSD")
 
 
 def _by_machine(rows: Sequence[Mapping[str, Any]]) -> list[list[Mapping[str, Any]]]:
@@ -89,14 +94,17 @@ def _of_machine(nodes: Sequence[str], figures: Sequence[Mapping[str, float]]) ->
     node, machine = nodes[0], figures[0]
     files = machine.get("open_files_max", -1)
     if 0 <= files < OPEN_FILES_WANTED:
-        what = f"it may open {files:.0f} files; each client takes one"
+        what = f"its open file limit is {files:.0f}; each client connection uses one"
         yield Finding(
-            files < OPEN_FILES_MIN, node, what, f"ulimit -n {OPEN_FILES_WANTED}, or LimitNOFILE= of the service"
+            files < OPEN_FILES_MIN,
+            node,
+            what,
+            f"ulimit -n {OPEN_FILES_WANTED}, or set LimitNOFILE= in the service unit",
         )
     total, left = machine.get("memory_bytes", 0), machine.get("memory_free_bytes", 0)
     if left < MEMORY_PART_MIN * total:
-        what = f"{left / MIB:.0f} of {total / MIB:.0f} MiB of memory are left on its machine"
-        yield Finding(True, node, what, "set memtable_memory_mb lower, or end what else runs there")
+        what = f"{left / MIB:.0f} of {total / MIB:.0f} MiB of memory are available on its machine"
+        yield Finding(True, node, what, "lower memtable_memory_mb, or stop other programs on that machine")
     if machine.get("backlog_max", BACKLOG_WANTED) < BACKLOG_WANTED:
         what = "bursts of connections may be refused"
         yield Finding(False, node, what, f"sysctl -w net.core.somaxconn={BACKLOG_WANTED}")
@@ -112,12 +120,12 @@ def group_findings(rows: Sequence[Mapping[str, Any]]) -> Iterator[Finding]:
     present = [row for row in rows if row["group"] >= 0]
     led = {row["group"] for row in present if row["role"] == "leader"}
     for group in sorted({row["group"] for row in present} - led):
-        do = "start its members that are off; if they are lost, see docs/operations.md, A majority is dead"
-        yield Finding(True, "", f"group {group} has no leader: what it owns can be neither written nor read", do)
+        do = "start its stopped members; if they are lost, see docs/operations.md, A majority is dead"
+        yield Finding(True, "", f"group {group} has no leader: its data cannot be read or written", do)
     for row in present:
         for text in row.get("damaged", ()):
-            do = "it is repaired from other replicas within minutes; if not, replace the node: its disk fails"
-            yield Finding(True, row["node"], f"damaged data, group {row['group']}: {text}", do)
+            do = "it is repaired from other replicas within minutes; if not, replace the node: its disk is failing"
+            yield Finding(True, row["node"], f"corrupt data, group {row['group']}: {text}", do)
 
 
 def placement_findings(placement: Mapping[str, Any]) -> Iterator[Finding]:
@@ -168,7 +176,7 @@ def _of_creation_gap(gap: Mapping[str, Any]) -> Finding:
 def _of_differences(rows: list[dict[str, Any]]) -> Iterator[Finding]:
     versions = _by_value({row["node"]: row["report"]["version"] for row in rows})
     if len(versions) > 1:
-        do = "upgrade the others, one by one: docs/operations.md, Upgrading"
+        do = "upgrade the other nodes one at a time: docs/operations.md, Upgrading"
         yield Finding(False, "", f"releases differ: {_told(versions)}", do)
     keys = sorted({key for row in rows for key in row["report"]["settings"]})
     for key in keys:

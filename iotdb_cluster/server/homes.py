@@ -109,7 +109,7 @@ def closed_to_us(directory: Path) -> CommandFailed:
     """Nothing can be said of a directory that only another user may read."""
     while not os.access(directory.parent, os.X_OK):
         directory = directory.parent
-    return CommandFailed(f"{directory} can be read by user {owner(directory)} alone: run this as {owner(directory)}")
+    return CommandFailed(f"{directory} is readable only by user {owner(directory)}: run this as {owner(directory)}")
 
 
 def is_alive(pid: int) -> bool:

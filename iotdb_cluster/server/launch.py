@@ -36,10 +36,10 @@ def run_in_home(arguments: Arguments, loaded: Loaded, run: Callable[[], int], pr
         pid_file = take_pid_file(home, process)
         start_logging(log_directory(home, process), os.environ, process)
     except BlockingIOError:
-        print(f"{home} is used by the node that runs with pid {running_node(home, process)}", file=sys.stderr)
+        print(f"{home} is in use by the node with pid {running_node(home, process)}", file=sys.stderr)
         return DATA_UNUSABLE
     except OSError as error:
-        print(f"the node does not start: {error}", file=sys.stderr)
+        print(f"the node cannot start: {error}", file=sys.stderr)
         return DATA_UNUSABLE
     except ValueError as error:
         print(error, file=sys.stderr)
@@ -55,7 +55,7 @@ def run_in_home(arguments: Arguments, loaded: Loaded, run: Callable[[], int], pr
         for notice in loaded.notices:
             logger.warning(notice)
         if arguments.print_gc:
-            logger.info("printgc has no effect: there is no JVM whose collections could be logged")
+            logger.info("printgc has no effect: there is no JVM whose garbage collections could be logged")
         _raise_limits()
     with pid_file:
         code = run()
@@ -69,7 +69,7 @@ def _raise_limits() -> None:
     if soft != resource.RLIM_INFINITY and soft < wanted:
         resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
     if wanted < OPEN_FILES_WANTED:
-        logger.warning("the limit of open files is %d; %d is recommended (ulimit -n)", wanted, OPEN_FILES_WANTED)
+        logger.warning("the open file limit is %d; %d is recommended (ulimit -n)", wanted, OPEN_FILES_WANTED)
     backlog = Path("/proc/sys/net/core/somaxconn")
     if backlog.exists() and int(backlog.read_text()) < BACKLOG_WANTED:
         logger.warning("net.core.somaxconn is below %d: bursts of connections may be refused", BACKLOG_WANTED)

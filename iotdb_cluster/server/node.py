@@ -103,23 +103,23 @@ def _run(configuration: _Configuration) -> int:
                 inventory.choose_founders(0)
             asked = runner.run(_serve(configuration))
     except Removed as error:
-        logger.warning("the node stops for good: %s", error)
+        logger.warning("the node is stopping permanently: %s", error)
         configuration.removed_file.write_text(f"{error}\n")
         return REFUSED
     except Refused as error:
-        logger.error("the node does not start: %s", error)
+        logger.error("the node cannot start: %s", error)
         return REFUSED
     except (CorruptData, OtherSettings, StrandedData, BlockingIOError) as error:
         logger.error("the data directory cannot be used: %s", error)
         return DATA_UNUSABLE
     except SystemFault as error:
-        logger.error("the node stops: %s", error)
+        logger.error("the node is stopping: %s", error)
         return UNREACHABLE
     except OSError as error:
-        logger.error("the node does not start: %s", error)
+        logger.error("the node cannot start: %s", error)
         return BAD_ARGUMENTS
     except Exception:
-        logger.critical("the node stops because of a bug of its own", exc_info=True)
+        logger.critical("the node is stopping because of an internal error", exc_info=True)
         return DATA_UNUSABLE
     logger.info("the node has stopped on request: %s", asked)
     return DONE
@@ -175,7 +175,7 @@ def _follow_reload(configuration: _Configuration, node: Node, in_loop: Callable[
     try:
         settings = configuration.read_again().settings
     except (BadConfiguration, OSError) as error:
-        logger.error("the configuration is not loaded: %s", error)
+        logger.error("the configuration was not loaded: %s", error)
         return
 
     def apply() -> None:
@@ -193,7 +193,7 @@ def _open_ports(
     try:
         yield start_web(network, (settings.web_listen_host, settings.web_port), node, tls, machine)
     except OSError as error:
-        logger.warning("web port %d: %s; the node runs without", settings.web_port, error)
+        logger.warning("web port %d: %s; the node runs without it", settings.web_port, error)
     if settings.influx_enabled:
         try:
             yield start_influx(network, (settings.influx_listen_host, settings.influx_port), node, tls)
@@ -207,7 +207,7 @@ def _open_ports(
     try:
         yield start_mqtt(network, place, settings.mqtt_message_bytes_max, node, tls)
     except OSError as error:
-        logger.warning("MQTT port %d: %s; the node runs without", settings.mqtt_port, error)
+        logger.warning("MQTT port %d: %s; the node runs without it", settings.mqtt_port, error)
 
 
 def _serves(node: Node, settings: Settings, link: Link | None) -> None:

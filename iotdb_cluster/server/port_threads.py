@@ -63,7 +63,7 @@ class PortThread:
             asyncio.run(self._serve())
         except BaseException as error:
             if self._listens.done():
-                logger.exception("the %s port has ended", self._name)
+                logger.exception("the %s port has stopped", self._name)
             else:
                 self._listens.set_exception(error)
 

@@ -32,7 +32,7 @@ def _sender(info: signal.struct_siginfo) -> str:
     try:
         command = Path(f"/proc/{info.si_pid}/cmdline").read_text(errors="replace").replace("\0", " ").strip()
     except OSError:
-        command = "it has ended"
+        command = "it has exited"
     try:
         user = pwd.getpwuid(info.si_uid).pw_name
     except KeyError:

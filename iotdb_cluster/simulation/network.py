@@ -189,7 +189,7 @@ class SimulatedNetwork:
             left = deadline - self.loop.time()
             if left <= 0:
                 self.trace("network", "connect", node, host, port, "times out")
-                raise OSError(errno.ETIMEDOUT, f"no answer from {host}:{port} within {timeout_ms:.0f} ms")
+                raise OSError(errno.ETIMEDOUT, f"no response from {host}:{port} within {timeout_ms:.0f} ms")
             await asyncio.sleep(min(left, 0.2))
         if listener is None:
             self.trace("network", "connect", node, host, port, "refused")

@@ -227,5 +227,5 @@ class ContextualLexer(Lexer):
                 source.clauses[kind] = start
                 clause = clause if kind == "_END" else kind  # END also closes a CASE
             if count == STATEMENT_TOKENS_MAX:
-                raise syntax_error(text, start, f"more than {STATEMENT_TOKENS_MAX} words and symbols")
+                raise syntax_error(text, start, f"more than {STATEMENT_TOKENS_MAX} tokens")
             yield Token(kind, value, start)

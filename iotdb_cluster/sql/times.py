@@ -140,7 +140,7 @@ def time_of(text: str, context: ParseContext, *, lenient: bool = False) -> int:
     if fraction is not None:
         units += int(fraction) * per_second // 10 ** len(fraction)
     if not INT64_MIN <= units <= INT64_MAX:
-        raise semantic_error(f"{text} is beyond what timestamps in {context.precision} can say.")
+        raise semantic_error(f"{text} is out of range for timestamps in {context.precision}.")
     return units
 
 

@@ -69,7 +69,7 @@ class UnitReader:
 
     @contextmanager
     def _guard(self) -> Iterator[None]:
-        check(not self._closed, "a reader of unit %s is used after its close", self.snapshot.unit)
+        check(not self._closed, "a reader of shard %s is used after its close", self.snapshot.unit)
         try:
             yield
         except CorruptData as error:

@@ -61,7 +61,7 @@ def sound_records(path: str) -> Iterator[None]:
     try:
         yield
     except (KeyError, ValueError, TypeError, IndexError) as error:
-        raise CorruptData(f"{path}: a record does not hold what it must: {error!r}") from error
+        raise CorruptData(f"{path}: a record is malformed: {error!r}") from error
 
 
 def replay(path: str, header: bytes, data: bytes, apply: Callable[[dict[str, Any]], None]) -> tuple[int, int]:
@@ -82,7 +82,7 @@ def replay(path: str, header: bytes, data: bytes, apply: Callable[[dict[str, Any
     behind = data.find(mark, at + 1)
     while behind >= 0:
         if _record_at(data, behind) is not None:
-            raise CorruptData(f"{path}: the record at {at} is damaged: a valid one stands behind it, at {behind}")
+            raise CorruptData(f"{path}: the record at {at} is corrupt: a valid record follows it at {behind}")
         behind = data.find(mark, behind + 1)
     return at, first
 

@@ -129,7 +129,7 @@ class Stage:
     def _finish_unit(self, unit: StagedUnit, durable: Container[tuple[str, str]]) -> None:
         path = self.make_unit(unit.name)
         if parse_unit_name(unit.name) is None:
-            raise CorruptData(f"{path}: not the name of a unit")
+            raise CorruptData(f"{path}: not the name of a shard")
         state = Manifest.read(path, unit.manifest)
         for info in state.files.values():
             with open_file(self._files, info.path) as file:

@@ -67,7 +67,7 @@ class Store(UnitTable):
         position = (epoch, index)
         if position <= found.flushed:
             return None
-        check(position >= found.position, "unit %s: position %s comes after %s", unit, position, found.position)
+        check(position >= found.position, "shard %s: position %s comes after %s", unit, position, found.position)
         found.position = position
         return found
 

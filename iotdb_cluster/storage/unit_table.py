@@ -183,7 +183,7 @@ class UnitTable:
 
     def _unit(self, unit: UnitId) -> Unit:
         found = self._units.get(unit)
-        check(found is not None, "unit %s is not open", unit)
+        check(found is not None, "shard %s is not open", unit)
         return found  # type: ignore[return-value]  # checked above
 
     def open_unit(self, unit: UnitId, position: Position) -> None:
@@ -213,7 +213,7 @@ class UnitTable:
         found = self._units.get(unit)
         if found is not None and (unit in self.corrupt or found.opened >= begin):
             return
-        check(found is None, "unit %s is here, and is to come with (%d, %d)", unit, epoch, index)
+        check(found is None, "shard %s is here, and is to come with (%d, %d)", unit, epoch, index)
         directory = self._new_directory(unit)
         state = ManifestState(opened=begin, flushed=begin)
         if staged is None:
@@ -364,10 +364,10 @@ class UnitTable:
         """
         old = self._units.get(unit)
         if old is None or old is not self._mirrored.get(unit):
-            raise CorruptData(f"unit {unit} was dropped while it was mirrored")
+            raise CorruptData(f"shard {unit} was dropped while it was mirrored")
         with old.lock:
             if old.dropped:
-                raise CorruptData(f"unit {unit} was dropped while it was mirrored")
+                raise CorruptData(f"shard {unit} was dropped while it was mirrored")
             replace_atomically(self.files, f"{directory}/{MANIFEST}", f"{directory}/{MANIFEST_NEW}", manifest)
             try:
                 new = self._open_whole(unit, directory)

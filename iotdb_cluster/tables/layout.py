@@ -110,7 +110,9 @@ def _paths(storage_path: str, tags: Sequence[Column | None], count: int) -> list
         lengths += texts.lengths + 2 * needed
         nodes.insert(0, (texts, valid, needed))
     if lengths.max() > DEVICE_CHARS_MAX:
-        raise semantic_error(f"the tags of a row take more than {DEVICE_CHARS_MAX} bytes: store long texts in a field")
+        raise semantic_error(
+            f"the tags of a row take more than {DEVICE_CHARS_MAX} bytes: store long strings in a field"
+        )
     if all(valid.all() and (texts.lengths == len(texts[0])).all() for texts, valid, _ in nodes):
         buffer = _of_equal_width(storage_path, [texts for texts, _, _ in nodes], count)
     else:

@@ -152,14 +152,14 @@ def test_log_describes_a_directory_without_a_node(cluster: Any) -> None:
     detailed = lines(cluster.nodetool("log", "-path", str(directory), "-d"))
     assert any("meta command bootstrap" in line for line in detailed)
     assert any("insert of storage group" in line for line in detailed)
-    assert detailed[-1].startswith("the log ends behind batch")
+    assert detailed[-1].startswith("the log ends after batch")
     facts = [json.loads(line) for line in lines(cluster.nodetool("--json", "log", "-path", str(directory)))]
     assert facts[-1]["what"] == "end"
     assert not [fact for fact in facts if fact["what"] in ("corrupt", "damaged")]
     segment = str(directory / "segment-00000001.log")
     told = subprocess.run([ROOT / "sbin" / "iotdb", "raft-log", segment], capture_output=True, text=True, check=False)
     assert told.returncode == 0, told.stderr
-    assert told.stdout.splitlines()[-1].startswith("the file ends behind batch")
+    assert told.stdout.splitlines()[-1].startswith("the file ends after batch")
 
 
 @pytest.mark.parametrize(

@@ -245,7 +245,7 @@ def test_strict_decoding_looks_at_cells() -> None:
     with pytest.raises(CorruptData, match="neither true nor false"):
         decode(encode_insert(HEADER, [Tablet("d", flag, np.arange(1), [column])]), strict=True)
     packed = np.zeros(1, flag.row_dtype).tobytes()[:8] + b"\x05\x01"
-    with pytest.raises(CorruptData, match="other types"):
+    with pytest.raises(CorruptData, match="does not match the types"):
         decode(encode_insert(HEADER, [Rows("d", flag, packed)]), strict=True)
 
 

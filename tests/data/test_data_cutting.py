@@ -136,5 +136,5 @@ def test_negative_times_are_floored() -> None:
 def test_a_row_that_no_entry_can_carry() -> None:
     shape = shape_of(("t",), (DataType.TEXT,))
     tablet = Tablet("d", shape, np.arange(2), [Column(DataType.TEXT, TextColumn.of([b"x", b"y" * 2000]))])
-    with pytest.raises(CallerError, match="takes 2"):
+    with pytest.raises(CallerError, match="has 2"):
         cut([Piece(tablet, 0)], 1000)

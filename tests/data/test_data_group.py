@@ -484,7 +484,7 @@ def test_a_checkpoint_waits_for_the_points_up_to_it(log: Log) -> None:
     log.open()
     log.put(log.insert([1], [1]))
     checkpoint = log.group.freeze()
-    with pytest.raises(InvariantViolation, match=r"checkpoint at 5, but unit .* still has index 5 in memory"):
+    with pytest.raises(InvariantViolation, match=r"checkpoint at 5, but shard .* still has index 5 in memory"):
         log.group.publisher(checkpoint)
     for job in checkpoint.jobs:
         job.run()

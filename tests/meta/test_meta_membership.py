@@ -47,7 +47,7 @@ def test_members_do_not_change_while_older_programs_run_beside_newer_ones(meta: 
         meta.do(commands.register_node, node, 70 + node, 1, address(node), 1)
     settings = {**AGREED, "default_replica_num": meta.state.replication}
     meta.refuses(
-        "nodes 1, 2, 3 run an older release than others, which know cluster level 2: upgrade",
+        "nodes 1, 2, 3 run an older release than the others, which support cluster level 2: upgrade",
         commands.join_node,
         address(4),
         174,
@@ -57,7 +57,7 @@ def test_members_do_not_change_while_older_programs_run_beside_newer_ones(meta: 
         0,
     )
     meta.do(commands.register_node, 1, 71, 2, address(1), 2)
-    text = "nodes 2, 3 run an older release than others, which know cluster level 2: upgrade them first"
+    text = "nodes 2, 3 run an older release than the others, which support cluster level 2: upgrade them first"
     meta.refuses(text, commands.join_node, address(4), 174, 1, 2, settings, 0)
     meta.refuses(text, commands.set_replication, 2)
     meta.refuses(text, commands.rebalance, [(1, 2, [meta.state.table.slots_of(1)[0]])])
@@ -95,13 +95,13 @@ def test_a_node_joins(meta: Meta) -> None:
     assert min(group.founders) == DATA_REPLICAS_FROM + 9
     meta.do(commands.create_group, 4)
     assert state.group(4) == group
-    meta.refuses("groups [0] change their members", commands.finish_change, change)
+    meta.refuses("groups [0] are changing members", commands.finish_change, change)
     meta.do(commands.group_shaped, META_GROUP, 1, [1, 2, 3, 4])
 
     gone = replica_of(meta, 3, 2)
     meta.do(commands.shift_group, 3, [4], [gone])
     assert roles(meta, 3) == {3: "voter", 1: "voter", 2: "leaving", 4: "joining"}
-    meta.refuses("changes its members", commands.begin_move, 3, 4, [9_999])
+    meta.refuses("is changing its members", commands.begin_move, 3, 4, [9_999])
     meta.reload()
     state = meta.state
     assert not state.removed_replica(gone)
@@ -119,7 +119,7 @@ def test_a_node_joins(meta: Meta) -> None:
     assert [(one.id, one.source, one.target, one.slots) for one in state.moves] == [
         (move, 3, 4, ((9_998, 2), (9_999, 2)))
     ]
-    meta.refuses("1 moves are under way", commands.finish_change, change)
+    meta.refuses("1 moves are in progress", commands.finish_change, change)
     meta.refuses("slots of group 3 are moving", commands.shift_group, 3, [2], [])
     meta.reload()
     state = meta.state
@@ -158,12 +158,12 @@ def test_refused_joins(meta: Meta) -> None:
     refused(text, 4, 9, hash_salt=1, default_replica_num=2)
     refused("slot_strategy is 'round_robin' at", 4, 9, slot_strategy="round_robin")
     refused("has the identity of node 2: its disks are a copy", 4, 72)
-    refused("node 2 is at 127.0.0.1:9005 already, with other data: replace it", 2, 9)
+    refused("node 2 is already at 127.0.0.1:9005, with different data: replace it", 2, 9)
     refused("node 9 is not found in the cluster, so it cannot be replaced", 4, 9, 9)
-    refused("node 2 is at 127.0.0.1:9005 already", 2, 9, 3)
+    refused("node 2 is already at 127.0.0.1:9005", 2, 9, 3)
     meta.join(4)
-    refused("the previous membership change has not finished (node 4 joins)", 5, 9)
-    text = "the cluster is not founded yet"
+    refused("the previous membership change has not finished (node 4 is joining)", 5, 9)
+    text = "the cluster is not bootstrapped yet"
     Meta().refuses(text, commands.join_node, address(1), 1, 1, 1, {}, 0)
 
 
@@ -190,7 +190,7 @@ def test_refused_leaves(meta: Meta) -> None:
     meta.refuses(text, commands.leave_node, 1, True)
     meta.refuses("node 9 is not found in the cluster", commands.leave_node, 9, False)
     meta.join(4)
-    text = "the previous membership change has not finished (node 4 joins)"
+    text = "the previous membership change has not finished (node 4 is joining)"
     meta.refuses(text, commands.leave_node, 1, False)
     one = Meta.founded(1, replication=1)
     one.refuses("node 1 is the last node of the cluster", commands.leave_node, 1, True)
@@ -232,7 +232,7 @@ def test_a_node_leaves(meta: Meta) -> None:
     node = meta.state.node(1)
     assert node is not None
     assert (node.state, node.dead) == (NodeState.LEAVING, False)
-    meta.refuses("node 1 is leaving: its group takes no slots", commands.begin_move, 2, 1, [2_500])
+    meta.refuses("node 1 is leaving: its group cannot receive slots", commands.begin_move, 2, 1, [2_500])
     meta.refuses("group 1 cannot be removed while it owns slots (2500)", commands.remove_group, 1)
     meta.refuses("group 2 cannot be removed: the node that heads it is not leaving", commands.remove_group, 2)
     move = meta.do(commands.begin_move, 1, 2, list(range(2_500)))["move"]
@@ -264,16 +264,16 @@ def test_a_node_leaves(meta: Meta) -> None:
 def test_replication_changes(meta: Meta) -> None:
     assert meta.do(commands.set_replication, 3) == {"change": 0}
     assert meta.state.change is None
-    meta.refuses("it must be above 0", commands.set_replication, 0)
+    meta.refuses("it must be greater than 0", commands.set_replication, 0)
     change = meta.do(commands.set_replication, 2)["change"]
     assert meta.state.replication == meta.state.settings["replication"] == 2
-    meta.refuses("(the replication number changes)", commands.set_replication, 3)
+    meta.refuses("(the replication factor is changing)", commands.set_replication, 3)
     meta.do(commands.finish_change, change)
     assert meta.state.change is None
 
 
 def test_pause(meta: Meta) -> None:
-    meta.refuses("no membership change is under way", commands.pause_change)
+    meta.refuses("no membership change is in progress", commands.pause_change)
     meta.join(4)
     meta.do(commands.create_group, 4)
     move = meta.do(commands.begin_move, 1, 4, [7])["move"]
@@ -316,17 +316,17 @@ def test_a_shift_is_planned_again(meta: Meta) -> None:
     meta.do(commands.shift_group, 3, [4], [old])
     assert replica_of(meta, 3, 4) == new
     meta.do(commands.leave_node, 4, True)
-    meta.refuses("nodes [4] are leaving or no members", commands.shift_group, 3, [4], [])
+    meta.refuses("nodes [4] are leaving or are not members", commands.shift_group, 3, [4], [])
     meta.do(commands.shift_group, 3, [2], [new])
     assert roles(meta, 3) == {3: "voter", 1: "voter", 2: "joining", 4: "leaving"}
     kept = [replica_of(meta, 3, node) for node in (3, 1)]
     meta.refuses("has the target voters", commands.group_shaped, 3, 1, [*kept, new])
     meta.do(commands.group_shaped, 3, 1, [*kept, old])
     assert roles(meta, 3) == {3: "voter", 1: "voter", 2: "voter"}
-    meta.refuses("there is no group 77", commands.shift_group, 77, [], [])
+    meta.refuses("group 77 does not exist", commands.shift_group, 77, [], [])
     everything = [*kept, old]
     meta.refuses("would have no member left", commands.shift_group, 3, [], everything)
-    meta.refuses("the members of the meta group follow from the nodes", commands.shift_group, 0, [], [])
+    meta.refuses("the members of the meta group are derived from the cluster's nodes", commands.shift_group, 0, [], [])
     meta.refuses("group 3 is at generation 1, not 2", commands.group_shaped, 3, 2, everything)
 
 
@@ -452,7 +452,7 @@ def test_the_meta_group_was_forced() -> None:
     assert node.stays
     assert state.left_out(2)
     assert not state.left_out(1)
-    meta.refuses("forced without it", commands.register_node, 2, 7, 9, address(2), 1)
+    meta.refuses("recovered by force-meta without it", commands.register_node, 2, 7, 9, address(2), 1)
     meta.refuses("node 1 is the last node of the cluster", commands.leave_node, 1, False)
     meta.do(commands.leave_node, 2, False)  # below the replication number: it is gone in any case
     known = MetaState.load(state.dump()).node(2)

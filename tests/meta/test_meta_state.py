@@ -85,7 +85,7 @@ def test_bootstrap_happens_once(meta: Meta) -> None:
     assert meta.entry(bootstrap()).error is None
     result = meta.entry(bootstrap(cluster_name="other"))
     assert result.error is not None
-    assert result.error.message == "the cluster c exists already"
+    assert result.error.message == "the cluster c already exists"
     after = MetaState.load(meta.state.dump())
     assert after.settings["cluster_name"] == "c"
     assert MetaState.load(before).groups == after.groups
@@ -109,7 +109,7 @@ def test_registration_raises_the_level(meta: Meta) -> None:
     node = meta.state.node(1)
     assert node is not None
     assert (node.incarnation, node.start, node.level, node.registered) == (71, 2, 3, True)
-    text = "the cluster is at level 2, node 2 only knows level 1: upgrade it"
+    text = "the cluster is at level 2, node 2 only supports level 1: upgrade it"
     meta.refused(504, text, commands.register_node, 2, 72, 2, address(2), 1)
 
 
@@ -122,7 +122,7 @@ def test_refused_registrations(meta: Meta) -> None:
         commands.register_node, 1, 99, 6, address(1), 1,
     )  # fmt: skip
     meta.refused(504, "node 1 reports start 4 after start 5", commands.register_node, 1, 71, 4, address(1), 1)
-    meta.refused(504, "node 2 has the address 127.0.0.1:9005 already", commands.register_node, 1, 71, 6, address(2), 1)
+    meta.refused(504, "node 2 already has the address 127.0.0.1:9005", commands.register_node, 1, 71, 6, address(2), 1)
     moved = address(1)._replace(host="db1.example")
     meta.do(commands.register_node, 1, 71, 6, moved, 1)
     node = meta.state.node(1)
@@ -190,7 +190,7 @@ def test_drop_takes_two_steps(meta: Meta) -> None:
     assert at is not None
     assert at.dropping
     for path in ("root.a", "root.a.x", "root.a.x.deeper"):
-        text = "storage group root.a.x is being deleted, try again when it is gone"
+        text = "storage group root.a.x is being deleted, try again when the deletion is complete"
         meta.refused(317, text, commands.create_storage_group, path)
     meta.do(commands.finish_drop, first)
     meta.do(commands.finish_drop, first)

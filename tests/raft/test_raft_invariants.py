@@ -51,7 +51,7 @@ def replica(**settings_: Any) -> tuple[MemoryLog, RawNode]:
 # --- the log ----------------------------------------------------------------------------------------------------------
 def test_commit_never_goes_beyond_the_log() -> None:
     _, log = log_of(1, 1)
-    with pytest.raises(InvariantViolation, match=r"commit 3 lies behind the last index 2"):
+    with pytest.raises(InvariantViolation, match=r"commit 3 is beyond the last index 2"):
         log.commit_to(3)
 
 
@@ -67,7 +67,7 @@ def test_no_committed_entry_is_replaced() -> None:
 
 def test_there_are_no_gaps() -> None:
     _, log = log_of(1, 1)
-    with pytest.raises(InvariantViolation, match="leave a gap behind 2"):
+    with pytest.raises(InvariantViolation, match="leave a gap after 2"):
         log.replace_from(4, run_of(4, 1))
 
 
@@ -213,7 +213,7 @@ def test_a_committed_change_fits_the_configuration() -> None:
 
 def test_what_is_read_of_the_log_is_there() -> None:
     stable, log = log_of(1, 1)
-    with pytest.raises(InvariantViolation, match=r"log slice \[1, 5\) behind 2"):
+    with pytest.raises(InvariantViolation, match=r"log slice \[1, 5\) after 2"):
         log.slice(1, 5, NO_LIMIT)
     stable.entries = lambda low, *_: run_of(low + 1, 1)  # type: ignore[method-assign]
     with pytest.raises(InvariantViolation, match="the stable log gave"):
@@ -293,7 +293,7 @@ def test_what_it_cannot_have_stored_is_refused(hard: HardState, applied: int, me
 def test_a_state_machine_behind_the_log_is_refused() -> None:
     log = MemoryLog()
     log.install(Snapshot(5, 1, VOTERS))
-    with pytest.raises(InvariantViolation, match="applied 4 lies before the log, which begins behind 5"):
+    with pytest.raises(InvariantViolation, match="applied 4 is before the log, which begins after 5"):
         RawNode(Config(1, log, Random(1), applied=4))
 
 

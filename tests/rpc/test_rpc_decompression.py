@@ -30,7 +30,7 @@ def refusal(block: bytes, method: int, rows: int = 1, columns: int = 1) -> str:
 def test_a_block_does_not_expand_beyond_what_it_claims(method: int) -> None:
     compressed = pack(bytes(40 * MIB), method)[:-4]
     message = refusal(compressed + struct.pack(">I", 8), method)
-    assert "more than the 8 bytes" in message or "cannot be expanded" in message
+    assert "more than the 8 bytes" in message or "cannot decompress the tablet" in message
     assert "send fewer rows" in refusal(compressed + struct.pack(">I", 500 * MIB), method)
 
 

@@ -291,9 +291,9 @@ LONGS = np.arange(4, dtype=">i8").tobytes()
         ({"types": [2, 2]}, "1 measurements and 2 types"),
         ({"types": [], "measurements": []}, "null"),
         ({"types": [5]}, "14 unexpected bytes"),
-        ({"types": [5], "values": b"\0\0\0\1a" * 3 + b"\0\0\0\2a"}, "end within text"),
-        ({"types": [5], "values": b"\0\0\0\1a" * 3 + b"\xff\xff\xff\xff"}, "end within text"),
-        ({"types": [5], "values": b"\0\0\0\1\xc3\0\0\0\1\xa4" * 2}, "begins within a character"),
+        ({"types": [5], "values": b"\0\0\0\1a" * 3 + b"\0\0\0\2a"}, "end within string"),
+        ({"types": [5], "values": b"\0\0\0\1a" * 3 + b"\xff\xff\xff\xff"}, "end within string"),
+        ({"types": [5], "values": b"\0\0\0\1\xc3\0\0\0\1\xa4" * 2}, "begins in the middle of a character"),
         ({"types": [5], "values": b"\0\0\0\1\xff" * 4}, "not UTF-8"),
     ],
 )

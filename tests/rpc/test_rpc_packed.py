@@ -248,11 +248,11 @@ def test_garbage(times: bytes, values: bytes, encoding: int) -> None:
         ({"rows": limits.TABLET_ROWS_MAX + 1}, "rows"),
         ({"encodings": [4]}, "1 encodings"),
         ({"codes": [77] * len(GOOD)}, "unknown data type 77"),
-        ({"encodings": [4] + [99] * len(GOOD)}, "BOOLEAN in encoding 99"),
-        ({"encodings": [4] + [TS_2DIFF] * len(GOOD)}, "BOOLEAN in TS_2DIFF"),
+        ({"encodings": [4] + [99] * len(GOOD)}, "BOOLEAN values in encoding 99"),
+        ({"encodings": [4] + [TS_2DIFF] * len(GOOD)}, "BOOLEAN values in TS_2DIFF"),
         ({"method": SNAPPY}, "use LZ4"),
         ({"method": 99}, "use LZ4"),
-        ({"method": LZ4}, "cannot be expanded"),
+        ({"method": LZ4}, "cannot decompress the tablet"),
     ],
 )
 def test_what_does_not_fit_is_refused(other: dict[str, Any], text: str) -> None:
@@ -270,7 +270,7 @@ def test_few_bytes_cannot_ask_for_much_work() -> None:
     rows = limits.TABLET_ROWS_MAX
     huge = struct.pack(">iiqq", rows - 1, 0, 1, 0)
     assert "exceeds the limit" in refusal(huge, b"", codes=[INT64] * 1_000, encodings=[TS_2DIFF] * 1_001, rows=rows)
-    assert "claims" in refusal(GOOD_TIMES, GOOD_VALUES + b"\x7f\xff\xff\xff", method=LZ4)
+    assert "declares" in refusal(GOOD_TIMES, GOOD_VALUES + b"\x7f\xff\xff\xff", method=LZ4)
     for method in (LZ4, GZIP, ZSTD):
         bomb = pack(bytes(10_000_000), method)[:-4] + struct.pack(">i", 100)
         assert refusal(bomb, GOOD_VALUES, method=method)
@@ -306,7 +306,7 @@ def test_a_platform_without_wasmtime(monkeypatch: pytest.MonkeyPatch) -> None:
     assert spec.loader is not None
     fresh = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(fresh)
-    with pytest.raises(CallerError, match=r"switch compression off in the client: .*wasmtime"):
+    with pytest.raises(CallerError, match=r"disable compression in the client: .*wasmtime"):
         fresh.decoded(1, b"", b"", b"", 0)
 
 
@@ -323,7 +323,7 @@ except CallerError as error:
     print(error.message)
 """
     ran = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
-    assert "switch compression off in the client: " in ran.stdout
+    assert "disable compression in the client: " in ran.stdout
 
 
 # --- the call ---------------------------------------------------------------------------------------------------------
@@ -357,4 +357,4 @@ async def test_a_packed_tablet_is_written_as_a_plain_one(served: Any, wire: Wire
     request.values = values[:-5]
     refused = await client.call("insertTablet", request)
     assert refused.code == 303
-    assert "packed tablet" in refused.message
+    assert "cannot decompress the tablet" in refused.message

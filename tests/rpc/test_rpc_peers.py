@@ -236,7 +236,7 @@ async def test_connecting_again(peer: Pair) -> None:
     await until(lambda: there.running == 1)
     for connection in list(there.server.connections):
         connection.transport.abort()
-    with pytest.raises(OutcomeUnknown, match="broke"):
+    with pytest.raises(OutcomeUnknown, match="was lost"):
         await running
     assert not client.connected
     assert bytes(await client.call("echo", b"again", 5000)) == b"<again>"

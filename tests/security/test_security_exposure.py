@@ -40,8 +40,8 @@ def test_every_port_of_a_local_cluster_is_open_to_this_machine_alone(new_cluster
             assert ADVICE not in cluster.log(member.number)
             (line,) = [line for line in cluster.log(member.number).splitlines() if "cluster_secret_file" in line]
             assert " INFO " in line
-            assert "only this machine reaches this node" in line
-            assert "without rpc_tls_certificate clients send passwords" in line
+            assert "this node is reachable only from this machine" in line
+            assert "without rpc_tls_certificate, clients send passwords" in line
         assert "warning" not in cluster.nodetool("status").stdout
 
 
@@ -61,7 +61,7 @@ def test_a_node_that_others_reach_says_so_until_root_has_another_password(new_cl
         assert told["nodes"] == [[cluster.member(1).seed, "on"]]
         assert ADVICE in told["warnings"][0]
         assert len(re.findall(re.escape(ADVICE), cluster.log(1))) == 1
-        assert re.search(" WARNING .* without cluster_secret_file whoever reaches ports", cluster.log(1))
+        assert re.search(" WARNING .* without cluster_secret_file, anyone who can reach ports", cluster.log(1))
 
         session = Session("127.0.0.1", cluster.ports[0], "root", "root")
         session.open(False)

@@ -111,7 +111,7 @@ async def test_nobody_waits_for_ever_behind_guesses(checked: Logins, monkeypatch
     monkeypatch.setattr(logins, "LOGIN_WAIT_MS_MAX", 500)
     guesses = [asyncio.create_task(checked.check("root", f"guess{n}", "10.0.0.1:1")) for n in range(4)]
     await asyncio.sleep(0.01)
-    with pytest.raises(CallerError, match=r"too many failed logins of this user from 10\.0\.0\.1: try again"):
+    with pytest.raises(CallerError, match=r"too many failed logins for this user from 10\.0\.0\.1: try again"):
         await checked.check("root", "right", "10.0.0.1:2")
     await checked.check("root", "right", "10.0.0.2:1")
     for outcome in await asyncio.gather(*guesses, return_exceptions=True):

@@ -92,9 +92,13 @@ NOTHING = PeerSecurity()
         (knows(SECRET, optional=True), NOTHING, "works"),
         (NOTHING, knows(SECRET, optional=True), "works"),
         (NOTHING, knows(SECRET), "this cluster has a secret: set cluster_secret_file"),
-        (knows(SECRET), NOTHING, "does not know the cluster's secret: set cluster_secret_file there"),
-        (knows(SECRET), knows("another one"), "cluster_secret_file must hold the same"),
-        (knows(SECRET, optional=True), knows("another one", optional=True), "cluster_secret_file must hold the same"),
+        (knows(SECRET), NOTHING, "does not have the cluster secret: set cluster_secret_file on that node"),
+        (knows(SECRET), knows("another one"), "cluster_secret_file must have the same content"),
+        (
+            knows(SECRET, optional=True),
+            knows("another one", optional=True),
+            "cluster_secret_file must have the same content",
+        ),
     ],
 )
 async def test_who_may_talk_to_whom(
@@ -153,7 +157,7 @@ async def test_a_proof_is_good_for_one_connection_and_the_secret_is_never_sent()
         second = await connect()
         for message in overheard:
             answer = await say(*second, message)
-        assert b"cluster_secret_file must hold the same" in answer
+        assert b"cluster_secret_file must have the same content" in answer
         for _, writer in (first, second):
             writer.close()
     finally:
@@ -181,7 +185,7 @@ def test_nodes_without_the_secret_are_refused_and_told_what_to_set(
             strangers.write(3, seed_nodes=seeds, cluster_secret_file=tmp_path / "wrong")
             code, said = strangers.fails(3, "-a")
             assert code == 3
-            assert "cluster_secret_file must hold the same on all nodes" in said
+            assert "cluster_secret_file must have the same content on all nodes" in said
         finally:
             strangers.close()
 
@@ -193,7 +197,7 @@ def test_nodes_without_the_secret_are_refused_and_told_what_to_set(
         assert written(cluster.ports[2], 2) == 2
         assert remove(["127.0.0.1", str(cluster.member(3).meta_port), "-c", str(cluster.member(1).conf)]) == 0
         assert written(cluster.ports[0], 3) == 3
-        assert f"every user of this machine can read {secret}: chmod 600" in cluster.log(1)
+        assert f"every user of this machine can read {secret}: run chmod 600" in cluster.log(1)
         for number in (1, 2, 3):
             assert SECRET not in cluster.log(number)
         assert "refused a connection from" in cluster.log(1) + cluster.log(2)
@@ -272,7 +276,8 @@ def test_the_secret_is_introduced_node_by_node_while_clients_write(
 
 
 @pytest.mark.parametrize(
-    ("content", "text"), [(None, "No such file or directory"), ("short", "a secret has 16 to 4096 bytes, not 5")]
+    ("content", "text"),
+    [(None, "No such file or directory"), ("short", "the secret must have 16 to 4096 bytes, not 5")],
 )
 def test_a_file_that_holds_no_secret_is_named(nodes: ByHand, tmp_path: Path, content: str | None, text: str) -> None:
     path = tmp_path / "secret"

@@ -112,7 +112,7 @@ def test_clients_by_tls(
         assert "its certificate is not accepted: " in stranger.stdout + stranger.stderr
         without = tool("cli", "-p", port, "-e", "SHOW VERSION")
         assert without.returncode == 1
-        assert "passwords by TLS alone: connect by TLS" in without.stdout
+        assert "passwords only over TLS: connect with TLS" in without.stdout
         assert cluster.complaints() == []
 
 
@@ -148,11 +148,11 @@ def test_nodes_by_tls(
             strangers.write(4, seed_nodes=cluster.member(1).seed)
             code, said = strangers.fails(4, "-a")
             assert code == 3
-            assert "talk by TLS alone: set internal_tls_certificate" in said
+            assert "accept only TLS connections: set internal_tls_certificate" in said
             strangers.write(4, seed_nodes=cluster.member(1).seed, **internal_keys(others))
             code, said = strangers.fails(4, "-a")
             assert code == 2
-            assert re.search("no TLS with it .*CERTIFICATE_VERIFY_FAILED", said)
+            assert re.search("TLS handshake failed .*CERTIFICATE_VERIFY_FAILED", said)
         finally:
             strangers.close()
         assert cluster.complaints() == []
@@ -218,9 +218,15 @@ def nodes(tmp_path: Path, processes: ModuleType) -> Iterator[ByHand]:
 def test_files_that_cannot_be_used_are_named(nodes: ByHand, files: dict[str, Path], others: dict[str, Path]) -> None:
     for keys, text in (
         ({"rpc_tls_certificate": "/nowhere.pem"}, "rpc_tls_certificate=/nowhere.pem: No such file"),
-        ({"rpc_tls_certificate": files["certificate"], "rpc_tls_key": others["key"]}, "its private key are wanted"),
+        (
+            {"rpc_tls_certificate": files["certificate"], "rpc_tls_key": others["key"]},
+            "expected a certificate and its private key",
+        ),
         ({"rpc_tls_key": files["key"]}, "rpc_tls_certificate is not"),
-        ({"internal_tls_certificate": files["certificate"]}, "needs internal_tls_certificate and internal_tls_ca"),
+        (
+            {"internal_tls_certificate": files["certificate"]},
+            "requires both internal_tls_certificate and internal_tls_ca",
+        ),
         ({**internal_keys(files), "internal_tls_ca": files["key"]}, f"internal_tls_ca={files['key']}: no certificates"),
     ):
         run = script("start-node.sh", "-c", nodes.write(1, **keys).conf)

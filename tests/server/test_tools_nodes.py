@@ -62,7 +62,7 @@ def test_a_conf_directory_that_is_not_there(tmp_path: Path) -> None:
     for directory in (tmp_path, tmp_path / "nowhere"):
         run = script("start-node.sh", "-c", directory)
         assert run.returncode == 1
-        assert f"{directory} holds neither" in run.stderr
+        assert f"{directory} contains neither" in run.stderr
     assert list(tmp_path.iterdir()) == []
 
 
@@ -84,7 +84,7 @@ def test_one_node_started_used_twice_and_stopped(nodes: ByHand) -> None:
 
     code, said = nodes.fails(1)  # the same directory again
     assert code == 4
-    assert f"is used by the node that runs with pid {first.pid}" in said
+    assert f"is in use by the node with pid {first.pid}" in said
     assert nodes.serves(1)
 
     other = nodes.write(2, seeds=1, cluster_rpc_port=one.client_port, internal_meta_port=one.meta_port)
@@ -188,7 +188,7 @@ def test_a_quorum_forms_by_host_names_the_third_comes_later_and_an_empty_disk_is
     shutil.rmtree(nodes.directory / "node2" / "data")
     code, said = nodes.fails(2)
     assert code == 3
-    assert "knows this node as a member that had data; its disks are empty now" in said
+    assert "knows this node as a member that had data, but its disks are now empty" in said
     assert insert(replay, nodes.member(1).client_port, 3) == ["ok"]  # the rest goes on
 
 
@@ -201,7 +201,7 @@ def test_seeds_that_disagree_name_the_key_with_both_values(nodes: ByHand) -> Non
         code, said = nodes.ended(number)
         assert code == 3
         mine, theirs = (2, 3) if number == 1 else (3, 2)
-        assert f"default_replica_num is {mine} here and {theirs} there" in said
+        assert f"default_replica_num is {mine} on this node and {theirs} on the other node" in said
 
 
 def test_another_cluster_name_is_refused(nodes: ByHand) -> None:

@@ -172,7 +172,7 @@ def test_refused_timed_out_and_address_in_use() -> None:
                 await client.network.connect("nobody", PORT, Collector, 1_000)
             simulation.network.block("a", "client")
             before = simulation.now_ms
-            with pytest.raises(OSError, match="no answer"):
+            with pytest.raises(OSError, match="no response"):
                 await connect(client, "a")
             assert 1_000 <= simulation.now_ms - before < 1_300
             simulation.network.heal()

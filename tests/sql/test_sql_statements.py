@@ -366,7 +366,7 @@ def test_cache_knows_what_a_meaning_depends_on() -> None:
     assert time_of("now()", ParseContext(now_ms=6)) == 6
     assert time_of("now() + 2ms", nanos) == 7_000_000
     assert time_of("now()", ParseContext(now_ms=6, precision="us", beyond_ns=7_999)) == 6_007
-    with pytest.raises(CallerError, match="2300-01-01 is beyond what timestamps in ns can say"):
+    with pytest.raises(CallerError, match="2300-01-01 is out of range for timestamps in ns"):
         time_of("2300-01-01", nanos)
     assert parse("SELECT s FROM root.a", utc, cache=cache) is parse("SELECT s FROM root.a", east, cache=cache)
     for number in range(10):

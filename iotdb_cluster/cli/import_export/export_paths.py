@@ -16,7 +16,7 @@ from iotdb_cluster.sql.ast.expressions import paths_of
 from iotdb_cluster.sql.ast.queries import Query
 
 # These refusals share their status codes with unrelated errors, so only the message identifies them.
-_TOO_WIDE = ("Too many paths in one query", "the wildcards of one expression stand for more than")
+_TOO_WIDE = ("Too many paths in one query", "the wildcards of one expression")
 _PATHS_AND_WHERE = re.compile(r"""((?:[^`"]|`[^`]*`|"[^"]*")+?)(\s+WHERE\b.*)?""", re.IGNORECASE | re.DOTALL)
 
 

@@ -268,7 +268,7 @@ def _type(text: str) -> DataType:
 
 def _user(text: str) -> str:
     if len(text) < NAME_CHARS_MIN or any(letter.isspace() for letter in text):
-        raise ValueError(f"expected a name of at least {NAME_CHARS_MIN} characters without blanks")
+        raise ValueError(f"expected a name of at least {NAME_CHARS_MIN} characters without spaces")
     return text
 
 
@@ -300,14 +300,14 @@ def _addresses(text: str) -> dict[str, tuple[str, int]]:
     return found
 
 
-_POSITIVE = _integer(1, (1 << 63) - 1, "an integer above 0")
+_POSITIVE = _integer(1, (1 << 63) - 1, "a positive integer")
 _PROCESSES = _integer(1, PROCESSES_MAX, f"auto or a number from 1 to {PROCESSES_MAX}")
 _KINDS: dict[str, Callable[[str], Any]] = {
     "text": str,
     "bool": _bool,
     "port": _integer(1, 65_535, "a port from 1 to 65535"),
     "positive": _POSITIVE,
-    "count": _integer(0, (1 << 63) - 1, "an integer, 0 or more"),
+    "count": _integer(0, (1 << 63) - 1, "a non-negative integer"),
     "shards": _integer(0, BUCKETS_MAX, f"an integer from 0 to {BUCKETS_MAX}"),
     "seconds": lambda text: _POSITIVE(text) * 1000,
     "megabytes": lambda text: _POSITIVE(text) * MIB,

@@ -65,10 +65,10 @@ class ClientPort:
         node, state = self._node, self._node.meta.state
         if not state.bootstrapped:
             missing = ", ".join(address.name for number, address in sorted(node.addresses.items()) if number != node.id)
-            return f"the meta group has no quorum yet (other seeds: {missing})"
+            return f"the meta group has no quorum yet (other seed nodes: {missing})"
         mine = state.node(node.id)
         if mine is None or mine.start != start:
-            return "this start is not registered yet"
+            return "this node has not registered its startup with the meta group yet"
         for record in state.groups:
             replica = record.replica_of(node.id)
             if replica is not None and replica.role is Role.VOTER:
@@ -76,5 +76,5 @@ class ClientPort:
                 if group is None or not group.leader_node:
                     return f"group {record.id} has no leader yet"
                 if group.leads and node.machines[record.id].slots_synced[0] != group.raw.term:
-                    return f"group {record.id} does not know its slots yet"
+                    return f"group {record.id} has not received its slots yet"
         return ""

@@ -271,7 +271,7 @@ class Statements:
         if statement.partition_interval not in (None, interval):
             raise CallerError(
                 Status.UNSUPPORTED_OPERATION,
-                f"TIME_PARTITION_INTERVAL is {interval} for all databases of this cluster: leave it out",
+                f"TIME_PARTITION_INTERVAL is {interval} for all databases of this cluster: omit it",
             )
         await self._changes.set_storage_group(statement.path, deadline)
         if statement.ttl is not None:

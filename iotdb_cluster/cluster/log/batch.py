@@ -113,7 +113,7 @@ def read_head(data: Buffer, offset: int) -> BatchHead | None:
     if crc32c(memoryview(data)[offset : offset + _HEAD.size]) != crc:
         return None
     if version != VERSION:
-        raise CorruptData(f"a log batch has version {version}, this program knows {VERSION}")
+        raise CorruptData(f"a log batch has unsupported version {version} (supported: {VERSION})")
     return BatchHead(log_id, sequence, oldest, length, records, table_crc)
 
 

@@ -285,7 +285,7 @@ class DurableLog:
         """
         if self.failed is not None:
             return
-        check(not self._closing, "a submission to a log that is being closed")
+        check(not self._closing, "submission to a log that is closing")
         ordered = list(records)
         kinds = set(map(type, ordered))
         if State in kinds and Remove not in kinds:
@@ -307,7 +307,7 @@ class DurableLog:
             entries = record.entries
             first, count = entries.first, len(entries.terms)
             last = self._tails[replica] if replica in self._tails else self.view(replica).last_index()
-            check(0 < first <= last + 1, "replica %d appends from %d behind %d", replica, first, last)
+            check(0 < first <= last + 1, "replica %d appends from %d after %d", replica, first, last)
             check(count > 0, "replica %d appends no entries", replica)
             self._tails[replica] = first + count - 1
         elif isinstance(record, Install):
@@ -327,7 +327,7 @@ class DurableLog:
         """Write what is submitted, until `close` or a fault, which is passed to `on_fault`."""
         if self.failed is not None or (self._running and self._closing):
             return
-        check(not self._running, "the log's writer runs already")
+        check(not self._running, "the log writer is already running")
         self._running = True
         self._reads.start()
         try:
@@ -344,7 +344,7 @@ class DurableLog:
                 self._keep_spares()
         except Exception as exception:
             if self._closing and disk_is_full(exception):
-                logger.warning("%s is closed without what was not acknowledged: %s", self._directory, exception)
+                logger.warning("closing %s without its unacknowledged writes: %s", self._directory, exception)
                 self.failed = self.failed or exception
             else:
                 self._fail(exception)
@@ -503,7 +503,7 @@ class DurableLog:
     def _fail(self, exception: BaseException) -> None:
         if self.failed is None:
             self.failed = exception
-            logger.critical("the durable log in %s cannot go on: %s", self._directory, exception)
+            logger.critical("the durable log in %s has failed: %s", self._directory, exception)
             if self._on_fault is not None:
                 self._on_fault(exception)
 
@@ -533,7 +533,9 @@ class DurableLog:
                 self._add_segment(self._create_segment(self._next_number()))
             except OSError as exception:
                 if not self._in_use and not self._free:
-                    raise LogFault(f"{self._directory}: no room for a log segment: {exception}") from exception
+                    raise LogFault(
+                        f"{self._directory}: not enough disk space for a log segment: {exception}"
+                    ) from exception
                 self._no_spare(exception)
                 return
 
@@ -564,7 +566,7 @@ class DurableLog:
 
     def _no_spare(self, exception: OSError) -> None:
         if not self.lacks_spares:
-            logger.warning("%s: no room for the log: %s", self._directory, exception)
+            logger.warning("%s: not enough disk space for the log: %s", self._directory, exception)
         self.lacks_spares = True
 
     def _try_spares(self) -> None:

@@ -60,8 +60,8 @@ def open_identity(
         marked = sorted(directory for directory, mark in marks.items() if mark is not None)
         if marked:
             raise SystemFault(
-                f"{', '.join(marked)} belongs to a node, but the log directory {log_directory} is empty: give the node "
-                "its log directory back, or replace it"
+                f"{', '.join(marked)} belongs to a node, but the log directory {log_directory} is empty: restore the "
+                "log directory, or replace the node"
             )
         identity, marking = Identity(0, random.getrandbits(63) | 1, 0), True
         _write_node(files, log_directory, identity, marking)
@@ -70,13 +70,13 @@ def open_identity(
     for directory, mark in marks.items():
         if mark is not None and mark != identity.incarnation:
             raise SystemFault(
-                f"{directory} belongs to incarnation {mark:x} of a node, the log directory {log_directory} to "
-                f"{identity.incarnation:x}: these directories were mixed up"
+                f"{directory} belongs to incarnation {mark:x} of a node, but the log directory {log_directory} "
+                f"belongs to incarnation {identity.incarnation:x}: these directories were mixed up"
             )
         if mark is None and not marking:
             raise SystemFault(
-                f"{directory} is without the mark of this node (incarnation {identity.incarnation:x}), which the log "
-                f"directory {log_directory} has: a disk is missing or was exchanged; give it back, or replace the node"
+                f"{directory} lacks the identity marker of this node (incarnation {identity.incarnation:x}) that the "
+                f"log directory {log_directory} has: a disk is missing or was swapped; restore it, or replace the node"
             )
     if marking:
         for directory in marks:  # also those that are marked: an earlier start may have ended before syncing the name
@@ -111,10 +111,10 @@ def _checked(files: FileSystem, path: str, shape: struct.Struct, magic: bytes) -
         return None
     data = read_file(files, path)
     if len(data) != shape.size + 4 or int.from_bytes(data[-4:], "big") != crc32c(data[:-4]):
-        raise CorruptData(f"{path} offset 0: the node's identity is damaged")
+        raise CorruptData(f"{path} offset 0: the node's identity is corrupt")
     found, version, *numbers = shape.unpack(data[:-4])
     if found != magic or version != VERSION:
-        raise CorruptData(f"{path} offset 0: version {version} of a node's identity; this program knows {VERSION}")
+        raise CorruptData(f"{path} offset 0: unsupported node identity version {version} (supported: {VERSION})")
     return tuple(numbers)
 
 

@@ -59,7 +59,7 @@ class LogReads:
         except (OSError, CorruptData) as error:
             # The segment may have been reused meanwhile. Who still needs the entries reads them directly, and gets the
             # error if there is one.
-            logger.debug("reading ahead ended early: %s", error)
+            logger.debug("read-ahead stopped early: %s", error)
         done(found)
 
     async def close(self) -> None:

@@ -241,8 +241,8 @@ def unpack_heads(table: Buffer) -> Iterator[tuple[Kind, int, int, int]]:
     for kind, version, flags, length, replica, crc, _ in _HEAD.iter_unpack(table):
         if not VERSION <= version <= COMPRESSED_VERSION or flags or not 0 < kind < len(_BY_NUMBER):
             raise CorruptData(
-                f"a log record has kind {kind}, version {version} and flags {flags}; "
-                f"this program knows kinds 1 to {Kind.REMOVE:d} of versions up to {COMPRESSED_VERSION}"
+                f"a log record has kind {kind}, version {version} and flags {flags}; this release supports kinds 1 to "
+                f"{Kind.REMOVE:d} of versions up to {COMPRESSED_VERSION}"
             )
         yield _BY_NUMBER[kind], length, replica, crc
 
@@ -267,7 +267,7 @@ def decode_content(kind: Kind, replica: int, content: Buffer) -> Record:
             return Install(replica, index, term, conf_state)
         return Remove(replica)
     except struct.error as exception:
-        raise CorruptData(f"a {kind.name} record of replica {replica} is damaged: {exception}") from exception
+        raise CorruptData(f"a {kind.name} record of replica {replica} is corrupt: {exception}") from exception
 
 
 def _decode_conf(content: Buffer, at: int) -> tuple[ConfState, int]:
@@ -290,9 +290,9 @@ def _append_head(content: Buffer) -> tuple[int, int, int]:
     first, word = _APPEND.unpack_from(content)
     codec, count = word >> 24, word & _COUNT_MAX
     if codec > _LZ4:
-        raise CorruptData(f"an append record has codec {codec}; this program knows {_PLAIN} and {_LZ4}")
+        raise CorruptData(f"an append record has codec {codec}; this release supports {_PLAIN} and {_LZ4}")
     if not count or _APPEND.size + _ENTRY_BYTES * count > len(content):
-        raise CorruptData(f"an append record of {len(content)} bytes says that it has {count} entries")
+        raise CorruptData(f"an append record of {len(content)} bytes declares {count} entries")
     return first, codec, count
 
 

@@ -94,8 +94,8 @@ def scan(segments: Sequence[Segment], accepted: Sequence[tuple[int, int]], accep
     if ahead and not accept_loss:
         worst = min(ahead, key=lambda batch: batch.head.sequence)
         raise CorruptData(
-            f"{worst}: batch {worst.head.sequence} of the log was begun, so the one before it had been synced, but the "
-            f"last intact one is {last}: synced data is lost"
+            f"{worst}: batch {worst.head.sequence} of the log was started, so the previous batch had been synced, but "
+            f"the last intact batch is {last}: synced data is lost"
         )
     return result
 
@@ -121,7 +121,7 @@ def _missing(number: int, found: Iterable[Found], intact: dict[int, Found], newe
         behind = intact[min(sequence for sequence in intact if sequence > number)]
         place = f"before {behind}"
     return (
-        f"{place}: batch {number} of the log is missing or damaged, while the log goes on to batch "
+        f"{place}: batch {number} of the log is missing or corrupt, but the log continues to batch "
         f"{newest.head.sequence} at {newest}; replace this node or, if its data has no other copy, start it with "
         "--accept-loss"
     )
@@ -130,7 +130,7 @@ def _missing(number: int, found: Iterable[Found], intact: dict[int, Found], newe
 def scan_segment(segment: Segment) -> list[Found]:
     data = segment.file.read(0, segment.size)
     if len(data) != segment.size:
-        raise CorruptData(f"{segment.path} offset {len(data)}: the log segment is cut")
+        raise CorruptData(f"{segment.path} offset {len(data)}: the log segment is truncated")
     blocks = len(data) // LOG_BLOCK_BYTES
     words = np.frombuffer(data, ">u4", count=blocks * (LOG_BLOCK_BYTES // 4))[:: LOG_BLOCK_BYTES // 4]
     result: list[Found] = []
@@ -221,8 +221,8 @@ def replay(found: Scan, view: Callable[[int], ReplicaLog], remove: Callable[[int
         if held > log.compacted[0] + 1:
             if not found.lost:
                 raise CorruptData(
-                    f"{found.chain[0]}: replica {replica} has entries from {held} on, but none behind its "
-                    f"compaction mark {log.compacted[0]}"
+                    f"{found.chain[0]}: replica {replica} has entries starting at {held}, but none directly after its "
+                    f"compaction index {log.compacted[0]}"
                 )
             log.lose_from(0)
         if found.lost:
@@ -234,7 +234,9 @@ def _replay_run(log: ReplicaLog, run: Run, known: set[int], broken: set[int], lo
     if run.first > last + 1:
         # The entries between were in released segments, if these are the first that the scan meets of the replica.
         if log.replica in known and not lossy:
-            raise CorruptData(f"{batch}: replica {log.replica} has entries up to {last}, then from {run.first} on")
+            raise CorruptData(
+                f"{batch}: replica {log.replica} has a gap in its log: entries end at {last} and resume at {run.first}"
+            )
         if log.replica in known:
             broken.add(log.replica)
             return
@@ -259,10 +261,12 @@ def load_accepted(files: FileSystem, directory: str) -> list[tuple[int, int]]:
         return []
     data = read_file(files, path)
     if len(data) < _ACCEPTED_HEAD.size + 4 or int.from_bytes(data[-4:], "big") != crc32c(data[:-4]):
-        raise CorruptData(f"{path} offset 0: the list of accepted losses is damaged")
+        raise CorruptData(f"{path} offset 0: the list of accepted losses is corrupt")
     magic, version, count = _ACCEPTED_HEAD.unpack_from(data)
     if magic != b"ICLA" or version != 1:
-        raise CorruptData(f"{path} offset 0: a list of accepted losses of version {version}; this program knows 1")
+        raise CorruptData(
+            f"{path} offset 0: the list of accepted losses has unsupported version {version} (supported: 1)"
+        )
     return [_ACCEPTED_PART.unpack_from(data, _ACCEPTED_HEAD.size + 16 * at) for at in range(count)]
 
 

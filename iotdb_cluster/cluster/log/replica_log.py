@@ -291,7 +291,7 @@ class ReplicaLog:
                 first,
                 self._mark_index,
             )
-            check(first == self._last + 1, "replica %d appends %d behind %d", self.replica, first, self._last)
+            check(first == self._last + 1, "replica %d appends %d after %d", self.replica, first, self._last)
         if first <= self._last:
             self._cut_from(first)
         self._firsts.append(first)

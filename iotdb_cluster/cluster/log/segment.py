@@ -99,10 +99,10 @@ def _read_head(file: File, path: str) -> tuple[int, int]:
     head = file.read(0, _HEAD.size + _CRC.size)
     size = file.size()
     if len(head) < _HEAD.size + _CRC.size or _CRC.unpack_from(head, _HEAD.size)[0] != crc32c(head[: _HEAD.size]):
-        raise CorruptData(f"{path} offset 0: the head of this log segment is damaged")
+        raise CorruptData(f"{path} offset 0: the header of this log segment is corrupt")
     magic, version, log_id, written = _HEAD.unpack_from(head)
     if magic != _MAGIC or version != VERSION:
-        raise CorruptData(f"{path} offset 0: a log segment of version {version}; this program knows {VERSION}")
+        raise CorruptData(f"{path} offset 0: unsupported log segment version {version} (supported: {VERSION})")
     if written != size:
-        raise CorruptData(f"{path} offset {size}: the log segment is cut, it had {written} bytes")
+        raise CorruptData(f"{path} offset {size}: the log segment is truncated; it had {written} bytes")
     return log_id, size

@@ -165,14 +165,14 @@ def _record_line(fact: Fact) -> str:
 
 _LINES: dict[str, Callable[[Fact], str]] = {
     "segment": lambda f: f"{f['path']}: {f['bytes']} bytes, log {f['log']}, {f['batches']} batches",
-    "damaged": lambda f: f"damaged: {f['text']}",
+    "damaged": lambda f: f"corrupt: {f['text']}",
     "corrupt": lambda f: f"corrupt: {f['text']}",
-    "lost": lambda f: f"batches {f['first']} to {f['last']} are lost, as accepted",
+    "lost": lambda f: f"batches {f['first']} to {f['last']} are lost (accepted loss)",
     "batch": lambda f: (
         f"batch {f['sequence']} at {f['path']} offset {f['offset']}: {f['records']} records, {f['bytes']} bytes, "
         f"oldest needed {f['oldest']}, {f['state']}"
     ),
     "record": _record_line,
     "entry": lambda f: f"    {f['index']} term {f['term']}: {f['bytes']} bytes, {f['text']}",
-    "end": lambda f: f"the {f['of']} ends behind batch {f['sequence']}, at {f['path']} offset {f['offset']}",
+    "end": lambda f: f"the {f['of']} ends after batch {f['sequence']}, at {f['path']} offset {f['offset']}",
 }

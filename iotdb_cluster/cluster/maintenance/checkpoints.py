@@ -283,7 +283,7 @@ class Checkpointer:
         try:
             if self._node.world.files.free_bytes(settings.data_paths[0]) < settings.start_room_bytes:
                 flush.close()
-                raise OSError(errno.ENOSPC, "too little is free", settings.data_paths[0])
+                raise OSError(errno.ENOSPC, "not enough free space", settings.data_paths[0])
             await flush
         except (SystemFault, OSError) as error:
             if not disk_is_full(error):
@@ -396,9 +396,9 @@ class Checkpointer:
             if unit in store.units():
                 await self._flush_apart(store, [unit])
             if unit not in store.units():
-                raise CorruptData(f"unit {unit} has been dropped")
+                raise CorruptData(f"shard {unit} has been dropped")
             if store.shares(unit):
-                raise CallerError(Status.PARTITION_NOT_READY, f"unit {unit} is being compacted, try again")
+                raise CallerError(Status.PARTITION_NOT_READY, f"shard {unit} is being compacted, try again")
             return store.pin_files(unit)
 
     async def take(self, number: int, fresh: bool = False, member: int = 0) -> tuple[Snapshot, GroupCopy]:
@@ -428,7 +428,7 @@ class Checkpointer:
                     Status.NO_LEADER, f"group {number} has no checkpoint after a repair or a snapshot yet, try again"
                 )
             found = await self._node.world.workers.run(data.read_checkpoint)
-            check(found[0] == known[0], "group %d: checkpoint %d where %d was published", number, found[0], known[0])
+            check(found[0] == known[0], "group %d: checkpoint is %d, but %d was published", number, found[0], known[0])
             copy = data.copy(found)
         return Snapshot(copy.index, copy.term, known[1]), copy
 
@@ -508,14 +508,14 @@ class Checkpointer:
             async with deadline.timeout():
                 await waiter
         except TimeoutError:
-            raise CallerError(Status.TIME_OUT, "the flush has begun and is being carried out") from None
+            raise CallerError(Status.TIME_OUT, "the flush is still in progress and will complete") from None
 
     async def _catch_up(self, number: int) -> None:
         """Apply the acknowledged writes that a follower has deferred or not yet seen committed."""
         try:
             await current_here(self._node.driver, [number], self._node.deadline(CATCH_UP_MS_MAX))
         except CallerError as error:  # a group without a quorum must not keep a node from flushing
-            logger.info("group %d is flushed as far as this replica has applied it: %s", number, error.message)
+            logger.info("group %d is flushed only up to this replica's applied index: %s", number, error.message)
 
 
 def _has(members: ConfState, replica: int) -> bool:

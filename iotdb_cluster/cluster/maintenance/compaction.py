@@ -92,7 +92,7 @@ class Compaction:
             corrupt = survey.finish()
         for unit, reason in corrupt.items():
             store.note_damage(unit, reason)
-            logger.error("cannot compact corrupt unit %s: %s", unit, reason)
+            logger.error("cannot compact corrupt shard %s: %s", unit, reason)
         self._survey_from_ms[number] = began_ms + SURVEY_PAUSE_FACTOR * (clock.monotonic_ms() - began_ms)
 
     async def _take_request(self) -> None:
@@ -116,11 +116,11 @@ class Compaction:
         except CorruptData as error:
             if not job.is_void:
                 store.note_damage(job.unit, str(error))
-            logger.error("cannot compact damaged unit %s: %s", job.unit, error)
+            logger.error("cannot compact corrupt shard %s: %s", job.unit, error)
         except SystemFault as error:
             if not disk_is_full(error):
                 raise
-            logger.warning("cannot compact unit %s, the disk is full: %s", job.unit, error)
+            logger.warning("cannot compact shard %s, the disk is full: %s", job.unit, error)
             await asyncio.sleep(IDLE_MS / 1000)
         finally:
             self._running = None

@@ -110,4 +110,4 @@ class Contents:
 
 def damaged_replica(node: int, group: int, error: CorruptData) -> CallerError:
     """The answer if a node's replica of a group cannot be read."""
-    return CallerError(Status.INTERNAL_SERVER_ERROR, f"group {group} is damaged on node {node}: {error}")
+    return CallerError(Status.INTERNAL_SERVER_ERROR, f"group {group} is corrupt on node {node}: {error}")

@@ -79,7 +79,7 @@ class MembershipApi:
 
     def _require_formed(self) -> None:
         if not self._node.meta.state.bootstrapped:
-            raise CallerError(Status.PARTITION_NOT_READY, "the cluster is still being formed: try again")
+            raise CallerError(Status.PARTITION_NOT_READY, "the cluster is still bootstrapping: try again")
 
     # --- joining ------------------------------------------------------------------------------------------------------
 
@@ -91,7 +91,7 @@ class MembershipApi:
             return {"busy": "the meta group is completing a forced recovery"}
         unequal = self._unequal(asked.address, asked.settings)
         if unequal:
-            raise refused(f"{'; '.join(unequal)}: make them equal to the cluster's")
+            raise refused(f"{'; '.join(unequal)}: use the cluster's values")
         try:
             read_place(asked.address.text)
         except ValueError as error:
@@ -126,8 +126,8 @@ class MembershipApi:
         node = self._node.meta.state.node(replaced)
         if node is not None and not node.dead and await self._is_reached(replaced):
             raise refused(
-                f"node {replaced} is alive, so its data are not given up: remove it with remove-node.sh, which moves "
-                "its data to other nodes first, or stop it for good",
+                f"node {replaced} is alive, so it cannot be replaced: remove it with remove-node.sh, which first "
+                "moves its data to other nodes, or stop it permanently",
             )
 
     def _unequal(self, address: NodeAddress, theirs: Mapping[str, Any]) -> list[str]:
@@ -257,7 +257,7 @@ class MembershipApi:
             try:
                 await self._node.ask(node, messages.DECOMMISSION, notice, PROBE_MS)
             except CallerError as error:
-                logger.debug("node %d, which was left out of the meta group, does not answer: %s", node, error)
+                logger.debug("node %d, which was excluded from the meta group, does not respond: %s", node, error)
 
     async def _was_removed(self) -> bool:
         """Ask the members at their last known addresses; if none answers, the configured seeds."""
@@ -305,8 +305,8 @@ class MembershipApi:
         if not answered and not self._warned_unreachable:
             self._warned_unreachable = True
             logger.warning(
-                "no member of the cluster answers, neither at its last known address nor at the configured seeds: if "
-                "the members have new addresses, name one of them in seed_nodes"
+                "no member of the cluster responds at its last known address or at the configured seed nodes: if the "
+                "members have new addresses, list one of them in seed_nodes"
             )
         return False
 
@@ -327,7 +327,7 @@ class MembershipApi:
             try:
                 return dict(await self._node.calls.call(leader, messages.CHANGE, None, deadline))
             except CallerError as error:
-                logger.info("node %d does not report the progress of the change: %s", leader, error.message)
+                logger.info("node %d did not report the progress of the change: %s", leader, error.message)
         return await self._progress_here(leader)
 
     async def _progress_here(self, leader: int) -> dict[str, Any]:
@@ -424,13 +424,13 @@ class MembershipApi:
         number, state = int(request.get("group") or 0), self._node.meta.state
         record = state.group(number)
         if record is None or number == META_GROUP:
-            raise refused(f"there is no data group {number}: nodetool groups lists them")
+            raise refused(f"data group {number} does not exist: run nodetool groups to list the groups")
         known = {node.id: node for node in state.nodes}
         asked = [node for node in record.nodes if not known[node].dead]
         reached = dict(zip(asked, await asyncio.gather(*map(self._is_there, asked)), strict=True))
         dead = [replica for replica in record.replicas if not reached.get(replica.node, False)]
         if not dead:
-            raise refused(f"every member of group {number} answers: no forced recovery is needed")
+            raise refused(f"every member of group {number} is reachable: no forced recovery is needed")
         generation, accept = record.generation + 1, bool(request.get("accept_loss"))
         ids, nodes = [replica.id for replica in dead], [replica.node for replica in dead]
         value = await self._propose(lambda request: commands.force_group(request, number, generation, ids, accept))

@@ -51,7 +51,7 @@ def check_stored_settings(settings: Settings, stored: Mapping[str, Any]) -> None
         if stored.get(key) != value and key != "replication"  # nodetool set-replication changes that one
     ]
     if unequal:
-        raise OtherSettings(f"{'; '.join(unequal)}: restore the cluster's values, they cannot be changed")
+        raise OtherSettings(f"{'; '.join(unequal)}: restore the cluster's values; they cannot be changed")
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +73,7 @@ def differences(mine: Mapping[str, Any], theirs: Mapping[str, Any]) -> list[str]
     """One text per key whose values differ, with both values."""
     keys = sorted({*mine, *theirs})
     return [
-        f"{key} is {mine.get(key)!r} here and {theirs.get(key)!r} there"
+        f"{key} is {mine.get(key)!r} on this node and {theirs.get(key)!r} on the other node"
         for key in keys
         if mine.get(key) != theirs.get(key)
     ]
@@ -94,8 +94,9 @@ async def agree_with_seeds(
     me = places.get(settings.address.name)
     if me is None:
         raise Refused(
-            f"this node is {settings.address.name}, which is not among the seed nodes {sorted(places)}: "
-            "write the address as it is written there; to add a node to a running cluster start it with add-node.sh"
+            f"this node is {settings.address.name}, which is not among the seed nodes {sorted(places)}: use the "
+            "address exactly as it appears in seed_nodes; to add a node to a running cluster, start it with "
+            "add-node.sh"
         )
     if len(places) < settings.replication // 2 + 1:
         raise Refused(
@@ -118,7 +119,7 @@ async def agree_with_seeds(
         missing = sorted(set(others) - set(answers))
         if now_ms >= deadline_ms:
             raise SystemFault(
-                f"no quorum of the seed nodes within {settings.start_timeout_ms // 1000} s: no answer from "
+                f"no quorum of the seed nodes within {settings.start_timeout_ms // 1000} s: no response from "
                 f"{', '.join(missing)}; check the network and these nodes' logs"
             )
         up = f"{len(answers) + 1} of {len(places)} are up"
@@ -150,8 +151,8 @@ def _compare(settings: Settings, incarnation: int, info: NodeInfo) -> None:
     mine = agreement_with(settings, info.agreement)
     if not info.formed and mine != settings.agreement():
         raise Refused(
-            f"{info.name} runs an earlier release, which has other time partitions for timestamps in "
-            f"{settings.timestamp_precision}: upgrade it before the cluster is founded"
+            f"{info.name} runs an older release, which partitions timestamps in {settings.timestamp_precision} "
+            "differently: upgrade it before bootstrapping the cluster"
         )
     unequal = differences(mine, info.agreement)
     if unequal:
@@ -159,9 +160,9 @@ def _compare(settings: Settings, incarnation: int, info: NodeInfo) -> None:
     known = info.incarnations.get(settings.address.name)
     if known is not None and known != incarnation:
         raise Refused(
-            f"{info.name} knows this node as a member that had data; its disks are empty now. "
-            "Restore its data directories: it must not start without them. If they are lost, replace the dead member "
-            "by this node: add-node.sh --replace NODE, with the identifier that nodetool.sh ring shows"
+            f"{info.name} knows this node as a member that had data, but its disks are now empty. Restore its data "
+            "directories: it must not start without them. If they are lost, replace the dead member with this node: "
+            "add-node.sh --replace NODE, using the identifier that nodetool.sh ring shows"
         )
 
 

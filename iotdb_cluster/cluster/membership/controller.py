@@ -226,4 +226,4 @@ class MembershipController:
             notice = Exile(node, view.generation, view.elected)
             await self._peers.call_address(known.address, DECOMMISSION, notice, DECOMMISSION_MS)
         except CallerError as error:
-            logger.info("node %d did not get its decommission notice and will ask by itself: %s", node, error)
+            logger.info("node %d did not receive its decommission notice and will poll for it: %s", node, error)

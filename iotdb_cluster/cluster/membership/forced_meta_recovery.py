@@ -107,11 +107,11 @@ class ForcedMetaRecovery:
 
     def _remedies(self, winner: int) -> str:
         return (
-            f"this node has followed node {winner} into generation {self._view.generation} of the meta group, but node "
-            f"{winner} does not lead it: restart node {winner}, and run force-meta there if it does not lead then; if "
-            "it is lost for good, run force-meta --accept-loss on this node, which loses what only that node had "
-            "decided; if the other members continue without this node, remove it there and let it join again with "
-            "empty directories"
+            f"this node has followed node {winner} into generation {self._view.generation} of the meta group, but "
+            f"node {winner} does not lead it: restart node {winner}, and run force-meta there if it still does not "
+            "lead; if it is permanently lost, run force-meta --accept-loss on this node, which loses what only that "
+            "node had decided; if the other members continue without this node, remove it there and let it join again "
+            "with empty directories"
         )
 
     async def run(self) -> None:
@@ -128,7 +128,7 @@ class ForcedMetaRecovery:
 
     async def _force_meta(self, request: dict[str, Any]) -> dict[str, Any]:
         if self._forcing.locked():
-            raise refused("a forced recovery of the meta group is running already: wait for it")
+            raise refused("a forced recovery of the meta group is already running: wait for it to finish")
         await self._forcing.acquire()
         try:
             plan = await self._plan(accept_loss=bool(request.get("accept_loss")))
@@ -180,14 +180,15 @@ class ForcedMetaRecovery:
         outside = sorted(set(ends) - members) if winner else []
         if outside:
             raise refused(
-                f"nodes {outside} answer, but generation {view.generation} of the meta group was begun without them: "
-                f"they may have a majority of their own; stop them, or keep their cluster; {self._remedies(winner)}"
+                f"nodes {outside} are reachable, but generation {view.generation} of the meta group was started "
+                "without them: they may have a majority of their own; stop them, or keep their cluster; "
+                f"{self._remedies(winner)}"
             )
         dead = set(asked) - set(ends)
         left_out = tuple(sorted(members & dead))
         waits = view.elected == me and view.conf_state.voters == (me,) and bool(view.conf_state.learners)
         if not left_out:
-            raise refused("every member of the meta group answers: no forced recovery is needed")
+            raise refused("every member of the meta group is reachable: no forced recovery is needed")
         if not waits and all(2 * len(dead & set(voters)) < len(voters) for voters in known):
             raise refused("a majority of the meta group is alive: no forced recovery is needed")
         if not accept_loss:
@@ -208,15 +209,16 @@ class ForcedMetaRecovery:
         lost = [voters for voters in unmet if 2 * len(dead & set(voters)) > len(voters)]
         if lost:
             raise refused(
-                f"nodes {list(left_out)}, which do not answer, were a majority of the members {list(lost[0])} of the "
-                f"meta group: what they alone decided after entry {self._view.last_index()} would be lost (members, "
-                "slot owners, storage groups, TTLs, users); bring one back, or accept the loss with --accept-loss"
+                f"the unreachable nodes {list(left_out)} were a majority of the members {list(lost[0])} of the meta "
+                f"group: changes that only they committed after entry {self._view.last_index()} would be lost "
+                "(members, slot owners, databases, TTLs, users); bring one back, or accept the loss with --accept-loss"
             )
         if unmet:
             raise refused(
-                f"nodes {list(left_out)}, which do not answer, are half of the members {list(unmet[0])} of the meta "
-                f"group, with node {min(unmet[0])}: where only the network is broken they may go on without this half. "
-                "Make sure that they are stopped for good, then say --accept-loss: nothing is lost if they are"
+                f"the unreachable nodes {list(left_out)} are half of the members {list(unmet[0])} of the meta group "
+                f"and include node {min(unmet[0])}: if this is only a network partition, they may continue without "
+                "this half. Make sure that they are permanently stopped, then use --accept-loss: nothing is lost if "
+                "they are stopped"
             )
 
     async def _ends(self, nodes: list[int]) -> dict[int, LogEnd]:
@@ -233,12 +235,15 @@ class ForcedMetaRecovery:
             for other in found:
                 if await self._ask(other, messages.IS_REACHED, OfNode(node)):
                     raise refused(
-                        f"node {node} would be left out, but node {other} reaches it: repair the network, or stop it"
+                        f"node {node} would be excluded, but node {other} can reach it: repair the network, or stop it"
                     )
         mine = view.term(view.last_index()), view.last_index()
         for node, answer in found.items():
             if answer.left_out:
-                raise refused(f"node {node} says that node {me} is no longer a member of the cluster: run it there")
+                raise refused(
+                    f"node {node} reports that node {me} is no longer a member of the cluster: run the command on a "
+                    "member"
+                )
             end = answer.end
             if end.generation > view.generation and end.elected != me:
                 raise refused(
@@ -259,7 +264,7 @@ class ForcedMetaRecovery:
         except CallerError as error:
             if isinstance(error, OutcomeUnknown) or error.code in _UNREACHED:
                 return None
-            raise refused(f"node {node} refuses: {error.message}; try again") from None
+            raise refused(f"node {node} refused the request: {error.message}; try again") from None
 
     async def _begin(self, plan: _Plan) -> dict[str, Any]:
         """The others leave the old generation first, then this node: nothing can be decided in the new one before."""
@@ -275,8 +280,8 @@ class ForcedMetaRecovery:
             for node, failure in zip(plan.survivors, answers, strict=True):
                 if failure is not None:
                     raise refused(
-                        f"node {node} does not follow into generation {plan.generation} of the meta group: "
-                        f"{failure.message}; nothing is lost: run the command again"
+                        f"node {node} did not join generation {plan.generation} of the meta group: {failure.message}; "
+                        "nothing is lost: run the command again"
                     )
             members = ConfState((me,), plan.survivors)
             logger.warning(
@@ -303,7 +308,7 @@ class ForcedMetaRecovery:
 
     async def _follow(self, order: messages.ForceMeta, deadline: Deadline) -> None:
         if self._forcing.locked():
-            raise CallerError(Status.PARTITION_NOT_READY, f"node {self._node.id} runs force-meta itself")
+            raise CallerError(Status.PARTITION_NOT_READY, f"node {self._node.id} is already running force-meta")
         async with self._forcing:
             await self._leave_generation(order, deadline)
 
@@ -325,7 +330,9 @@ class ForcedMetaRecovery:
                 async with deadline.timeout():
                     await self._replicas.meta_checkpointed(index)
             except TimeoutError:
-                raise CallerError(Status.TIME_OUT, f"node {me} has no checkpoint of meta yet: try again") from None
+                raise CallerError(
+                    Status.TIME_OUT, f"node {me} has no checkpoint of the meta group yet: try again"
+                ) from None
             members = ConfState((winner,), tuple(order.survivors))
             hard = view.hard_state
             logger.warning("the meta group begins generation %d with the log of node %d", generation, winner)

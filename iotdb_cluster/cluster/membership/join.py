@@ -109,7 +109,7 @@ async def enter(
             return Entry(identity, {}, {})
         return Entry(identity, joined.addresses, {}, joined)
     if settings.joins or joined is not None:
-        report("an answer of a seed node, which admits this node")
+        report("a seed node to admit this node")
         joined = await ask_to_join(world, settings, identity, ask)
         write_joined(world.files, settings.system_path, joined)
         identity = set_identifier(world.files, settings.wal_path, identity, joined.node)
@@ -154,7 +154,7 @@ def read_joined(files: FileSystem, directory: str) -> Joined | None:
         return None
     data = read_file(files, path)
     if len(data) < 4 or int.from_bytes(data[:4], "big") != crc32c(data[4:]):
-        raise CorruptData(f"{path} offset 0: wrong checksum")
+        raise CorruptData(f"{path} offset 0: checksum mismatch")
     head, _ = unpack(data[4:])
     return Joined.load(head)
 
@@ -189,7 +189,7 @@ async def ask_to_join(
                 answer = await ask(seed, request)
             except CallerError as error:
                 if error.code == Status.START_UP_ERROR:
-                    raise Refused(f"{seed.name} does not admit this node: {error.message}") from None
+                    raise Refused(f"{seed.name} refused to admit this node: {error.message}") from None
                 failures.append(f"{seed.name}: {error.message}")
                 continue
             if "busy" in answer:
@@ -215,7 +215,7 @@ def warn_of_loss(node: int, value: Mapping[str, Any]) -> None:
     """Log what was lost with a dead node. `value` is the result of the meta command `join_node` or `leave_node`."""
     if value.get("lost"):
         logger.warning(
-            "%d slots whose only copy was on the dead node %d start over empty (the loss was accepted); storage groups "
+            "%d slots whose only copy was on the dead node %d are reset to empty (the loss was accepted); databases "
             "dropped with them: %s", value["lost"], node, ", ".join(value["dropped"]) or "none",
         )  # fmt: skip
 
@@ -234,14 +234,14 @@ async def check_still_member(
         try:
             answer = await ask(seed)
         except CallerError as error:
-            logger.info("%s does not say whether this node is a member: %s", seed.name, error.message)
+            logger.info("cannot check with %s whether this node is a member: %s", seed.name, error.message)
             continue
         if not answer.current:  # an earlier release answers without a barrier: it may not know this node yet
             continue
         if identity.incarnation not in [incarnation for _, incarnation, *_ in answer.nodes]:
             raise OtherSettings(
-                f"these directories are those of node {identity.identifier} of another cluster, or of one that was "
-                f"removed: the cluster of {seed.name} has no such member. To join it, start with empty directories"
+                f"these directories belong to node {identity.identifier} of another cluster, or to a removed node: "
+                f"the cluster of {seed.name} has no such member. To join it, start with empty directories"
             )
-        logger.info("this node is a member already: it starts as node %d", identity.identifier)
+        logger.info("this node is already a member: starting as node %d", identity.identifier)
         return

@@ -203,7 +203,7 @@ class Reconcilers:
             progress.postponed(action)
             logger.log(
                 logging.DEBUG if isinstance(error, Moved) else logging.INFO,
-                "delete %d of storage group %d is delayed: %s",
+                "delete %d of database %d is delayed: %s",
                 action.body.number,
                 header.storage_group,
                 error.message,

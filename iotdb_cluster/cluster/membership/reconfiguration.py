@@ -118,7 +118,7 @@ class Reconfiguration:
             del self._waiting[number]
         for number, reason in zip(steps, await asyncio.gather(*steps.values()), strict=True):
             if reason and self._waiting.get(number) != reason:
-                logger.info("group %d: reconfiguration waits: %s", number, reason)
+                logger.info("group %d: reconfiguration is waiting: %s", number, reason)
             if reason:
                 self._waiting[number] = reason
             else:
@@ -229,9 +229,9 @@ class Reconfiguration:
             lacking = group.raw.commit - (one.match if one is not None else 0)
             if one is None or one.state is not ProgressState.REPLICATE or lacking > LAG_ENTRIES_MAX:
                 what = "a snapshot" if one is not None and one.state is ProgressState.SNAPSHOT else "the log"
-                silent = "" if self._hears(group, member) else ", and its node does not answer"
+                silent = "" if self._hears(group, member) else ", and its node does not respond"
                 where = self._node_of(group, member)
-                texts.append(f"replica {member} on {where} is {lacking} entries behind and receives {what}{silent}")
+                texts.append(f"replica {member} on {where} is {lacking} entries behind and is receiving {what}{silent}")
         return "; ".join(texts)
 
     def _hears(self, group: Group, member: int) -> bool:
@@ -244,7 +244,7 @@ class Reconfiguration:
         if len(voters) - len(silent) > len(voters) // 2:
             return ""
         nodes = ", ".join(self._node_of(group, one) for one in silent)
-        return f"no majority of the future members is reachable: no answer from {nodes}"
+        return f"no majority of the future members is reachable: no response from {nodes}"
 
     def _node_of(self, group: Group, replica: int) -> str:
         return f"node {group.nodes.get(replica, 0)}"
@@ -257,12 +257,12 @@ class Reconfiguration:
             for member in promoted:
                 lacking = await self._absent_units(group, member)
                 if lacking:
-                    return f"replica {member} on {self._node_of(group, member)} still fetches {lacking} units"
+                    return f"replica {member} on {self._node_of(group, member)} is still fetching {lacking} shards"
         else:
             for member in [one.node for one in change.changes if one.type is ConfChangeType.REMOVE_NODE]:
                 queries = await self._open_queries(member)
                 if queries:
-                    return f"clients of node {member} still read the results of {queries} queries"
+                    return f"clients of node {member} are still reading the results of {queries} queries"
         if group.leads:
             texts = [f"{one.type.name} {one.node}" for one in change.changes]
             logger.info("group %d: changing members: %s", group.id, ", ".join(texts) or "leaving the joint phase")

@@ -80,7 +80,7 @@ class Registration:
             and labels in (None, known.labels)
         ):
             if address != self._node.settings.address:
-                raise CallerError(Status.PARTITION_NOT_READY, "this node's address is still another member's")
+                raise CallerError(Status.PARTITION_NOT_READY, "this node's address still belongs to another member")
             return
         try:
             await self._node.meta.propose(
@@ -115,8 +115,8 @@ class Registration:
         if not self._warned:
             self._warned = True
             logger.warning(
-                "the cluster still has node %d at %s, where this node is: waiting until that one starts at its new "
-                "address; if it is lost, remove it (remove-node.sh %d)", holder.id, own.name, holder.id,
+                "the cluster still has node %d at %s, the address of this node: waiting until that node starts at its "
+                "new address; if it is lost, remove it (remove-node.sh %d)", holder.id, own.name, holder.id,
             )  # fmt: skip
         return own._replace(meta_port=PORT_MAX - me % PORT_MAX)
 
@@ -131,14 +131,15 @@ class Registration:
             )
         if state.counts_ms:
             logger.warning(
-                "release 0.1 founded this cluster, with time partitions of %g s (at most %d in a storage group), and "
-                "TTLs from then have no effect: restore a backup of it into a new cluster (docs/operations.md)",
+                "this cluster was created by release 0.1, with time partitions of %g s (at most %d per database), and "
+                "TTLs set by that release have no effect: restore a backup of it into a new cluster "
+                "(docs/operations.md)",
                 state.partition_interval / PER_SECOND[self._node.settings.timestamp_precision],
                 PARTITIONS_PER_STORAGE_GROUP_MAX,
             )
         if self._node.settings.replication != state.replication:
             logger.warning(
-                "ignoring default_replica_num=%d: the cluster's replication number is %d",
+                "ignoring default_replica_num=%d: the cluster's replication factor is %d",
                 self._node.settings.replication,
                 state.replication,
             )

@@ -63,7 +63,7 @@ class Moved:
         try:
             self._learn(await self._peers.call_address(place, messages.WHEREABOUTS, self._heard(), ASK_MS))
         except CallerError as error:
-            logger.debug("%s does not say where the members are: %s", place.name, error.message)
+            logger.debug("cannot get the members' addresses from %s: %s", place.name, error.message)
 
     def _heard(self) -> messages.Whereabouts:
         known = self._known.heard.items()

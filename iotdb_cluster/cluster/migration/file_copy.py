@@ -136,7 +136,7 @@ class SharedCopies:
             now = self._world.clock.monotonic_ms()
             for number, shared in list(self._shared.items()):
                 if now - shared.used_ms > shared.idle_ms_max:
-                    logger.info("copy %d of %d files was abandoned and is released", number, len(shared.files))
+                    logger.info("copy %d of %d files was abandoned and has been released", number, len(shared.files))
                     self._release(number)
 
     def _find(self, copy: int) -> _Shared:

@@ -340,7 +340,7 @@ class SlotMoves:
         """All moves under way, by move: as their drivers report them, or the reason why nothing drives them."""
         found = {}
         for move in self._node.meta.state.moves:
-            why = f"no answer from the leader of group {move.target}, which drives the move"
+            why = f"no response from the leader of group {move.target}, which coordinates the move"
             found[move.id] = MoveProgress(move.id, move.source, move.target, len(move.slots), "waits", waits_for=why)
         answers = await self._node.calls.ask_each(
             self._node.registered, messages.MOVES, None, self._node.deadline(ASK_MS)

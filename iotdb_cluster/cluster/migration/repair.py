@@ -82,7 +82,7 @@ class Repair:
             except CallerError:
                 continue
             if not damaged and group.leads:
-                logger.warning("group %d: transferring leadership to node %d: units here are damaged", group.id, node)
+                logger.warning("group %d: transferring leadership to node %d: local shards are corrupt", group.id, node)
                 self._node.driver.transfer_leader(group, member)
                 return
 
@@ -100,9 +100,9 @@ class Repair:
             return
         others = [node for node in group.nodes.values() if node != self._node.id]
         if not others:
-            logger.error("group %d: unit %s is damaged and has no other copy: %s", group.id, unit, reason)
+            logger.error("group %d: shard %s is corrupt and has no other copy: %s", group.id, unit, reason)
             return
-        logger.warning("group %d: unit %s is damaged, fetching a copy: %s", group.id, unit, reason)
+        logger.warning("group %d: shard %s is corrupt, fetching a copy: %s", group.id, unit, reason)
         for node in sorted(others, key=lambda node: node != group.leader_node):
             if unit not in data.store.corrupt:  # dropped while it was fetched
                 return
@@ -110,10 +110,10 @@ class Repair:
             try:
                 await self._fetch(node, group.id, data, unit, index, directory)
             except (CallerError, OSError, SystemFault) as error:
-                logger.warning("group %d: cannot fetch unit %s from node %d: %s", group.id, unit, node, error)
+                logger.warning("group %d: cannot fetch shard %s from node %d: %s", group.id, unit, node, error)
                 await self._node.world.workers.run(self._remove, directory)
             else:
-                logger.warning("group %d: unit %s is repaired with a copy from node %d", group.id, unit, node)
+                logger.warning("group %d: shard %s is repaired with a copy from node %d", group.id, unit, node)
                 await self._checkpointer.collect(group.id)
                 return
             finally:
@@ -151,9 +151,11 @@ class Repair:
         await applied_here(self._node.driver, group, asked.index, deadline)
         data = self._node.machines[group.id].data
         if unit not in data.store.units() or unit in data.store.corrupt:
-            raise CallerError(Status.PARTITION_NOT_READY, f"unit {unit} is missing or damaged here too")
+            raise CallerError(Status.PARTITION_NOT_READY, f"shard {unit} is missing or corrupt on this node too")
         try:
             pinned = await self._checkpointer.flushed_copy(group.id, unit)
         except CorruptData as error:
-            raise CallerError(Status.PARTITION_NOT_READY, f"unit {unit} is damaged here too: {error}") from None
+            raise CallerError(
+                Status.PARTITION_NOT_READY, f"shard {unit} is corrupt on this node too: {error}"
+            ) from None
         return self._copies.share_units(data, [(unit, pinned)])

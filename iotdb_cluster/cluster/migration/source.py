@@ -123,14 +123,16 @@ class MoveSource:
         move, final = asked.move, asked.final
         slots = slots_in(data.fenced(move) if final else tuple(asked.slots))
         if final and not slots:
-            raise NotReady(f"group {group.id} has fenced nothing for move {move}")
+            raise NotReady(f"group {group.id} has no fenced slots for move {move}")
         now = self._node.world.clock.monotonic_ms()
         if not asked.slower or self._node.meta.state.move(move) is None:
             self._slowed.pop(move, None)
         else:
             delay_ms = min(SLOWED_MS_MAX, SLOWED_MS_FIRST * 2 ** (asked.slower - 1))
             if self._slowed.get(move, (0.0, 0.0))[0] != delay_ms:
-                logger.info("move %d: rounds do not shrink, delaying writes to its slots by %.0f ms", move, delay_ms)
+                logger.info(
+                    "move %d: copy rounds are not shrinking, delaying writes to its slots by %.0f ms", move, delay_ms
+                )
             self._slowed[move] = (delay_ms, now)
         due = now - self._flushed_ms.get(move, -1e18) >= FLUSH_MS
         if final or due or any(map(data.store.shares, data.units_in(slots))):
@@ -142,7 +144,7 @@ class MoveSource:
         try:
             epochs, units = self._pinned(data, move, slots, final)
         except CorruptData as error:
-            raise CallerError(Status.PARTITION_NOT_READY, f"group {group.id}: a unit is damaged: {error}") from None
+            raise CallerError(Status.PARTITION_NOT_READY, f"group {group.id}: a shard is corrupt: {error}") from None
         copy = self._copies.share_units(data, units)
         names = [(pinned.name, epoch) for (_, pinned), epoch in zip(units, epochs, strict=True)]
         return messages.MovedUnits(
@@ -175,7 +177,7 @@ class MoveSource:
         try:
             for unit in units:
                 if data.store.shares(unit):
-                    raise NotReady(f"unit {unit} has no files of its own yet")
+                    raise NotReady(f"shard {unit} has no files of its own yet")
                 found.append((unit, data.store.pin_files(unit)))
         except (CorruptData, NotReady):
             for _, pinned in found:

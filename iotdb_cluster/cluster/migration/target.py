@@ -158,7 +158,7 @@ class MoveTarget:
         known = self._node.machines[number].data.imports().get(wanted.move)
         if known is not None and known.ready is not None:
             raise CallerError(
-                Status.PARTITION_NOT_READY, f"move {wanted.move} is ready and only waits for meta's decision"
+                Status.PARTITION_NOT_READY, f"move {wanted.move} is ready and is waiting for the meta group's decision"
             )
         stage = self._node.machines[number].data.stage(wanted.move)
         staged = self._staged.get(wanted.move)
@@ -198,7 +198,7 @@ class MoveTarget:
     def _check_disk_space(self, stage: Stage, missing: int) -> None:
         free = self._node.world.files.free_bytes(stage.directory)
         if missing and free - missing < self._node.settings.disk_free_min_bytes:
-            raise SystemFault(f"not enough disk space: {missing} bytes are missing, {free} are free")
+            raise SystemFault(f"not enough disk space: {missing} more bytes are needed, {free} are free")
 
     # --- periodic work ------------------------------------------------------------------------------------------------
 

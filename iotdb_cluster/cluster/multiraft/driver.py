@@ -184,7 +184,7 @@ class Driver:
                     return
             group.raw.step(message)
         except (UnknownPeer, ProposalDropped) as error:
-            logger.debug("group %d drops a %s: %s", group.id, message.type.name, error)
+            logger.debug("group %d dropped a %s: %s", group.id, message.type.name, error)
         self.wake(group)
 
     def leader_node(self, number: int) -> int:

@@ -193,7 +193,7 @@ class Group:
         self.reads_unsent, self.apply_waiting, self.read_rounds = [], [], {}
         for waiter in waiting:
             if not waiter.done():
-                waiter.set_exception(NotLeader(0, f"this node has no replica of group {self.id} any more"))
+                waiter.set_exception(NotLeader(0, f"this node no longer has a replica of group {self.id}"))
 
     def answer_unknown(self, index: int) -> None:
         """Answer the proposal at an index, if there is one: it may or may not be committed."""
@@ -227,5 +227,5 @@ class Group:
 
     def not_leader(self) -> CallerError:
         leader = 0 if self.leads else self.leader_node
-        where = f"node {leader} leads it" if leader else "it has no leader at the moment: try again"
+        where = f"node {leader} leads it" if leader else "it currently has no leader: try again"
         return NotLeader(leader, f"this node does not lead group {self.id}; {where}")

@@ -115,10 +115,10 @@ class HeartbeatAnswer:
     def decode(cls, data: memoryview) -> HeartbeatAnswer:
         """Raises CorruptData where the bytes are cut or too many."""
         if len(data) < _ANSWER.size:
-            raise CorruptData(f"an answer to a coalesced heartbeat has {len(data)} bytes")
+            raise CorruptData(f"a response to a coalesced heartbeat has {len(data)} bytes")
         session, number, own_session, equal, count = _ANSWER.unpack_from(data)
         if len(data) != _ANSWER.size + 4 * count:
-            raise CorruptData(f"an answer that rejects {count} groups of a heartbeat has {len(data)} bytes")
+            raise CorruptData(f"a response that rejects {count} groups of a heartbeat has {len(data)} bytes")
         return cls(session, number, own_session, bool(equal), struct.unpack_from(f">{count}I", data, _ANSWER.size))
 
 

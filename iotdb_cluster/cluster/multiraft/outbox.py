@@ -178,7 +178,7 @@ def read_batch(batch: bytes | memoryview) -> tuple[int, int, Iterator[Envelope]]
         raise CorruptData(f"a batch of Raft messages has {len(view)} bytes")
     version, node, incarnation = _HEAD.unpack_from(view)
     if version != VERSION:
-        raise CorruptData(f"a batch of Raft messages has version {version}, this program knows {VERSION}")
+        raise CorruptData(f"a batch of Raft messages has unsupported version {version} (supported: {VERSION})")
     return node, incarnation, _messages(view)
 
 
@@ -186,11 +186,11 @@ def _messages(view: memoryview) -> Iterator[Envelope]:
     at = _HEAD.size
     while at < len(view):
         if at + _MESSAGE.size > len(view):
-            raise CorruptData("a batch of Raft messages is cut within a header")
+            raise CorruptData("a batch of Raft messages is truncated within a header")
         group, generation, replica, length = _MESSAGE.unpack_from(view, at)
         at += _MESSAGE.size
         if at + length > len(view):
-            raise CorruptData(f"a batch of Raft messages is cut within a message of {length} bytes")
+            raise CorruptData(f"a batch of Raft messages is truncated within a message of {length} bytes")
         yield Envelope(group, generation, replica, _read(group, replica, view[at : at + length]))
         at += length
 

@@ -127,8 +127,8 @@ class AdminConnection(asyncio.Protocol):
         except CallerError as error:
             answer = {"error": f"{int(error.code)}: {error.message}", "code": int(error.code)}
         except Exception as error:
-            answer = {"error": f"internal error: {error!r}; the node's log has more"}
-            logger.exception("a request at the nodetool port failed unexpectedly: %r", bytes(self._received[:200]))
+            answer = {"error": f"internal error: {error!r}; see the node's log for details"}
+            logger.exception("a request on the nodetool port failed unexpectedly: %r", bytes(self._received[:200]))
             if isinstance(error, InvariantViolation):
                 self._fault(error)
         if self._transport is not None:

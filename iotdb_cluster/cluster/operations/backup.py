@@ -81,7 +81,7 @@ class Backup:
             await asyncio.sleep(POLL_MS / 1000)
         if self._open_copies >= COPIES_MAX:
             raise CallerError(
-                Status.WRITE_PROCESS_REJECT, f"node {self._node.id} already provides {COPIES_MAX} copies, try again"
+                Status.WRITE_PROCESS_REJECT, f"node {self._node.id} is already serving {COPIES_MAX} copies, try again"
             )
         with ExitStack() as until_released:
             self._open_copies += 1

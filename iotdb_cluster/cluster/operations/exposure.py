@@ -27,7 +27,7 @@ class Exposure:
         settings = self._node.settings
         alone = is_loopback(settings.address.host) and not _others_log_in(settings)
         if missing := list(_missing(settings)):
-            who = "only this machine reaches this node; " if alone else ""
+            who = "this node is reachable only from this machine; " if alone else ""
             logger.log(logging.INFO if alone else logging.WARNING, "%s%s", who, "; ".join(missing))
         for warning in await self.warnings():
             logger.warning(warning)
@@ -38,8 +38,8 @@ class Exposure:
             return []
         user = self._node.meta.state.auth.administrator
         return [
-            f"other machines can connect to this node, and the password of {user} is still {USUAL_PASSWORD!r}: "
-            f"ALTER USER {user} SET PASSWORD '...', or let it listen on this machine alone (rpc_address=127.0.0.1)"
+            f"other machines can connect to this node, and the password of {user} is still {USUAL_PASSWORD!r}: ALTER "
+            f"USER {user} SET PASSWORD '...', or listen only on the loopback interface (rpc_address=127.0.0.1)"
         ]
 
     async def _has_usual_password(self) -> bool:
@@ -66,8 +66,8 @@ def _missing(settings: Settings) -> Iterator[str]:
     known, own = settings.credentials, settings.address
     if not known.cluster_secret:
         ports = f"ports {own.meta_port} and {own.data_port} of {own.host}"
-        yield f"without cluster_secret_file whoever reaches {ports} can act as a node of this cluster"
+        yield f"without cluster_secret_file, anyone who can reach {ports} can act as a node of this cluster"
     if known.internal_tls is None:
-        yield "without internal_tls_certificate nodes send data to each other as they are"
+        yield "without internal_tls_certificate, traffic between nodes is not encrypted"
     if known.client_tls is None:
-        yield "without rpc_tls_certificate clients send passwords and data as they are"
+        yield "without rpc_tls_certificate, clients send passwords and data unencrypted"

@@ -63,7 +63,8 @@ class Jobs:
         """Start a job; 411 if another one is running."""
         if self._job is not None and not self._job.ended:
             raise CallerError(
-                Status.QUERY_PROCESS_ERROR, f"a {self._job.name} is already running on this node: wait until it ends"
+                Status.QUERY_PROCESS_ERROR,
+                f"a {self._job.name} is already running on this node: wait until it finishes",
             )
         number = 1 if self._job is None else self._job.number + 1
         job = self._job = Job(number, name, self._node.world.clock.monotonic_ms())

@@ -79,12 +79,10 @@ class Metrics:
         yield _one("up", "1 while the node serves clients, else 0", 1)
         labels = ("version", "node", "cluster")
         told = (self._version, str(node.id), node.settings.cluster_name)
-        yield Metric(
-            "build_info", "Always 1; its labels say which release runs here, as which node", [(told, 1)], labels
-        )
-        yield _one("groups", "Raft groups of which this node has a replica, the meta group among them", len(groups))
+        yield Metric("build_info", "Always 1; the labels identify the release and the node", [(told, 1)], labels)
+        yield _one("groups", "Raft groups with a replica on this node, including the meta group", len(groups))
         yield _one("groups_led", "Raft groups that this node leads", sum(group.leads for group in groups))
-        yield _one("storage_groups", "Storage groups (databases) of the cluster", len(state.storage_groups()))
+        yield _one("storage_groups", "Databases in the cluster", len(state.storage_groups()))
         led = [
             machine
             for number, machine in node.machines.items()
@@ -92,17 +90,17 @@ class Metrics:
         ]
         series = sum(machine.data.series_count() for machine in led)
         yield _one(
-            "series", "Time series whose schema this node leads; the sum over all nodes is the cluster's", series
+            "series", "Time series whose schema this node leads; sum over all nodes for the cluster total", series
         )
         median_ms = self._maintenance.gossip.median_clock_ms(node.registered)
         if median_ms is not None:
-            text = "By how much this node's clock is ahead of the median of all nodes (negative: behind it)"
+            text = "Offset of this node's clock from the median of all nodes (positive: ahead)"
             yield _one("clock_offset_seconds", text, (node.world.clock.wall_ms() - median_ms) / 1000)
-        text = "How late the event loop came to its timers: above 10 ms something holds it up"
+        text = "Event loop lag; above 10 ms, something is blocking the loop"
         yield _one("event_loop_delay_seconds", text, node.driver.delays)
-        yield _one("event_loop_tasks", "Tasks of the event loop that are not done", len(asyncio.all_tasks(self._loop)))
+        yield _one("event_loop_tasks", "Pending event loop tasks", len(asyncio.all_tasks(self._loop)))
         tasks = [((pool,), float(count)) for pool, count in node.world.workers.open_tasks().items()]
-        yield Metric("worker_tasks", "Tasks that run on worker threads or wait for one", tasks, ("pool",))
+        yield Metric("worker_tasks", "Tasks running on or queued for worker threads", tasks, ("pool",))
 
     def _of_clients(self) -> Iterator[Metric]:
         service = self._coordinator.port.service
@@ -111,21 +109,21 @@ class Metrics:
         for name, tally in called.items():
             counts.append(((name, str(int(Status.SUCCESS))), tally.count - sum(tally.failures.values())))
             counts += [((name, str(int(code))), count) for code, count in tally.failures.items()]
-        yield Metric("requests_total", "Answered calls of clients, by status code", counts, ("method", "status"))
-        text = "From the arrival of a call to its answer"
+        yield Metric("requests_total", "Completed client calls, by status code", counts, ("method", "status"))
+        text = "Latency of client calls, from request to response"
         yield Metric("request_duration_seconds", text, [((name,), one) for name, one in called.items()], ("method",))
         yield _one(
             "requests_open",
-            "Entries that this node has proposed and that are not applied yet",
+            "Entries proposed by this node and not yet applied",
             self._node.requests.open,
         )
-        yield _one("connections", "Open connections of clients", service.connections)
+        yield _one("connections", "Open client connections", service.connections)
         received, sent = service.traffic()
-        yield _one("client_received_bytes_total", "Received from clients", received)
-        yield _one("client_sent_bytes_total", "Sent to clients", sent)
+        yield _one("client_received_bytes_total", "Bytes received from clients", received)
+        yield _one("client_sent_bytes_total", "Bytes sent to clients", sent)
         logins = self._coordinator.logins
         outcomes: list[Sample] = [(("accepted",), logins.accepted), (("refused",), logins.refused)]
-        yield Metric("logins_total", "Checked passwords", outcomes, ("outcome",))
+        yield Metric("logins_total", "Password checks", outcomes, ("outcome",))
         messages: list[Sample] = [((key.name.lower(),), count) for key, count in service.published.outcomes.items()]
         text = "MQTT messages by outcome; only stored and rejected ones are acknowledged"
         yield Metric("mqtt_messages_total", text, messages, ("outcome",))
@@ -134,21 +132,21 @@ class Metrics:
 
     def _of_statements(self) -> Iterator[Metric]:
         writer, queries = self._coordinator.writer, self._coordinator.queries
-        yield _one(
-            "write_duration_seconds", "Calls that inserted rows, without reading and writing frames", writer.took
-        )
+        yield _one("write_duration_seconds", "Latency of insert calls, excluding network I/O", writer.took)
         yield _one("rows_written_total", "Rows inserted through this node", writer.rows)
         yield _one("points_written_total", "Values inserted through this node", writer.points)
-        yield _one("query_duration_seconds", "Queries up to their first rows, also those that failed", queries.took)
+        yield _one(
+            "query_duration_seconds", "Query latency until the first rows, including failed queries", queries.took
+        )
         yield _one("slow_queries_total", "Queries that took slow_query_threshold or longer", queries.slow.count)
         budget = self._node.query_budget
         yield _one("query_memory_bytes", "Memory that queries have reserved on this node", budget.reserved_bytes)
         refusals: list[Sample] = [((setting,), count) for setting, count in budget.refusals.items()]
-        text = "Queries refused for memory, by the setting that they would exceed"
+        text = "Queries rejected by a memory limit, by configuration key"
         yield Metric("query_memory_refusals_total", text, refusals, ("setting",))
         yield _one(
             "queries_running",
-            "Queries that run, or whose results clients have not read to the end",
+            "Queries that are running or have unread results",
             len(queries.running()),
         )
         yield _one(
@@ -165,27 +163,27 @@ class Metrics:
             samples = [((str(group.id),), value) for group, value in zip(groups, values, strict=True)]
             return Metric(f"raft_{name}", f"{text}; group {META_GROUP} is the meta group", samples, ("group",))
 
-        yield each("term", "Term; it grows with each election", (group.raw.term for group in groups))
+        yield each("term", "Current Raft term; increases with each election", (group.raw.term for group in groups))
         yield each(
             "commit_index",
-            "Newest entry that this replica knows to be committed",
+            "Commit index of this replica",
             (group.raw.commit for group in groups),
         )
-        yield each("applied_index", "Newest entry that this replica has applied", (group.applied for group in groups))
+        yield each("applied_index", "Applied index of this replica", (group.applied for group in groups))
         yield each(
             "lag_entries",
             "Committed entries that this replica has not applied yet",
             (group.raw.commit - group.applied for group in groups),
         )
-        yield each("leader", "1 where this node leads the group", (group.leads for group in groups))
+        yield each("leader", "1 if this node leads the group", (group.leads for group in groups))
         yield each(
             "has_leader",
-            "1 where this replica knows a leader; without one the group serves nobody",
+            "1 if this replica knows a leader; a group without one is unavailable",
             (bool(group.leader_node) for group in groups),
         )
         yield each(
             "proposals_open",
-            "Proposals that wait to be committed and applied",
+            "Proposals waiting to be committed and applied",
             (len(group.proposals) for group in groups),
         )
 
@@ -193,50 +191,52 @@ class Metrics:
         log = self._node.log
         yield _one(
             "log_sync_seconds",
-            "Writes of the durable log to its disk, each synced; all writes of clients wait for one",
+            "Latency of synced writes to the durable log; every client write waits for one",
             log.syncs,
         )
-        yield _one("log_written_bytes_total", "Written to the durable log", log.bytes_written)
+        yield _one("log_written_bytes_total", "Bytes written to the durable log", log.bytes_written)
         yield _one(
-            "log_pinned_bytes", "Size of the durable log: what members or flushes still need", log.bytes_pinned()
+            "log_pinned_bytes",
+            "Size of the durable log, retained for lagging members and unflushed data",
+            log.bytes_pinned(),
         )
-        yield _one("log_queue", "Submissions that wait for the next write of the durable log", len(log.queue))
+        yield _one("log_queue", "Submissions queued for the next write of the durable log", len(log.queue))
 
     def _of_storage(self) -> Iterator[Metric]:
         node, settings, checkpointer = self._node, self._node.settings, self._maintenance.checkpointer
         compaction = self._maintenance.compaction
         stores = [machine.data.store for machine in node.machines.values()]
-        yield _one("memtable_bytes", "Points in memory, not in chunk files yet", checkpointer.memory_bytes())
+        yield _one(
+            "memtable_bytes", "Memory used by points not yet flushed to chunk files", checkpointer.memory_bytes()
+        )
         yield _one(
             "memtable_max_bytes",
-            "Above it inserts wait and are refused (memtable_memory_mb)",
+            "Memtable memory limit (memtable_memory_mb); above it, inserts wait and are then rejected",
             settings.memtable_bytes_max,
         )
-        yield _one("flush_seconds", "Memtables written to chunk files", checkpointer.flushes)
-        yield _one(
-            "flushed_bytes_total", "Memory of the memtables that were written to files", checkpointer.flushed_bytes
-        )
-        yield _one(
-            "flush_queue", "Memtables that are being flushed or wait for it", sum(one.sealed() for one in stores)
-        )
-        yield _one("compaction_seconds", "Compactions: several chunk files made one", compaction.runs)
-        yield _one("compaction_written_bytes_total", "Written by compactions", compaction.written_bytes)
+        yield _one("flush_seconds", "Memtables flushed to chunk files", checkpointer.flushes)
+        yield _one("flushed_bytes_total", "Bytes of memtable memory flushed to chunk files", checkpointer.flushed_bytes)
+        yield _one("flush_queue", "Memtables being flushed or queued for a flush", sum(one.sealed() for one in stores))
+        yield _one("compaction_seconds", "Compactions, each merging several chunk files into one", compaction.runs)
+        yield _one("compaction_written_bytes_total", "Bytes written by compactions", compaction.written_bytes)
         yield _one(
             "damaged_units",
-            "Storage group and time partition pairs whose files cannot be read here",
+            "Shards whose files cannot be read on this node",
             sum(len(one.corrupt) for one in stores),
         )
         free: list[Sample] = [
             ((path,), node.world.files.free_bytes(path))
             for path in dict.fromkeys((*settings.data_paths, settings.wal_path))
         ]
-        yield Metric("disk_free_bytes", "Free space where this directory lies", free, ("directory",))
+        yield Metric("disk_free_bytes", "Free space on the file system of this directory", free, ("directory",))
         yield _one(
-            "disk_reserve_bytes", "With less free space than this, inserts are refused", settings.disk_free_min_bytes
+            "disk_reserve_bytes",
+            "Disk reserve; with less free space, inserts are rejected",
+            settings.disk_free_min_bytes,
         )
         yield _one(
             "snapshots_sending",
-            "Snapshots on their way from this node to replicas that lag",
+            "Snapshots being sent from this node to lagging replicas",
             len(self._maintenance.sender.progress()),
         )
 
@@ -244,7 +244,7 @@ class Metrics:
         stores = [machine.data.store for machine in self._node.machines.values()]
         yield _one(
             "file_cache_bytes",
-            "What is remembered of chunk files: indexes and decoded pages",
+            "Memory used to cache indexes and decoded pages of chunk files",
             sum(one.cached_bytes() for one in stores),
         )
         caches = cache_statistics()
@@ -268,17 +268,21 @@ class Metrics:
             return Metric(f"peer_{name}", text, samples, ("peer",))
 
         all_of = found.values()
-        yield each("connected", "1 where this node has a connection to that one", (one.connected for one in all_of))
+        yield each("connected", "1 if this node is connected to the peer", (one.connected for one in all_of))
         yield each(
             "sent_bytes_total",
-            "Sent on the connections that this node has opened to that one",
+            "Bytes sent on this node's outgoing connections to the peer",
             (one.sent for one in all_of),
         )
-        yield each("received_bytes_total", "Received there: answers", (one.received for one in all_of))
-        yield each("unsent_bytes", "Waiting to be sent to that node", (one.unsent for one in all_of))
-        yield each("calls_open", "Calls that the node has not answered yet", (one.calls for one in all_of))
+        yield each(
+            "received_bytes_total",
+            "Bytes received on this node's outgoing connections to the peer",
+            (one.received for one in all_of),
+        )
+        yield each("unsent_bytes", "Bytes queued for the peer", (one.unsent for one in all_of))
+        yield each("calls_open", "Calls awaiting a response from the peer", (one.calls for one in all_of))
         yield each(
             "dropped_total",
-            "Batches of Raft messages that were not sent: no connection, or too much unsent",
+            "Raft message batches dropped because the peer was disconnected or its send queue was full",
             (one.dropped for one in all_of),
         )

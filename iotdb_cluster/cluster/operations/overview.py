@@ -30,7 +30,7 @@ class Overview:
 
     async def tell(self, session: Session, commands: Sequence[str]) -> dict[str, Any]:
         """By command; one that fails has an `error`. Raises 602 for users who may not maintain the cluster."""
-        check(ALLOWED.issuperset(commands), "the console changes nothing: it asks for %s", commands)
+        check(ALLOWED.issuperset(commands), "the console is read-only, but it requested %s", commands)
         await self._privileges.require(session, "SHOW_NODES", deadline=self._node.deadline(PERMIT_MS))
         return dict(zip(commands, await asyncio.gather(*map(self._part, commands)), strict=True))
 

@@ -107,7 +107,7 @@ class Restore:
             points = _Points(self._node.world, self._writer, source, job)
             await points.restore()
             await metadata.install_definitions()
-            job.enter("compares with the backup", len(source.paths), "storage groups")
+            job.enter("comparing with the backup", len(source.paths), "storage groups")
             interval = self._node.partition_interval
             expected = await self._node.world.workers.run(source.digests, interval, points.left_out, pool=Pool.LONG)
         finally:
@@ -145,7 +145,7 @@ class Restore:
             description = json.loads(read_file(files, f"{directory}/{BACKUP_FILE}"))
             if description.get("version") != BACKUP_VERSION:
                 raise CorruptData(
-                    f"the backup has version {description.get('version')}, this program supports {BACKUP_VERSION}"
+                    f"the backup has version {description.get('version')}, this release supports {BACKUP_VERSION}"
                 )
             return self._verified(directory, description, job)
         except (AttributeError, KeyError, TypeError, ValueError) as error:
@@ -159,7 +159,7 @@ class Restore:
         if crc32c.crc32c(meta) != description["meta"]["crc32c"]:
             raise CorruptData(f"{directory}/{META_FILE} does not match its checksum")
         total = sum(size for group in description["groups"] for _, size, _ in group["files"])
-        job.enter("verifies the backup", total, "bytes")
+        job.enter("verifying the backup", total, "bytes")
         for group in description["groups"]:
             for path, size, crc in group["files"]:
                 _verify(files, f"{directory}/{group_directory(group['group'])}/{path}", size, crc)
@@ -171,7 +171,7 @@ class Restore:
             opened = DataGroup.open(group["group"], overlay, f"{directory}/{group_directory(group['group'])}")
             groups.append(opened)
             if opened.store.corrupt:
-                raise CorruptData(f"group {group['group']} of the backup is damaged: {opened.store.corrupt}")
+                raise CorruptData(f"group {group['group']} of the backup is corrupt: {opened.store.corrupt}")
         fingerprint = hashlib.sha256(json.dumps(description, sort_keys=True).encode()).hexdigest()
         return _Source(fingerprint, state, groups, {one.id: one.path for one in state.storage_groups(hidden=True)})
 
@@ -185,9 +185,7 @@ class Restore:
             here, there = (of["partition_interval_ms"] / PER_SECOND[precision] for of in (ours, theirs))
             unequal = f"partition_interval is {here:g} here and {there:g} in the backup"
         if unequal:
-            raise CallerError(
-                Status.ILLEGAL_PARAMETER, f"{unequal}: create the new cluster with the value of the one backed up"
-            )
+            raise CallerError(Status.ILLEGAL_PARAMETER, f"{unequal}: create the new cluster with the backup's value")
 
     # --- schema -------------------------------------------------------------------------------------------------------
 
@@ -195,7 +193,7 @@ class Restore:
         """Create storage groups and series, except those of an earlier attempt; the number of series."""
         trees = {number: source.tree_of(number) for number in source.paths}
         total = sum(len(tree) for tree in trees.values() if tree is not None)
-        job.enter("creates series", total, "series")
+        job.enter("creating series", total, "series")
         for number, path in sorted(source.paths.items(), key=lambda item: item[1]):
             existing = self._node.meta.state.storage_group_of(path)
             if is_table_path(path):
@@ -248,7 +246,7 @@ class _Points:
             if key[0] in self._source.paths
         ]
         self._job.enter(
-            "writes points", sum(sum(f.bytes for f in group.store.files_of(unit)) for group, unit in units), "bytes"
+            "writing points", sum(sum(f.bytes for f in group.store.files_of(unit)) for group, unit in units), "bytes"
         )
         trees = {number: self._source.tree_of(number) for number in self._source.paths}
         inserts: set[asyncio.Task[None]] = set()

@@ -159,7 +159,7 @@ class StatusCommands:
             owner, _ = state.owner_of_slot(state.slot_map.schema_slot_of(group.path))
             return {"known": True, "partitions": [[0, 0, self._texts(owner)]]}
         if not {"start", "end"} <= request.keys():
-            raise CallerError(Status.ILLEGAL_PARAMETER, "a start and an end of the time range are needed")
+            raise CallerError(Status.ILLEGAL_PARAMETER, "the time range needs a start and an end")
         now = from_ms(self._node.world.clock.wall_ms(), self._node.settings.timestamp_precision)
         start = now if request.get("from_now") else int(request["start"])
         end = now if request.get("to_now") else int(request["end"])
@@ -275,7 +275,9 @@ class StatusCommands:
                 equal = len(set(digests.values())) == 1
                 return {"group": group.id, "applied": indexes.pop(), "digests": digests, "equal": equal}
             index = max(indexes, default=0)
-        raise CallerError(Status.TIME_OUT, f"cannot compare the replicas of group {group.id} during writes, try later")
+        raise CallerError(
+            Status.TIME_OUT, f"cannot compare the replicas of group {group.id} during writes, try again later"
+        )
 
     async def _ask_digest(self, group: int, node: int, index: int, deadline: Deadline) -> tuple[int, str] | None:
         question = messages.AtIndex(group, index)

@@ -109,8 +109,8 @@ class AdmissionControl:
         if used + size > self._settings.memtable_bytes_max:
             raise NoMemory(
                 Status.WRITE_PROCESS_REJECT,
-                f"memtables use {used // MIB} of {self._settings.memtable_bytes_max // MIB} MiB, as writes are faster "
-                "than flushes: try again",
+                f"memtables use {used // MIB} of {self._settings.memtable_bytes_max // MIB} MiB, because writes are "
+                "faster than flushes: try again",
             )
         short = [node for node in voters if self.lacks_space(node)]
         if not short:
@@ -119,7 +119,7 @@ class AdmissionControl:
         if 2 * (len(voters) - len(short)) <= len(voters):
             raise CallerError(Status.WRITE_PROCESS_REJECT, reason + "inserts are refused until there is more space")
         if self._me in short:
-            raise NoDisk(Status.WRITE_PROCESS_REJECT, reason + "another node is about to lead, try again")
+            raise NoDisk(Status.WRITE_PROCESS_REJECT, reason + "leadership is moving to another node, try again")
 
     def _check_window(self, group: Group) -> None:
         waiting = group.raw.last_index - group.raw.commit

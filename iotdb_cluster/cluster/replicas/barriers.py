@@ -66,7 +66,7 @@ async def current_here(driver: Driver, numbers: Iterable[int], deadline: Deadlin
             await driver.read_barriers(groups)
     except TimeoutError:
         raise CallerError(
-            Status.CONSISTENCY_FAILURE, f"no majority of groups {sorted(numbers)} has answered in time: try again"
+            Status.CONSISTENCY_FAILURE, f"no majority of groups {sorted(numbers)} responded in time: try again"
         ) from None
 
 
@@ -84,7 +84,7 @@ async def barrier_at_leader(
         lacking = group.raw.commit - group.applied
         raise CallerError(
             Status.CONSISTENCY_FAILURE,
-            f"this replica of group {number} lacks {lacking} entries, max_read_log_lag allows {lag_max}: try again",
+            f"this replica of group {number} is {lacking} entries behind, max_read_log_lag allows {lag_max}: try again",
         )
     if consistency != "strong":
         return group

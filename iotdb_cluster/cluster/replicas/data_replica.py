@@ -71,7 +71,7 @@ class DataMachine:
 
     def received(self, candidate: DataGroup, term: int) -> None:
         """Take a replica that was opened from received files; the snapshot's message may be accepted now."""
-        check(self.candidate is None, "group %d has a candidate already", self.data.number)
+        check(self.candidate is None, "group %d already has a candidate", self.data.number)
         self.candidate, self._candidate_term = candidate, term
 
     def takes(self, index: int, term: int) -> bool:

@@ -114,7 +114,7 @@ class ForcedRecovery:
                 try:
                     ends[replica.id] = await self._node.ask(replica.node, LOG_END, question, ASK_MS)
                 except CallerError as error:
-                    missing = f"node {replica.node} has not said where its log ends: {error.message}"
+                    missing = f"node {replica.node} has not reported its last log index: {error.message}"
             known = {end.elected for end in ends.values() if end.generation == record.generation}
             if known:
                 check(

@@ -123,7 +123,7 @@ class Gossip:
             await self._node.ask(node, GOSSIP, update, GOSSIP_MS, Channel.META)
             self._links.reached(node, Channel.META)
         except CallerError as error:
-            logger.debug("node %d did not take the gossip: %s", node, error)
+            logger.debug("cannot send gossip to node %d: %s", node, error)
         finally:
             self._unanswered.discard(node)
 

@@ -345,8 +345,8 @@ class Replicas:
     async def _skip_to_checkpoint(self, view: ReplicaLog, replica: int, data: DataGroup) -> None:
         """After an accepted loss of log entries that the newest checkpoint includes: go on behind that checkpoint."""
         logger.warning(
-            "group %d: after an accepted loss the log ends at %d; it continues behind the checkpoint at %d, which "
-            "has the lost entries",
+            "group %d: after an accepted loss the log ends at %d; it continues after the checkpoint at %d, which has "
+            "the lost entries",
             data.number,
             view.last_index(),
             data.applied,
@@ -468,7 +468,7 @@ class Replicas:
                 if self._is_on(group, message.source, node) and not declined:
                     self._driver.step(group, message)
         except CorruptData as error:
-            logger.warning("dropped a damaged batch of Raft messages from node %d: %s", identity.node, error)
+            logger.warning("dropped a corrupt batch of Raft messages from node %d: %s", identity.node, error)
 
     def _is_on(self, group: Group, replica: int, node: int) -> bool:
         """Whether a member's replica is on a node; members of the meta group may write before meta's state has them."""

@@ -105,7 +105,7 @@ class MetaAccess:
                 while self.state.members_changed <= seen:
                     await self.change()
         except (CallerError, TimeoutError) as error:
-            logger.debug("slots are moving, and meta has not decided where to: %s", error)
+            logger.debug("slots are moving, and the meta group has not decided their owner yet: %s", error)
         finally:
             deadline.waits.add("slots move", began_ms - limit.left_ms)
 
@@ -130,7 +130,7 @@ class MetaAccess:
                 await self._driver.wait_applied(self._group, asked.index)
         except TimeoutError:
             raise CallerError(
-                Status.TIME_OUT, f"timed out before entry {asked.index} of meta was applied here"
+                Status.TIME_OUT, f"timed out before entry {asked.index} of the meta group was applied on this node"
             ) from None
 
     async def propose_at(self, level: int, command: Callable[[RequestId], bytes], deadline: Deadline) -> Any:
@@ -165,5 +165,5 @@ class MetaAccess:
         try:
             await self.barrier(deadline)
         except CallerError as error:  # it is decided all the same, and strong reads bring their own barrier
-            logger.debug("a decision is not applied here yet: %s", error.message)
+            logger.debug("a committed meta command is not applied on this node yet: %s", error.message)
         return value

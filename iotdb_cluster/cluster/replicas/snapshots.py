@@ -125,7 +125,7 @@ class SnapshotSender:
                 await self._transfer(transfer, copy, progress)
             logger.info("group %d: node %d has snapshot %d", group.id, node, snapshot.index)
         except (CallerError, CorruptData, OSError) as error:
-            reason = str(error) or f"timed out after {self._timeout_s:.0f} s, the next attempt continues it"
+            reason = str(error) or f"timed out after {self._timeout_s:.0f} s; the next attempt resumes the transfer"
             logger.warning("group %d: sending a snapshot to node %d failed: %s", group.id, node, reason)
             return None
         finally:
@@ -328,7 +328,7 @@ class SnapshotReceiver:
 
             def write() -> None:
                 if crc32c.crc32c(data) != asked.crc:
-                    raise CorruptData(f"a piece of {len(data)} bytes does not match its checksum")
+                    raise CorruptData(f"a block of {len(data)} bytes does not match its checksum")
                 incoming.stage.write(asked.file, asked.offset, data)
 
             await self._work(incoming, write)
@@ -409,7 +409,9 @@ def _open(world: World, number: int, directory: str, position: tuple[int, int]) 
             return data
         found, corrupt = (data.applied, data.applied_term), data.store.corrupt
         data.close()
-        raise CorruptData(f"{directory}: the snapshot should be at {position}, is at {found}; damaged units: {corrupt}")
+        raise CorruptData(
+            f"{directory}: the snapshot should be at {position}, is at {found}; corrupt shards: {corrupt}"
+        )
     except SystemFault:
         world.files.remove_tree(directory)
         raise

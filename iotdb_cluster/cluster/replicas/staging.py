@@ -153,14 +153,14 @@ class Stage:
         """Write the next piece of a file. Raises CorruptData for another piece, or if the file's checksum is wrong."""
         file = self._wanted[number]
         if file in self._complete or offset + len(data) > file.size:
-            raise CorruptData(f"{file.path}: the piece at offset {offset} was not asked for")
+            raise CorruptData(f"{file.path}: the block at offset {offset} was not requested")
         if file != self._current or self._part is None:
             self._close_part()
             if offset == 0:
                 self._current, self._part = file, self._files.open(f"{self.directory}/{file.path}{_PART}", create=True)
                 self._part.truncate(0)
         if self._part is None or offset != self._offset:
-            raise CorruptData(f"{file.path}: a piece for offset {offset}, but {self._offset} bytes are here")
+            raise CorruptData(f"{file.path}: received a block for offset {offset}, but {self._offset} bytes are stored")
         self._part.write(offset, data)
         self._offset += len(data)
         self._crc = crc32c.crc32c(data, self._crc)
@@ -170,7 +170,7 @@ class Stage:
     def _finish_file(self, file: Wanted, part: File) -> None:
         if self._crc != file.crc32c:
             self._close_part()
-            raise CorruptData(f"{file.path}: {file.size} bytes with a checksum other than {file.crc32c}")
+            raise CorruptData(f"{file.path}: {file.size} bytes do not match the checksum {file.crc32c}")
         part.sync()
         self._close_part()
         path = f"{self.directory}/{file.path}"

@@ -94,7 +94,9 @@ class StepDown:
             for voters in filter(None, (members.incoming, members.outgoing)):
                 lost = sorted(group.nodes[voter] for voter in voters if group.nodes.get(voter) in cut)
                 if 2 * len(lost) >= len(voters):
-                    return f"the meta or data port does not work between this node and nodes {lost}; check the firewall"
+                    return (
+                        f"the meta or data port is unreachable between this node and nodes {lost}; check the firewall"
+                    )
         if now - progress.advanced_ms > STALL_FACTOR * cut_ms:
             return f"its log has made no progress for {(now - progress.advanced_ms) / 1000:.0f} s"
         return ""

@@ -132,10 +132,12 @@ class PointServing:
 
     def _unreadable(self, number: int, damage: CorruptData) -> CallerError:
         """The error for damaged data: the caller retries until another member leads, or the unit is repaired."""
-        logger.warning("group %d: a read has met damaged data: %s", number, damage)
+        logger.warning("group %d: a read found corrupt data: %s", number, damage)
         if self._node.machines[number].alone:
-            return CallerError(Status.INTERNAL_SERVER_ERROR, f"a file is damaged, and there is no other copy: {damage}")
-        return NotReady(f"group {number}: a file of this replica is damaged and being replaced by a copy: try again")
+            return CallerError(Status.INTERNAL_SERVER_ERROR, f"a file is corrupt, and there is no other copy: {damage}")
+        return NotReady(
+            f"group {number}: a file of this replica is corrupt and being repaired from another replica: try again"
+        )
 
     async def open_scan(self, asked: ReadPoints, deadline: Deadline) -> messages.Cursor:
         request = await self._request(asked)
@@ -161,7 +163,7 @@ class PointServing:
         cursor = self._cursors.get(number)
         if cursor is None or cursor.busy:
             why = self._ended.get(number, "it was idle too long, or its node restarted")
-            raise CallerError(Status.QUERY_ID_NOT_EXIST, f"the query's cursor has ended ({why}): run the query again")
+            raise CallerError(Status.QUERY_ID_NOT_EXIST, f"the query's cursor was closed ({why}): run the query again")
         cursor.busy = True
         encoded: bytes
         try:
@@ -253,5 +255,5 @@ def _compute(units: list[Unit], request: Request) -> bytes:
     elif isinstance(request, Nearest):
         answer = nearest(units, request.series, request.time, request.low, request.high)
     else:
-        raise CallerError(Status.INTERNAL_SERVER_ERROR, f"{type(request).__name__} is no read of points")
+        raise CallerError(Status.INTERNAL_SERVER_ERROR, f"{type(request).__name__} is not a point read request")
     return codec.encode_answer(request, answer)

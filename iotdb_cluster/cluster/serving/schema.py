@@ -46,7 +46,7 @@ class SchemaServing:
         if asked.question not in _QUESTIONS and asked.question != SETS and asked.question not in TABLE_QUESTIONS:
             raise CallerError(
                 Status.UNSUPPORTED_OPERATION,
-                f"node {node.id} does not know the request {asked.question!r}: finish the upgrade of all nodes",
+                f"node {node.id} does not support the request {asked.question!r}: finish the upgrade of all nodes",
             )
         await barrier_at_leader(node.driver, asked.group, asked.consistency, deadline, node.settings.read_lag_max)
         data = node.machines[asked.group].data

@@ -352,4 +352,4 @@ class WriteServing:
                     return
             except TimeoutError:
                 continue
-        raise OutcomeUnknown("the delete has begun and is being carried out")
+        raise OutcomeUnknown("the delete is still in progress and will complete")

@@ -180,7 +180,7 @@ class Calls:
         found: dict[int, Answer] = {}
         for node, answer in zip(asked, await self.call_each(asked, method, question, deadline), strict=True):
             if isinstance(answer, CallerError):
-                logger.info("node %d did not answer %s: %s", node, method, answer.message)
+                logger.info("node %d did not respond to %s: %s", node, method, answer.message)
             else:
                 found[node] = answer
         return found

@@ -69,7 +69,7 @@ def read_answer(data: bytes | memoryview) -> memoryview:
     """The answer's own bytes; raises the error that it carries instead."""
     view = memoryview(data)
     if not len(view) or view[0] > 1:
-        raise CorruptData("an answer between nodes begins with neither 0 (success) nor 1 (failure)")
+        raise CorruptData("a response from another node begins with neither 0 (success) nor 1 (failure)")
     if view[0] == 1:
         raise error_of(msgspec.json.decode(split(view[1:])[0], type=Failure))
     return view[1:]

@@ -29,7 +29,7 @@ RESPONSE_WEIGHT = 0.2  # of the newest measurement in the moving average
 RESPONSE_HALF_LIFE_MS = 10_000  # of a measurement
 ATTEMPT_MS_MAX = 5_000  # of one attempt without a sign of life: a dead node must not use up the whole deadline
 SUSPECT_MS = 600  # the same for a node whose data port is known to be cut
-_FORMING = "the cluster is still forming, try again"
+_FORMING = "the cluster is still bootstrapping, try again"
 
 
 class ResponseTimes:
@@ -56,7 +56,7 @@ class ResponseTimes:
 
 async def no_sign_of_life(node: int, _: float) -> None:
     """For `Leaders` that cannot ask: an attempt gets half of its time, however busy its node is."""
-    raise CallerError(Status.NO_CONNECTION, f"node {node} was not asked")
+    raise CallerError(Status.NO_CONNECTION, f"node {node} was not contacted")
 
 
 class _Attempt:
@@ -162,7 +162,7 @@ class Leaders:
         except TimeoutError:
             if not attempt.limit.expired():
                 raise
-            raise OutcomeUnknown(f"node {node} did not answer, or is no longer the leader") from None
+            raise OutcomeUnknown(f"node {node} did not respond, or is no longer the leader") from None
         finally:
             del running[attempt]
             attempt.end()
@@ -221,7 +221,7 @@ class Leaders:
                     else:
                         answer = await attempt(node, deadline)
                     self._hints[group] = node
-                    self._waited(deadline, f"group {group}, answer of node {node}", began_ms)
+                    self._waited(deadline, f"group {group}, response from node {node}", began_ms)
                     return answer
                 except NotLeader as error:
                     failure, hint = error, error.leader

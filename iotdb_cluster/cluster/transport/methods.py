@@ -87,7 +87,7 @@ class _Decoder:
         try:
             value = self._json.decode(text)
         except msgspec.MsgspecError as error:
-            raise CorruptData(f"a message between nodes is not a valid {self._name}: {error}") from None
+            raise CorruptData(f"a message from another node is not a valid {self._name}: {error}") from None
         return msgspec.structs.replace(value, buffers=buffers) if self._has_buffers else value
 
 

@@ -185,7 +185,8 @@ class PeerPorts:
                 if name not in FOR_STRANGERS and not self._is_member(identity):
                     raise CallerError(
                         Status.START_UP_ERROR,
-                        f"only members of this cluster may ask for {name!r}: cluster_name must be that of its nodes",
+                        f"only members of this cluster may request {name!r}: cluster_name must be the same on all "
+                        "nodes",
                     )
                 deadline = Deadline(self._world, timeout_ms)
                 if not is_read:

@@ -27,7 +27,7 @@ Here: TypeAlias = Callable[[int, Sequence[bytes], Sequence[BlocksByUnit], Deadli
 GROUP = struct.Struct(">I")  # in front of a proposed entry
 PAUSE_MS_FIRST = 5
 PAUSE_MS_MAX = 100
-_NOT_ASKED = NotLeader(0, "the group was not asked")  # how an entry stands that was not proposed yet
+_NOT_ASKED = NotLeader(0, "the request was not sent to the group")  # how an entry stands that was not proposed yet
 
 
 @dataclass(slots=True)

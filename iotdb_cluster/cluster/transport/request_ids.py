@@ -22,7 +22,7 @@ class RequestIds:
         if self._next - self._low >= REQUESTS_AHEAD_MAX:
             raise CallerError(
                 Status.WRITE_PROCESS_REJECT,
-                f"a request of this node is still open after {REQUESTS_AHEAD_MAX} newer ones, try again",
+                f"a request of this node is still pending after {REQUESTS_AHEAD_MAX} newer ones, try again",
             )
         sequence = self._next
         self._next += 1

@@ -84,8 +84,8 @@ LONG_NAME_CHARS = 1_000  # longer names of columns count against the memory budg
 
 def too_many_substitutes() -> CallerError:
     return refuse(
-        f"the wildcards of one expression stand for more than {SUBSTITUTES_MAX} columns: use ALIGN BY DEVICE, "
-        "GROUP BY LEVEL with fewer groups, SLIMIT, or a narrower pattern"
+        f"the wildcards of one expression expand to more than {SUBSTITUTES_MAX} columns: use ALIGN BY DEVICE, GROUP "
+        "BY LEVEL with fewer groups, SLIMIT, or a narrower pattern"
     )
 
 

@@ -46,7 +46,7 @@ def check_query(query: Query, options: QueryOptions) -> None:
     if query.tags and query.grouping is None and (query.limit is not None or query.slimit is not None):
         raise refuse("Limit or slimit are not supported yet in GROUP BY TAGS")
     if query.tags and any(not _is_of_series(item.expression) for item in query.items):
-        raise refuse("GROUP BY TAGS takes aggregations of series as they stand: expressions can't be used in it")
+        raise refuse("GROUP BY TAGS only supports aggregations of plain series: expressions can't be used in it")
     if query.tags and not times_of(query.where)[1]:
         raise refuse("Only time filters are supported in GROUP BY TAGS query")
     _check_order(query, aggregation)
@@ -83,7 +83,7 @@ def _check_items(query: Query, options: QueryOptions) -> None:
         _check_calls(node)
         is_label = options.legacy_clauses and isinstance(node, Constant) and node.kind is ConstantKind.STRING
         if _is_constant(node) and not is_label:
-            raise refuse("Constant operand is not allowed: every column has to read a series")
+            raise refuse("Constant operand is not allowed: every column must read a series")
 
 
 def _check_legacy_clauses(query: Query, options: QueryOptions) -> None:
@@ -101,7 +101,7 @@ def _check_legacy_clauses(query: Query, options: QueryOptions) -> None:
         raise refuse(f"{operation_of(query)} doesn't support disable align clause.")
     has_all = any(fill.only is None for fill in query.type_fills)
     if has_all and query.grouping is None and not options.point_fill_for_all_types:
-        raise refuse_statement("fill of all types needs GROUP BY")
+        raise refuse_statement("FILL without data types requires GROUP BY")
     for name in (node.name.upper() for node in nodes if isinstance(node, Call) and options.legacy_functions_only):
         if name not in LEGACY_FUNCTIONS:
             raise refuse(f"Failed to reflect UDF instance, because UDF {name} has not been registered.")

@@ -139,7 +139,7 @@ def _distinct(query: Query, columns: dict[Key, Kind], *, by_name: bool) -> tuple
     """Return the columns that the rows hold, and the position of each result column among them."""
     kinds = {name: kind for (_, name), kind in columns.items()}
     if by_name and "Device" in kinds:
-        raise refuse("ALIGN BY DEVICE has a column named Device of its own: give the measurement an alias with AS")
+        raise refuse("ALIGN BY DEVICE already has a column named Device: give the measurement an alias with AS")
     if by_name and any(kinds[name] != kind for (_, name), kind in columns.items()):
         raise different_types()
     held: dict[Key, Kind] = {}

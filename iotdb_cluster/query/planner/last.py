@@ -123,7 +123,7 @@ def _key(key: OrderKey) -> SortKey:
     word = key.expression.text.upper() if isinstance(key.expression, Path) else ""
     places = ["TIMESERIES", "VALUE", "DATATYPE"]
     if word not in places:
-        raise refuse("Last queries are sorted by time, timeseries, value or datatype only")
+        raise refuse("Last queries can only be sorted by time, timeseries, value or datatype")
     return SortKey(places.index(word), key.descending)
 
 

@@ -236,7 +236,7 @@ def key_value(key: OrderKey, compiler: Compiler, prefix: str) -> Value:
     if len(found) > 1:
         raise refuse(f"{path} in order by clause shouldn't refer to more than one timeseries.")
     if found[0].kind == BLOB:
-        raise refuse("a BLOB has no order: leave it out of ORDER BY")
+        raise refuse("BLOB values cannot be sorted: remove the column from ORDER BY")
     return found[0]
 
 
@@ -477,12 +477,12 @@ def aggregated_rows(
         case ByVariation(node) | ByCount(node) | ByCondition(node):
             found = compiler.values(node)
             if not found:
-                raise refuse("the expression of GROUP BY stands for no series")
+                raise refuse("the GROUP BY expression matches no series")
             if len(found) > 1:
                 raise refuse("the expression in group by clause shouldn't refer to more than one timeseries.")
             key = found[0]
     if isinstance(grouping, ByCount) and grouping.size < 1:
-        raise refuse("GROUP BY COUNT needs a number of rows above 0", EXECUTE_ERROR)
+        raise refuse("GROUP BY COUNT requires a row count greater than 0", EXECUTE_ERROR)
     if isinstance(grouping, ByVariation) and grouping.delta and key is not None and not key.kind.is_number:
         raise refuse("Only support numeric type when delta != 0")
     if isinstance(grouping, ByCondition) and key is not None and key.kind != BOOLEAN:

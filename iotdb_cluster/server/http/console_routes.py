@@ -49,7 +49,7 @@ def add_console(router: web.UrlDispatcher, node: Watched, answering: Callable[[C
         told = await node.overview(session, ("checkup", "groups"))
         for part in told.values():
             if "error" in part or part.get("forming"):
-                raise CallerError(Status.PARTITION_NOT_READY, part.get("error", "the cluster is being formed"))
+                raise CallerError(Status.PARTITION_NOT_READY, part.get("error", "the cluster is still bootstrapping"))
         return {"findings": [asdict(one) for one in findings(told["checkup"], told["groups"])]}
 
     for name, run in (("overview", overview), ("checkup", checkup)):

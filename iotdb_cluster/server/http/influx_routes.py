@@ -123,7 +123,7 @@ async def _session(site: Site, request: web.Request) -> Session:
     origin, fetch_site = request.headers.get("Origin"), request.headers.get("Sec-Fetch-Site", "none")
     if fetch_site not in ("none", "same-origin") or (origin and origin.partition("://")[2] != request.host):
         # A browser adds the password that it has stored to the requests of any site.
-        raise Refused(403, Status.NOT_LOGIN, "requests from pages of other sites are not accepted")
+        raise Refused(403, Status.NOT_LOGIN, "cross-site requests are not accepted")
     authorization = request.headers.get("Authorization")
     scheme, _, credentials = (authorization or "").partition(" ")
     if request.query.get("u"):
@@ -203,8 +203,10 @@ async def _flux(_: Site, __: web.Request) -> web.Response:
 
 async def _unknown(_: Site, request: web.Request) -> web.Response:
     if request.path in ("/write", "/api/v2/write"):
-        raise Refused(405, Status.ILLEGAL_PARAMETER, f"{request.path} takes POST")
-    raise Refused(404, Status.ILLEGAL_PARAMETER, "this port has /write, /api/v2/write, /query, /ping and /health")
+        raise Refused(405, Status.ILLEGAL_PARAMETER, f"{request.path} requires POST")
+    raise Refused(
+        404, Status.ILLEGAL_PARAMETER, "this port serves only /write, /api/v2/write, /query, /ping and /health"
+    )
 
 
 async def _ping(site: Site, request: web.Request) -> web.Response:

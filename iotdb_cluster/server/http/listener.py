@@ -120,7 +120,7 @@ class _Site:
             async with asyncio.timeout(WEB_FIGURES_MS_MAX / 1000):
                 metrics = await self._node_loop.run(tell())
         except TimeoutError:
-            logger.warning("the node has not told its metrics within %d ms", WEB_FIGURES_MS_MAX)
+            logger.warning("the node did not report its metrics within %d ms", WEB_FIGURES_MS_MAX)
             metrics = not_serving()
         except RuntimeError:  # the node has ended
             metrics = not_serving()
@@ -135,7 +135,7 @@ class _Site:
     def clients(self) -> Clients:
         found = self._node.clients
         if found is None:
-            raise Refused(503, Status.INTERNAL_SERVER_ERROR, "the node does not serve yet: try again in a moment")
+            raise Refused(503, Status.INTERNAL_SERVER_ERROR, "the node is not serving clients yet: try again later")
         return found
 
     async def session(self, request: web.Request, authorization: str | None) -> Session:
@@ -151,7 +151,9 @@ class _Site:
         if known is not None and known[0] == authorization:
             return known[1]
         if not (is_loopback(host) or self._node.web_plain_passwords or is_encrypted(request.transport)):
-            text = "this port takes passwords of other machines by TLS alone: use https (or set web_plain_passwords)"
+            text = (
+                "this port accepts passwords from other machines only over TLS: use https (or set web_plain_passwords)"
+            )
             raise Refused(403, Status.NOT_LOGIN, text)
         session = await self._node_loop.run(login(self.clients(), authorization, place_text(host, port), self._zone))
         self._sessions[request.transport] = (authorization or "", session)
@@ -259,7 +261,10 @@ async def _plainly(request: web.Request, handler: Callable[[web.Request], Awaita
     except CallerError as error:
         return _answered(failure(error))
     except web.HTTPNotFound:
-        text = "/console/, /metrics, /health, /ping, /rest/v2/query and others are here: see docs/rest.md\n"
+        text = (
+            "not found; this port serves /console/, /metrics, /health, /ping, /rest/v2/query and more: see "
+            "docs/rest.md\n"
+        )
         return web.Response(status=404, text=text)
     except web.HTTPMethodNotAllowed as error:
         text = f"{request.path} takes {' and '.join(sorted(error.allowed_methods))}"

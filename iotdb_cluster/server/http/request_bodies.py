@@ -64,9 +64,11 @@ class BodyReader:
                     parts.append(part)
                     size += len(part)
         except TimeoutError:
-            raise Refused(408, Status.TIME_OUT, f"the body has not arrived within {self._timeout_s:.0f} s") from None
+            raise Refused(408, Status.TIME_OUT, f"the body did not arrive within {self._timeout_s:.0f} s") from None
         except web.RequestPayloadError:
-            raise Refused(400, Status.ILLEGAL_PARAMETER, "the body is not valid HTTP: check its chunks") from None
+            raise Refused(
+                400, Status.ILLEGAL_PARAMETER, "the body is not valid HTTP: check its chunked encoding"
+            ) from None
         return b"".join(parts)
 
 
@@ -82,5 +84,5 @@ async def _plain(data: bytes, encoding: str, limit: int) -> bytes:
 
 
 def _too_large() -> Refused:
-    text = f"the body exceeds {WEB_BODY_BYTES_MAX // MIB} MiB: send fewer rows in a call"
+    text = f"the body exceeds {WEB_BODY_BYTES_MAX // MIB} MiB: send fewer rows per request"
     return Refused(413, Status.ILLEGAL_PARAMETER, text)

@@ -137,7 +137,7 @@ class Connection(asyncio.Protocol):
             connect = packets.read_connect(packet, self._version)
             session = await self._login(connect)
         except ProtocolError as error:
-            logger.info("the MQTT connection of %s is refused: %s", self._address, error)
+            logger.info("refused the MQTT connection from %s: %s", self._address, error)
             self._send(packets.refuse(self._version, error.reason))
             return None
         assigned_id = "" if connect.client_id else f"iotdb-assigned-{session.id}"
@@ -162,7 +162,7 @@ class Connection(asyncio.Protocol):
                 if not await self._handle_arrived(client, packet):
                     break
         except ProtocolError as error:
-            logger.warning("MQTT client %r at %s is disconnected: %s", client.id, self._address, error)
+            logger.warning("MQTT client %r at %s was disconnected: %s", client.id, self._address, error)
             self._closing_reason = error.reason
         finally:
             self._server.sessions.detach(client.state)

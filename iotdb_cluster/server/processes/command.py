@@ -34,7 +34,7 @@ def _run(arguments: Arguments, machine: Settings) -> int:
     try:
         return asyncio.run(_supervise(arguments, machine))
     except BadConfiguration as error:
-        logger.error("the processes do not start: %s", error)
+        logger.error("the processes cannot start: %s", error)
         return BAD_ARGUMENTS
     except (StrandedData, OSError) as error:
         logger.error("the data directory cannot be used: %s", error)
@@ -80,7 +80,9 @@ async def _wait_for_orphans(home: Path, asked: asyncio.Future[str]) -> None:
     for number in NUMBERS:
         while (pid := running_node(home, number)) is not None and not asked.done():
             if time.monotonic() > deadline:
-                raise BlockingIOError(f"process {number} of an earlier supervisor still runs with pid {pid}: end it")
+                raise BlockingIOError(
+                    f"process {number} of an earlier supervisor is still running with pid {pid}: stop it"
+                )
             await asyncio.wait([asked], timeout=PAUSE_S)
 
 
@@ -116,7 +118,9 @@ def _log_advice(machine: Settings, count: int, inventory: Inventory) -> None:
     memtable_mib = layout.process_settings(machine, 1, count).memtable_bytes_max // MIB
     logger.info("supervising %d processes, each with %d MiB for memtables", count, memtable_mib)
     if (memory_bytes := usable_bytes() // count) < layout.PROCESS_MEMORY_BYTES:
-        logger.warning("only %d MiB of memory per process; 1 GiB is recommended: run fewer", memory_bytes // MIB)
+        logger.warning(
+            "only %d MiB of memory per process; 1 GiB is recommended: run fewer processes", memory_bytes // MIB
+        )
     if inventory.is_new() and inventory.local_founders() > 1 and machine.replication > 1:
         logger.warning(
             "default_replica_num=%d keeps all replicas on this machine: that multiplies CPU and disk use, and does not "

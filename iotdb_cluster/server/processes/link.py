@@ -117,7 +117,7 @@ class _SharedServer:
         try:
             await self._loop.connect_accepted_socket(self._factory, connection)
         except OSError as error:
-            logger.debug("a connection to port %d ended at once: %s", self.port, error)
+            logger.debug("a connection to port %d closed immediately: %s", self.port, error)
             connection.close()
 
 

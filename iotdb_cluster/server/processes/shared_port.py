@@ -116,7 +116,7 @@ class SharedPort:
         except (BlockingIOError, ConnectionAbortedError):
             return
         except OSError as error:
-            logger.error("port %d accepts no connections for %.0f s: %s", self._place[1], ACCEPT_PAUSE_S, error)
+            logger.error("port %d is not accepting connections for %.0f s: %s", self._place[1], ACCEPT_PAUSE_S, error)
             self._pause_for(ACCEPT_PAUSE_S)
             return
         first = zlib.crc32(peer[0].encode()) % len(self._channels) + 1 if self._sticky else 0

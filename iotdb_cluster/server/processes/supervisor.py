@@ -83,7 +83,7 @@ class Supervisor:
                 port.close()
         if self._stop_code is not None:
             return self._stop_code
-        logger.warning("no process is left; the supervisor stops")
+        logger.warning("no process is left; the supervisor is stopping")
         return next((code for code in codes if code not in (DONE, REFUSED)), REFUSED)
 
     def stop(self, code: int = DONE) -> None:

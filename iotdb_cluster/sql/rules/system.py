@@ -176,7 +176,7 @@ class SystemRules:
     def unsupported(self, *words: Token) -> st.Unsupported:
         subject = words[-2].upper()
         if subject == "VIEW":
-            text = "View is not supported: name the series itself"
+            text = "View is not supported: use the source series"
             return st.Unsupported("CREATE_VIEW", Status.INTERNAL_SERVER_ERROR, text)
         name, advice = next((name, advice) for name, subjects, advice in _UNSUPPORTED if subject in subjects.split())
         text = f"{name.replace('_', ' ')} is not supported: {advice}"

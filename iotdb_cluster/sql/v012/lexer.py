@@ -162,7 +162,7 @@ class StatementLexer(Lexer):
             elif kind == "_NOW" and _CALL.match(text, start + len(value)):
                 kind = "NOW"
             if count >= STATEMENT_TOKENS_MAX:
-                raise syntax_error(text, start, f"more than {STATEMENT_TOKENS_MAX} words and symbols")
+                raise syntax_error(text, start, f"more than {STATEMENT_TOKENS_MAX} tokens")
             yield Token(kind, value, start)
             if before != "_TOP" or kind != "INT":
                 before = kind

@@ -162,7 +162,7 @@ def _check_table_times(table: TableGroup) -> None:
     rising[table.starts[1:-1] - 1] = True
     in_order = rising.all() and (np.diff(table.devices) > 0).all()
     if not in_order or (int(times.min()), int(times.max())) != (table.first_time, table.last_time):
-        raise CorruptData(f"{table.pages.path}: the rows of table group {table.number} are not what the index says")
+        raise CorruptData(f"{table.pages.path}: the rows of table group {table.number} do not match the index")
 
 
 def _check_times(file: ChunkFile, group: Group, first: int, last: int) -> None:
@@ -174,7 +174,7 @@ def _check_times(file: ChunkFile, group: Group, first: int, last: int) -> None:
     if not ascending or not (
         np.array_equal(times[starts], group.first_times) and np.array_equal(times[ends], group.last_times)
     ):
-        raise CorruptData(f"{file.info.path}: the times of row group {group.number} are not what its head says")
+        raise CorruptData(f"{file.info.path}: the timestamps of row group {group.number} do not match its header")
 
 
 def _check_column(file: ChunkFile, group: Group, place: int, key: tuple[str, DataType]) -> None:
@@ -198,8 +198,8 @@ def _check_column(file: ChunkFile, group: Group, place: int, key: tuple[str, Dat
             counted = stored["count"] > 0
             if not np.array_equal(stored[field][counted], expected[field][counted], equal_nan=field.startswith("sum")):
                 raise CorruptData(
-                    f"{file.info.path}: {field} of {name} in page {page} of row group {group.number} is not what the"
-                    " page holds"
+                    f"{file.info.path}: {field} of {name} in page {page} of row group {group.number} does not match "
+                    "the page's content"
                 )
         if not np.array_equal(stored["count"], expected["count"]):
             raise CorruptData(

@@ -44,12 +44,12 @@ class Fields:
         try:
             return cls(bytes(lz4.block.decompress(packed, uncompressed_size=size)), name)
         except lz4.block.LZ4BlockError as error:
-            raise CorruptData(f"{name}: an index cannot be unpacked: {error}") from error
+            raise CorruptData(f"{name}: an index cannot be decompressed: {error}") from error
 
     def take(self, length: int) -> bytes:
         part = self._data[self._offset : self._offset + length]
         if len(part) != length:
-            raise CorruptData(f"{self._name} is {len(self._data)} bytes long, too short for what it says it holds")
+            raise CorruptData(f"{self._name} is {len(self._data)} bytes long, too short for its declared content")
         self._offset += length
         return part
 
@@ -132,7 +132,7 @@ class PageReader:
     def times(self, record: PageRecord, rows: int) -> Int64Array:
         column = self.cells(DataType.INT64, record, NO_BITMAP, rows)
         if column is None or column.valid is not None or isinstance(column.values, TextColumn):
-            raise CorruptData(f"{self.path}: a page of {rows} rows has no times")
+            raise CorruptData(f"{self.path}: a page of {rows} rows has no timestamps")
         return column.values
 
     def some_numbers(self, kind: DataType, record: PageRecord, parts: Parts, out: Array) -> None:

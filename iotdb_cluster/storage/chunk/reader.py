@@ -410,7 +410,7 @@ class GroupSource:
         key = self._wanted[0]
         column = self._file.cells(self._group, self._group.places[key], key[1], page)
         if column is None:
-            raise CorruptData(f"{self._file.info.path}: a page without cells has statistics that count some")
+            raise CorruptData(f"{self._file.info.path}: an empty page has statistics with a nonzero count")
         return [column[part] for part in parts.slices()]
 
     def _load(self, page: int) -> Table:

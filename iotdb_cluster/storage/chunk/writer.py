@@ -204,7 +204,7 @@ class GroupWriter:
         """The next page of rows."""
         count = len(table)
         check(0 < count <= self._page_rows, "a page of %d rows", count)
-        check(self.rows % self._page_rows == 0, "a page of %d rows behind %d", count, self.rows)
+        check(self.rows % self._page_rows == 0, "a page of %d rows after %d", count, self.rows)
         times = np.ascontiguousarray(table.times)
         if not self.rows:
             self.first_time = int(times[0])

@@ -31,16 +31,16 @@ def encode_bytes(plain: bytes, level: int) -> Encoded:
 def decode_bytes(codec: int, version: int, data: bytes, size: int) -> bytes:
     """At most `size` bytes: it bounds what lz4 and zstd may make of damaged ones. CorruptData."""
     if version != CODEC_VERSION:
-        raise CorruptData(f"a page has codec version {version}, this program knows {CODEC_VERSION}")
+        raise CorruptData(f"a page has unsupported codec version {version} (supported: {CODEC_VERSION})")
     try:
         if codec == Codec.LZ4:
             if len(data) < 4 or int.from_bytes(data[:4], "little") > size:
-                raise CorruptData(f"an lz4 page says that it holds more than {size} bytes")
+                raise CorruptData(f"an lz4 page declares more than {size} bytes")
             return bytes(lz4.block.decompress(data))
         if codec == Codec.ZSTD:
             return zstandard.ZstdDecompressor().decompress(data, max_output_size=size)
     except (lz4.block.LZ4BlockError, zstandard.ZstdError) as error:
         raise CorruptData(f"a page of {len(data)} bytes cannot be decoded: {error}") from error
     if codec != Codec.PLAIN:
-        raise CorruptData(f"a page has codec {codec}, which this program does not know")
+        raise CorruptData(f"a page has unsupported codec {codec}")
     return data

@@ -38,9 +38,9 @@ def pack_nested(encoded: Encoded) -> bytes:
 def take_nested(data: bytes, at: int) -> tuple[int, int, bytes, int]:
     """(codec, version, bytes, where it ends) of the page at `at`; CorruptData where it is cut short."""
     if at + NESTED.size > len(data):
-        raise CorruptData(f"a page of {len(data)} bytes is too short for what it says it holds")
+        raise CorruptData(f"a page of {len(data)} bytes is too short for its declared content")
     codec, version, length = NESTED.unpack_from(data, at)
     end = at + NESTED.size + length
     if end > len(data):
-        raise CorruptData(f"a page of {len(data)} bytes is too short for what it says it holds")
+        raise CorruptData(f"a page of {len(data)} bytes is too short for its declared content")
     return codec, version, data[at + NESTED.size : end], end

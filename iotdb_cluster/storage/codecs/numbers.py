@@ -325,14 +325,14 @@ def decode_runs(dtype: np.dtype[Any], data: bytes, count: int) -> Array:
     codec, version, inner, at = take_nested(data, 4)
     if dtype == np.bool_:
         if len(inner) != 1 or inner[0] > 1:
-            raise CorruptData("a page of runs of booleans does not say what the first one is")
+            raise CorruptData("a run-length encoded boolean page lacks its first value")
         starts = (np.arange(runs) + inner[0]) % 2 == 1
     else:
         starts = decode_numbers(dtype, codec, version, inner, runs)
     codec, version, inner, end = take_nested(data, at)
     lengths = decode_numbers(np.dtype(np.int32), codec, version, inner, runs)
     if end != len(data) or int(lengths.min()) < 1 or int(lengths.sum(dtype=np.int64)) != count:
-        raise CorruptData(f"the runs of a page do not make {count} cells")
+        raise CorruptData(f"the runs of a page do not add up to {count} cells")
     return np.repeat(starts, lengths)
 
 
@@ -413,7 +413,7 @@ def _decode_first(dtype: np.dtype[Any], codec: int, version: int, data: bytes, c
 def decode_numbers(dtype: np.dtype[Any], codec: int, version: int, data: bytes, count: int) -> Array:
     """Exactly `count` numbers of a native dtype; CorruptData where the bytes do not give them."""
     if version != CODEC_VERSION:
-        raise CorruptData(f"a page has codec version {version}, this program knows {CODEC_VERSION}")
+        raise CorruptData(f"a page has unsupported codec version {version} (supported: {CODEC_VERSION})")
     if codec == Codec.PCO:
         return _decode_pco(dtype, data, count, count)
     if codec == Codec.PLAIN:
@@ -429,7 +429,7 @@ def decode_numbers(dtype: np.dtype[Any], codec: int, version: int, data: bytes, 
             return decode_runs(dtype, data, count)
     except (struct.error, ValueError, OverflowError) as error:
         raise CorruptData(f"a page of {count} numbers cannot be decoded: {error}") from error
-    raise CorruptData(f"a page of numbers has codec {codec}, which this program does not know for them")
+    raise CorruptData(f"a numeric page has unsupported codec {codec}")
 
 
 def _decode_pco(dtype: np.dtype[Any], data: bytes, count: int, needed: int) -> Array:

@@ -83,14 +83,14 @@ def _hashes(texts: TextColumn, data: bytes) -> Int64Array:
 def _column(lengths: Int64Array, data: bytes, start: int) -> TextColumn:
     offsets = offsets_of(lengths)
     if int(offsets[-1]) != len(data) - start or (len(lengths) and int(lengths.min()) < 0):
-        raise CorruptData(f"a page of {len(lengths)} texts holds {len(data)} bytes")
+        raise CorruptData(f"a page of {len(lengths)} strings holds {len(data)} bytes")
     return TextColumn(offsets, memoryview(data)[start:])
 
 
 def _decode_plain(codec: int, version: int, data: bytes, count: int) -> TextColumn:
     plain = decode_bytes(codec, version, data, TEXT_BYTES_MAX)
     if len(plain) < 4 * count:
-        raise CorruptData(f"a page of {count} texts holds {len(plain)} bytes")
+        raise CorruptData(f"a page of {count} strings holds {len(plain)} bytes")
     return _column(np.frombuffer(plain, "<u4", count).astype(np.int64), plain, 4 * count)
 
 
@@ -100,7 +100,7 @@ def _decode_packed(data: bytes, count: int) -> TextColumn:
     total = int(lengths.sum())
     codec, version, inner, end = take_nested(data, at)
     if end != len(data) or not 0 <= total <= TEXT_BYTES_MAX:
-        raise CorruptData(f"a page of {count} texts does not hold what it says")
+        raise CorruptData(f"a page of {count} strings does not match its declared content")
     return _column(lengths, decode_bytes(codec, version, inner, total), 0)
 
 
@@ -113,9 +113,9 @@ def _decode_dictionary(data: bytes, count: int) -> TextColumn:
     codec, version, inner, end = take_nested(data, at)
     numbers = decode_numbers(INT32, codec, version, inner, count)
     if end != len(data) or not size or int(numbers.min()) < 0 or int(numbers.max()) >= size:
-        raise CorruptData(f"a page of {count} texts has a dictionary of {size} that does not fit")
+        raise CorruptData(f"a page of {count} strings has a dictionary of {size} that does not fit")
     if int(words.lengths[numbers].sum()) > TEXT_BYTES_MAX:
-        raise CorruptData(f"a page of {count} texts says that it holds more than {TEXT_BYTES_MAX} bytes")
+        raise CorruptData(f"a page of {count} strings declares more than {TEXT_BYTES_MAX} bytes")
     return words[numbers]
 
 
@@ -124,5 +124,5 @@ def decode_texts(codec: int, version: int, data: bytes, count: int) -> TextColum
     if codec not in (Codec.TEXTS, Codec.DICTIONARY):
         return _decode_plain(codec, version, data, count)
     if version != CODEC_VERSION:
-        raise CorruptData(f"a page has codec version {version}, this program knows {CODEC_VERSION}")
+        raise CorruptData(f"a page has unsupported codec version {version} (supported: {CODEC_VERSION})")
     return _decode_packed(data, count) if codec == Codec.TEXTS else _decode_dictionary(data, count)

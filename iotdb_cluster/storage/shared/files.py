@@ -76,7 +76,7 @@ class SharedFiles:
             try:
                 self.publish({})
             except SystemFault as error:
-                logger.warning("there is only one whole manifest until the next flush: %s", error)
+                logger.warning("there is only one intact manifest until the next flush: %s", error)
 
     def set_damage_aside(self) -> None:
         """Begin a new manifest: it is durable elsewhere which units were lost with the damaged one."""

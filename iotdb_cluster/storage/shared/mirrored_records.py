@@ -51,7 +51,7 @@ class TwinRecords:
         if taken is None:
             raise damage or SystemFault(f"{self.paths[0]}: is missing")
         if damage is not None:
-            logger.warning("the other copy is used: %s", damage)
+            logger.warning("using the other copy: %s", damage)
         with sound_records(self.paths[0]):
             for record in taken:
                 apply(record)

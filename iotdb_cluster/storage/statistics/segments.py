@@ -183,10 +183,10 @@ def unpack_blocks(kind: DataType, data: bytes, first_times: Int64Array, last_tim
     count, at = len(first_times), layout.DESCRIPTION.size
     if form == layout.BLOCKS_PLAIN:
         if len(data) - at != BLOCK.itemsize * count:
-            raise CorruptData(f"a column's description of {len(data)} bytes has not {count} statistics blocks")
+            raise CorruptData(f"a column's description of {len(data)} bytes does not have {count} statistics blocks")
         return np.frombuffer(data, BLOCK, count, at)
     if form != layout.BLOCKS_PACKED:
-        raise CorruptData(f"a column's description has the form {form}, which this program does not know")
+        raise CorruptData(f"a column's description has unsupported format {form}")
     blocks = np.zeros(count, BLOCK)
     blocks["first_time"], blocks["last_time"] = first_times, last_times
     fields = _fields(kind) + ([("first_time", DataType.INT64), ("last_time", DataType.INT64)] if own else [])

@@ -87,7 +87,7 @@ class DefinitionRules:
 
     def properties(self, *pairs: tuple[str, str]) -> Properties:
         if len(dict(pairs)) < len(pairs):
-            raise semantic_error("a property is given twice")
+            raise semantic_error("a property is specified twice")
         return dict(pairs)
 
     def with_properties(self, properties: Properties | None = None) -> Properties:
@@ -131,7 +131,7 @@ class DefinitionRules:
     def columns(self, *columns: ColumnSpec) -> tuple[ColumnSpec, ...]:
         categories = {column.name: column.category for column in columns}
         if TIME_COLUMN in categories and Category.TIME not in categories.values():
-            raise semantic_error(f"the column '{TIME_COLUMN}' must be declared as TIMESTAMP TIME, or left out")
+            raise semantic_error(f"the column '{TIME_COLUMN}' must be declared as TIMESTAMP TIME, or omitted")
         return columns
 
     def create_table(

@@ -190,7 +190,7 @@ def _grant(
         if word not in _GLOBAL_WORDS and word not in TablePrivilege.__members__:
             raise syntax_error(f"unknown privilege {shown(word)}: use {', '.join((*TablePrivilege, *_GLOBAL_WORDS))}")
         if word != "ALL" and (scope is None) is (word not in _GLOBAL_WORDS):
-            needs = "needs ON ANY, ON DATABASE or ON TABLE" if scope is None else "is global: leave out ON"
+            needs = "needs ON ANY, ON DATABASE or ON TABLE" if scope is None else "is global: omit ON"
             raise semantic_error(f"the privilege {word} {needs}")
         privileges += [privilege for privilege in TablePrivilege if word in (privilege, "ALL")]
         global_names += _GLOBAL_WORDS[word] if scope is None else ()

@@ -87,7 +87,7 @@ class Function:
             if parameter.accepts and value.type is not None and value.type not in parameter.accepts:
                 accepted = ", ".join(kind.name for kind in parameter.accepts)
                 raise semantic_error(
-                    f"{parameter.name} in {self.signature} cannot be {type_name(value.type)}: it takes {accepted}"
+                    f"{parameter.name} in {self.signature} cannot be {type_name(value.type)}: it accepts {accepted}"
                 )
         shared = common_type((value.type for parameter, value in pairs if parameter.shared), self.name)
         return [widened(value, _target(parameter, value, shared)) for parameter, value in pairs]

@@ -41,9 +41,13 @@ def test_three_of_five_nodes_die(new_cluster: Any, replay: ModuleType) -> None:
         assert peer.answer(f"INSERT INTO root.forced{number}.d(timestamp, s) VALUES (1, {number}.5)") == ["ok"]
     peer.close()
 
-    assert "every member of the meta group answers: no forced recovery is needed" in refused(cluster, 3, "force-meta")
-    assert "every member of group 2 answers: no forced recovery is needed" in refused(cluster, 3, "force-group", "2")
-    assert "there is no data group 0" in refused(cluster, 3, "force-group", "0", "--accept-loss")
+    assert "every member of the meta group is reachable: no forced recovery is needed" in refused(
+        cluster, 3, "force-meta"
+    )
+    assert "every member of group 2 is reachable: no forced recovery is needed" in refused(
+        cluster, 3, "force-group", "2"
+    )
+    assert "data group 0 does not exist" in refused(cluster, 3, "force-group", "0", "--accept-loss")
     cluster.kill(1)
     cluster.kill(2)
     assert "a majority of the meta group is alive: no forced recovery is needed" in refused(cluster, 3, "force-meta")
@@ -54,7 +58,7 @@ def test_three_of_five_nodes_die(new_cluster: Any, replay: ModuleType) -> None:
     if "run it on node 5" in text:
         winner = 5
         text = refused(cluster, winner, "force-meta")
-    assert "nodes [1, 2, 4], which do not answer, were a majority of the members [1, 2, 3, 4, 5]" in text
+    assert "the unreachable nodes [1, 2, 4] were a majority of the members [1, 2, 3, 4, 5]" in text
     assert "bring one back, or accept the loss with --accept-loss" in text
     said = forced(cluster, winner, "force-meta", "--accept-loss")
     assert f"the meta group has begun generation 2 with the log of node {winner}" in said
@@ -63,7 +67,7 @@ def test_three_of_five_nodes_die(new_cluster: Any, replay: ModuleType) -> None:
     assert "a majority of group 3 is alive: no forced recovery is needed" in refused(cluster, 5, "force-group", "3")
     for group, dead in ((1, "node 1, node 2"), (2, "node 2, node 4"), (4, "node 4, node 1"), (5, "node 1, node 2")):
         text = refused(cluster, 5, "force-group", str(group))
-        assert "have acknowledged in its 2000 slots (" in text
+        assert "only they acknowledged in its 2000 slots (" in text
         assert "bring one back, or accept the loss with --accept-loss" in text
         said = forced(cluster, 5, "force-group", str(group), "--accept-loss")
         assert f"group {group} begins generation 2 without its replicas on {dead}" in said
@@ -105,7 +109,7 @@ def test_a_dead_node_had_the_only_copy(new_cluster: Any, replay: ModuleType) -> 
     run = remove()
     assert (run.returncode, run.stdout) == (3, "")
     assert "node 2 holds the only copy of 3333 slots (3334-6666) of the group headed by node 2: " in run.stderr
-    assert "bring it back, or accept the loss with --accept-loss: then these slots start over empty" in run.stderr
+    assert "bring it back, or accept the loss with --accept-loss: these slots are then reset to empty" in run.stderr
     assert cluster.nodetool("migration").stdout.startswith("No slots are in the state of data migration")
     run = remove("--accept-loss")
     assert run.returncode == 0, run.stderr
@@ -120,6 +124,6 @@ def test_a_dead_node_had_the_only_copy(new_cluster: Any, replay: ModuleType) -> 
         kept += len(rows) == 2
     assert 0 < kept < 9
     peer.close()
-    told = "3333 slots whose only copy was on the dead node 2 start over empty"
+    told = "3333 slots whose only copy was on the dead node 2 are reset to empty"
     assert told in cluster.log(1) + cluster.log(3)
     assert cluster.complaints() == []

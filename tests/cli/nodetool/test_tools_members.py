@@ -67,7 +67,7 @@ def remove(cluster: Any, *words: str) -> subprocess.CompletedProcess[str]:
         (["4", "-x"], "-x is not an option"),
         (["4", "-t"], "-t needs a value"),
         (["4", "-t", "soon"], "-t soon: a number of seconds is wanted"),
-        (["4", "-c", "/nowhere"], "holds neither"),
+        (["4", "-c", "/nowhere"], "contains neither"),
     ],
     ids=lambda value: " ".join(value) if isinstance(value, list) else "",
 )
@@ -122,7 +122,7 @@ def test_each_refusal_has_its_words_and_its_code(operator: Operator) -> None:
     operator.write(4)
     code, said = operator.fails(4, by="start-node.sh")
     assert code == 3
-    assert "to add a node to a running cluster start it with add-node.sh" in said
+    assert "to add a node to a running cluster, start it with add-node.sh" in said
 
     for target, text in (
         (
@@ -137,9 +137,9 @@ def test_each_refusal_has_its_words_and_its_code(operator: Operator) -> None:
         assert text in run.stderr
 
     for words, text in (
-        (["set-replication", "0"], "it must be above 0"),
-        (["pause"], "no membership change is under way"),
-        (["resume"], "no membership change is under way"),
+        (["set-replication", "0"], "it must be greater than 0"),
+        (["pause"], "no membership change is in progress"),
+        (["resume"], "no membership change is in progress"),
     ):
         run = cluster.nodetool(*words)
         assert run.returncode in (2, 3)
@@ -189,7 +189,7 @@ def test_a_node_joins_restarts_waits_is_copied_and_leaves(operator: Operator, re
     _founded_elsewhere(operator, fifth)
     code, said_by = operator.fails(5)
     assert code == 4
-    assert "these directories are those of node 1 of another cluster" in said_by
+    assert "these directories belong to node 1 of another cluster" in said_by
     shutil.rmtree(fifth.directory / "data")
 
     # Another change is under way: it waits, and says for what.
@@ -200,7 +200,7 @@ def test_a_node_joins_restarts_waits_is_copied_and_leaves(operator: Operator, re
     if paused.returncode == 0:  # else it was done in no time
         code, said_by = operator.fails(5)
         assert code == 3
-        assert "the previous membership change has not finished (the replication number changes)" in said_by
+        assert "the previous membership change has not finished (the replication factor is changing)" in said_by
         run = remove(cluster, "4")
         assert (run.returncode, "the previous membership change has not finished" in run.stderr) == (3, True)
         assert "Some slots are in the state of data migration" in cluster.nodetool("migration").stdout
@@ -216,7 +216,7 @@ def test_a_node_joins_restarts_waits_is_copied_and_leaves(operator: Operator, re
     for by, wanted in (("start-node.sh", 3), ("add-node.sh", 4)):  # it comes back, and finds out
         code, said_by = operator.fails(4, by=by)
         assert code == wanted
-        assert ("is not a member of the cluster" if wanted == 3 else "or of one that was removed") in said_by
+        assert ("is not a member of the cluster" if wanted == 3 else "or to a removed node") in said_by
 
 
 def _founded_elsewhere(operator: Operator, member: Member) -> None:
@@ -240,7 +240,7 @@ def test_a_machine_is_replaced_by_one_with_its_address(operator: Operator, repla
     assert "add-node.sh --replace NODE" in said
     code, said = operator.fails(3)
     assert code == 3
-    assert f"node 3 is at 127.0.0.1:{third.meta_port} already, with other data: replace it by this node" in said
+    assert f"node 3 is already at 127.0.0.1:{third.meta_port}, with different data: replace it with this node" in said
 
     operator.start(3, "--replace", "3")
     operator.until_said(3, "serves clients on port")
@@ -279,18 +279,18 @@ def _replace_with_loss(operator: Operator) -> None:
     operator.write(4, default_replica_num=1)
     code, said = operator.fails(4, "--replace", "2", "--accept-loss")
     assert code == 3
-    assert "node 2 is alive, so its data are not given up: remove it with remove-node.sh" in said
+    assert "node 2 is alive, so it cannot be replaced: remove it with remove-node.sh" in said
 
     cluster.kill(2)
     operator.write(2, default_replica_num=1)  # empty directories, the same address
     code, said = operator.fails(2, "--replace", "2")
     assert code == 3
     assert "node 2 holds the only copy of 3333 slots (3334-6666) of the group headed by node 2: " in said
-    assert "bring it back, or accept the loss with --accept-loss: then these slots start over empty" in said
+    assert "bring it back, or accept the loss with --accept-loss: these slots are then reset to empty" in said
 
     operator.start(2, "--replace", "2", "--accept-loss")
     operator.until_said(2, "serves clients on port")
-    told = "3333 slots whose only copy was on the dead node 2 start over empty (the loss was accepted)"
+    told = "3333 slots whose only copy was on the dead node 2 are reset to empty (the loss was accepted)"
     assert told in operator.said(2)
     operator.settled()
     assert [node for node, _, _ in operator.tool("ring")["nodes"]] == [1, 3, 4]

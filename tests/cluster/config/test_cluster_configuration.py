@@ -115,7 +115,7 @@ def test_seed_forms() -> None:
     assert parse_seed("h:9003") == NodeAddress("h", 9003, 0, 0)
     assert parse_seed("[::1]:9003:40010:55560") == NodeAddress("::1", 9003, 40010, 55560)
     assert parse_seed("[2001:DB8:0::7]:9003").name == "[2001:db8::7]:9003"
-    with pytest.raises(ValueError, match="an IPv6 address must stand in brackets"):
+    with pytest.raises(ValueError, match="an IPv6 address must be enclosed in brackets"):
         parse_seed("::1:9003:40010:55560")
     for wrong in ("", "h", "h:1:2", "h:0", ":1", "h:1:2:3:4", "[h]:1", "[::1]", "[::1]9003", "x[::1]:9003"):
         with pytest.raises(ValueError, match="seed node"):

@@ -63,7 +63,7 @@ def test_the_audit_log(told: Any, caplog: pytest.LogCaptureFixture) -> None:
         found = [(one["event"], one["user"], one.get("outcome") or one["reason"]) for one in told("audit")]
         assert [one for one in found if one[0] == "administration"] == [
             ("administration", "root", "done"),
-            ("administration", "nodetool", "failed: no membership change is under way"),
+            ("administration", "nodetool", "failed: no membership change is in progress"),
         ]
         assert ("denied", "evelyn", "No permissions for this operation DELETE_STORAGE_GROUP") in found
         assert {

@@ -194,7 +194,7 @@ def test_a_typed_call_declares_every_compressor_of_the_protocol(clients: list[Cl
     for wrong in ([99, 8, 1], [DOUBLE, 99, 1], [DOUBLE, 8, 99]):
         status = clients[0].raw.createTimeseries(t.TSCreateTimeseriesReq(clients[0].id, "root.packed.d.x", *wrong))
         assert status.code == 400
-        assert "99; known are" in status.message
+        assert "99; valid values are" in status.message
 
 
 def test_a_key_may_be_tag_and_attribute_in_a_typed_call(clients: list[Client]) -> None:
@@ -209,7 +209,7 @@ def test_a_key_may_be_tag_and_attribute_in_a_typed_call(clients: list[Client]) -
 def test_no_write_makes_a_series_that_cannot_be_read(clients: list[Client]) -> None:
     refused = clients[0].record("root.names.d", ['pump."temp"'], [DOUBLE], [1.0], 1)
     assert refused.code == 315
-    assert "one name" in refused.message
+    assert "a single name" in refused.message
     assert clients[0].record("root.names.*", ["s"], [DOUBLE], [1.0], 1).code == 315
     assert clients[0].record("root.names.d", ["pump.temp"], [DOUBLE], [1.0], 1).code == 200
     assert clients[0].record("root.names.d", ['"pump.temp"'], [DOUBLE], [1.0], 2).code == 200

@@ -40,7 +40,7 @@ def test_all_directories_or_none() -> None:
     disk = disk_of()
     open_identity(disk, LOG, DATA, disk.random)
     disk.remove(f"{DATA[1]}/incarnation")
-    with pytest.raises(SystemFault, match="/mnt/data2 is without the mark"):
+    with pytest.raises(SystemFault, match="/mnt/data2 lacks the identity marker"):
         open_identity(disk, LOG, DATA, disk.random)
     with pytest.raises(SystemFault, match="/node/data3"):
         open_identity(disk, LOG, (DATA[0], "/node/data3"), disk.random)

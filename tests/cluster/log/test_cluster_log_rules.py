@@ -231,7 +231,7 @@ def test_a_begun_batch_behind_a_damaged_one_is_corruption(make_bench: Any, kit: 
     for sequence in list(places)[-2:]:
         path, offset = places[sequence]
         bench.disk.flip(path, offset + 300)
-    with pytest.raises(CorruptData, match="was begun"):
+    with pytest.raises(CorruptData, match="was started"):
         bench.open()
     assert bench.reopened(accept_loss=True)[1].last in (0, 1)
 
@@ -352,7 +352,7 @@ def test_a_full_disk(make_bench: Any, kit: Any) -> None:
     assert not [name for name in bench.disk.list(kit.DIRECTORY) if name.endswith(".tmp")]
     other = make_bench(segment_bytes=8 * kit.BLOCK)
     other.disk.capacity = 7 * kit.BLOCK
-    with pytest.raises(LogFault, match="no room"):
+    with pytest.raises(LogFault, match="not enough disk space"):
         other.open()
 
 
@@ -485,10 +485,10 @@ def test_describe_tells_all_and_changes_nothing(make_bench: Any, kit: Any) -> No
     for word in ("state term 2, vote 3", "append 1..2", "compact to 1", "install 5, term 2", "remove", "voters=(1, 2)"):
         assert word in text
     path, offset = batches(bench, kit)[1]
-    assert "the log ends behind batch 2, at" in text
+    assert "the log ends after batch 2, at" in text
     detailed = [line.split() for line in describe(bench.disk, path, lambda data: data.decode().upper())]
     assert [words[0:1] + words[-1:] for words in detailed if words[1] == "term"] == [["1", "A"], ["2", "B"]]
-    assert detailed[-1][:5] == ["the", "file", "ends", "behind", "batch"]
+    assert detailed[-1][:5] == ["the", "file", "ends", "after", "batch"]
     with pytest.raises(FileNotFoundError):
         list(describe(bench.disk, "/node"))
     bench.disk.flip(path, offset + 100)

@@ -99,7 +99,7 @@ async def test_seeds_are_asked_where_no_member_is_where_it_was(caplog: pytest.Lo
     for _ in range(2):
         assert not await other._was_removed()
     (text,) = caplog.messages
-    assert "name one of them in seed_nodes" in text
+    assert "list one of them in seed_nodes" in text
     assert known == {}
 
 

@@ -55,7 +55,7 @@ class Forced(LoadedTrial):
 
     def force_groups(self, through: int, lost: list[int]) -> None:
         """Each data group goes on without the lost nodes, which were its majority."""
-        self.refused(through, "there is no data group 77", group=77)
+        self.refused(through, "data group 77 does not exist", group=77)
         for group in self.state().groups:
             self.refused(
                 through, "would be lost; bring one back, or accept the loss with --accept-loss", group=group.id
@@ -63,7 +63,7 @@ class Forced(LoadedTrial):
             forced = self.ask(through, "force-group", group=group.id, accept_loss=True)
             assert sorted(forced["left_out"]) == sorted(lost), forced
             self.refused(
-                through, f"every member of group {group.id} answers: no forced recovery is needed", group=group.id
+                through, f"every member of group {group.id} is reachable: no forced recovery is needed", group=group.id
             )
 
     def accept(self) -> None:
@@ -106,7 +106,7 @@ class Forced(LoadedTrial):
 
 def test_one_of_two_nodes_dies_for_good() -> None:
     with Forced(1, replication=2, nodes=2) as trial:
-        trial.refused(1, "every member of the meta group answers: no forced recovery is needed")
+        trial.refused(1, "every member of the meta group is reachable: no forced recovery is needed")
         trial.lose_the_other()
         trial.force(1)
         assert trial.record(META_GROUP).generation == 2
@@ -167,11 +167,11 @@ def test_two_of_three_nodes_die() -> None:
         trial.refused(one, "a majority of the meta group is alive: no forced recovery is needed")
         trial.lose(lost[1])
         trial.simulation.run_until(1_000)
-        trial.refused(one, f"nodes {sorted(lost)}, which do not answer, were a majority of the members [1, 2, 3]")
+        trial.refused(one, f"unreachable nodes {sorted(lost)} were a majority of the members [1, 2, 3]")
         trial.refused(one, "or accept the loss with --accept-loss")
         trial.force(one, accept_loss=True)
         trial.decide(lambda request: commands.set_ttl(request, "root.shape0", 1_000_000_000_000))
-        with pytest.raises(CallerError, match="forced without it"):
+        with pytest.raises(CallerError, match="recovered by force-meta without it"):
             trial.decide(
                 lambda request: commands.register_node(
                     request, lost[0], 0, 9, trial.state().nodes[lost[0] - 1].address, 1
@@ -273,7 +273,7 @@ def test_who_has_followed_begins_nothing_while_those_that_were_to_be_left_out_ar
             trial.restart(node)
         trial.until(lambda: trial.leader(META_GROUP) in away)
         answer = trial.ask(left, COMMAND, accept_loss=True)
-        assert "nodes [1, 2, 3] answer" in answer["error"], answer
+        assert "nodes [1, 2, 3] are reachable" in answer["error"], answer
         trial.simulation.run_until(5_000)
         assert trial.leader(META_GROUP) in away
         assert not any(trial.state().left_out(node) for node in away)
@@ -392,7 +392,7 @@ def test_one_of_two_halves_goes_on_by_itself(nodes: int) -> None:
         first, second = trial.halves
         refusals = trial.force_half(second)
         assert len(refusals) == len(second)
-        said = "are half of the members" if nodes == 4 else "nodes [1], which do not answer, are half of the members"
+        said = "are half of the members" if nodes == 4 else "unreachable nodes [1] are half of the members"
         assert any(said in answer["error"] for answer in refusals), refusals
         assert "error" not in trial.force_half(first)[-1]
         trial.simulation.run_until(8_000)

@@ -83,7 +83,7 @@ def no_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 DOWN = CallerError(Status.NO_CONNECTION, "connection refused")
-FORMING = CallerError(Status.PARTITION_NOT_READY, "the cluster is still being formed: try again")
+FORMING = CallerError(Status.PARTITION_NOT_READY, "the cluster is still bootstrapping: try again")
 
 
 async def test_seeds_are_asked_in_turn_until_one_has_admitted() -> None:
@@ -101,8 +101,8 @@ async def test_a_loss_that_was_accepted_is_told(caplog: pytest.LogCaptureFixture
 
     with caplog.at_level("WARNING"):
         await ask_to_join(world(), settings(replaces=2, accept_loss=True), Identity(0, 77, 1), ask)
-    assert "7 slots whose only copy was on the dead node 2 start over empty (the loss was accepted)" in caplog.text
-    assert "storage groups dropped with them: root.a" in caplog.text
+    assert "7 slots whose only copy was on the dead node 2 are reset to empty (the loss was accepted)" in caplog.text
+    assert "databases dropped with them: root.a" in caplog.text
 
 
 async def test_a_seed_that_is_busy_ends_the_round() -> None:
@@ -115,7 +115,7 @@ async def test_joins_that_come_to_nothing() -> None:
     for answer, kind, text in (
         (DOWN, SystemFault, "no seed node admitted this node within 2 s: 127.0.0.1:9003: connection refused"),
         ({"busy": "node 9 joins"}, Refused, "not admitted within 2 s: 127.0.0.1:9003: node 9 joins"),
-        (CallerError(Status.START_UP_ERROR, "why"), Refused, "127.0.0.1:9003 does not admit this node: why"),
+        (CallerError(Status.START_UP_ERROR, "why"), Refused, "127.0.0.1:9003 refused to admit this node: why"),
     ):
         ask, _ = asking(answer)
         with pytest.raises(kind, match=re.escape(text)) as failed:
@@ -154,7 +154,7 @@ async def test_a_member_that_is_told_to_join_starts_only_where_it_is_known() -> 
     await check_still_member(settings(), Identity(4, 77, 2), cluster_of(77))
     await check_still_member(settings(), Identity(4, 77, 2), nobody)
     await check_still_member(settings(), Identity(4, 77, 2), cluster_of(78, current=False))  # it may be behind
-    with pytest.raises(OtherSettings, match="node 4 of another cluster, or of one that was removed"):
+    with pytest.raises(OtherSettings, match="node 4 of another cluster, or to a removed node"):
         await check_still_member(settings(), Identity(4, 77, 2), another)
 
 
@@ -255,7 +255,10 @@ def test_nodetool_shows_slots_headers_and_that_nothing_moves(cluster: Any, repla
         assert lines(cluster.nodetool("rebalance", "--dry-run", "--by", by))[-1].startswith(("to do: ", "nothing"))
     assert lines(cluster.nodetool("rebalance")) == ["nothing is to be done"]
     assert lines(cluster.nodetool("set-replication", "3")) == ["nothing is to be done"]
-    for word, text in (("pause", "no membership change is under way"), ("resume", "no membership change is under way")):
+    for word, text in (
+        ("pause", "no membership change is in progress"),
+        ("resume", "no membership change is in progress"),
+    ):
         run = cluster.nodetool(word)
         assert (run.returncode, run.stderr) == (3, f"refused: {text}\n")
 

@@ -90,8 +90,8 @@ async def test_nobody_there_is_a_system_fault_that_names_the_missing() -> None:
     ("changes", "named"),
     [
         ({"cluster_name": "other"}, "cluster_name is 'default' here and 'other' there"),
-        ({"replication": 2}, "default_replica_num is 3 here and 2 there"),
-        ({"partition_interval_ms": 1_000}, "partition_interval is 604800 here and 1 there"),
+        ({"replication": 2}, "default_replica_num is 3 on this node and 2 on the other node"),
+        ({"partition_interval_ms": 1_000}, "partition_interval is 604800 on this node and 1 on the other node"),
         ({"seeds": SEEDS[:2]}, "seed_nodes is"),
     ],
 )
@@ -172,5 +172,5 @@ async def test_founders_of_two_releases_do_not_mix_partitions() -> None:
     formed = info(settings(1), agreement=former, formed=True)
     assert (await agree_with_seeds(world(), ours, 5, answering({formed.name: formed}))).me == 1
     single = info(settings(1), agreement=former)
-    with pytest.raises(Refused, match="upgrade it before the cluster is founded"):
+    with pytest.raises(Refused, match="upgrade it before bootstrapping the cluster"):
         await agree_with_seeds(world(), ours, 5, answering({single.name: single}))

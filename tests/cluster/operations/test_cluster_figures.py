@@ -143,7 +143,7 @@ def test_a_checkup_names_what_is_wrong() -> None:
         assert "1234 on node2" in differs
         trial.simulation.nodes["node3"].clock.skew_ms += 90_000
         assert [what for node, what in judged() if node == "node3"] == [
-            "its clock differs by 90.0 s from that of the node asked"
+            "its clock differs by 90.0 s from that of the queried node"
         ]
         network = trial.simulation.network
         network.block("node2", "node3")
@@ -155,5 +155,5 @@ def test_a_checkup_names_what_is_wrong() -> None:
         trial.crash(3)
         trial.simulation.run_until(3_000)
         wrong = judged()
-        assert any(node == "node3" and "does not answer" in what for node, what in wrong)
+        assert any(node == "node3" and "does not respond" in what for node, what in wrong)
         assert not any("has no connection to" in what for _, what in wrong)

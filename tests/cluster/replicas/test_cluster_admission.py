@@ -153,7 +153,7 @@ def test_a_leader_without_room_waits_until_it_has_handed_over() -> None:
             fixture.group.leads = False
 
         simulation.spawn(hand_over())
-        assert "about to lead" in refused(simulation, fixture).message
+        assert "leadership is moving" in refused(simulation, fixture).message
         assert 1_000 <= simulation.now_ms <= 1_200
 
 

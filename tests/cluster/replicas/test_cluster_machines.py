@@ -268,7 +268,7 @@ def test_who_waited_for_room_and_lost_the_lead_names_who_leads_now() -> None:
 
         async def admit(*_: Any) -> None:
             group.leads = False
-            raise CallerError(Status.WRITE_PROCESS_REJECT, "another node is about to lead, try again")
+            raise CallerError(Status.WRITE_PROCESS_REJECT, "leadership is moving to another node, try again")
 
         driver, guard = SimpleNamespace(groups={7: group}), SimpleNamespace(admit=admit)
         node = context_of(world_of(1), driver=driver, machines={7: SimpleNamespace(slowed={})})
@@ -388,7 +388,7 @@ def test_mid_does_not_read_a_replica_that_lags_too_far(lag: int, consistency: st
         if taken:
             assert await reading is group  # type: ignore[comparison-overlap]
         else:
-            with pytest.raises(CallerError, match="lacks 11 entries, max_read_log_lag allows 10"):
+            with pytest.raises(CallerError, match="is 11 entries behind, max_read_log_lag allows 10"):
                 await reading
 
     run_virtual(main)

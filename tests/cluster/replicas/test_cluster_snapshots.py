@@ -359,7 +359,7 @@ def test_what_is_damaged_on_the_way_is_not_taken(source: Source) -> None:
     wanted = [one for one, _ in source.files]
     pieces = list(source.pieces(stage.begin(wanted)))
     number, offset, data = pieces[0]
-    with pytest.raises(CorruptData, match="bytes are here"):
+    with pytest.raises(CorruptData, match="bytes are stored"):
         stage.write(number, offset + PIECE_BYTES, data)
     with pytest.raises(CorruptData, match="missing"):
         stage.finish(source.index)

@@ -44,7 +44,7 @@ def test_compressed_bodies(web: Caller) -> None:
         for corrupt in (b"xxxx", compress(body)[:-7]):
             assert post(corrupt, encoding)[0] == 400
         status, error = post(compress(body + b" " * (33 * MIB)), encoding)
-        assert (status, error["message"]) == (413, "the body exceeds 32 MiB: send fewer rows in a call")
+        assert (status, error["message"]) == (413, "the body exceeds 32 MiB: send fewer rows per request")
     assert "not valid gzip" in post(b"xxxx", "gzip")[1]["message"]
     status, error = post(b"xxxx", "br")
     assert status == 415

@@ -68,12 +68,12 @@ def test_bad_bodies_are_refused(web: Caller, body: str | bytes, status: int, hin
 def test_wrong_values_name_their_series(web: Caller) -> None:
     tablet = {"timestamps": [1], "is_aligned": False, "device": "root.guards.d", "measurements": ["i"]}
     for kind, value, hint in (
-        ("INT32", 1 << 31, "root.guards.d.i is INT32: a value is beyond 32 bits"),
+        ("INT32", 1 << 31, "root.guards.d.i is INT32: a value does not fit in 32 bits"),
         ("INT64", 1 << 63, "root.guards.d.i is INT64"),
         ("DOUBLE", "much", "root.guards.d.i is DOUBLE"),
-        ("BOOLEAN", "true", "root.guards.d.i is BOOLEAN and gets a text"),
-        ("TEXT", {"a": 1}, "root.guards.d.i is TEXT and gets a object"),
-        ("INT32", [1], "root.guards.d.i is INT32 and gets a list"),
+        ("BOOLEAN", "true", "root.guards.d.i is BOOLEAN and does not accept string values"),
+        ("TEXT", {"a": 1}, "root.guards.d.i is TEXT and does not accept object values"),
+        ("INT32", [1], "root.guards.d.i is INT32 and does not accept list values"),
     ):
         body = json.dumps({**tablet, "data_types": [kind], "values": [[value]]})
         _, answer = web.call("POST", "/rest/v2/insertTablet", body)
@@ -108,7 +108,7 @@ def test_names_that_were_made_to_mean_this_machine(web: Caller) -> None:
 @ONE_NODE
 def test_long_bodies_are_refused(web: Caller) -> None:
     status, answer = web.call("POST", "/rest/v2/query", b" " * (WEB_BODY_BYTES_MAX + 1))
-    assert (status, answer["message"]) == (413, "the body exceeds 32 MiB: send fewer rows in a call")
+    assert (status, answer["message"]) == (413, "the body exceeds 32 MiB: send fewer rows per request")
 
 
 @ONE_NODE

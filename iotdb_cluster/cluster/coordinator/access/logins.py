@@ -95,7 +95,7 @@ class Logins:
             async with asyncio.timeout(LOGIN_WAIT_MS_MAX / 1000):
                 await attempts.places.acquire()
         except TimeoutError:
-            text = f"too many failed logins of this user from {who[1]}: try again in a moment"
+            text = f"too many failed logins for this user from {who[1]}: try again later"
             raise CallerError(Status.WRONG_LOGIN_PASSWORD, text) from None
         pause_s = 0.0
         try:

@@ -41,7 +41,7 @@ from iotdb_cluster.sql.ast.statements import (
 logger = logging.getLogger(__name__)
 
 _JAVA = "functions and triggers are Java classes, which this server cannot run"
-_FILES = "this server has no TsFiles, use inserts"
+_FILES = "this server does not store TsFiles; use inserts"
 # Statements that are refused with 703, and the reason.
 NOT_SUPPORTED: dict[type[Statement], str] = {
     CreateFunction: _JAVA,
@@ -53,7 +53,7 @@ NOT_SUPPORTED: dict[type[Statement], str] = {
     LoadFiles: "the server does not load TsFiles; run `iotdb import FILE` or `iotdb import DIRECTORY` instead",
     RemoveFile: _FILES,
     MoveFile: _FILES,
-    LoadTimeseries: "the server does not read files of clients, import the CSV with a client",
+    LoadTimeseries: "the server cannot read files on the client; import the CSV file with `iotdb import`",
 }
 
 

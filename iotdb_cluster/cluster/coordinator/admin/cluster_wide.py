@@ -27,7 +27,7 @@ async def call_members(
     ]
     if failed:
         raise CallerError(
-            Status.NO_CONNECTION, f"failed on {', '.join(failed)}; done on all other nodes, try again later"
+            Status.NO_CONNECTION, f"failed on {', '.join(failed)}; succeeded on all other nodes, try again later"
         )
 
 

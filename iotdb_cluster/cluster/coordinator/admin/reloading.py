@@ -45,7 +45,7 @@ class Reloading:
         try:
             loaded = await self._node.world.workers.run(self._read)
         except (BadConfiguration, OSError) as error:
-            raise CallerError(Status.QUERY_PROCESS_ERROR, f"The configuration is not loaded: {error}") from None
+            raise CallerError(Status.QUERY_PROCESS_ERROR, f"The configuration was not loaded: {error}") from None
         for notice in loaded.notices:
             logger.warning(notice)
         parts = self.apply(loaded.settings)
@@ -61,7 +61,7 @@ class Reloading:
         self._node.settings.credentials.renew_certificates(new.credentials)
         parts = [f"changed: {', '.join(self._take(_reloadable(new))) or 'nothing'}"]
         if stays:
-            parts.append(f"need a restart: {', '.join(stays)}")
+            parts.append(f"restart required: {', '.join(stays)}")
         return parts
 
     def _take(self, values: Mapping[str, Any]) -> list[str]:

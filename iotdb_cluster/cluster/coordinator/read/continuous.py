@@ -80,9 +80,7 @@ class Continuous:
         await meta.barrier(deadline)
         now = self._now()
         if now is None:
-            raise CallerError(
-                Status.CONSISTENCY_FAILURE, "the clocks of too few nodes are known: try again in a moment"
-            )
+            raise CallerError(Status.CONSISTENCY_FAILURE, "too few nodes have reported their clocks: try again later")
         # The last run time that has passed; no run comes before the boundary.
         done = max(now - (now - statement.boundary) % statement.every, statement.boundary - statement.every)
         given = {name: getattr(statement, name) for name in statement.__struct_fields__}
@@ -93,7 +91,7 @@ class Continuous:
             text = f"CQ {statement.name} has already been created."
             raise CallerError(Status.CONTINUOUS_QUERY_ERROR, text, detailed_code=_EXISTS)
         if len(known) >= CONTINUOUS_QUERIES_MAX:
-            text = f"there are {CONTINUOUS_QUERIES_MAX} continuous queries already: drop some"
+            text = f"the limit of {CONTINUOUS_QUERIES_MAX} continuous queries is reached: drop some"
             raise CallerError(Status.CONTINUOUS_QUERY_ERROR, text)
         fields = {**asdict(query), "skips": int(query.skips)}
         del fields["id"]
@@ -206,7 +204,7 @@ class Continuous:
                 lambda request: commands.end_window(request, query.name, query.id, due), deadline
             )
         except CallerError as error:
-            logger.warning("continuous query %s: a window is not recorded yet: %s", query.name, error.message)
+            logger.warning("continuous query %s: cannot record a completed window yet: %s", query.name, error.message)
             return False
         return True
 

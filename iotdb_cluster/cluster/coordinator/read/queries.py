@@ -254,7 +254,7 @@ class Queries:
                 entry.trace.planned(len(result.header.columns))
             return result
         finally:
-            deadline.log_if_slow(f"query {call.query_id} up to its first rows")
+            deadline.log_if_slow(f"query {call.query_id} until its first rows")
 
     async def _planned(
         self, call: StatementCall, statement: Statement, entry: _Running, deadline: Deadline, start: Start

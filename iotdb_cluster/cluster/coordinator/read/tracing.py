@@ -68,7 +68,7 @@ class Trace:
             calls = {method: found for (asked, method), found in self._calls.items() if asked == node}
             told = ", ".join(f"{method} x{count} {ms:.1f} ms" for method, (count, ms) in calls.items())
             facts = {"query": self._id, "node": node, "calls": {method: ms for method, (_, ms) in calls.items()}}
-            logger.info("query %d: node %d answered %s", self._id, node, told, extra={"facts": facts})
+            logger.info("query %d: node %d served %s", self._id, node, told, extra={"facts": facts})
 
     def _say(self, what: str) -> None:
         took_ms = self._clock.monotonic_ms() - self._began_ms

@@ -224,6 +224,7 @@ def reference(group: StorageGroup) -> StorageGroupRef:
     """The reference to a storage group; 317 if it is being dropped."""
     if group.dropping:
         raise CallerError(
-            Status.STORAGE_GROUP_NOT_READY, f"storage group {group.path} is being deleted, try again when it is gone"
+            Status.STORAGE_GROUP_NOT_READY,
+            f"storage group {group.path} is being deleted, try again when the deletion is complete",
         )
     return StorageGroupRef(group.id, group.path, group.ttl_ms)

@@ -88,7 +88,8 @@ class SchemaChanges:
         while any(self._node.meta.state.storage_group(number) is not None for number in value["ids"]):
             if deadline.left_ms <= pause_ms:
                 raise CallerError(
-                    Status.TIME_OUT, f"the deletion of {', '.join(value['paths'])} has begun and is being carried out"
+                    Status.TIME_OUT,
+                    f"the deletion of {', '.join(value['paths'])} is still in progress and will complete",
                 )
             await asyncio.sleep(pause_ms / 1000)
             pause_ms = min(pause_ms * 1.5, 50.0)
@@ -131,7 +132,7 @@ class SchemaChanges:
 
     async def unset_path_ttl(self, path: str, deadline: Deadline) -> None:
         if path == "root":
-            raise CallerError(Status.PATH_ILLEGAL, "root is no device: the TTL of everything is that of root.**")
+            raise CallerError(Status.PATH_ILLEGAL, "root is not a device: to set a TTL on all data, use root.**")
         try:
             await self._node.meta.propose_at(2, lambda request: commands.unset_path_ttl(request, path), deadline)
         except CallerError as error:
@@ -459,7 +460,7 @@ class SchemaChanges:
             await self._catalog.following(ask, deadline)
         except CallerError:  # the delete is in the log: it is carried out, whatever the failure of this question
             raise CallerError(
-                Status.TIME_OUT, f"the delete in {group.path} has begun and is being carried out"
+                Status.TIME_OUT, f"the delete in {group.path} is still in progress and will complete"
             ) from None
 
 

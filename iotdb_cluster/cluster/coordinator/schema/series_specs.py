@@ -77,7 +77,7 @@ def _known(codes: type[Code], what: str, number: int, path: str, dialect: Dialec
     if number in found:
         return found[number]
     known = ", ".join(f"{code.value} {code.name}" for code in found.values())
-    text = f"{path}: there is no {what} {number}; known are {known}"
+    text = f"{path}: unknown {what} {number}; valid values are {known}"
     raise CallerError(Status.EXECUTE_STATEMENT_ERROR, text)
 
 

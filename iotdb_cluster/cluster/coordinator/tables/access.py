@@ -64,7 +64,9 @@ class TableAccess:
         """As `table`, for a statement that changes rows."""
         table = self.table(scope, privilege)
         if table.view is not None:
-            raise semantic_error(f"'{table.full_name}' is a view and can only be queried: change its data in the tree")
+            raise semantic_error(
+                f"'{table.full_name}' is a view and can only be queried: change its data through the tree model"
+            )
         return table
 
     def databases(self) -> list[Database]:

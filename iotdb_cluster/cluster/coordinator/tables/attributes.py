@@ -56,7 +56,7 @@ def _decoded(values: Mapping[str, Mapping[str, bytes]]) -> Values:
 
 def _too_large() -> Exception:
     return semantic_error(
-        f"the attributes of a device would exceed {TABLE_ATTRIBUTE_BYTES_MAX} bytes: store long texts in a field"
+        f"the attributes of a device would exceed {TABLE_ATTRIBUTE_BYTES_MAX} bytes: store long strings in a field"
     )
 
 

@@ -173,7 +173,7 @@ class TableStatements:
         for privilege, scope in needed_privileges(change, access):
             access.require(privilege, scope)
         if statement.partition_interval not in (None, node.partition_interval):
-            raise semantic_error(f"TIME_PARTITION_INTERVAL is {node.partition_interval} in this cluster: leave it out")
+            raise semantic_error(f"TIME_PARTITION_INTERVAL is {node.partition_interval} in this cluster: omit it")
         if isinstance(change, changes.CreateTable | changes.AddColumns):
             change = structs.replace(change, columns=await self._columns(call, change, statement))
         before = node.meta.state.tables.get(change.database, getattr(change, "table", ""))

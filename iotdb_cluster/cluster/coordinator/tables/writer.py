@@ -66,7 +66,9 @@ class TableWriter:
             current = self._node.meta.state.tables.get(*rows.table)
             if current is plan.table or (current is not None and _has_columns_of(current, plan.table)):
                 return failures
-        raise CallerError(Status.STORAGE_GROUP_NOT_READY, f"the table {rows.table} keeps changing: try again")
+        raise CallerError(
+            Status.STORAGE_GROUP_NOT_READY, f"the table {rows.table} was altered repeatedly during the write: try again"
+        )
 
     async def record_source(
         self, user: str, rows: TableRows, source: changes.RecordLineSource, deadline: Deadline

@@ -247,7 +247,7 @@ class Writer:
         """
         placed, outcomes = await self._units.place(parts, deadline)
         if self._clear_caches_after_loss() != losses:  # the call may have waited for the group that was recovered
-            error = StaleSchema("a loss of data was accepted during the write: try again")
+            error = StaleSchema("data loss was accepted during the write: try again")
             return [(part, error) for part in parts]
         by_owner: dict[int, list[tuple[Part, Place]]] = {}
         for part, place in placed:

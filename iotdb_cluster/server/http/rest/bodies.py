@@ -42,7 +42,7 @@ class Refused(CallerError):
 def _check_size(body: bytes) -> None:
     if len(body) * BYTES_PER_CHARACTER_MAX > WEB_DECODED_BYTES_MAX and decoded_size(body) > WEB_DECODED_BYTES_MAX:
         text = f"the body has so many values that they need more than {WEB_DECODED_BYTES_MAX // MIB} MiB of memory"
-        raise Refused(413, Status.ILLEGAL_PARAMETER, f"{text}: send fewer rows in a call")
+        raise Refused(413, Status.ILLEGAL_PARAMETER, f"{text}: send fewer rows per request")
 
 
 def read_json(body: bytes | msgspec.Raw, kind: type[T], what: str) -> T:

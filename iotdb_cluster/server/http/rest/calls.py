@@ -103,7 +103,9 @@ def read_last(form: Form, data: bytes) -> Asked:
     """The newest values at and below a path, which is given as a list of its nodes."""
     nodes = Body(data, form).need("prefix_paths", list[str])
     if not nodes:
-        raise CallerError(Status.ILLEGAL_PARAMETER, 'prefix_paths is empty: name the nodes of a path, ["root","sg"]')
+        raise CallerError(
+            Status.ILLEGAL_PARAMETER, 'prefix_paths is empty: list the nodes of a path, such as ["root","sg"]'
+        )
     return Asked(f"SELECT LAST ** FROM {'.'.join(nodes)}", WEB_ROWS_DEFAULT)
 
 
@@ -130,7 +132,7 @@ async def query(clients: Clients, session: Session, asked: Asked) -> Found:
 async def _rows(result: ResultSet, fetched: int, asked: Asked) -> tuple[list[RowBatch], bool]:
     """The rows, and whether there are more of them."""
     if result.header.non_align:
-        raise CallerError(Status.UNSUPPORTED_OPERATION, "DISABLE ALIGN is not supported here: leave it out")
+        raise CallerError(Status.UNSUPPORTED_OPERATION, "DISABLE ALIGN is not supported here: omit it")
     batches: list[RowBatch] = []
     count = size = 0
     while (batch := await result.fetch(fetched)) is not None:
@@ -141,7 +143,7 @@ async def _rows(result: ResultSet, fetched: int, asked: Asked) -> tuple[list[Row
             text = f"Dataset row size exceeded the given max row size ({asked.rows_max})"
             raise CallerError(Status.QUERY_PROCESS_ERROR, text, detailed_code=_TOO_MANY_ROWS)
         if size > WEB_ANSWER_BYTES_MAX:
-            text = f"the answer exceeds {WEB_ANSWER_BYTES_MAX // MIB} MiB: ask for fewer rows or columns"
+            text = f"the response exceeds {WEB_ANSWER_BYTES_MAX // MIB} MiB: select fewer rows or columns"
             raise CallerError(Status.QUERY_PROCESS_ERROR, text, detailed_code=_TOO_MANY_ROWS)
         if len(batch):
             result.retain(batch.nbytes)

@@ -26,7 +26,7 @@ from iotdb_cluster.schema.java_columns import printed_floats
 
 _WHOLE = (DataType.INT32, DataType.INT64)
 _FLOATING = (DataType.FLOAT, DataType.DOUBLE)
-_JSON_NAMES = {str: "text", int: "whole number", float: "number", bool: "truth value", list: "list", dict: "object"}
+_JSON_NAMES = {str: "string", int: "integer", float: "number", bool: "boolean", list: "list", dict: "object"}
 _TAKEN: dict[DataType, frozenset[type]] = {
     DataType.BOOLEAN: frozenset((bool, int)),
     DataType.INT32: frozenset((int,)),
@@ -57,7 +57,7 @@ def read_column(named: ClientType, cells: Sequence[Any], what: str) -> Column:
     strange = found - _TAKEN[kind]
     if strange:
         names = " and ".join(sorted(_JSON_NAMES.get(one, one.__name__) for one in strange))
-        raise _refused(f"{what} is {named.name} and gets a {names}")
+        raise _refused(f"{what} is {named.name} and does not accept {names} values")
     try:
         values = _values(kind, cells)
     except (ValueError, OverflowError) as error:
@@ -89,7 +89,7 @@ def _values(kind: DataType, cells: Sequence[Any]) -> Values:
         whole = np.array(cells, np.int64)
         found = whole.astype(kind.dtype)
         if (found != whole).any():
-            raise OverflowError("a value is beyond 32 bits")
+            raise OverflowError("a value does not fit in 32 bits")
         return found
     boxed = np.empty(len(cells), object)
     boxed[:] = cells

@@ -56,7 +56,7 @@ def read_node(data: bytes) -> Asked:
     try:
         nodes = read_json(data or b"[]", list[str], "the body")
     except CallerError as error:
-        raise Refused(400, error.code, f"{error.message}: send a list of texts") from None
+        raise Refused(400, error.code, f"{error.message}: send a list of strings") from None
     if not nodes:
-        raise CallerError(Status.ILLEGAL_PARAMETER, 'name the nodes of a path: ["root"]')
+        raise CallerError(Status.ILLEGAL_PARAMETER, 'list the nodes of a path, such as ["root"]')
     return Asked(f"SHOW CHILD PATHS {'.'.join(nodes)}", WEB_ROWS_DEFAULT)

@@ -53,7 +53,10 @@ def tablet_of(
     if not names:
         raise invalid(f"nothing to insert into {device}: measurements is empty")
     if len(names) > TABLET_COLUMNS_MAX or len(times) > TABLET_ROWS_MAX:
-        text = f"{len(times)} rows of {len(names)} columns: at most {TABLET_ROWS_MAX} of {TABLET_COLUMNS_MAX} in a call"
+        text = (
+            f"{len(times)} rows of {len(names)} columns exceed the limit of {TABLET_ROWS_MAX} rows and "
+            f"{TABLET_COLUMNS_MAX} columns per request"
+        )
         raise invalid(text)
     types = tuple([_type_of(kind, f"{device}.{name}") for kind, name in zip(kinds, names, strict=True)])
     read = []
@@ -64,7 +67,7 @@ def tablet_of(
     try:
         return Tablet(device, client_shape(tuple(names), types), np.array(times, np.int64), read)
     except OverflowError:
-        raise invalid("a timestamp is beyond 64 bits") from None
+        raise invalid("a timestamp does not fit in 64 bits") from None
 
 
 def _type_of(name: str, path: str) -> ClientType:

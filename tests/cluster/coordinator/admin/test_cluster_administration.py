@@ -88,7 +88,7 @@ def test_hot_keys_reload_and_the_others_are_named(cluster: Any, nodes: list[Conn
         written(conf(cluster, 1, CLUSTER_FILE), "web_port=1234\n"),
     ):
         text = said(nodes[0], "LOAD CONFIGURATION")
-        assert text == "changed: max_deduplicated_path_num; need a restart: web_port"
+        assert text == "changed: max_deduplicated_path_num; restart required: web_port"
         assert text in cluster.log(1)
         for name in "ab":
             nodes[0].execute(f"INSERT INTO root.conf.d(timestamp, {name}) VALUES (1, 1)")
@@ -103,7 +103,7 @@ def test_hot_keys_reload_and_the_others_are_named(cluster: Any, nodes: list[Conn
 def test_a_file_that_cannot_be_used_changes_nothing(cluster: Any, nodes: list[Connection]) -> None:
     with written(conf(cluster, 2), "max_deduplicated_path_num=1\nslow_query_threshold=soon\n"):
         text = said(nodes[1], "LOAD CONFIGURATION")
-    assert text.startswith("411: The configuration is not loaded: ")
+    assert text.startswith("411: The configuration was not loaded: ")
     assert f"{conf(cluster, 2)}:2: slow_query_threshold=soon" in text
     assert len(rows(nodes[1], "SHOW VERSION")) == 1
     assert said(nodes[1], "LOAD CONFIGURATION") == "changed: nothing"

@@ -61,5 +61,5 @@ def test_a_row_that_no_entry_can_hold_is_refused_and_nothing_of_it_is_there(peer
     values = b"".join(struct.pack(">i", len(text)) + text for text in texts)
     status = insert(peer, device, [TEXT] * columns, np.zeros(1, ">i8").tobytes(), values, 1)
     assert status.code == 413
-    assert f"a row of {device} takes" in status.message
+    assert f"a row of {device} has" in status.message
     assert len(peer.answer(f"SELECT * FROM {device}")) <= 1
