@@ -51,12 +51,15 @@ def tolerance(domains: Mapping[int, Domain], voters: Collection[int]) -> tuple[b
     return tuple(not critical(domains, voters, scope) for scope in SCOPES)
 
 
-def pick_voters(domains: Mapping[int, Domain], limit: int, current: Collection[int] = ()) -> list[int]:
+def pick_voters(
+    domains: Mapping[int, Domain], limit: int, current: Collection[int] = (), down: Collection[int] = ()
+) -> list[int]:
     """Return the meta group's voters: as many as `limit` allows, or fewer if only fewer survive a zone or host failure.
 
-    With four nodes on one host and one on each of two others, only three voters do. `current` voters are preferred.
+    With four nodes on one host and one on each of two others, only three voters do. `current` voters are preferred,
+    and then nodes that are not `down`.
     """
-    picked = pick_spread(domains, limit, lambda node: node not in current)
+    picked = pick_spread(domains, limit, lambda node: 0 if node in current else 1 + (node in down))
     choices = [picked, *(picked[:count] for count in range(len(picked) - 1, VOTERS_MIN - 1, -1))]
     best = max(choices, key=lambda voters: tolerance(domains, voters))
     return sorted(best)

@@ -7,7 +7,7 @@ the next call just returns other steps.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 
 from iotdb_cluster.common.errors import check
@@ -140,15 +140,16 @@ def next_steps(cluster: ClusterView) -> list[Step]:
     return _endings(cluster)
 
 
-def wanted_meta_voters(cluster: ClusterView) -> frozenset[int]:
+def wanted_meta_voters(cluster: ClusterView, down: Collection[int] = ()) -> frozenset[int]:
     """The nodes that should vote in the meta group; all others are learners.
 
     Voters are chosen again only during a change, and after a forced recovery has left dead nodes out. A leaving node
-    keeps its vote until it is removed, unless that exceeds the limit or makes a zone or host critical.
+    keeps its vote until it is removed, unless that exceeds the limit or makes a zone or host critical. Learners
+    that are `down` cannot be promoted, so they are chosen only if no other node spreads the voters as well.
     """
     if not cluster.change and not cluster.dead:
         return frozenset(cluster.meta_voters)
-    chosen = frozenset(pick_voters(cluster.staying_domains, cluster.meta_voters_max, cluster.meta_voters))
+    chosen = frozenset(pick_voters(cluster.staying_domains, cluster.meta_voters_max, cluster.meta_voters, down))
     with_leaving = chosen | (set(cluster.meta_voters) - set(cluster.staying) - cluster.dead)
     as_safe = tolerance(cluster.domains, with_leaving) >= tolerance(cluster.domains, chosen)
     return with_leaving if as_safe and len(with_leaving) <= cluster.meta_voters_max else chosen

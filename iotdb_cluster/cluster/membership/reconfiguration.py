@@ -89,7 +89,7 @@ class Reconfiguration:
         self._node = node
         self._waiting: dict[int, str] = {}
         self._leaving: dict[int, float] = {}  # by node that has handed over its data: since when
-        self._meta_voters = (-1, frozenset[int]())  # the wanted ones, cached by `members_changed`
+        self._meta_voters = ((-1, list[int]()), frozenset[int]())  # the wanted ones, cached by what they depend on
         node.calls.serve(CONFIGURED, self._configured)
 
     def waiting(self, group: int) -> str:
@@ -175,7 +175,7 @@ class Reconfiguration:
         gone = [member for member in sorted(members) if _may_leave_meta(state, member)]
         for node in [node.id for node in state.nodes if node.stays and not node.dead and node.id not in members]:
             return _Change(_simple(ConfChangeType.ADD_LEARNER, node))
-        wanted, waits = self._wanted_meta_voters(), ""
+        wanted, waits = self._wanted_meta_voters(group), ""
         for member in [member for member in conf.learners if member in wanted and len(voters) <= META_VOTERS_MAX]:
             waits = self._lag(group, {member})
             if not waits:
@@ -194,10 +194,11 @@ class Reconfiguration:
         found = dict.fromkeys(conf.incoming, Role.VOTER) | dict.fromkeys(conf.learners, Role.LEARNER)
         return None if known == found else _Report(conf.incoming, conf.learners)
 
-    def _wanted_meta_voters(self) -> frozenset[int]:
+    def _wanted_meta_voters(self, group: Group) -> frozenset[int]:
         state = self._node.meta.state
-        if self._meta_voters[0] != state.members_changed:
-            self._meta_voters = state.members_changed, wanted_meta_voters(cluster_view(state))
+        down = [member for member in group.raw.configuration.learners if not self._hears(group, member)]
+        if self._meta_voters[0] != (state.members_changed, down):
+            self._meta_voters = (state.members_changed, down), wanted_meta_voters(cluster_view(state), down)
         return self._meta_voters[1]
 
     def _demotion(self, group: Group, voters: set[int], wanted: frozenset[int]) -> _Step:

@@ -152,6 +152,16 @@ def test_a_live_voter_leaves_a_full_meta_group() -> None:
         assert [replica.node for replica in trial.record(META_GROUP).voters] == trial.numbers
 
 
+def test_a_learner_that_is_down_is_not_chosen_to_replace_a_voter() -> None:
+    with Machines("abcdefghi", 9, replication=1) as trial:
+        trial.until(lambda: len(trial.groups(META_GROUP)[1].raw.configuration.incoming) == META_VOTERS_MAX)
+        trial.crash(8)
+        trial.simulation.run_until(3_000)
+        trial.ask(1, "remove-node", target="7")
+        trial.until(lambda: bool(trial.state().moves), 10_000)
+        assert [replica.node for replica in trial.record(META_GROUP).voters] == [1, 2, 3, 4, 5, 6, 9]
+
+
 def test_a_partition_that_begins_during_a_join_has_shards_for_the_new_nodes() -> None:
     with Machines("abcabc", 3, shard_min_devices=1) as trial:
         for number in (4, 5, 6):
