@@ -200,6 +200,8 @@ class ListPartition(Body, frozen=True, omit_defaults=True):
 
     Since the fleet level, the listing of bucket 0 proposes a layout (`buckets`, `fill`) for a new partition, and adds
     the hashes in `devices` to the roster. For another bucket, `slot` is a proposal. The first listing decides.
+
+    `recovered`: the (floor, last intent) of a shard that is listed again after a rollback of the schema slot.
     """
 
     kind: ClassVar = Kind.LIST_PARTITION
@@ -207,18 +209,20 @@ class ListPartition(Body, frozen=True, omit_defaults=True):
     buckets: Annotated[int, Meta(ge=1, le=BUCKETS_MAX)] = 1
     fill: Count = 0
     devices: tuple[Annotated[int, Meta(ge=-(1 << 31), lt=1 << 31)], ...] = ()
+    recovered: tuple[Count, Count] | None = None
 
     def __post_init__(self) -> None:
         if self.buckets > 1 and not 0 < self.buckets * self.fill <= ROSTER_DEVICES_MAX:
             raise ValueError(f"a partition cannot have {self.buckets} buckets of {self.fill} enrolled devices")
 
 
-class OpenUnit(Body, frozen=True):
+class OpenUnit(Body, frozen=True, omit_defaults=True):
     """Open the unit of the header's (storage group, partition) with the schema slot's answer to LIST_PARTITION."""
 
     kind: ClassVar = Kind.OPEN_UNIT
     floor: Count
     last_intent: Count
+    layout: tuple[Count, Count] | None = None  # (buckets, fill) of the partition, only for a bucket above 0
 
 
 class IntentKind(IntEnum):

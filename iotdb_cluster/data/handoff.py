@@ -45,7 +45,7 @@ class Export:
         self._slots = slots
         self._head = {
             "units": [
-                [*key, unit.slot, unit.floor, unit.last_intent]
+                [*key, *unit.to_json()]
                 for key, unit in sorted([(key, unit) for key, unit in state.units.items() if unit.slot in inside])
             ],
             "storage_groups": [one.to_json(number) for number, one in groups],
@@ -78,8 +78,8 @@ def _read(content: bytes) -> _Arriving:
         head, trees = unpack(content)
         arriving = _Arriving({}, {}, {}, RequestWindow.load(head["requests"]))
         arriving.dropped.update((int(number), int(meta_index)) for number, meta_index in head["dropped"])
-        for storage_group, partition, slot, floor, last_intent in head["units"]:
-            arriving.units[storage_group, partition] = UnitState(slot, floor, last_intent)
+        for storage_group, partition, *unit in head["units"]:
+            arriving.units[storage_group, partition] = UnitState.from_json(unit)
         for one, tree in zip(head["storage_groups"], trees, strict=True):
             number, known = StorageGroupState.from_json(one, SchemaTree.load(tree))
             arriving.storage_groups[number] = known

@@ -132,13 +132,16 @@ def list_partition(state: StorageGroupState, header: Header, body: ListPartition
     writes that were resolved before the delete.
 
     In a partition with several buckets, the shard's "slot" is added. For bucket 0 there is also the layout, "buckets"
-    and "fill", and if the entry has devices the "roster" in hex.
+    and "fill", and if the entry has devices the "roster" in hex. Other buckets get the layout as the pair "layout".
     """
     key, sharding = header.partition, state.sharding
     listed = state.directory.get(key) or _add_shard(state, header, body)
+    if body.recovered is not None:  # a unit ignores deletes up to its last intent, and refuses epochs below its floor
+        floor, last_intent = body.recovered
+        state.epoch, state.last_intent = max(state.epoch, floor), max(state.last_intent, last_intent)
     response: dict[str, Any] = {"floor": listed.floor, "last_intent": listed.last_intent}
     if key_bucket(key):
-        return response | {"slot": listed.slot}
+        return response | {"slot": listed.slot, "layout": sharding.layout_to_record(key)}
     GroupState.check_same_slot(body.slot, listed.slot)
     if key in sharding.layouts:
         buckets, fill = sharding.layouts[key]

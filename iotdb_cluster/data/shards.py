@@ -52,6 +52,10 @@ class Sharding:
             self.spread[partition] = SpreadPartition(*self.layouts[partition], {**slots, bucket: slot})
             self.further_shards += 1
 
+    def layout_to_record(self, key: int) -> tuple[int, int] | None:
+        """Return the layout that the unit of a listed shard records: none for bucket 0."""
+        return self.layouts[key_partition(key)] if key_bucket(key) else None
+
     def shard_map(self) -> ShardMap | None:
         """Return a copy that later entries do not change, or None if all data is in bucket 0."""
         return ShardMap(self.roster, dict(self.spread)) if self.spread else None

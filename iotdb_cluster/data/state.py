@@ -77,11 +77,23 @@ class ImportState:
 
 @dataclass(slots=True)
 class UnitState:
-    """What decides whether an open unit accepts an insert."""
+    """What decides whether an open unit accepts an insert.
+
+    A shard with a bucket above 0 also has its partition's `layout`, in case the schema slot loses it.
+    """
 
     slot: int
     floor: int
     last_intent: int
+    layout: tuple[int, int] | None = None
+
+    def to_json(self) -> list[int]:
+        return [self.slot, self.floor, self.last_intent, *(self.layout or ())]
+
+    @classmethod
+    def from_json(cls, value: Sequence[int]) -> UnitState:
+        slot, floor, last_intent, *layout = value
+        return cls(slot, floor, last_intent, (layout[0], layout[1]) if layout else None)
 
 
 @dataclass(slots=True)
@@ -227,7 +239,7 @@ class GroupState:
         key = (header.storage_group, header.partition)
         unit = self.units.get(key)
         if unit is None:
-            unit = self.units[key] = UnitState(header.slot, body.floor, body.last_intent)
+            unit = self.units[key] = UnitState(header.slot, body.floor, body.last_intent, body.layout)
         self.check_same_slot(header.slot, unit.slot)
         return unit
 
@@ -254,10 +266,7 @@ class GroupState:
         return {
             "version": STATE_VERSION,
             "slots": self._slot_runs(),
-            "units": [
-                [storage_group, partition, unit.slot, unit.floor, unit.last_intent]
-                for (storage_group, partition), unit in sorted(self.units.items())
-            ],
+            "units": [[*key, *unit.to_json()] for key, unit in sorted(self.units.items())],
             "storage_groups": [one.to_json(number) for number, one in sorted(self.storage_groups.items())],
             "dropped": sorted(self.dropped.items()),
             "requests": self.requests.dump(),
@@ -280,8 +289,8 @@ class GroupState:
                 owned, move, fence = rest or (1, 0, 0)
                 slot = SlotState(epoch, meta_index, bool(owned), move, fence)
                 state.slots.update(dict.fromkeys(range(first, last + 1), slot))
-            for storage_group, partition, slot, floor, last_intent in value["units"]:
-                state.units[storage_group, partition] = UnitState(slot, floor, last_intent)
+            for storage_group, partition, *unit in value["units"]:
+                state.units[storage_group, partition] = UnitState.from_json(unit)
             for one, tree in zip(value["storage_groups"], trees, strict=True):
                 number, known = StorageGroupState.from_json(one, tree)
                 state.storage_groups[number] = known

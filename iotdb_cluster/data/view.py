@@ -102,8 +102,9 @@ class GroupView:
 
     def listed(self, storage_group: int, partition: int) -> tuple[int, OpenUnit]:
         """(slot, what opens the unit) of a partition in the directory."""
-        one = self._state.storage_groups[storage_group].directory[partition]
-        return one.slot, OpenUnit(one.floor, one.last_intent)
+        state = self._state.storage_groups[storage_group]
+        one = state.directory[partition]
+        return one.slot, OpenUnit(one.floor, one.last_intent, state.sharding.layout_to_record(partition))
 
     def check_current(self, slot: int, epoch: int) -> None:
         """Raise Moved if meta has a newer epoch for the slot. For reads only, never for log entries."""

@@ -61,6 +61,7 @@ class Cluster:
     change: Change | None = None
     slot_map: SlotMap = field(default_factory=SlotMap)
     losses: tuple[Loss, ...] = ()  # accepted by operators, the latest last
+    rolled_back: frozenset[int] = frozenset()  # slots that may have lost entries, until their shards are recovered
     mislabelled: bool = False  # an initial member has turned out to be elsewhere than the bootstrap assumed
     changed: int = 0  # the log index of the last change to any of this
 
@@ -128,6 +129,7 @@ class Cluster:
         domains = {"labels": labels, "spread": change is not None and change.spread, "mislabelled": self.mislabelled}
         return {
             **{name: value for name, value in domains.items() if value},  # older releases dump the same without these
+            **({"rolled_back": sorted(self.rolled_back)} if self.rolled_back else {}),
             "level": self.level,
             "settings": self.settings,
             "nodes": [
@@ -165,6 +167,7 @@ class Cluster:
             )
         for identifier, *labels in head.get("labels", ()):
             cluster.nodes[identifier] = replace(cluster.nodes[identifier], labels=Domain(*labels))
+        cluster.rolled_back = frozenset(head.get("rolled_back", ()))
         cluster.mislabelled = head.get("mislabelled", False)
         for number, generation, replicas, *later in head["groups"]:
             if version == 1:

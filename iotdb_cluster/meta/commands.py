@@ -80,10 +80,11 @@ def register_node(
     address: NodeAddress,
     level: int,
     labels: Domain | None = None,
+    log_loss: bool = False,
 ) -> bytes:
     """A node has started: its start number, its address, and the cluster level that its program knows.
 
-    `labels` (since level 5): its configured host and zone.
+    `labels` (since level 5): its configured host and zone. `log_loss` (too): it may have lost part of its log.
     """
     return _command(
         "register_node",
@@ -94,7 +95,13 @@ def register_node(
         address=list(address),
         level=level,
         **(labels._asdict() if labels else {}),
+        **({"log_loss": 1} if log_loss else {}),
     )
+
+
+def finish_rollback(request: RequestId, loss: int) -> bytes:
+    """Report that the shards of all databases are recovered from the losses up to meta index `loss`. Since level 5."""
+    return _command("finish_rollback", request, loss=loss)
 
 
 def join_node(

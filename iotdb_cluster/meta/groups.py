@@ -153,7 +153,7 @@ def _force(cluster: Cluster, index: int, fields: Fields) -> Any:
     end_moves(cluster, number)
     raise_epochs(cluster, number)
     if unmet:
-        record(cluster, Loss(index, 0, (number,), len(slots)))
+        record(cluster, Loss(index, 0, (number,), len(slots)), slots)
     cluster.changed = index
     return {"survivors": [replica.id for replica in replicas]}
 

@@ -6,9 +6,11 @@ one of them is dropped entirely: without the schema, its points in other slots c
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
+from typing import Any
 
-from iotdb_cluster.meta.cluster import Cluster, refused
+from iotdb_cluster.meta.cluster import DOMAINS_LEVEL, Cluster, refused
+from iotdb_cluster.meta.fields import Fields
 from iotdb_cluster.meta.records import META_GROUP, Group, Loss, Role
 
 RUNS_SHOWN_MAX = 20
@@ -89,5 +91,27 @@ def give_up(cluster: Cluster, index: int, node: int, lost: list[Group]) -> list[
     return slots
 
 
-def record(cluster: Cluster, loss: Loss) -> None:
+def record(cluster: Cluster, loss: Loss, rolled_back: Iterable[int] = ()) -> None:
+    """Record a loss. `rolled_back`: the slots that continue from an earlier state."""
     cluster.losses = (*cluster.losses, loss)[-LOSSES_KEPT_MAX:]
+    if cluster.level >= DOMAINS_LEVEL:  # older releases have no shards, and must reach the same state
+        cluster.rolled_back = cluster.rolled_back.union(rolled_back)
+
+
+def record_log_loss(cluster: Cluster, index: int, node: int) -> None:
+    """Record that a node has started without part of its log."""
+    if cluster.level >= DOMAINS_LEVEL:
+        groups = {number for number, group in cluster.groups.items() if number != META_GROUP and node in group.nodes}
+        for number in sorted(groups):
+            end_moves(cluster, number)
+            raise_epochs(cluster, number)
+        slots = [slot for slot, owner in enumerate(cluster.owners.owners) if owner in groups]
+        record(cluster, Loss(index, node, (), len(slots)), slots)
+
+
+def _finish_rollback(cluster: Cluster, _: int, fields: Fields) -> None:
+    if cluster.losses and cluster.losses[-1].at == fields.number("loss"):  # a later loss needs its own recovery
+        cluster.rolled_back = frozenset()
+
+
+HANDLERS: dict[str, Callable[[Cluster, int, Fields], Any]] = {"finish_rollback": _finish_rollback}

@@ -204,7 +204,8 @@ class Loss(NamedTuple):
     """An accepted loss, decided at meta index `at`.
 
     With a dead `node`: its groups were removed, and their slots started over empty in others. With `node` 0: one group
-    continued without its majority, and points of its slots may be lost.
+    continued without its majority, and points of its slots may be lost. Without `groups`: `node` was started with
+    `--accept-loss`, and its groups, which had so many slots, may have lost entries.
     """
 
     at: int

@@ -12,7 +12,7 @@ from iotdb_cluster.common import packing
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status, check
 from iotdb_cluster.common.request_ids import Admission, RequestId, RequestWindow, refusal
 from iotdb_cluster.common.table_paths import is_table_path
-from iotdb_cluster.meta import changes, groups, members, moves, portable, table_storage
+from iotdb_cluster.meta import changes, groups, losses, members, moves, portable, table_storage
 from iotdb_cluster.meta.cluster import Cluster, refused
 from iotdb_cluster.meta.commands import COMMAND_VERSION
 from iotdb_cluster.meta.continuous import ContinuousQueries
@@ -565,5 +565,5 @@ _HANDLERS |= {
     "grant_role_privileges": _of_auth(AuthState.grant_role_privileges, "role", "privileges", "path"),
     "revoke_role_privileges": _of_auth(AuthState.revoke_role_privileges, "role", "privileges", "path"),
 }
-for _table in (members.HANDLERS, changes.HANDLERS, groups.HANDLERS, moves.HANDLERS):
+for _table in (members.HANDLERS, changes.HANDLERS, groups.HANDLERS, moves.HANDLERS, losses.HANDLERS):
     _HANDLERS.update((kind, _of_cluster(handler)) for kind, handler in _table.items())

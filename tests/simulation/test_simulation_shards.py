@@ -10,13 +10,16 @@ from typing import Any
 
 import pytest
 
+from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.cluster.coordinator.read.owners import Owners
 from iotdb_cluster.cluster.membership.bootstrap import Removed
 from iotdb_cluster.cluster.node import Node
+from iotdb_cluster.cluster.serving.points import PointServing
 from iotdb_cluster.common.shard_keys import key_bucket, key_partition
 from iotdb_cluster.partition.buckets import device_hashes
-from iotdb_cluster.runtime.world import World
+from iotdb_cluster.runtime.world import World, read_file
 from iotdb_cluster.simulation.client import Record, SimulatedClient
+from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.simulation.nodes import (
     CLIENT_PORT,
     META_PORT,
@@ -40,6 +43,8 @@ class Cluster:
         self.simulation, self.settings = simulation, {"replication": 1, "shard_min_devices": 2, **settings}
         self.names = [node_name(number) for number in range(1, nodes + 1)]
         self.nodes: dict[str, Node] = {}
+        self.node_settings: dict[str, Settings] = {}  # for the next start
+        self.disks: dict[str, SimulatedDisk] = {}
         self.points: dict[tuple[str, int], float] = {}
         self.random = random.Random(1)
         self._turns = (self.names[turn % len(self.names)] for turn in count())
@@ -49,35 +54,35 @@ class Cluster:
         simulation.run(until_serving(self.world, self.names), SERVES_AGAIN_MS)
 
     def _start(self, name: str, *, joins: bool) -> None:
-        settings = node_settings(name, self.names, joins=joins, **self.settings)
+        self.node_settings[name] = node_settings(name, self.names, joins=joins, **self.settings)
 
         async def main(world: World) -> None:
-            self.nodes[name] = Node(world, settings)
+            self.nodes[name] = Node(world, self.node_settings[name])
             with suppress(Removed):
                 await self.nodes[name].run()
 
-        self.simulation.add_node(name, main)
+        self.disks[name] = self.simulation.add_node(name, main)
 
-    def _request(self, method: str, argument: Any, node: str = "", version: str | None = None) -> Any:
+    def request(self, method: str, argument: Any, node: str = "", version: str | None = None) -> Any:
         client = SimulatedClient(self.world, node or next(self._turns), CLIENT_PORT, version=version)
         result = self.simulation.run(getattr(client, method)(argument))
         client.drop()
         return result
 
     def execute(self, statement: str) -> None:
-        self._request("execute", statement)
+        self.request("execute", statement)
 
     def select(self, statement: str, node: str = "") -> list[dict[str, Any]]:
-        return self._request("select", statement, node, "V_1_0")
+        return self.request("select", statement, node, "V_1_0")
 
     def write(self, cells: list[tuple[str, int]], *, tablets: bool = False) -> None:
         """Write new values through the next node. Of two rows for one cell, the later one wins."""
         rows = [Record(device, time, {"v": float(self.random.randrange(1_000))}) for device, time in cells]
         if tablets:
             devices = dict.fromkeys(row.device for row in rows)
-            self._request("insert_tablets", [[row for row in rows if row.device == device] for device in devices])
+            self.request("insert_tablets", [[row for row in rows if row.device == device] for device in devices])
         else:
-            self._request("insert_records", rows)
+            self.request("insert_records", rows)
         self.points |= {(row.device, row.time): row.values["v"] for row in rows}
 
     def fill(self, partitions: range) -> None:
@@ -195,6 +200,42 @@ def test_digests_and_backups_do_not_depend_on_shards(monkeypatch: pytest.MonkeyP
         cluster.check()
 
 
+def test_a_sharded_backup_is_restored_into_longer_partitions() -> None:
+    with cluster_of(3) as source:
+        source.fill(range(-1, 4))
+        source.execute("FLUSH")
+        source.fill(range(2))
+        source.job("backup", directory="/backup")
+        disk = source.disks["node1"]
+        backup = {path: read_file(disk, path) for path, _ in disk.files("/backup")}
+    with cluster_of(2, partition_interval_ms=3 * PARTITION_MS) as target:
+        for path, content in backup.items():
+            target.disks["node1"].make_directories(path.rpartition("/")[0])
+            target.disks["node1"].open(path, create=True).write(0, content)
+        target.job("restore", directory="/backup")
+        keys = {(key_partition(key), key_bucket(key)) for keys in target.shards().values() for key in keys}
+        assert keys == {(partition, bucket) for partition in (-1, 0, 1) for bucket in (0, 1)}
+        target.points = source.points
+        target.check()
+
+
+def test_a_query_may_read_more_shards_than_a_node_has_cursors(monkeypatch: pytest.MonkeyPatch) -> None:
+    set_fast_path(monkeypatch, works=False)
+    monkeypatch.setattr("iotdb_cluster.cluster.serving.points.CURSORS_MAX", 3)
+    evictions: list[str] = []
+    end_oldest = PointServing.end_oldest
+
+    def watched(self: PointServing, why: str) -> None:
+        evictions.append(why)
+        end_oldest(self, why)
+
+    monkeypatch.setattr(PointServing, "end_oldest", watched)
+    with cluster_of(2, partition_shards=24, shard_min_devices=1) as cluster:
+        cluster.fill(range(3))
+        cluster.check()
+    assert evictions
+
+
 def test_one_device_is_read_and_redirected_at_its_own_shard(monkeypatch: pytest.MonkeyPatch) -> None:
     set_fast_path(monkeypatch, works=False)
     read: list[int] = []
@@ -288,7 +329,7 @@ def test_writes_are_visible_after_a_forced_recovery_has_lost_their_series_and_ro
         coordinator = cluster.names[0]
 
         def write(devices: list[str], value: float) -> None:
-            cluster._request("insert_records", [Record(device, 0, {"v": value}) for device in devices], coordinator)
+            cluster.request("insert_records", [Record(device, 0, {"v": value}) for device in devices], coordinator)
 
         simulation.run(asyncio.sleep(1))
         simulation.crash(lagging)

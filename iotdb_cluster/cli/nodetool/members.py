@@ -56,6 +56,8 @@ def _migration_lines(answer: dict[str, Any]) -> list[str]:
 
 def _loss_line(loss: Sequence[Any]) -> str:
     at, node, groups, slots = loss
+    if not groups:
+        return f"accepted loss (entry {at}): node {node} was started with --accept-loss; its groups had {slots} slots"
     if node:
         return (
             f"accepted loss (entry {at}): {slots} slots of which dead node {node} had the only copy began anew, empty"

@@ -13,6 +13,7 @@ from iotdb_cluster.cluster.membership.known_nodes import KnownNodes
 from iotdb_cluster.cluster.membership.reconcilers import Reconcilers
 from iotdb_cluster.cluster.membership.reconfiguration import Reconfiguration
 from iotdb_cluster.cluster.membership.registration import Registration
+from iotdb_cluster.cluster.membership.shard_recovery import ShardRecovery
 from iotdb_cluster.cluster.membership.whereabouts import Moved
 from iotdb_cluster.cluster.replicas import MetaMachine, NodeContext, Replicas
 from iotdb_cluster.cluster.transport import NodePeers
@@ -42,5 +43,5 @@ class Membership:
             **recovery.commands,
         }
         moved = Moved(node, identity, peers, known)
-        parts = (self.reconcilers, self.reconfiguration, self.controller, api, recovery, moved)
+        parts = (self.reconcilers, self.reconfiguration, self.controller, api, recovery, moved, ShardRecovery(node))
         self.loops = [part.run for part in parts]

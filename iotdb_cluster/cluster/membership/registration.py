@@ -82,10 +82,11 @@ class Registration:
             if address != self._node.settings.address:
                 raise CallerError(Status.PARTITION_NOT_READY, "this node's address still belongs to another member")
             return
+        node, log_loss = identity.identifier, self._node.has_unreported_loss
         try:
             await self._node.meta.propose(
                 lambda request: commands.register_node(
-                    request, identity.identifier, identity.incarnation, identity.start_number, address, LEVEL, labels
+                    request, node, identity.incarnation, identity.start_number, address, LEVEL, labels, log_loss
                 ),
                 self._node.deadline(STEP_TIMEOUT_MS),
             )

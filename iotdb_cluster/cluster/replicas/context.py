@@ -76,6 +76,14 @@ class NodeContext:
         return len(self.meta.state.cluster.nodes) < 2
 
     @property
+    def has_unreported_loss(self) -> bool:
+        """Whether this node may have started without part of its log, and its meta state does not say so yet."""
+        if not self.settings.accept_loss or self.settings.replaces:
+            return False
+        known = self.meta.state.node(self.id)
+        return known is None or known.start < self.requests.start
+
+    @property
     def partition_interval(self) -> int:
         """The length of the cluster's time partitions in the unit of the timestamps."""
         return self.meta.state.partition_interval

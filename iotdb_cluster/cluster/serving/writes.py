@@ -30,9 +30,20 @@ from iotdb_cluster.common.errors import CallerError, NotLeader, OutcomeUnknown, 
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.packing import unpack
 from iotdb_cluster.common.request_ids import RequestId
-from iotdb_cluster.data.entries import INSERTS, EnsureSeries, Header, decode_header, encode, has_points, units_of
+from iotdb_cluster.data.bodies import Kind
+from iotdb_cluster.data.entries import (
+    INSERTS,
+    EnsureSeries,
+    Header,
+    ListPartition,
+    decode_body,
+    decode_header,
+    encode,
+    has_points,
+    units_of,
+)
 from iotdb_cluster.data.group import DataGroup
-from iotdb_cluster.data.outcomes import Retiring
+from iotdb_cluster.data.outcomes import NotReady, Retiring
 from iotdb_cluster.data.set_lookups import SetLookup
 from iotdb_cluster.runtime.group_commit import GroupCommit, Round
 from iotdb_cluster.schema import HIDDEN_ALIGNED, Series, SeriesSpec, check_measurement, check_series_path
@@ -215,6 +226,7 @@ class WriteServing:
             await self._admission.admit(payload, group, deadline)
             if not group.leads:
                 raise group.not_leader()
+            self._check_recovered(payload)
             await self._validate(group, self._node.machines[group.id], payload, deadline)
         except NotLeader:
             raise
@@ -223,6 +235,20 @@ class WriteServing:
                 raise group.not_leader() from None
             return refusal
         return None
+
+    def _check_recovered(self, payload: bytes) -> None:
+        """Raise NotReady for an entry that relies on a directory or roster that may have been rolled back."""
+        rolled_back, unreported = self._node.meta.state.cluster.rolled_back, self._node.has_unreported_loss
+        if not rolled_back and not unreported:
+            return
+        kind, header = decode_header(payload)
+        if kind in (Kind.LIST_PARTITION, Kind.DELETE_INTENT) and (unreported or header.slot in rolled_back):
+            body = decode_body(kind, payload)
+            if not isinstance(body, ListPartition) or body.recovered is None:
+                raise NotReady(
+                    "the database's shards are being recovered after an accepted loss of data: try again when every "
+                    "data group has a leader"
+                )
 
     async def _validate(self, group: Group, machine: DataMachine, payload: bytes, deadline: Deadline) -> None:
         """Raise the error with which the group would refuse the entry.

@@ -19,12 +19,23 @@ from iotdb_cluster.cluster.transport.proposals import (
     step_after,
 )
 from iotdb_cluster.cluster.transport.request_ids import RequestIds
-from iotdb_cluster.cluster.transport.shard_messages import DIGEST_PAGE, DigestPage, ReadDigestPage
+from iotdb_cluster.cluster.transport.shard_messages import (
+    DIGEST_PAGE,
+    SHARD_DEVICES,
+    SHARD_SURVEY,
+    DigestPage,
+    OfDatabase,
+    OfShard,
+    ReadDigestPage,
+    ShardSurvey,
+)
 from iotdb_cluster.cluster.transport.wait_report import Waits
 
 __all__ = [
     "DIGEST_PAGE",
     "GROUP",
+    "SHARD_DEVICES",
+    "SHARD_SURVEY",
     "Answer",
     "BlocksByUnit",
     "Calls",
@@ -33,6 +44,8 @@ __all__ = [
     "Leaders",
     "Method",
     "NodePeers",
+    "OfDatabase",
+    "OfShard",
     "Outcomes",
     "Pacer",
     "Proposals",
@@ -40,6 +53,7 @@ __all__ = [
     "Question",
     "ReadDigestPage",
     "RequestIds",
+    "ShardSurvey",
     "Step",
     "Waits",
     "failure_of",

@@ -12,7 +12,7 @@ class RequestIds:
 
     def __init__(self, node: int, start: int) -> None:
         self._node = node
-        self._start = start
+        self.start = start
         self._next = 1
         self._low = 1
         self._finished: set[int] = set()
@@ -26,7 +26,7 @@ class RequestIds:
             )
         sequence = self._next
         self._next += 1
-        return RequestId(self._node, self._start, sequence, self._low)
+        return RequestId(self._node, self.start, sequence, self._low)
 
     def finish(self, request: RequestId) -> None:
         """The request was answered or abandoned: it will not be retried."""

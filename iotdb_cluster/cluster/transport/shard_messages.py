@@ -22,4 +22,33 @@ class DigestPage(Message, frozen=True):
     more: bool
 
 
+class OfDatabase(Message, frozen=True):
+    """Request what a data group holds of a database."""
+
+    group: int
+    storage_group: int
+
+
+class ShardSurvey(Message, frozen=True):
+    """A group's open units by shard key, each as `UnitState.to_json`.
+
+    The owner of the schema slot adds the keys in the directory, the layouts and the roster.
+    """
+
+    units: dict[int, list[int]]
+    listed: list[int]
+    layouts: dict[int, tuple[int, int]]
+    roster: bytes
+
+
+class OfShard(Message, frozen=True):
+    """Request the hashes of the devices that have points in a shard."""
+
+    group: int
+    storage_group: int
+    shard: int
+
+
+SHARD_SURVEY = Method("shard survey", OfDatabase, ShardSurvey, read=True, level=lambda _: FLEET_LEVEL)
+SHARD_DEVICES = Method("shard devices", OfShard, list[int], read=True, level=lambda _: FLEET_LEVEL)
 DIGEST_PAGE = Method("digest page", ReadDigestPage, DigestPage, read=True, level=lambda _: FLEET_LEVEL)

@@ -143,7 +143,8 @@ class OpenUnits:
             (group, key), response = shard, listed[shard]
             place = self._place(group, key, response.get("slot", _WHOLE))
             header = Header(NO_REQUEST, group.id, place.slot, place.epoch, 0, key)
-            return place.group, encode(header, OpenUnit(int(response["floor"]), int(response["last_intent"])))
+            opening = OpenUnit(int(response["floor"]), int(response["last_intent"]), response.get("layout"))
+            return place.group, encode(header, opening)
 
         async def alone(shard: Shard) -> Any:
             owner, opening = entry(shard)

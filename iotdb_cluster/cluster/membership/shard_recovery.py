@@ -1,0 +1,162 @@
+"""Lists the surviving shards of a database again after an accepted loss has rolled its schema slot back.
+
+The meta group's leader collects the open units from all data groups, and restores the directory, the layouts, the
+roster and the number of the last delete. Until it reports that, the schema slot accepts no other listing and no delete.
+Every step is idempotent, so the next leader can start again. See docs/design/shards.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Mapping
+
+from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader, read_pinned
+from iotdb_cluster.cluster.transport import (
+    SHARD_DEVICES,
+    SHARD_SURVEY,
+    Deadline,
+    OfDatabase,
+    OfShard,
+    ProposedEntry,
+    ShardSurvey,
+)
+from iotdb_cluster.common.errors import CallerError, CorruptData
+from iotdb_cluster.common.shard_keys import key_bucket, key_partition, key_text
+from iotdb_cluster.data.bodies import Body
+from iotdb_cluster.data.digests import Pinned
+from iotdb_cluster.data.entries import EnsureSeries, Header, ListPartition, encode
+from iotdb_cluster.data.outcomes import NotReady
+from iotdb_cluster.data.state import UnitState
+from iotdb_cluster.meta import StorageGroup, commands
+from iotdb_cluster.partition.buckets import UNDIVIDED, Layout, device_hashes
+from iotdb_cluster.partition.roster_recovery import ShardDevices, recovered_roster
+from iotdb_cluster.runtime.world import Pool
+
+logger = logging.getLogger(__name__)
+
+ROUND_MS = 500
+STEP_TIMEOUT_MS = 5_000
+DEVICES_TIMEOUT_MS = 120_000  # for listing the devices of one shard
+
+
+class ShardRecovery:
+    """Recovers shards while this node leads the meta group, and surveys the data groups that it leads."""
+
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
+        node.calls.serve(SHARD_SURVEY, self._survey)
+        node.calls.serve(SHARD_DEVICES, self._devices)
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        while True:
+            await asyncio.sleep(ROUND_MS / 1000)
+            if self._node.meta.state.cluster.rolled_back and self._node.meta.leads:
+                try:
+                    await self._recover_all()
+                except CallerError as error:
+                    logger.warning("the recovery of shards after an accepted loss will be retried: %s", error.message)
+
+    def _deadline(self) -> Deadline:
+        return self._node.deadline(STEP_TIMEOUT_MS)
+
+    async def _recover_all(self) -> None:
+        state = self._node.meta.state
+        loss, slots = state.losses[-1].at, state.cluster.rolled_back
+        for database in state.storage_groups(hidden=True):
+            if state.slot_map.schema_slot_of(database.path) in slots:
+                await self._recover(database)
+        await self._node.meta.propose(lambda request: commands.finish_rollback(request, loss), self._deadline())
+
+    async def _recover(self, database: StorageGroup) -> None:
+        node, state = self._node, self._node.meta.state
+        owners = tuple(state.table.owners)
+        requests = [OfDatabase(group, database.id) for group in sorted(set(owners))]
+        surveys = await asyncio.gather(*(node.ask_leader(r.group, SHARD_SURVEY, r, self._deadline()) for r in requests))
+        if tuple(node.meta.state.table.owners) != owners:
+            raise NotReady("slots have moved during the survey")
+        by_group = {request.group: survey for request, survey in zip(requests, surveys, strict=True)}
+        units = {
+            key: unit
+            for group, survey in by_group.items()
+            for key, fields in survey.units.items()
+            if owners[(unit := UnitState.from_json(fields)).slot] == group
+        }
+        if not units:
+            return
+        schema = by_group[owners[state.slot_map.schema_slot_of(database.path)]]
+        layouts = {key_partition(key): Layout(*unit.layout) for key, unit in units.items() if unit.layout}
+        layouts |= {key: Layout(*schema.layouts.get(key, UNDIVIDED)) for key in schema.listed if not key_bucket(key)}
+        added = await self._lost_roster(database, units, layouts, schema.roster)
+        counters = max(unit.floor for unit in units.values()), max(unit.last_intent for unit in units.values())
+
+        # Bucket 0 comes first, as it brings the layout. The partition with the largest capacity takes the roster.
+        widest = max(layouts, key=lambda partition: layouts[partition].capacity, default=key_partition(min(units)))
+        unlisted = {*units, *map(key_partition, units)} - set(schema.listed)
+        if not schema.listed:  # the slot may have lost the database altogether
+            await self._propose(database, 0, EnsureSeries(database.path, ()))
+        for key in sorted({widest, *unlisted}):
+            layout = layouts.get(key_partition(key), UNDIVIDED)
+            if not key_bucket(key):
+                slot, devices = state.slot_map.slot_of(database.path, key), tuple(added) if key == widest else ()
+                await self._propose(database, key, ListPartition(slot, *layout, devices, counters))
+            elif key_bucket(key) < layout.buckets:
+                await self._propose(database, key, ListPartition(units[key].slot, recovered=counters))
+            else:
+                logger.error("%s: shard %s is not in its partition's layout and is lost", database.path, key_text(key))
+        logger.info("%s: recovered %d shards and %d roster positions", database.path, len(unlisted), len(added))
+
+    async def _lost_roster(
+        self, database: StorageGroup, units: Mapping[int, UnitState], layouts: Mapping[int, Layout], roster: bytes
+    ) -> list[int]:
+        """Return the hashes to append to the roster. Partitions whose capacity it has reached cannot depend on them."""
+        shards = []
+        for key, unit in sorted(units.items()):
+            layout = layouts.get(key_partition(key), UNDIVIDED)
+            if layout.capacity > len(roster) // 4:
+                group, deadline = self._node.meta.state.table.owners[unit.slot], self._node.deadline(DEVICES_TIMEOUT_MS)
+                request = OfShard(group, database.id, key)
+                hashes = await self._node.ask_leader(group, SHARD_DEVICES, request, deadline, repeatable=False)
+                shards.append(ShardDevices(layout, key_bucket(key), hashes))
+        return await self._node.world.workers.run(recovered_roster, roster, shards, pool=Pool.LONG)
+
+    async def _propose(self, database: StorageGroup, key: int, body: Body) -> None:
+        slot = self._node.meta.state.slot_map.schema_slot_of(database.path)
+        owner, epoch = self._node.meta.state.owner_of_slot(slot)
+        entry = ProposedEntry(lambda request: encode(Header(request, database.id, slot, epoch, 0, key), body))
+        await self._node.proposals.propose_once(lambda: owner.id, entry, self._deadline())
+
+    # --- at the leaders of data groups --------------------------------------------------------------------------------
+
+    async def _survey(self, request: OfDatabase, deadline: Deadline) -> ShardSurvey:
+        await self._node.meta.barrier(deadline)
+        group = await barrier_at_leader(self._node.driver, request.group, "strong", deadline)
+        data, table = self._node.machines[group.id].data, self._node.meta.state.table
+        if any(data.slot_epoch(slot) != table.owner(slot)[1] for slot in table.slots_of(group.id)):
+            raise NotReady(f"group {group.id} has not taken over all of its slots yet")
+        database = request.storage_group
+        units = {key: unit.to_json() for (number, key), unit in data.units().items() if number == database}
+        if database in data.storage_groups():
+            header = data.schema_header(database)
+            if schema := data.schema(database, header.slot, header.slot_epoch):
+                return ShardSurvey(units, list(schema.directory), dict(schema.sharding.layouts), schema.sharding.roster)
+        return ShardSurvey(units, [], {}, b"")
+
+    async def _devices(self, request: OfShard, deadline: Deadline) -> list[int]:
+        group = await barrier_at_leader(self._node.driver, request.group, "strong", deadline)
+        data, shard = self._node.machines[group.id].data, (request.storage_group, request.shard)
+        if shard not in data.units():
+            raise NotReady(f"shard {key_text(request.shard)} was moved or dropped")
+
+        def hashes() -> list[int]:
+            return device_hashes(dict.fromkeys(device for device, _, _ in pinned.readers[shard].series()))
+
+        try:
+            pinned = Pinned(data.store, {shard: None}, {})
+            return await read_pinned(self._node.world.workers, pinned, hashes)
+        except CorruptData as error:
+            if not self._node.machines[group.id].alone:
+                raise NotReady(f"shard {key_text(request.shard)} is corrupt and being repaired: {error}") from None
+            logger.error("group %d: cannot recover the devices of corrupt shard %s: %s", group.id, shard, error)
+            return []  # no copy is readable, and waiting would block the database's writes forever

@@ -1,0 +1,105 @@
+"""Rebuilds the lost end of a roster from the buckets in which devices have points."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import count, filterfalse
+from typing import NamedTuple, TypeAlias
+
+import numpy as np
+import numpy.typing as npt
+
+from iotdb_cluster.partition.buckets import Layout
+
+
+class ShardDevices(NamedTuple):
+    """The hashes of the devices that have points in a shard."""
+
+    layout: Layout
+    bucket: int
+    hashes: Sequence[int]
+
+
+class _Constraint(NamedTuple):
+    """A device is in `bucket` under `layout`. `by_hash`: its hash gives that bucket too."""
+
+    layout: Layout
+    bucket: int
+    by_hash: bool
+
+    def allows(self, positions: npt.NDArray[np.int64]) -> npt.NDArray[np.bool_]:
+        """Return whether each roster position puts the device in its bucket."""
+        return np.where(positions < self.layout.capacity, positions // self.layout.fill == self.bucket, self.by_hash)
+
+
+_Constraints: TypeAlias = tuple[_Constraint, ...]
+_FREE = -1
+
+
+def recovered_roster(roster: bytes, shards: Sequence[ShardDevices]) -> list[int]:
+    """Return the hashes to append to a rolled-back roster, so that each device is in the buckets that have its points.
+
+    Positions whose devices are unknown get unused hashes. So do all free ones if a device is placed by its hash, as it
+    would otherwise be enrolled again. Runs on a worker.
+    """
+    enrolled = set(np.frombuffer(roster, "<i4").tolist())
+    constraints: dict[int, set[_Constraint]] = {}
+    for layout, bucket, hashes in shards:
+        either = [_Constraint(layout, bucket, by_hash) for by_hash in (False, True)]
+        for device in filterfalse(enrolled.__contains__, hashes):
+            constraints.setdefault(device, set()).add(either[device % layout.buckets == bucket])
+    alike: dict[_Constraints, list[int]] = {}
+    for device, own in sorted(constraints.items()):
+        alike.setdefault(tuple(sorted(own)), []).append(device)
+
+    seats = _Seats(len(enrolled), max((shard.layout.capacity for shard in shards), default=0))
+    all_enrolled = True
+    for shared in sorted(alike, key=_may_stay_unenrolled):
+        for _ in alike[shared]:
+            if not seats.take(shared):
+                all_enrolled = False
+                break
+    holders = seats.holders.tolist()
+    while all_enrolled and holders and holders[-1] == _FREE:
+        holders.pop()
+    devices = [iter(alike[shared]) for shared in seats.numbers]
+    unused = (number for number in count() if number not in enrolled and number not in constraints)
+    return [next(unused if holder == _FREE else devices[holder]) for holder in holders]
+
+
+def _may_stay_unenrolled(constraints: _Constraints) -> bool:
+    return all(constraint.by_hash for constraint in constraints)
+
+
+class _Seats:
+    """A bipartite matching of roster positions with classes of devices that have the same constraints."""
+
+    def __init__(self, first: int, end: int) -> None:
+        self._positions = np.arange(first, end)
+        self._classes: list[_Constraints] = []
+        self.numbers: dict[_Constraints, int] = {}
+        self.holders = np.full(len(self._positions), _FREE)  # the number of the class that has each position
+
+    def take(self, constraints: _Constraints) -> bool:
+        """Give a class one more position, moving other classes if it needs one. Return whether that was possible."""
+        start = self.numbers.setdefault(constraints, len(self.numbers))
+        if start == len(self._classes):
+            self._classes.append(constraints)
+        wanted_by: dict[int, tuple[int, int]] = {}  # class -> (the class that wants one of its positions, which one)
+        queue = [start] if _FREE in self.holders else []
+        for number in queue:
+            allowed = np.logical_and.reduce([own.allows(self._positions) for own in self._classes[number]])
+            free = np.flatnonzero(allowed & (self.holders == _FREE))
+            if len(free):
+                self.holders[free[0]] = mover = number
+                while mover != start:
+                    mover, index = wanted_by[mover]
+                    self.holders[index] = mover
+                return True
+            if _may_stay_unenrolled(constraints):
+                break
+            for index in np.flatnonzero(allowed).tolist():
+                if (holder := int(self.holders[index])) != start and holder not in wanted_by:
+                    wanted_by[holder] = number, index
+                    queue.append(holder)
+        return False

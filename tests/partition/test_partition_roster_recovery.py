@@ -1,0 +1,37 @@
+"""A roster that is rebuilt from surviving shards must keep every device in the buckets that have its points."""
+
+import random
+
+import numpy as np
+
+from iotdb_cluster.partition.buckets import Layout, Roster
+from iotdb_cluster.partition.roster_recovery import ShardDevices, recovered_roster
+
+
+def packed(hashes: list[int]) -> bytes:
+    return np.array(hashes, "<i4").tobytes()
+
+
+def test_every_surviving_device_keeps_its_buckets() -> None:
+    for seed in range(400):
+        rng = random.Random(seed)
+        devices, enrolled, shards = rng.sample(range(-60, 60), rng.randint(1, 40)), list[int](), []
+        for _ in range(rng.randint(1, 4)):
+            layout = Layout(rng.randint(2, 6), rng.randint(1, 4))
+            written = rng.sample(devices, rng.randint(1, len(devices)))
+            enrolled += Roster(packed(enrolled)).unplaced(written, layout)
+            roster = Roster(packed(enrolled))
+            for bucket in rng.sample(range(layout.buckets), layout.buckets - rng.randint(0, 1)):
+                members = [device for device in written if roster.bucket_of(device, layout) == bucket]
+                shards.append(ShardDevices(layout, bucket, members))
+        kept = enrolled[: rng.randint(0, len(enrolled))]
+        rebuilt = kept + recovered_roster(packed(kept), shards)
+        assert len(set(rebuilt)) == len(rebuilt), seed
+        roster = Roster(packed(rebuilt))
+        for layout, bucket, hashes in shards:
+            assert not roster.unplaced(hashes, layout), seed
+            assert all(roster.bucket_of(device, layout) == bucket for device in hashes), seed
+
+
+def test_a_small_database_keeps_filling_its_first_bucket() -> None:
+    assert recovered_roster(packed([7]), [ShardDevices(Layout(4, 64), 0, [7, 8, 9])]) == [9, 8]
