@@ -13,6 +13,9 @@ from iotdb_cluster.dialects import V1_0
 ROOT = Path(__file__).parents[2]
 DOCUMENTS = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").rglob("*.md"))]
 LINK = re.compile(r"\]\(([^)#\s]+)(?:#[^)]*)?\)")
+ANCHOR_LINK = re.compile(r"\]\(([^)#\s]*)#([^)\s]+)\)")
+CODE_BLOCK = re.compile(r"^ *```.*?^ *```", re.MULTILINE | re.DOTALL)
+HEADING = re.compile(r"^#{1,6} +(.+?) *$", re.MULTILINE)
 SCRIPT = re.compile(r"\bsbin/[\w.-]+\.sh\b")
 MAKE = re.compile(r"(?:^|`)make ([a-z][a-z-]*)", re.MULTILINE)
 TARGET = re.compile(r"^([a-z][a-z-]*):", re.MULTILINE)
@@ -32,6 +35,35 @@ def name_of(path: Path) -> str:
 def test_links_lead_somewhere(path: Path) -> None:
     targets = [target for target in LINK.findall(path.read_text()) if "://" not in target]
     missing = [target for target in targets if not (path.parent / target).exists()]
+    assert not missing
+
+
+def anchors_of(text: str) -> set[str]:
+    """Return the anchors that GitHub generates for the headings of a Markdown page."""
+    anchors: set[str] = set()
+    for heading in HEADING.findall(CODE_BLOCK.sub("", text)):
+        title = re.sub(r"\]\([^)]*\)", "", heading)
+        anchor = slug = re.sub(r"[^\w\- ]", "", title.lower()).replace(" ", "-")
+        repeats = 0
+        while anchor in anchors:
+            repeats += 1
+            anchor = f"{slug}-{repeats}"
+        anchors.add(anchor)
+    return anchors
+
+
+def test_anchors_are_derived_from_headings() -> None:
+    text = "# `iotdb top`, [doctor](a.md)\n```sh\n# a comment\n```\n## nodetool.sh\n## Limits\n### Limits\n"
+    assert anchors_of(text) == {"iotdb-top-doctor", "nodetoolsh", "limits", "limits-1"}
+
+
+@pytest.mark.parametrize("path", DOCUMENTS, ids=name_of)
+def test_link_anchors_exist(path: Path) -> None:
+    missing = [
+        f"{target}#{anchor}"
+        for target, anchor in ANCHOR_LINK.findall(path.read_text())
+        if "://" not in target and anchor not in anchors_of((path.parent / (target or path.name)).read_text())
+    ]
     assert not missing
 
 
