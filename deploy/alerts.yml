@@ -1,5 +1,4 @@
-# What an operator should be woken for, or look at in the morning: docs/monitoring.md. Rules for Prometheus; each
-# cluster is a scrape job whose name begins with iotdb.
+# Prometheus alerting rules; see docs/monitoring.md. Each cluster is a scrape job whose name starts with iotdb.
 groups:
   - name: iotdb
     rules:
@@ -8,10 +7,10 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not serve"
+          summary: "{{ $labels.instance }} is not serving clients"
           description: >-
-            While a majority of each group lives, the others go on. Start the node again; if its machine is lost, replace
-            it: docs/operations.md, "A node is dead".
+            The cluster stays available while each group has a majority. Restart the node; if its machine is lost,
+            replace it: docs/operations.md, "A node is dead".
 
       - alert: IotdbGroupWithoutLeader
         expr: max by (job, group) (iotdb_raft_has_leader) == 0
@@ -20,8 +19,8 @@ groups:
         annotations:
           summary: "Raft group {{ $labels.group }} has no leader: part of the data cannot be read or written"
           description: >-
-            More than half of its members do not answer. `nodetool groups` shows which: start them again. If they are
-            lost for good: docs/operations.md, "A majority is dead".
+            More than half of its members are not responding. `nodetool groups` shows which: restart them. If they are
+            permanently lost, see docs/operations.md, "A majority is dead".
 
       - alert: IotdbReplicaFallsBehind
         expr: >-
@@ -30,10 +29,10 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} lacks {{ $value }} entries of group {{ $labels.group }}"
+          summary: "{{ $labels.instance }} is {{ $value }} entries behind in group {{ $labels.group }}"
           description: >-
-            Until it has caught up, do not stop another node. `nodetool snapshots` shows whether it gets a snapshot;
-            otherwise compare its disk and its processor with those of the others: `iotdb doctor`.
+            Until it has caught up, do not stop another node. `nodetool snapshots` shows whether it is receiving a
+            snapshot; if not, compare its disk and CPU with those of the other nodes, using `iotdb doctor`.
 
       - alert: IotdbDiskFull
         expr: iotdb_disk_free_bytes < on (instance, process) group_left () (2 * iotdb_disk_reserve_bytes)
@@ -42,16 +41,16 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B left in {{ $labels.directory }}"
           description: >-
-            Inserts are refused at half of that. Free disk space, set a TTL, delete old data, or add a node.
+            Inserts are rejected below the disk reserve. Free some space, set a TTL, delete old data, or add a node.
 
       - alert: IotdbDiskFillsUp
         expr: predict_linear(iotdb_disk_free_bytes[6h], 3 * 86400) < 0
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} will have no room in {{ $labels.directory }} within three days"
+          summary: "{{ $labels.instance }} will run out of space in {{ $labels.directory }} within three days"
           description: >-
-            At the rate of the last six hours. Set a TTL, add a node, or get a larger disk.
+            This is extrapolated from the last six hours. Set a TTL, add a node, or get a larger disk.
 
       - alert: IotdbDamagedData
         expr: iotdb_damaged_units > 0
@@ -60,8 +59,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot read {{ $value }} of its time partitions"
           description: >-
-            They are copied from other replicas within minutes; these are not. `nodetool groups` names them and the
-            reason. The disk is probably failing: replace the node.
+            Corrupt partitions are normally repaired from other replicas within minutes, but these were not.
+            `nodetool groups` lists them with the reason. The disk is probably failing: replace the node.
 
       - alert: IotdbRequestsFail
         expr: >-
@@ -70,19 +69,19 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} cannot carry out more than 1 % of its clients' requests"
+          summary: "{{ $labels.instance }} fails more than 1% of client requests"
           description: >-
-            The dashboard shows the status codes, docs/status-codes.md what they mean: 413 memory or disk are full, 500
-            an error that the log explains, 70x other nodes do not answer.
+            The dashboard shows the status codes, and docs/status-codes.md explains them. 413: memory or disk is full;
+            500: an internal error, see the log; 70x: other nodes are not responding.
 
       - alert: IotdbSlowDisk
         expr: histogram_quantile(0.9, rate(iotdb_log_sync_seconds_bucket[5m])) > 0.25
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "One of ten writes to the log of {{ $labels.instance }} takes longer than {{ $value | humanizeDuration }}"
+          summary: "The p90 log sync latency of {{ $labels.instance }} is {{ $value | humanizeDuration }}"
           description: >-
-            Every insert waits for them. `iotdb doctor` measures the disk; wal_dir may lie on a faster one.
+            Every insert waits for a log sync. `iotdb doctor` measures the disk; consider a faster one for wal_dir.
 
       - alert: IotdbClockWrong
         expr: abs(iotdb_clock_offset_seconds) > 1
@@ -91,4 +90,4 @@ groups:
         annotations:
           summary: "The clock of {{ $labels.instance }} differs from the others by {{ $value }} s"
           description: >-
-            now() and TTLs follow the clock of the node that a client asks. Synchronize it with chrony or ntpd.
+            now() and TTLs use the clock of the node that a client is connected to. Synchronize it with chrony or ntpd.

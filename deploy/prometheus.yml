@@ -1,5 +1,5 @@
 # Prometheus for a cluster: prometheus --config.file=deploy/prometheus.yml
-# `web_address` opens the web port of a node to other machines. Each further cluster is a job iotdb-NAME.
+# `web_address` opens the web port of a node to other machines. Add a job iotdb-NAME for each other cluster.
 scrape_configs:
   - job_name: iotdb
     scrape_interval: 15s

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Makes the isolated environment in .venv on first use, or brings it up to date. `env.sh --dev` adds what tests need.
-# Prints a line for each step; prints nothing where there is nothing to do. Exit 1 with the reason on failure.
+# Creates the virtual environment .venv on first use, or updates it. `env.sh --dev` adds the test dependencies.
+# Prints a line for each step, and nothing if the environment is current. On failure, prints the reason and exits 1.
 set -euo pipefail
 root=$(dirname "$(dirname "$(readlink -f "${BASH_SOURCE[0]}")")")
 venv=${IOTDB_VENV:-$root/.venv}
@@ -10,10 +10,10 @@ lock=server
 
 say() { printf 'env: %s\n' "$*" >&2; }
 die() { printf 'env: %s\n' "$*" >&2; exit 1; }
-trap 'exit 130' INT  # what was interrupted has not failed
+trap 'exit 130' INT  # an interruption is not a failure
 
 stamp=$venv/.installed-$lock
-unfinished=$venv.unfinished  # there while .venv is worked on: what an interrupted start left is made again
+unfinished=$venv.unfinished  # exists during an installation, so that an interrupted one is redone
 
 is_current() {
   [ ! -e "$unfinished" ] || return 1
@@ -24,7 +24,7 @@ is_current && exit 0
 
 mkdir -p "$(dirname "$venv")"
 exec 9<"$(dirname "$venv")"
-if command -v flock >/dev/null; then flock 9; fi  # another script may be at it
+if command -v flock >/dev/null; then flock 9; fi  # another script may be installing
 is_current && exit 0
 
 python=${PYTHON:-}
@@ -46,15 +46,15 @@ if [ -e "$unfinished" ] || { [ -e "$venv" ] && ! "$venv/bin/python" -m pip --ver
 fi
 touch "$unfinished"
 if [ ! -x "$venv/bin/python" ]; then
-  say "making an isolated environment in $venv with $("$python" --version)"
-  "$python" -m venv "$venv" || die "could not make it: see above"
+  say "creating a virtual environment in $venv with $("$python" --version)"
+  "$python" -m venv "$venv" || die "could not create it: see above"
 fi
 say "installing the pinned packages of requirements/$lock.lock (once; about half a minute)"
 "$venv/bin/python" -m pip install --quiet --disable-pip-version-check --no-input --require-hashes \
   --requirement "$root/requirements/$lock.lock" || die "could not install them: see above"
 if [ "$lock" = dev ]; then
   say "installing the stock client for the tests"
-  # Its own pins allow neither Python 3.12 nor numpy 2: installed without them, with what it really needs.
+  # Its own pins allow neither Python 3.12 nor numpy 2: install it without them; the lock file has its dependencies.
   "$venv/bin/python" -m pip install --quiet --disable-pip-version-check --no-input --no-deps \
     --requirement "$root/requirements/clients.txt" || die "could not install it: see above"
 fi

@@ -198,14 +198,14 @@ def wait_until(holds: Any, seconds: float = 20) -> None:
 
 def test_a_node_dies_and_comes_back(page: Any, cluster: Any) -> None:
     page.get_by_role("link", name="Cluster").click()
-    page.get_by_text("All is well").wait_for()
+    page.get_by_text("The cluster is healthy").wait_for()
     assert page.locator(".nodes tbody tr").count() == 3
     cluster.kill(3)
     page.locator('tr.off[data-node="3"]').wait_for()
-    page.get_by_text("node 3 does not answer").wait_for()
+    page.get_by_text("node 3 is not responding").wait_for()
     cluster.launch(3)
     cluster.wait_for(3)
-    page.get_by_text("All is well").wait_for()
+    page.get_by_text("The cluster is healthy").wait_for()
 
 
 def test_what_is_stored_is_text(page: Any) -> None:

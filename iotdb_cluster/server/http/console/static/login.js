@@ -24,7 +24,7 @@ export function showLogin(view, entered) {
     { class: "login card", on: { submit: submitted } },
     make("img", { src: "icon.svg", alt: "", width: 40, height: 40 }),
     make("h1", {}, "IoTDB console"),
-    make("p", { class: "soft" }, "Log in as a user of the database. A new one has root, with the password root."),
+    make("p", { class: "soft" }, "Log in as a database user. A new cluster has the user root with the password root."),
     make("label", {}, "User", name),
     make("label", {}, "Password", password),
     wrong,
@@ -38,7 +38,7 @@ export function showLogin(view, entered) {
       await login(name.value, password.value);
     } catch (error) {
       wrong.textContent =
-        error instanceof Refused && error.status === 401 ? "User or password are wrong." : `${error.message}.`;
+        error instanceof Refused && error.status === 401 ? "Incorrect user name or password." : `${error.message}.`;
       enter.disabled = false;
       password.select();
       return;

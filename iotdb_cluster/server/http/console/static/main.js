@@ -34,7 +34,7 @@ function showBar() {
     ),
     tabs(),
     make("span", { class: "who", title: "logged in as" }, user()),
-    button("Light or dark", () => window.switchTheme(), { symbol: "moon", bare: true, class: "quiet" }),
+    button("Toggle dark mode", () => window.switchTheme(), { symbol: "moon", bare: true, class: "quiet" }),
     button("Log out", logout, { symbol: "out", bare: true, class: "quiet" }),
   );
   bar.hidden = false;

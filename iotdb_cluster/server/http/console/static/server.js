@@ -39,7 +39,7 @@ async function sent(path, options) {
     return await fetch(new URL(path, base), { credentials: "omit", cache: "no-store", ...options });
   } catch (error) {
     if (error.name === "AbortError") throw error;
-    throw new Away("this node does not answer");
+    throw new Away("this node is not responding");
   }
 }
 

@@ -16,12 +16,12 @@ function* ofNodes({ nodes, replication }) {
   if (!off.length) return;
   const rest =
     replication > 1
-      ? "The other copies of its data serve clients meanwhile."
-      : "Its data have no other copy and cannot be read until it is back.";
+      ? "The other replicas of its data continue to serve clients."
+      : "Its data has no other replica and is unavailable until it is back.";
   yield {
     bad: true,
-    what: `${list(off.map((node) => node.name))} ${off.length > 1 ? "do" : "does"} not answer`,
-    todo: `${rest} Start it again; if its machine is gone: docs/operations.md, A node is dead.`,
+    what: `${list(off.map((node) => node.name))} ${off.length > 1 ? "are" : "is"} not responding`,
+    todo: `${rest} Restart it; if its machine is lost, see docs/operations.md, A node is dead.`,
   };
 }
 
@@ -46,7 +46,7 @@ function* ofGroups({ groups, nodes, findings }) {
     const most = Math.max(...behind.map((row) => row.lag));
     yield {
       what: `${many(behind.length, "replica")} behind by up to ${many(most, "entry", "entries")}`,
-      todo: "They catch up by themselves. If the number grows, the disk or the network of that node is too slow.",
+      todo: "They catch up automatically. If the lag grows, that node's disk or network is too slow.",
     };
   }
 }
@@ -60,29 +60,29 @@ function* ofDisks({ nodes, lasting }) {
       one.figures.disk_free_bytes < FREE_PART * (one.figures.disk_free_bytes + one.figures.disk_used_bytes),
   );
   const todo =
-    "Add a node (sbin/add-node.sh), or keep data for a shorter time: SET TTL TO root.** 7776000000 keeps 90 days.";
+    "Add a node (iotdb add), or shorten the retention period: SET TTL TO root.** 7776000000 keeps 90 days.";
   const names = (some) => `${some.length > 1 ? "disks" : "disk"} of ${list(some.map((node) => node.name))}`;
   if (soon.length) {
     const left = Math.min(...soon.map(({ node }) => lasting.get(node)));
-    yield { bad: left < 2 * DAY, what: `The ${names(soon)} will be full in ${span(left)} at the present growth`, todo };
+    yield { bad: left < 2 * DAY, what: `The ${names(soon)} will be full in ${span(left)} at the current rate`, todo };
   }
   if (low.length)
     yield {
-      what: `Less than a tenth is free on the ${names(low)}`,
+      what: `Less than 10% is free on the ${names(low)}`,
       todo,
     };
 }
 
 function* ofChanges({ migration, warnings, queries }) {
   if (migration.change?.paused)
-    yield { what: "A change of members is paused", todo: "It goes on with: nodetool resume." };
+    yield { what: "A membership change is paused", todo: "Resume it with nodetool resume." };
   for (const text of (migration.waiting ?? []).slice(0, 3))
-    yield { what: `A change of members waits: ${text}`, todo: "It goes on by itself as soon as that is there." };
+    yield { what: `A membership change is waiting: ${text}`, todo: "It resumes automatically when this is resolved." };
   const long = queries.filter((query) => query.seconds > LONG_S);
   if (long.length)
     yield {
-      what: `${many(long.length, "query", "queries")} for longer than a minute`,
-      todo: "See below who they are; each can be ended there.",
+      what: `${many(long.length, "query", "queries")} running for more than a minute`,
+      todo: "You can stop them in the list below.",
     };
   for (const text of warnings) {
     const [what, ...todo] = text.split(": ");

@@ -101,12 +101,12 @@ function showBusiest(parent, devices) {
     );
   fill(
     parent,
-    make("h2", {}, "Most points"),
-    rows.length ? make("ul", {}, rows) : make("p", { class: "soft" }, "Nothing is written at the moment."),
+    make("h2", {}, "Highest write rates"),
+    rows.length ? make("ul", {}, rows) : make("p", { class: "soft" }, "No writes at the moment."),
   );
 }
 
-const within = (ms, what) => (ms === null ? "all nodes" : `99 of 100 ${what} take at most ${ms} ms`);
+const within = (ms, what) => (ms === null ? "all nodes" : `p99 latency of ${what}: ${ms} ms`);
 
 const tile = (title, value, more, values) =>
   make(
@@ -141,21 +141,21 @@ export function showCluster(view) {
     make("div", { class: "pair" }, parts.slots, make("div", { class: "stack" }, parts.queries, parts.busiest)),
     details,
   );
-  fill(parts.verdict, make("p", { class: "soft" }, "asking the nodes ..."));
+  fill(parts.verdict, make("p", { class: "soft" }, "contacting the nodes ..."));
 
   function showVerdict(cluster) {
     const advice = adviceOn(cluster);
     const worst = advice.some((one) => one.bad) ? "bad" : advice.length ? "warn" : "good";
-    const title = advice.length ? `${many(advice.length, "thing")} to look at` : "All is well";
-    const facts = `${many(cluster.nodes.length, "node")}, ${many(cluster.replication, "copy", "copies")} of all data`;
+    const title = advice.length ? `${many(advice.length, "issue")} to review` : "The cluster is healthy";
+    const facts = `${many(cluster.nodes.length, "node")}, ${many(cluster.replication, "replica")} of all data`;
     parts.verdict.className = `verdict card ${worst}`;
     const check = button("Check the machines", checkUp, {
-      title: "clocks, disks, memory, ports, settings: what iotdb doctor looks at",
+      title: "clocks, disks, memory, ports, settings: the checks of iotdb doctor",
     });
     fill(
       parts.verdict,
       make("h1", {}, make("span", { class: "dot" }), title, make("span", { class: "gap" }), check),
-      make("p", { class: "soft" }, advice.length ? facts : `${facts}. Nothing needs you.`),
+      make("p", { class: "soft" }, advice.length ? facts : `${facts}. No action is needed.`),
       listOf(advice),
     );
   }
@@ -165,14 +165,14 @@ export function showCluster(view) {
     parts.checkup.hidden = false;
     fill(
       parts.checkup,
-      make("p", { class: "soft" }, "Each node looks at its machine, and measures its disk for a second ..."),
+      make("p", { class: "soft" }, "Each node is checking its machine and measuring its disk for one second ..."),
     );
     const close = button("Close", () => (parts.checkup.hidden = true), { symbol: "close", bare: true, class: "quiet" });
     try {
       const found = fromDoctor((await call("console/checkup")).findings, nodes);
       const title = found.length
-        ? `The machines: ${many(found.length, "finding")}`
-        : "The machines are as they should be";
+        ? `Machine check: ${many(found.length, "finding")}`
+        : "No problems found on the machines";
       fill(parts.checkup, make("h2", {}, title, close), listOf(found));
     } catch (error) {
       fill(parts.checkup, make("p", { class: "wrong" }, error.message, close));
@@ -186,7 +186,7 @@ export function showCluster(view) {
       null,
     );
     const left = Math.min(...lasting.values());
-    const lasts = left < Infinity ? `the first disk is full in ${span(left)}` : "of all nodes";
+    const lasts = left < Infinity ? `the first disk will be full in ${span(left)}` : "of all nodes";
     const value = (rate) => (rate === null ? "–" : short(rate < 10 ? Math.round(rate * 10) / 10 : Math.round(rate)));
     fill(
       parts.tiles,
@@ -220,8 +220,8 @@ export function showCluster(view) {
     fill(
       parts.verdict,
       empty(
-        "You may not look at the nodes",
-        make("p", {}, "That needs the privilege MAINTAIN. An administrator gives it:"),
+        "You do not have permission to view the cluster",
+        make("p", {}, "This page requires the MAINTAIN privilege. An administrator can grant it:"),
         make("pre", {}, grant),
       ),
     );
@@ -239,11 +239,11 @@ export function showCluster(view) {
       view.classList.add("away");
       const advice =
         error instanceof Away
-          ? "What you see below is old. Open the console of another node: each has one, on its web port."
+          ? "The information below is stale. Open the console on the web port of another node."
           : error.message;
       fill(
         parts.verdict,
-        make("h1", {}, make("span", { class: "dot" }), "This node does not answer"),
+        make("h1", {}, make("span", { class: "dot" }), "This node is not responding"),
         make("p", {}, advice),
         button("Try again", () => look(signal)),
       );

@@ -24,12 +24,12 @@ export function showMoves(parent, { migration, snapshots, nodes }) {
       total: move.bytes_total,
       rate: move.bytes_per_s,
       left: move.left_s,
-      text: move.waits_for ? `waits: ${move.waits_for}` : move.phase,
+      text: move.waits_for ? `waiting: ${move.waits_for}` : move.phase,
     }),
   );
   const copies = snapshots.map((one) => {
     const left = one.bytes_per_s > 0 ? (one.total - one.done) / one.bytes_per_s : null;
-    return line(`Copy of group ${one.group} from ${named(one.from)} to ${named(one.to)}`, {
+    return line(`Snapshot of group ${one.group} from ${named(one.from)} to ${named(one.to)}`, {
       done: one.done,
       total: one.total,
       rate: one.bytes_per_s,
@@ -40,8 +40,8 @@ export function showMoves(parent, { migration, snapshots, nodes }) {
   if (parent.hidden) return;
   const title = change
     ? `Change ${change.id}: ${change.kind} of ${name(change.node)}${change.paused ? ", paused" : ""}`
-    : "On its way";
-  const steps = (migration.steps ?? []).slice(0, 5).map((step) => make("li", { class: "soft" }, `then: ${step}`));
+    : "In progress";
+  const steps = (migration.steps ?? []).slice(0, 5).map((step) => make("li", { class: "soft" }, `next: ${step}`));
   fill(
     parent,
     make("h2", {}, title),

@@ -12,7 +12,7 @@ function disk({ figures, node }, lasting) {
   const { disk_used_bytes: used, disk_free_bytes: free } = figures;
   if (free === undefined) return "–";
   const left = lasting.get(node);
-  const text = left < Infinity && (left > 365 * 86_400 ? "lasts over a year" : `lasts ${span(left)}`);
+  const text = left < Infinity && (left > 365 * 86_400 ? "full in over a year" : `full in ${span(left)}`);
   const meter = make("meter", {
     min: 0,
     max: used + free,
@@ -28,7 +28,7 @@ const MANY = 8; // more nodes have a single line each
 export function showNodes(parent, { nodes, lasting }) {
   const located = nodes.some((node) => node.zone || node.host !== nodes[0].host); // one host needs no column
   const location = located ? ["Host"] : [];
-  const heads = ["Node", ...location, "Points/s", "Queries/s", "CPU", "Memory", "Disk", "Clients", "Up for"];
+  const heads = ["Node", ...location, "Points/s", "Queries/s", "CPU", "Memory", "Disk", "Clients", "Uptime"];
   const rows = nodes.map((one) => {
     const { figures, rates } = one;
     const cells = [

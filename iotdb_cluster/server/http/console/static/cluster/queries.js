@@ -25,7 +25,7 @@ async function kill(id, pressed) {
   pressed.disabled = true;
   try {
     await change(`KILL QUERY ${id}`);
-    note("The query is ended.");
+    note("The query was stopped.");
   } catch (error) {
     pressed.disabled = false;
     note(error.message, true);
@@ -43,7 +43,7 @@ export function showQueries(parent, queries) {
       make(
         "td",
         {},
-        button("End it", (event) => kill(one.id, event.currentTarget)),
+        button("Stop", (event) => kill(one.id, event.currentTarget)),
       ),
     ),
   );

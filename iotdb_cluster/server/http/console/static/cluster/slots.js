@@ -1,11 +1,11 @@
-// Who holds what: the 10,000 slots from left to right, a row for each node; full where it leads, pale for a copy.
+// Slot placement: the 10,000 slots from left to right, a row for each node; full where it leads, pale for a copy.
 
 import { drawn, fill, make } from "../dom.js";
 import { many } from "../formats.js";
 
 const SLOTS = 10_000;
 const ROW = 14;
-const ROLES = { leads: "leads it", copy: "has a copy", off: "has a copy and is off" };
+const ROLES = { leads: "is the leader", copy: "has a replica", off: "has a replica and is down" };
 
 export function showSlots(parent, { groups, nodes }) {
   const shown = groups.filter((group) => group.slots > 0);
@@ -36,11 +36,11 @@ export function showSlots(parent, { groups, nodes }) {
     "p",
     { class: "key-line soft" },
     make("i", { class: "leads" }),
-    "leads",
+    "leader",
     make("i", { class: "copy" }),
-    "has a copy",
+    "replica",
     make("i", { class: "off" }),
-    "is off",
+    "down",
   );
-  fill(parent, make("h2", {}, "Who holds what"), make("div", { class: "shares" }, rows), key);
+  fill(parent, make("h2", {}, "Slot placement"), make("div", { class: "shares" }, rows), key);
 }

@@ -102,7 +102,7 @@ export function showExplore(view, words, remember) {
     stage.classList.add("busy");
     try {
       const { series, missing, more } = await resolve(picked, signal);
-      if (!series.length) throw new Error(`there is no series ${missing.join(", ")} that you may see`);
+      if (!series.length) throw new Error(`series not found or not readable: ${missing.join(", ")}`);
       range ??= await firstRange(series, signal);
       const at = await bounds(series, signal);
       if (at === null) throw new Error("there are no points yet");
@@ -114,7 +114,7 @@ export function showExplore(view, words, remember) {
           make(
             "p",
             { class: "soft" },
-            `The first ${series.length} series are drawn: take some out, or use a narrower pattern.`,
+            `Only the first ${series.length} series are shown: remove some, or use a narrower pattern.`,
           ),
       );
       if (!picture.times.length) await pointOut(series, signal);
@@ -174,8 +174,8 @@ export function showExplore(view, words, remember) {
     const around = Math.max(60_000, (picture.to - picture.from) / 2);
     fill(
       message,
-      make("p", {}, `No points in this range. The newest is of ${moment(newest)}, ${age(newest)}.`),
-      button("Go there", () => choose({ from: Math.floor(newest - around), to: Math.ceil(newest + around / 10) })),
+      make("p", {}, `No points in this range. The latest is at ${moment(newest)}, ${age(newest)}.`),
+      button("Go to latest", () => choose({ from: Math.floor(newest - around), to: Math.ceil(newest + around / 10) })),
     );
   }
 
@@ -220,7 +220,7 @@ export function showExplore(view, words, remember) {
     } catch (error) {
       if (error.name === "AbortError") return;
       message.dataset.away = "yes";
-      fill(message, make("p", { class: "wrong" }, `${error.message}: the chart goes on when it can`));
+      fill(message, make("p", { class: "wrong" }, `${error.message}: the chart will resume automatically`));
     }
   }
 
@@ -259,9 +259,9 @@ export function showExplore(view, words, remember) {
   async function share() {
     try {
       await navigator.clipboard.writeText(location.href);
-      note("The address of this view is copied.");
+      note("Link copied.");
     } catch {
-      note("The browser does not let this page copy: take the address from its bar.", true);
+      note("The browser denied clipboard access. Copy the link from the address bar.", true);
     }
   }
 

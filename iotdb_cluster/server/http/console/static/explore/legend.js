@@ -62,7 +62,7 @@ export class Legend {
         unit && make("span", { class: "soft" }, unit),
       );
       const [low, mean, high] = figures(line);
-      const away = button(`Take ${path} out`, () => this.drop(path), { symbol: "close", bare: true, class: "quiet" });
+      const away = button(`Remove ${path}`, () => this.drop(path), { symbol: "close", bare: true, class: "quiet" });
       return make(
         "tr",
         { class: off ? "off" : "" },

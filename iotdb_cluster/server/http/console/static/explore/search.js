@@ -76,7 +76,7 @@ export function makeSearch(parent, pick) {
       fill(
         told,
         `${series.more ? "the first " : ""}${count}`,
-        draw && button("Draw the pattern", () => pick(text), { class: "link" }),
+        draw && button("Draw matches", () => pick(text), { class: "link" }),
       );
       const more = series.more && button("More", () => (more.remove(), page(offset + PAGE)), { class: "more" });
       const showing = tree.showFound(series);
@@ -114,13 +114,13 @@ function nothingYet() {
   const words = new URLSearchParams({ sql: FIRST_INSERT });
   return empty(
     "No data yet",
-    make("p", {}, "A first insert creates its series. Here is one:"),
+    make("p", {}, "The first insert creates its series automatically. For example:"),
     make("pre", {}, FIRST_INSERT),
     make("a", { href: `#query?${words}`, class: "button main" }, "Open it in Query"),
     make(
       "p",
       { class: "soft" },
-      "Are there data that you may not see? An administrator allows it: GRANT READ ON root.** TO USER and your name.",
+      "If you lack access to existing data, an administrator can run GRANT READ ON root.** TO USER <your name>.",
     ),
   );
 }

@@ -10,7 +10,7 @@ const local = (ms) => moment(Math.floor(ms / 1000) * 1000).replace(" ", "T");
 export function makeToolbar(parent, { chosen, back, csv, png, share }) {
   const select = make(
     "select",
-    { "aria-label": "Range of time", on: { change: pressed } },
+    { "aria-label": "Time range", on: { change: pressed } },
     ...LASTS.map(([name, text]) => make("option", { value: name }, `last ${text}`)),
     make("option", { value: "all" }, "all data"),
     make("option", { value: "own" }, "from ... to ..."),
@@ -25,8 +25,8 @@ export function makeToolbar(parent, { chosen, back, csv, png, share }) {
     "–",
     times[1],
   );
-  const backward = button("Back", back, { symbol: "back", title: "to the range before (Backspace)" });
-  const live = make("span", { class: "live", title: "new points appear by themselves" }, "live");
+  const backward = button("Back", back, { symbol: "back", title: "previous range (Backspace)" });
+  const live = make("span", { class: "live", title: "new points appear automatically" }, "live");
   let extent = null;
 
   function pressed() {
@@ -43,7 +43,7 @@ export function makeToolbar(parent, { chosen, back, csv, png, share }) {
   function entered(event) {
     event.preventDefault();
     const [from, to] = times.map((one) => new Date(one.value).getTime());
-    times[1].setCustomValidity(from < to ? "" : "the end lies before the beginning");
+    times[1].setCustomValidity(from < to ? "" : "the end must be after the start");
     if (from < to) chosen({ from, to });
     else if (from >= to) times[1].reportValidity();
   }
@@ -55,9 +55,9 @@ export function makeToolbar(parent, { chosen, back, csv, png, share }) {
     own,
     live,
     make("span", { class: "gap" }),
-    button("Copy the link", share, { symbol: "link", bare: true }),
-    button("CSV", csv, { title: "save what is drawn as CSV" }),
-    button("PNG", png, { title: "save the picture" }),
+    button("Copy link", share, { symbol: "link", bare: true }),
+    button("CSV", csv, { title: "save the charted values as CSV" }),
+    button("PNG", png, { title: "save the chart as an image" }),
   );
 
   return {

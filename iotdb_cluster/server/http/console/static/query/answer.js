@@ -98,9 +98,9 @@ export async function showAnswer(parent, found, { took, again }) {
     make(
       "span",
       { class: "soft" },
-      "there are more: ",
+      "more rows are available: ",
       button("show 20,000", () => again(20_000), { class: "link" }),
-      "or take them all with ",
+      "or export all with ",
       make("code", {}, "iotdb export"),
     );
   const wide =

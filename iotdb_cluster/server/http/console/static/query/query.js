@@ -12,10 +12,10 @@ import { placeOf, split } from "./statements.js";
 const ROWS = 1000;
 const NO_QUERY = 301; // the code of "Statement is not a query statement."
 const EXAMPLES = [
-  ["Which series are there?", "SHOW TIMESERIES root.** LIMIT 100"],
-  ["What are the newest values?", "SELECT LAST ** FROM root LIMIT 100"],
-  ["How many series has each database?", "COUNT TIMESERIES root.** GROUP BY LEVEL = 1"],
-  ["What runs at the moment?", "SHOW QUERY PROCESSLIST"],
+  ["List series", "SHOW TIMESERIES root.** LIMIT 100"],
+  ["Show the latest values", "SELECT LAST ** FROM root LIMIT 100"],
+  ["Count series per database", "COUNT TIMESERIES root.** GROUP BY LEVEL = 1"],
+  ["List running queries", "SHOW QUERY PROCESSLIST"],
 ];
 
 /** What completes a word, from the node's own lists. */
@@ -54,7 +54,7 @@ export function showQuery(view, words, remember) {
   const runs = button("Run", run, {
     symbol: "run",
     class: "main",
-    title: "Ctrl-Enter; a selection alone is run where there is one",
+    title: "Ctrl-Enter; runs only the selection if there is one",
   });
   const cancels = button("Cancel", () => running?.abort(), { symbol: "close", hidden: true });
   const hint = "Database of tables (empty: tree)";
@@ -96,10 +96,10 @@ export function showQuery(view, words, remember) {
     );
     fill(
       side,
-      make("h2", {}, "Try"),
+      make("h2", {}, "Examples"),
       make("ul", {}, examples),
-      make("h2", {}, "Before ", clear),
-      all.length ? make("ul", {}, old) : make("p", { class: "soft" }, "What you run is kept in this browser."),
+      make("h2", {}, "History ", clear),
+      all.length ? make("ul", {}, old) : make("p", { class: "soft" }, "Your query history is stored in this browser."),
     );
   }
 
@@ -149,11 +149,11 @@ export function showQuery(view, words, remember) {
     const { sql, at: begin } = statements[at];
     const before =
       at > 0 &&
-      make("p", { class: "soft" }, `${many(at, "statement")} before it ${at > 1 ? "were" : "was"} carried out.`);
+      make("p", { class: "soft" }, `${many(at, "statement")} before it ${at > 1 ? "were" : "was"} executed.`);
     if (error.name === "AbortError") {
       fill(
         answer,
-        empty("Cancelled", make("p", { class: "soft" }, `after ${took}; the node works on it no more`), before),
+        empty("Cancelled", make("p", { class: "soft" }, `after ${took}; the node has stopped the query`), before),
       );
       return;
     }
@@ -163,7 +163,7 @@ export function showQuery(view, words, remember) {
       make(
         "div",
         { class: "failure", role: "alert" },
-        make("h2", { class: "wrong" }, error.code ? `Refused (${error.code})` : "Not answered"),
+        make("h2", { class: "wrong" }, error.code ? `Failed (${error.code})` : "No response"),
         make("p", {}, error.message),
         before,
       ),
@@ -177,7 +177,7 @@ export function showQuery(view, words, remember) {
   const start = () =>
     fill(
       answer,
-      empty("Ask the database", make("p", { class: "soft" }, "Write SQL above, or take an example from the list.")),
+      empty("Run a query", make("p", { class: "soft" }, "Enter SQL above, or choose an example from the list.")),
     );
   editor.text = words.get("sql") ?? "";
   start();
