@@ -27,9 +27,9 @@ def _line(fact: dict[str, Any]) -> str:
 
 @click.command()
 @click.argument("path", metavar="FILE")
-@click.option("--check", is_flag=True, help="decode every page, compare times and statistics with what it holds")
-@click.option("--blocks", is_flag=True, help="also the statistics of each block of rows")
-@click.option("--json", "as_json", is_flag=True, help="a JSON object a line")
+@click.option("--check", is_flag=True, help="Decode every page and verify its times and statistics.")
+@click.option("--blocks", is_flag=True, help="Also print the statistics of each block of rows.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
 def main(path: str, check: bool, blocks: bool, as_json: bool) -> None:
     """Print the contents of the chunk file FILE."""
     try:

@@ -21,9 +21,11 @@ USUAL_PORTS = (9003, 9004, 40010, 40011, 55560, 31999, 18080)
 
 def _nobody_answers(reason: str) -> CommandFailed:
     """Also says which of the usual ports another program has: then a node cannot start."""
-    taken = [f"{port} ({connection_on(port) or 'a program listens'})" for port in USUAL_PORTS if port_taken(port)]
+    taken = [
+        f"{port} ({connection_on(port) or 'another program is listening'})" for port in USUAL_PORTS if port_taken(port)
+    ]
     ports = f"; in use on this machine: ports {', '.join(taken)}" if taken else ""
-    text = f"no node answers: {reason}. Start one, or name the nodetool port of one that runs (-p){ports}"
+    text = f"no node responds: {reason}. Start a node, or use -p to give the nodetool port of a running one{ports}"
     return CommandFailed(text, BAD_ARGUMENTS)
 
 
@@ -38,13 +40,13 @@ def _hosts(nodes: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
 @click.command(context_settings={"help_option_names": ["--help"]})
 @click.option("-h", "--host", default="127.0.0.1", show_default=True)
 @click.option("-p", "--port", type=int, default=31999, show_default=True, help="The nodetool port of any node.")
-@click.option("--json", "as_json", is_flag=True, help="Print a line of JSON.")
+@click.option("--json", "as_json", is_flag=True, help="Print the result as one line of JSON.")
 @tls_options
 def doctor(host: str, port: int, as_json: bool) -> int:
-    """Look for what is wrong with a cluster and its machines, and say what to do.
+    """Check a cluster and its machines for problems and suggest fixes.
 
-    Each node writes for a second beside its log to measure the disk. Exit code 0: nothing is wrong, there may be
-    advice; 2: something is; 1: nobody answers.
+    Each node measures its disk by writing to its log directory for one second. Exit codes: 0 if there are no problems
+    (there may be advice), 2 if problems were found, 1 if no node responds.
     """
     tls = wanted_tls()
     try:
@@ -53,9 +55,11 @@ def doctor(host: str, port: int, as_json: bool) -> int:
         raise _nobody_answers(str(error)) from None
     for answer in answers:
         if "error" in answer:
-            raise CommandFailed(f"the node answers with an error: {answer['error']}", UNREACHABLE)
+            raise CommandFailed(f"the node returned an error: {answer['error']}", UNREACHABLE)
         if answer.get("forming"):
-            raise CommandFailed(f"the cluster is being created; the node waits for {answer['waits_for']}", UNREACHABLE)
+            raise CommandFailed(
+                f"the cluster is being created; the node is waiting for {answer['waits_for']}", UNREACHABLE
+            )
     found = findings(*answers)
     wrong = any(one.wrong for one in found)
     hosts = _hosts(answers[0].get("placement", {}).get("nodes", ()))
@@ -69,5 +73,5 @@ def doctor(host: str, port: int, as_json: bool) -> int:
             click.echo(f"{'WRONG ' if one.wrong else 'advice'}  {one.node + ' ' if one.node else ''}{one.what}")
             click.echo(f"        -> {one.do}")
         nodes = len(answers[0]["nodes"])
-        click.echo(f"{nodes} nodes looked at: {'see above' if wrong else 'nothing is wrong'}")
+        click.echo(f"{nodes} nodes checked: {'see above' if wrong else 'no problems found'}")
     return UNREACHABLE if wrong else DONE

@@ -27,18 +27,19 @@ def _configuration() -> str:
         "Generated from `iotdb_cluster/cluster/config/keys.py` by `python -m iotdb_cluster.tools.documents`.",
         "",
         *textwrap.wrap(
-            "Two property files in `conf/` (or the directory that `-c` names) are read at the start: `key=value`, `#` "
-            "begins a comment, a backslash escapes or continues a line, the last assignment of a key wins, the command "
-            "line wins over both. A key that is not known is named in the log, with the nearest one that is. *Common* "
-            "keys must be equal on all nodes: the first start compares them and names each that differs.",
+            "A node reads two property files from `conf/` (or the directory given with `-c`) at startup. The syntax "
+            "is `key=value`; `#` starts a comment, and a backslash escapes a character or continues a line. The last "
+            "assignment of a key applies, and command-line options override both files. An unknown key is logged "
+            "together with the closest known key. *Common* keys must have the same value on all nodes: the first "
+            "startup compares them and reports each difference.",
             118,
         ),
         "",
         *textwrap.wrap(
-            "*Hot* keys change while the node runs: edit the file and say `LOAD CONFIGURATION`. Its answer, and the "
-            "log, name what changed and what needs a restart; a file that cannot be used changes nothing. `LOAD "
-            "CONFIGURATION -GLOBAL` gives the asked node's hot values to all nodes, until their own next reload or "
-            "start: their files are not touched.",
+            "*Hot* keys can be changed while the node runs: edit the file and run `LOAD CONFIGURATION`. The result "
+            "and the log list what changed and what requires a restart; an invalid file changes nothing. `LOAD "
+            "CONFIGURATION -GLOBAL` copies the hot values of the connected node to all nodes. It does not modify "
+            "their files, so the values last until their next reload or restart.",
             118,
         ),
     ]
@@ -47,13 +48,13 @@ def _configuration() -> str:
         for key in _keys(file, "honoured"):
             default = f"`{key.default}`" if key.default else "none"
             lines.append(f"| `{key.name}` | {default} | {_marks(key)} | {key.about} |")
-        lines += ["", "Honoured under another name:", ""]
+        lines += ["", "Aliases of other keys:", ""]
         lines += [f"- `{key.name}`: {key.about}" for key in _keys(file, "renamed")]
-        lines += ["", "Refused, with the reason, where the value breaks a promise:", ""]
+        lines += ["", "Unsupported values, with which the node refuses to start:", ""]
         for key in _keys(file, "refused"):
-            value = f"any value but `{key.refuse[1:]}`" if key.refuse[0] == "!" else f"`{key.refuse}`"
+            value = f"any value except `{key.refuse[1:]}`" if key.refuse[0] == "!" else f"`{key.refuse}`"
             lines.append(f"- `{key.name}` = {value if key.refuse != '!' else 'any value'}: {key.about}")
-        lines += ["", "Accepted without effect, with one line in the log:", ""]
+        lines += ["", "Accepted but ignored, with a notice in the log:", ""]
         reasons: dict[str, list[str]] = {}
         for key in _keys(file, "accepted"):
             reasons.setdefault(key.about, []).append(f"`{key.name}`")
@@ -91,9 +92,7 @@ def main() -> int:
     stale = [path for path, text in generated().items() if not path.exists() or path.read_text() != text]
     if "--check" in sys.argv[1:]:
         for path in stale:
-            print(
-                f"{path.relative_to(ROOT)} is not what the code generates: run python -m iotdb_cluster.tools.documents"
-            )
+            print(f"{path.relative_to(ROOT)} is out of date: run python -m iotdb_cluster.tools.documents")
         return 1 if stale else 0
     for path in stale:
         path.write_text(generated()[path])

@@ -17,9 +17,9 @@ M_ARENA_MAX = -8  # a parameter of glibc's mallopt
 ADD_USAGE = """usage: {add} [--data DIR]
        {add} -c CONF_DIR | -seed_nodes LIST [OPTIONS OF {node}]
 
-The first form adds one more node to the cluster that `{start}` runs on this machine (in DIR), and returns when the node
-has its data. The second runs a node that joins a cluster of several machines, in the foreground; with
---processes it adds a whole machine."""
+The first form adds a node to the cluster that `{start}` runs on this machine (in DIR), and returns when the node
+has received its data. The second form runs a node in the foreground and joins it to a multi-machine cluster;
+with --processes it adds a whole machine."""
 
 
 def usage() -> str:

@@ -112,7 +112,7 @@ def commands() -> None:
 @click.command()
 @click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))
 def completion(shell: str) -> None:
-    """Print the script by which SHELL completes these commands.
+    """Print the completion script for SHELL.
 
     For bash: iotdb completion bash > ~/.local/share/bash-completion/completions/iotdb
     """

@@ -38,10 +38,10 @@ def show_log(path: str, detail: bool, as_json: bool) -> int:
 
 @click.command()
 @click.argument("path", metavar="FILE")
-@click.option("-d", "--detail", is_flag=True, help="also each entry")
-@click.option("--json", "as_json", is_flag=True, help="a JSON object a line")
+@click.option("-d", "--detail", is_flag=True, help="Also print each entry.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
 def main(path: str, detail: bool, as_json: bool) -> None:
-    """Print the records of a durable log: FILE is a segment file or a log directory."""
+    """Print the records of a write-ahead log. FILE is a segment file or a log directory."""
     sys.exit(show_log(path, detail, as_json))
 
 

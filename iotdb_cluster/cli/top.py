@@ -177,7 +177,7 @@ def lines_of(look: Look, order: str) -> list[str]:
     if look.leaderless:
         groups = f"WITHOUT A LEADER: {', '.join(map(str, look.leaderless))} of {groups}"
     lines = [
-        f"{len(up)} of {len(look.nodes)} nodes on; {groups}",
+        f"{len(up)} of {len(look.nodes)} nodes up; {groups}",
         f"{short(sum(row.points for row in up))} points/s, {short(sum(row.queries for row in up))} queries/s",
         "",
     ]

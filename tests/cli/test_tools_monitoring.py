@@ -148,4 +148,4 @@ def test_doctor(cluster: Any) -> None:
     assert ill.returncode == 2, ill.stdout
     assert re.search(rf"WRONG +127.0.0.1:\d+:\d+:{cluster.member(2).client_port} does not respond", ill.stdout)
     nobody = iotdb("doctor", "-p", str(cluster.member(2).nodetool_port))
-    assert (nobody.returncode, "no node answers" in nobody.stderr) == (1, True)
+    assert (nobody.returncode, "no node responds" in nobody.stderr) == (1, True)

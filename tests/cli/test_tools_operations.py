@@ -69,9 +69,9 @@ def test_the_commands_of_the_document(shell: Shell) -> None:
         assert run.returncode == 0, f"{block}\n{run.stdout}\n{run.stderr}"
         said.append(run.stdout)
     everything = "\n".join(said)
-    assert everything.count("has joined and has its data") == 1
+    assert everything.count("has joined and received its data") == 1
     assert "node 4 (" in everything
     assert "is successfully removed" in everything
-    assert "content equal to the backup's: yes" in everything
+    assert "content matches the backup: yes" in everything
     assert " NO " not in everything  # digests
     assert not list(shell.directory.glob("*/node*/node.pid"))

@@ -90,5 +90,5 @@ def test_a_backup_of_a_release_restores_in_full(archive: Path, tmp_path: Path, p
     with processes.Processes(tmp_path / "cluster", nodes=1) as cluster:
         run = cluster.nodetool("restore", str(tmp_path / "backup"))
         assert run.returncode == 0, run.stderr
-        assert "content equal to the backup's: yes" in run.stdout
+        assert "content matches the backup: yes" in run.stdout
         check_content(archive.parent, tmp_path / "questions.sql", cluster, processes)

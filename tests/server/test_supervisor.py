@@ -175,7 +175,7 @@ def test_one_address_a_killed_process_and_removal_of_the_machine(machines: list[
     second.wait_for_members(5)
     removal = (f"host={first.host}", "-seed_nodes", second.seed)
     interrupted = script("remove-node.sh", *removal, "-t", 0)
-    assert (interrupted.returncode, interrupted.stdout.count("is to be removed")) == (2, 3), interrupted
+    assert (interrupted.returncode, interrupted.stdout.count("will be removed")) == (2, 3), interrupted
     resumed = script("start-node.sh", "-r", *removal)
     assert resumed.returncode == 0 or "is not found in the cluster" in resumed.stderr, resumed  # if it was that fast
     assert supervisor.wait(WAIT_S) == 3

@@ -94,7 +94,7 @@ def test_one_node_started_used_twice_and_stopped(nodes: ByHand) -> None:
     assert str(one.meta_port) in run.stdout
 
     stopped = script("stop-node.sh", one.conf)
-    assert (stopped.returncode, stopped.stdout) == (0, f"the node (pid {first.pid}) has ended\n")
+    assert (stopped.returncode, stopped.stdout) == (0, f"the node (pid {first.pid}) has stopped\n")
     assert first.wait(5) == 0
     assert not (one.directory / "node.pid").exists()
     again = script("stop-node.sh", one.conf)
@@ -130,7 +130,7 @@ def test_nodetool_says_whom_a_node_waits_for(nodes: ByHand) -> None:
     assert (run.returncode, run.stdout) == (
         0,
         "The cluster is being created.\n"
-        f"This node waits for a quorum of the seed nodes (1 of 3 are up); missing: {missing}.\n",
+        f"This node is waiting for a quorum of the seed nodes (1 of 3 are up); missing: {missing}.\n",
     )
     assert not nodes.serves(1)
     nodes.start(2)

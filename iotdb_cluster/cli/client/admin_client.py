@@ -73,6 +73,6 @@ class Asker:
         elif answer.get("forming"):
             lines = ["The cluster is being created."]
             if answer.get("waits_for"):
-                lines.append(f"This node waits for {answer['waits_for']}.")
+                lines.append(f"This node is waiting for {answer['waits_for']}.")
         for line in lines:
             click.echo(line)

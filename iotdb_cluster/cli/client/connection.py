@@ -162,12 +162,14 @@ class Connection:
             declared: type[Any] = getattr(client().TSIService, f"{method}_result")
             return decode(self._wire, declared, frame, message.body).success
         except Malformed as error:
-            raise Disconnected(f"the answer is not of the client protocol: {error}") from None
+            raise Disconnected(f"the response is not valid in the client protocol: {error}") from None
 
     def _frame(self) -> bytes:
         (length,) = struct.unpack(">i", self._exactly(4))
         if not 0 <= length <= FRAME_BYTES_MAX:
-            raise Disconnected(f"a frame of {length} bytes is announced: this is no server of the client protocol")
+            raise Disconnected(
+                f"invalid frame length of {length} bytes: this port does not use the IoTDB client protocol"
+            )
         return self._exactly(length)
 
     def _exactly(self, count: int) -> bytes:
@@ -177,12 +179,12 @@ class Connection:
                 part = self.socket.recv(min(count, 1 << 20))
             except TimeoutError:
                 raise Disconnected(
-                    f"no answer within {self.socket.gettimeout():.0f} s: is this a port for clients?"
+                    f"no response within {self.socket.gettimeout():.0f} s: check that this is the client port"
                 ) from None
             except OSError as error:
                 raise Disconnected(str(error)) from None
             if not part:
-                raise Disconnected("the server has closed the connection")
+                raise Disconnected("the server closed the connection")
             parts.append(part)
             count -= len(part)
         return b"".join(parts)

@@ -36,7 +36,7 @@ def _hint(key: str) -> str:
         if port != default:
             return f"the node in ./{directory} uses port {port}: add -p {port}"
     if running:
-        return f"the node in ./{running[0][0]} is running but does not listen there yet"
+        return f"the node in ./{running[0][0]} is running but is not listening on that port yet"
     if not nodes:
         return ""
     directory, home = nodes[0]

@@ -19,7 +19,7 @@ _ASK = "\0"
 def connection_options(command: _Command) -> _Command:
     """-h, -p, -u, -pw and -c; the command gets them as `host`, `port`, `user`, `password`, `compact`. --tls, --ca."""
     for add in (
-        click.option("-c", "compact", is_flag=True, help="Compact Thrift protocol instead of binary."),
+        click.option("-c", "compact", is_flag=True, help="Use the compact Thrift protocol instead of binary."),
         click.option(
             "-pw",
             "--password",
@@ -27,7 +27,7 @@ def connection_options(command: _Command) -> _Command:
             is_flag=False,
             flag_value=_ASK,
             default="root",
-            help="Prompts if it has no value.",
+            help="Prompts if no value follows.",
         ),
         click.option("-u", "--user", "user", default="root", show_default=True),
         click.option("-p", "--port", "port", type=click.IntRange(1, 65_535), default=55_560, show_default=True),

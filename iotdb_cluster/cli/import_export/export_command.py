@@ -122,7 +122,7 @@ def export_command(
                 connection.use_tables(database)
             statement, results = _execute(connection, sessions, query)
             if isinstance(results, str):
-                raise click.UsageError(f"{query} gives no rows")
+                raise click.UsageError(f"{query} does not return rows")
             style = Style(connection.properties.timestampPrecision, shown_in, numbers, types, formula_escape)
             pages = current_pages(connection, statement, results, _warn) if isinstance(results, Results) else results
             with closing(pages):

@@ -79,14 +79,14 @@ def progress_bar(title: str, size: int) -> Iterator[Callable[[int], None]]:
 @click.option("--time-format", help="s, ms, us, ns, excel, day-first, month-first, or a pattern such as %d-%b-%Y.")
 @click.option("--zone", help="Zone of times without an offset, such as Europe/Berlin (default: this machine's).")
 @click.option("--separator", help="Field separator: one character, tab or space.")
-@click.option("--decimal", type=click.Choice([".", ","]), help="Decimal sign.")
+@click.option("--decimal", type=click.Choice([".", ","]), help="Decimal separator.")
 @click.option("--encoding", help="Text encoding, such as cp1250 or shift_jis.")
 @click.option("--quoting", type=click.Choice(["standard", "iotdb"]), help="RFC 4180, or IoTDB's backslash escapes.")
 @click.option("--formula-escape/--no-formula-escape", default=True, help="Read '=1+1 in CSV as =1+1 (default: yes).")
 @click.option("--sheet", help="Sheet of a workbook (default: all).")
 @click.option("--skip-rows", type=click.IntRange(0), help="Number of lines above the header.")
 @click.option("--names", help="Column names, separated by commas, for a file without a header.")
-@click.option("--null", "nulls", multiple=True, help="Another word for an empty value.")
+@click.option("--null", "nulls", multiple=True, help="Additional text to treat as an empty value.")
 @click.option("--type", "types", multiple=True, metavar="COLUMN=TYPE", help="`*=DOUBLE` applies to all other columns.")
 @click.option("--rename", multiple=True, metavar="COLUMN=NAME", help="Measurement or path; `COLUMN=` excludes it.")
 @click.option("--last-wins", is_flag=True, help="Keep only the last of several values for one series and time.")
@@ -127,7 +127,7 @@ def import_command(
 
     if time_format not in (None, *TIME_FORMATS) and "%" not in str(time_format):
         raise click.BadParameter(
-            f"{time_format}: one of {', '.join(TIME_FORMATS)} is wanted", param_hint="--time-format"
+            f"{time_format}: expected one of {', '.join(TIME_FORMATS)}", param_hint="--time-format"
         )
     zone_name = zone or machine_zone()
     try:

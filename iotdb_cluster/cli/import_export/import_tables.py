@@ -51,8 +51,8 @@ def _planned(
     file = TableFile(source, options, time, tags, types)
     if not options.last_wins and (count := file.repeated_rows()):
         raise Unclear(
-            f"{source.title}: {count:,} rows have the tags and the time of an earlier row and would overwrite it: "
-            "name the columns that tell them apart with --tag, or use --last-wins"
+            f"{source.title}: {count:,} rows have the same tags and time as an earlier row and would overwrite it: "
+            "name the columns that distinguish them with --tag, or use --last-wins"
         )
     for name in file.tags:
         if (category := columns.setdefault(name, (ClientType.STRING, Category.TAG))[1]) is not Category.TAG:

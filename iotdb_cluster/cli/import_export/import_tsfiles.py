@@ -173,7 +173,7 @@ class _Import:
                 with closing(self._open(file)) as reader:
                     has_tables = any(name.split(".")[0] != "root" for name in reader.file.tables)
                 if has_tables and not (self._options.database or file.database):
-                    raise Unclear(f"{file.path} has tables; use --database to say which database they belong to")
+                    raise Unclear(f"{file.path} has tables; use --database to specify which database they belong to")
             except TsFileError as error:
                 failures.append(f"{file.path}: {error}")
         if failures:

@@ -154,7 +154,7 @@ class _Run:
     def run(self) -> Progress:
         progress, title = self._progress, self._plan.source.title
         if progress.done:
-            self._say(f"{title}: was imported before this command was interrupted")
+            self._say(f"{title}: already imported before the interruption")
         elif progress.parts:
             self._say(f"{title}: resuming after {progress.rows + progress.refused:,} rows")
         began, before = time.monotonic(), progress.counts.stored

@@ -28,16 +28,22 @@ def _start_command(usual: int, directory: str) -> click.Command:
 
     @click.command("start", context_settings=HELP)
     @click.argument("nodes", type=int, required=False)
-    @click.option("--nodes", "named", type=int, metavar="NODES", help="The same as the argument.")
-    @click.option("--replication", type=int, help="Replicas of every slot (default: 3, or the number of nodes).")
+    @click.option("--nodes", "named", type=int, metavar="NODES", help="Number of nodes; the same as the argument.")
     @click.option(
-        "--data", type=click.Path(path_type=Path), default=directory, show_default=True, help="Its directory."
+        "--replication", type=int, help="Replicas of each slot (default: 3, or the number of nodes if lower)."
+    )
+    @click.option(
+        "--data",
+        type=click.Path(path_type=Path),
+        default=directory,
+        show_default=True,
+        help="Directory of the cluster.",
     )
     @click.option("--port-offset", type=int, help="Added to every default port (default: 0).")
     @click.option(
         "--precision", type=click.Choice(list(PER_SECOND)), help="Unit of a new cluster's timestamps (default: ms)."
     )
-    @click.option("--add", is_flag=True, help="One more node; return when it has joined and its data has arrived.")
+    @click.option("--add", is_flag=True, help="Add a node, and wait until it has joined and received its data.")
     def start(
         nodes: int | None,
         named: int | None,
@@ -57,14 +63,14 @@ def _start_command(usual: int, directory: str) -> click.Command:
             else:
                 _start(Loopback(data), usual, given, "" if str(data) == directory else f" --data {quote(str(data))}")
         except KeyboardInterrupt:
-            click.echo("interrupted: what was started is ended", err=True)
+            click.echo("interrupted: the nodes that were started have been stopped", err=True)
             raise
 
     many = f"{usual} nodes" if usual > 1 else "one node"
-    start.help = f"""Start a cluster on this machine, on loopback; return when all its nodes serve.
+    start.help = f"""Start a cluster on this machine's loopback interface and wait until all nodes are ready.
 
-    A new cluster has NODES nodes, {many} unless you say it. One that was started before is remembered in its directory:
-    those of its nodes are started that do not run.
+    A new cluster has NODES nodes (default: {many}). If the directory already contains a cluster, its stopped nodes are
+    restarted.
     """
     return start
 
@@ -75,12 +81,15 @@ start_cluster = _start_command(3, "data")
 
 def _add(cluster: Loopback, given: Given) -> None:
     if any(one is not None for one in given):
-        raise click.UsageError("--add takes no numbers and no precision: the node joins the cluster as it is")
+        raise click.UsageError(
+            "--add cannot be combined with a node count, replication, port offset or precision: the node uses the "
+            "cluster's settings"
+        )
     if not cluster.nodes:
-        raise CannotStart(f"{cluster.directory} holds no cluster: start one first")
+        raise CannotStart(f"{cluster.directory} does not contain a cluster: start one first")
     began = time.monotonic()
     member = cluster.add()
-    click.echo(f"node {member.number} has joined and has its data, after {time.monotonic() - began:.1f} s")
+    click.echo(f"node {member.number} has joined and received its data in {time.monotonic() - began:.1f} s")
     click.echo(f"clients connect to 127.0.0.1, port {member.client_port} too; nodetool port {member.nodetool_port}")
 
 
@@ -123,7 +132,7 @@ def _existing(data: Path) -> Loopback:
     if not cluster.nodes:
         others = sorted({str(home.parent) for home in running_homes() if home.name.startswith("node")})
         hint = f"; nodes run in {', '.join(others)} (--data)" if others else ""
-        raise CommandFailed(f"no cluster was ever started in {cluster.directory}{hint}")
+        raise CommandFailed(f"no cluster was found in {cluster.directory}{hint}")
     return cluster
 
 
@@ -133,20 +142,26 @@ def _runs(data: Path) -> bool:
 
 def _stop_cluster(cluster: Loopback) -> None:
     count = cluster.stop(cluster.members)
-    click.echo(f"{count} node{'s' * (count > 1)} stopped" if count else "nothing runs there")
+    click.echo(f"{count} node{'s' * (count > 1)} stopped" if count else "no nodes are running there")
 
 
 @click.command("stop-cluster", context_settings=HELP)
-@click.option("--data", type=click.Path(path_type=Path), default="data", show_default=True, help="Its directory.")
+@click.option(
+    "--data", type=click.Path(path_type=Path), default="data", show_default=True, help="Directory of the cluster."
+)
 def stop_cluster(data: Path) -> None:
-    """Stop the cluster of start-cluster.sh. The data stay."""
+    """Stop the cluster started by start-cluster.sh. The data is kept."""
     _stop_cluster(_existing(data))
 
 
 @click.command(context_settings=HELP)
-@click.option("--data", type=click.Path(path_type=Path), default=DATA, show_default=True, help="Where it was started.")
-@click.option("-p", "--port", type=int, help="In place of --data: the nodetool port of one node.")
-@click.option("-t", "--seconds", type=float, default=30.0, show_default=True, help="Wait for one node at most so long.")
+@click.option(
+    "--data", type=click.Path(path_type=Path), default=DATA, show_default=True, help="Directory of the cluster or node."
+)
+@click.option("-p", "--port", type=int, help="Nodetool port of one node, instead of --data.")
+@click.option(
+    "-t", "--seconds", type=float, default=30.0, show_default=True, help="Seconds to wait for a single node to stop."
+)
 def stop(data: Path, port: int | None, seconds: float) -> int:
     """Stop a cluster of `iotdb start`, the node of `iotdb demo`, or one node of `iotdb node`. The data is kept.
 
@@ -159,6 +174,6 @@ def stop(data: Path, port: int | None, seconds: float) -> int:
     if pid is not None:
         return end_node(pid, seconds)
     if port is not None:
-        raise CommandFailed(f"no node answers on port {port} of 127.0.0.1")
+        raise CommandFailed(f"no node responds on port {port} of 127.0.0.1")
     _stop_cluster(_existing(data))
     return DONE

@@ -152,14 +152,15 @@ class Loopback:
             self.replication = min(3, self.nodes) if replication is None else replication
             self.precision = precision or self.precision
             if not 1 <= self.nodes <= NODES_MAX:
-                raise CannotStart(f"{self.nodes} nodes: a number from 1 to {NODES_MAX} is wanted")
+                raise CannotStart(f"invalid number of nodes {self.nodes}: expected a number from 1 to {NODES_MAX}")
             if not 1 <= self.replication <= self.nodes:
                 raise CannotStart(
-                    f"a replication number of {self.replication}: a number from 1 to {self.nodes}, the nodes, is wanted"
+                    f"invalid replication factor {self.replication}: expected a number from 1 to {self.nodes} (the "
+                    "number of nodes)"
                 )
             if not OFFSETS[0] <= self.offset <= OFFSETS[1]:
                 raise CannotStart(
-                    f"a port offset of {self.offset}: a number from {OFFSETS[0]} to {OFFSETS[1]} is wanted"
+                    f"invalid port offset {self.offset}: expected a number from {OFFSETS[0]} to {OFFSETS[1]}"
                 )
             return
         for what, given, known in (
@@ -170,8 +171,8 @@ class Loopback:
         ):
             if given is not None and given != known:
                 raise CannotStart(
-                    f"{self.directory} holds a cluster with {what} = {known}, not {given}: leave that out, "
-                    f"or give another directory (--data); {name_of('start')} --add adds a node"
+                    f"{self.directory} contains a cluster with {what} = {known}, not {given}: omit the option, or use "
+                    f"another directory (--data); {name_of('start')} --add adds a node"
                 )
 
     def move_ports(self, offset: int) -> None:
@@ -221,9 +222,12 @@ class Loopback:
         """
         running = [member for member in self.present if member.pid is not None]
         if not running:
-            raise CannotStart(f"no node of {self.directory} runs: start the cluster first", UNREACHABLE)
+            raise CannotStart(f"no node of {self.directory} is running: start the cluster first", UNREACHABLE)
         if len(self.members) >= NODES_MAX:
-            raise CannotStart(f"the directory has had {NODES_MAX} nodes: no more fit between the ports")
+            raise CannotStart(
+                f"the directory has reached the limit of {NODES_MAX} nodes, including removed ones: its port range is "
+                "exhausted"
+            )
         told = self._told(running)
         self.replication = int(told["replication"])
         seeds = [text for _, text, *_ in told["nodes"]]
@@ -249,7 +253,7 @@ class Loopback:
 
     def _told(self, members: Sequence[Member]) -> dict[str, Any]:
         """What the first of the members that answers says of the change of membership under way."""
-        failure = "nobody was asked"
+        failure = "no node is running"
         for member in members:
             try:
                 answer = ask("127.0.0.1", member.nodetool_port, {"command": "migration"})
@@ -259,7 +263,7 @@ class Loopback:
             if "error" not in answer and not answer.get("forming"):
                 return answer
             failure = str(answer.get("error", "the cluster is being created"))
-        raise CannotStart(f"no node of {self.directory} says how the cluster is: {failure}", UNREACHABLE)
+        raise CannotStart(f"no node of {self.directory} reports the cluster's state: {failure}", UNREACHABLE)
 
     def _wait_until_joined(self, member: Member, others: Sequence[Member], timeout_s: float) -> None:
         serve_by, end = time.monotonic() + START_TIMEOUT_S, time.monotonic() + timeout_s
@@ -267,7 +271,7 @@ class Loopback:
             self._check_lives(member)
             if time.monotonic() > serve_by:
                 raise CannotStart(
-                    f"node {member.number} does not serve after {START_TIMEOUT_S} s: {self._last_word(member)}",
+                    f"node {member.number} is not ready after {START_TIMEOUT_S} s: {self._last_word(member)}",
                     UNREACHABLE,
                 )
             time.sleep(0.05)
@@ -281,7 +285,7 @@ class Loopback:
                 click.echo(f"node {member.number} has joined; {said} slots left to move", err=True)
             if time.monotonic() > end:
                 raise CannotStart(
-                    f"the data of node {member.number} has not arrived after {timeout_s:.0f} s: "
+                    f"node {member.number} has not received its data after {timeout_s:.0f} s: "
                     f"{'; '.join(told['waiting']) or told['steps'][:1]}",
                     UNREACHABLE,
                 )
@@ -300,7 +304,7 @@ class Loopback:
             while self._runs(number, pid) and time.monotonic() < deadline:
                 time.sleep(0.02)
             if self._runs(number, pid):
-                click.echo(f"node {number} does not end within {STOP_TIMEOUT_S} s: killing it", err=True)
+                click.echo(f"node {number} did not stop within {STOP_TIMEOUT_S} s: killing it", err=True)
                 self._signal(number, pid, signal.SIGKILL)
                 while self._runs(number, pid):
                     time.sleep(0.02)
@@ -338,11 +342,11 @@ class Loopback:
         try:
             self.directory.mkdir(0o700, parents=True, exist_ok=True)
         except OSError as error:
-            raise CannotStart(f"the data directory cannot be made: {error}", DATA_UNUSABLE) from None
+            raise CannotStart(f"cannot create the data directory: {error}", DATA_UNUSABLE) from None
         free = shutil.disk_usage(self.directory).free
         if free < FREE_BYTES_MIN * max(1, len(missing)):
             raise CannotStart(
-                f"{self.directory} has {free >> 20} MiB free; {FREE_BYTES_MIN >> 20} MiB a node are needed",
+                f"{self.directory} has {free >> 20} MiB free; each node needs {FREE_BYTES_MIN >> 20} MiB",
                 DATA_UNUSABLE,
             )
 
@@ -360,13 +364,13 @@ class Loopback:
         ]
         if taken:
             raise CannotStart(
-                f"taken ports on 127.0.0.1: {', '.join(taken)}. Another cluster may be running: stop it "
+                f"ports in use on 127.0.0.1: {', '.join(taken)}. Another cluster may be running: stop it "
                 f"({name_of('stop')} --data ITS_DIRECTORY), or use other ports (--port-offset 1000)"
             )
         for member in missing:
             for what, port in (("nodetool", member.nodetool_port), ("web", member.web_port)):
                 if port_taken(port):
-                    click.echo(f"warning: port {port} is taken: node {member.number} runs without {what}", err=True)
+                    click.echo(f"warning: port {port} is in use: node {member.number} runs without {what}", err=True)
 
     def launch(self, member: Member, joins: Sequence[str] = ()) -> None:
         """Start the process of one node and return at once; `joins`: the seeds that it asks to be admitted."""
@@ -386,10 +390,12 @@ class Loopback:
         }
         file = member.conf / CLUSTER_FILE
         if not file.exists():
-            head = "# Written at the first start; keys: docs/configuration.md of the source\n"
+            head = "# Written at the first start. All keys: docs/configuration.md in the source tree\n"
             file.write_text(head + "".join(f"{key}={value}\n" for key, value in lines.items()), encoding="utf-8")
         elif not any("rpc_address" in each.text for each in _property_files(member)):  # as earlier releases wrote it
-            click.echo(f"warning: {file} lacks rpc_address=127.0.0.1: clients connect from everywhere", err=True)
+            click.echo(
+                f"warning: {file} does not set rpc_address=127.0.0.1: clients can connect from any address", err=True
+            )
         command = [sys.executable, "-P", "-m", "iotdb_cluster", "node", "-c", str(member.conf)]
         with (member.directory / "logs" / "console.log").open("ab") as console, _signals_wait():
             self._said_before[member.number] = console.tell()
@@ -419,13 +425,13 @@ class Loopback:
                 if self._serves(member):
                     del waiting[number]
                 elif self.pid(member) is None and member.removed:
-                    click.echo(f"node {number} is left out: {self._last_word(member)}", err=True)
+                    click.echo(f"node {number} is skipped: {self._last_word(member)}", err=True)
                     del waiting[number]
                 else:
                     self._check_lives(member)
             if waiting and time.monotonic() > deadline:
                 who = ", ".join(f"node {number}: {self._last_word(member)}" for number, member in waiting.items())
-                raise CannotStart(f"not serving after {START_TIMEOUT_S} s: {who}", UNREACHABLE)
+                raise CannotStart(f"not ready after {START_TIMEOUT_S} s: {who}", UNREACHABLE)
             time.sleep(0.05)
 
     def _check_lives(self, member: Member) -> None:
@@ -433,7 +439,7 @@ class Loopback:
         if self.pid(member) is None:
             child = self._children.get(member.number)
             code = UNREACHABLE if child is None or child.returncode not in NODE_CODES else child.returncode
-            raise CannotStart(f"node {member.number} ended: {self._last_word(member)}", code)
+            raise CannotStart(f"node {member.number} exited: {self._last_word(member)}", code)
 
     def _last_word(self, member: Member) -> str:
         """What the node said last since its launch, and why."""
@@ -442,10 +448,10 @@ class Loopback:
             lines = console.read().decode(errors="replace").strip().splitlines()
             failures = [line for line in lines if " ERROR " in line or " CRITICAL " in line]
             if "Traceback" in "".join(lines):
-                return f"{': '.join(dict.fromkeys([*failures[-1:], lines[-1]]))} (all of it in {console.name})"
+                return f"{': '.join(dict.fromkeys([*failures[-1:], lines[-1]]))} (full output in {console.name})"
             if lines:
                 return (failures or lines)[-1]
-        return f"it left no word in {member.directory / 'logs'}"
+        return f"no output in {member.directory / 'logs'}"
 
     def _serves(self, member: Member) -> bool:
         try:

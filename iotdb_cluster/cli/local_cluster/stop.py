@@ -16,10 +16,12 @@ from iotdb_cluster.server.homes import home_of, is_alive, owner, running_node
 
 @click.command("stop-node", context_settings={"help_option_names": ["-h", "--help"]})
 @click.argument("conf", type=click.Path(path_type=Path), required=False)
-@click.option("-p", "--port", type=int, help="The node's nodetool port, where it has no pid file at hand.")
-@click.option("-t", "--seconds", type=float, default=30.0, show_default=True, help="Wait at most so long.")
+@click.option("-p", "--port", type=int, help="Nodetool port of the node, if its pid file is not available.")
+@click.option(
+    "-t", "--seconds", type=float, default=30.0, show_default=True, help="Seconds to wait for the node to stop."
+)
 def stop(conf: Path | None, port: int | None, seconds: float) -> int:
-    """End the node whose conf directory is CONF (default: the installation's own)."""
+    """Stop the node whose configuration directory is CONF (default: that of this installation)."""
     pid = running_node(home_of(conf)) if port is None else node_on_port(port)
     if pid is None:
         click.echo("No IoTDB server to stop")
@@ -42,10 +44,10 @@ def end_node(pid: int, seconds: float) -> int:
     deadline = time.monotonic() + seconds
     while is_alive(pid):
         if time.monotonic() > deadline:
-            click.echo(f"the node (pid {pid}) still runs after {seconds:.0f} s: look at its log", err=True)
+            click.echo(f"the node (pid {pid}) is still running after {seconds:.0f} s: check its log", err=True)
             return UNREACHABLE
         time.sleep(0.05)
-    click.echo(f"the node (pid {pid}) has ended")
+    click.echo(f"the node (pid {pid}) has stopped")
     return DONE
 
 

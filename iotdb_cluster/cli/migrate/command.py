@@ -141,7 +141,7 @@ def _migrate(given: dict[str, Any]) -> bool:
 @click.command("migrate", context_settings={"help_option_names": ["--help", "-help"], "max_content_width": 120})
 @click.option("--from", "address", required=True, metavar="HOST:PORT", help="Client address of the source.")
 @click.option("--from-user", default="root", show_default=True, help="User on the source.")
-@click.option("--from-password", is_flag=False, flag_value=_ASK, default="root", help="Prompts if it has no value.")
+@click.option("--from-password", is_flag=False, flag_value=_ASK, default="root", help="Prompts if no value follows.")
 @click.option("--from-tls", is_flag=True, help="Use TLS for the source.")
 @click.option("--from-ca", metavar="FILE", help="Use TLS for the source and trust this certificate authority (PEM).")
 @click.option("--from-compact", is_flag=True, help="Use the compact Thrift protocol for the source.")

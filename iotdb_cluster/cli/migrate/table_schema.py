@@ -105,5 +105,5 @@ def _create(endpoints: Endpoints, table: Table, state: State) -> bool:
         return False
     for row in reader.rows(f"SHOW TABLES FROM {quoted(table.database)}"):
         if first_cell(row) == table.name and parse_ttl(row["ttl(ms)"]) != table.ttl_ms:
-            state.error(f"TTL of {title}: the target has another TTL there")
+            state.error(f"TTL of {title}: the target has a different TTL")
     return True

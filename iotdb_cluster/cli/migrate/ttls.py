@@ -74,7 +74,7 @@ def copy_ttls(ttls: Ttls, reader: Server, target: Target, state: State) -> None:
         if existing.get((names, is_below)) == ttl:
             continue
         if (names, is_below) in existing:
-            reason: str | None = "the target has another TTL there"
+            reason: str | None = "the target has a different TTL"
         elif ttl != NO_TTL and state.count(foreign, path):
             reason = "it would also expire series that only the target has"
         else:

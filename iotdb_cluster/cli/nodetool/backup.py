@@ -27,7 +27,7 @@ _RESTORED = {
 @click.argument("directory")
 @click.pass_obj
 def backup(asker: Asker, directory: str) -> None:
-    """Copy the cluster into a new directory of the asked node"""
+    """Back up the cluster to a new directory on the connected node"""
     result = _carried_out(asker, "backup", directory)
     text = f"backup of {result.get('groups')} groups, {result.get('bytes', 0) / MIB:.1f} MiB, in {directory}"
     asker.show(result, [text])
@@ -37,24 +37,24 @@ def backup(asker: Asker, directory: str) -> None:
 @click.argument("directory")
 @click.pass_obj
 def restore(asker: Asker, directory: str) -> None:
-    """Write a backup, a directory of the asked node, into this new cluster"""
+    """Restore a backup from a directory on the connected node into this new cluster"""
     result = _carried_out(asker, "restore", directory)
     lines = [
-        f"restored {result.get('storage_groups')} storage groups, {result.get('series')} series, "
-        f"{result.get('points')} points; content equal to the backup's: {'yes' if result.get('equal') else 'NO'}"
+        f"restored {result.get('storage_groups')} databases, {result.get('series')} series, "
+        f"{result.get('points')} points; content matches the backup: {'yes' if result.get('equal') else 'NO'}"
     ]
     if "users" in result:  # older nodes do not report these
         counts = (f"{result[key]} {name}" for key, name in _RESTORED.items())
         lines.insert(0, f"restored {', '.join(counts)}")
     if result.get("left_out"):
-        lines.append(f"created or deleted while the backup was taken, and left out: {', '.join(result['left_out'])}")
+        lines.append(f"skipped because they were created or deleted during the backup: {', '.join(result['left_out'])}")
     asker.show(result, lines)
 
 
 @click.command()
 @click.pass_obj
 def content(asker: Asker) -> None:
-    """Print a digest of each storage group's content, comparable between clusters"""
+    """Print a digest of each database's content, for comparing clusters"""
     answer = asker("content", timeout_s=CONTENT_S)
     asker.show(answer, [f"{digest}  {path}" for path, digest in sorted(answer.get("storage_groups", {}).items())])
 
@@ -77,7 +77,9 @@ def _carried_out(asker: Asker, command: str, directory: str) -> dict[str, Any]:
             time.sleep(POLL_S)
             state = asker("job")
             if state["job"] != number:
-                click.echo(f"error: another {state['name']} has begun since: this one's end is not known", err=True)
+                click.echo(
+                    f"error: another {state['name']} has started since, so the result of this one is unknown", err=True
+                )
                 sys.exit(REFUSED)
     if state["failure"]:
         click.echo(f"error: {state['failure']}", err=True)

@@ -34,7 +34,7 @@ DIGEST_S = 3_600.0  # all data are read
 @tls_options
 @click.pass_context
 def main(context: click.Context, host: str, port: int, user: str, password: str, as_json: bool) -> None:
-    """Looks at a cluster."""
+    """Inspect and administer a cluster."""
     del user, password  # reading is open on loopback
     context.obj = Asker(host, port, as_json, wanted_tls())
     if context.invoked_subcommand is None:
@@ -84,7 +84,7 @@ def status(asker: Asker) -> None:
 @click.option("-a", "--all", "cluster_wide", is_flag=True)
 @click.pass_obj
 def host(asker: Asker, cluster_wide: bool) -> None:
-    """Print partitions information which a specific host belongs to"""
+    """Print the data groups that the connected node belongs to"""
     answer = asker("host", all=cluster_wide)
     lines = [f"{'Raft group':<50}  {'Slot Number':>20}"]
     for members, slots in answer.get("groups", []):
@@ -100,7 +100,7 @@ def host(asker: Asker, cluster_wide: bool) -> None:
 @click.option("-m", "--metadata", is_flag=True)
 @click.pass_obj
 def partition(asker: Asker, path: str, starttime: int | None, endtime: int | None, metadata: bool) -> None:
-    """Print the hosts information of specific storage group and time range"""
+    """Print the nodes that store a database in a time range"""
     now = time.time_ns() // 1_000_000  # nodes of release 0.1 need it, others know the unit of their timestamps
     start = now if starttime is None else starttime
     end = max(start, now if endtime is None else endtime)
@@ -128,16 +128,16 @@ def groups(asker: Asker) -> None:
         for row in answer.get("groups", [])
     ]
     for row in answer.get("groups", []):
-        lines += [f"damaged on {row['node']}, group {row['group']}: {text}" for text in row.get("damaged", ())]
+        lines += [f"corrupt data on {row['node']}, group {row['group']}: {text}" for text in row.get("damaged", ())]
         if row.get("waits"):
-            lines.append(f"the change of members of group {row['group']} waits: {row['waits']}")
+            lines.append(f"the membership change of group {row['group']} is waiting: {row['waits']}")
     asker.show(answer, lines)
 
 
 @main.command()
 @click.pass_obj
 def snapshots(asker: Asker) -> None:
-    """Print the snapshots that members are being sent"""
+    """Print the snapshot transfers in progress"""
     answer = asker("snapshots")
     lines = [f"{'Group':<8}{'From':<32}{'To':<32}{'MiB':>10}{'of':>10}{'MiB/s':>8}"]
     lines += [
@@ -151,7 +151,7 @@ def snapshots(asker: Asker) -> None:
 @main.command()
 @click.pass_obj
 def digest(asker: Asker) -> None:
-    """Compare the replicas' digests of each group's content"""
+    """Compare the content digests of each group's replicas"""
     answer = asker("digest", timeout_s=DIGEST_S)
     lines = [f"{'Group':<8}{'Applied':>12}  {'Replicas':>8}  {'Equal':>6}  Digest"]
     lines += [_digest_line(row) for row in answer.get("groups", [])]

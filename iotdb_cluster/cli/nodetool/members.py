@@ -21,10 +21,10 @@ def _runs(runs: Sequence[Sequence[int]]) -> str:
 
 
 @click.command()
-@click.option("--wait", is_flag=True, help="Show how it goes on, until no change is under way.")
+@click.option("--wait", is_flag=True, help="Show progress until the membership change completes.")
 @click.pass_obj
 def migration(asker: Asker, wait: bool) -> None:
-    """Print the change of members under way, and the slots that move"""
+    """Print the membership change in progress and the slots being moved"""
     answer = asker("migration")
     said: list[str] = []
     while wait and answer.get("change"):
@@ -49,8 +49,8 @@ def _migration_lines(answer: dict[str, Any]) -> list[str]:
     lines += [f"{move['count']:<20}->{move['giver']:>14} to {move['receiver']:<12}" for move in answer["moves"]]
     for move in answer["moves"]:
         lines.append(f"move {move['move']}: slots {_runs(move['slots'])}{_how_far(move)}")
-    lines += [f"to do: {step}" for step in answer["steps"]]
-    lines += [f"waits: {text}" for text in answer["waiting"]]
+    lines += [f"pending: {step}" for step in answer["steps"]]
+    lines += [f"waiting: {text}" for text in answer["waiting"]]
     return [*lines, *map(_loss_line, answer["losses"])]
 
 
@@ -60,9 +60,9 @@ def _loss_line(loss: Sequence[Any]) -> str:
         return f"accepted loss (entry {at}): node {node} was started with --accept-loss; its groups had {slots} slots"
     if node:
         return (
-            f"accepted loss (entry {at}): {slots} slots of which dead node {node} had the only copy began anew, empty"
+            f"accepted loss (entry {at}): {slots} slots whose only replica was on dead node {node} were recreated empty"
         )
-    return f"accepted loss (entry {at}): group {groups[0]} goes on without its majority; it had {slots} slots"
+    return f"accepted loss (entry {at}): group {groups[0]} continues without its majority; it had {slots} slots"
 
 
 def _how_far(move: dict[str, Any]) -> str:
@@ -77,7 +77,7 @@ def _how_far(move: dict[str, Any]) -> str:
     if move["left_s"] is not None:
         parts.append(f"{move['left_s']:.0f} s left")
     if move["waits_for"]:
-        parts.append(f"waits: {move['waits_for']}")
+        parts.append(f"waiting: {move['waits_for']}")
     return ", ".join(parts)
 
 
@@ -94,7 +94,7 @@ def slot(asker: Asker) -> None:
 
 
 @click.command()
-@click.option("-id", "--raftid", "group", type=int, default=0, help="Identifier of the node (default: the asked one).")
+@click.option("-id", "--raftid", "group", type=int, default=0, help="Node ID (default: the connected node).")
 @click.pass_obj
 def header(asker: Asker, group: int) -> None:
     """Print information about the data group that a node heads"""
@@ -112,16 +112,16 @@ def header(asker: Asker, group: int) -> None:
 @click.argument("number", type=int)
 @click.pass_obj
 def set_replication(asker: Asker, number: int) -> None:
-    """Change how many replicas every slot has"""
+    """Change the replication factor"""
     _begun(asker, asker("set-replication", timeout_s=LONG_S, replication=number))
 
 
 @click.command()
-@click.option("--dry-run", is_flag=True, help="Only show what would be done.")
+@click.option("--dry-run", is_flag=True, help="Show the plan without applying it.")
 @click.option("--by", type=click.Choice(["slots", "bytes", "points"]), default="slots", show_default=True)
 @click.pass_obj
 def rebalance(asker: Asker, dry_run: bool, by: str) -> None:
-    """Even out the slots, and spread replicas over zones and hosts"""
+    """Balance the slots, and spread replicas over zones and hosts"""
     answer = asker("rebalance", timeout_s=LONG_S, by=by, dry_run=dry_run)
     if asker.as_json or answer.get("forming"):
         asker.show(answer, [])
@@ -129,8 +129,8 @@ def rebalance(asker: Asker, dry_run: bool, by: str) -> None:
     for move in answer["moves"]:
         click.echo(f"{move['slots']} slots from group {move['giver']} to group {move['receiver']}")
     if dry_run:
-        for step in answer["steps"] or ["nothing is to be done"]:
-            click.echo(f"to do: {step}")
+        for step in answer["steps"] or ["nothing to do"]:
+            click.echo(f"pending: {step}")
         return
     for repair in answer.get("repairs", ()):
         click.echo(repair)
@@ -140,30 +140,32 @@ def rebalance(asker: Asker, dry_run: bool, by: str) -> None:
 @click.command()
 @click.pass_obj
 def pause(asker: Asker) -> None:
-    """Begin no new step of the change under way"""
+    """Pause the membership change in progress"""
     answer = asker("pause")
-    asker.show(answer, [f"change {answer.get('change')} is paused: what is under way ends, nothing new begins"])
+    asker.show(
+        answer, [f"change {answer.get('change')} is paused: running steps will finish, but no new ones will start"]
+    )
 
 
 @click.command()
 @click.pass_obj
 def resume(asker: Asker) -> None:
-    """Go on with a paused change"""
+    """Resume a paused membership change"""
     answer = asker("resume")
-    asker.show(answer, [f"change {answer.get('change')} goes on"])
+    asker.show(answer, [f"change {answer.get('change')} has resumed"])
 
 
 @click.command("force-meta")
-@click.option("--accept-loss", is_flag=True, help="Also where the dead may have decided what no survivor knows.")
+@click.option("--accept-loss", is_flag=True, help="Proceed even if committed metadata changes may be permanently lost.")
 @click.pass_obj
 def force_meta(asker: Asker, accept_loss: bool) -> None:
-    """Begin the meta group anew without its dead members, on a survivor"""
+    """Rebuild the meta group without its dead members; run it on a surviving node"""
     answer = asker("force-meta", timeout_s=LONG_S, accept_loss=accept_loss)
     lines = [
-        f"the meta group has begun generation {answer['generation']} with the log of node {answer['node']}, which ends "
-        f"with entry {answer['last']} of term {answer['term']}",
+        f"the meta group has started generation {answer['generation']} with the log of node {answer['node']}, which "
+        f"ends with entry {answer['last']} of term {answer['term']}",
         f"other members: {', '.join(f'node {node}' for node in answer['survivors']) or 'none'}",
-        f"left out as dead: {', '.join(f'node {node}' for node in answer['left_out'])}; remove or replace each of them "
+        f"excluded as dead: {', '.join(f'node {node}' for node in answer['left_out'])}; remove or replace each of them "
         "now: remove-node.sh, add-node.sh --replace",
     ]
     asker.show(answer, lines)
@@ -171,25 +173,25 @@ def force_meta(asker: Asker, accept_loss: bool) -> None:
 
 @click.command("force-group")
 @click.argument("group", type=int)
-@click.option("--accept-loss", is_flag=True, help="Also where the dead may have points that no survivor has.")
+@click.option("--accept-loss", is_flag=True, help="Proceed even if acknowledged writes may be permanently lost.")
 @click.pass_obj
 def force_group(asker: Asker, group: int, accept_loss: bool) -> None:
-    """Let a data group go on without its dead replicas, also with loss"""
+    """Force a data group to continue without its dead replicas, which may lose data"""
     answer = asker("force-group", timeout_s=LONG_S, group=group, accept_loss=accept_loss)
     left_out = ", ".join(f"node {node}" for node in answer["left_out"])
     lines = [
-        f"group {group} begins generation {answer['generation']} without its replicas on {left_out}",
-        "remove or replace these nodes: remove-node.sh, add-node.sh --replace; for one that comes back say "
-        "set-replication with the present number, then it gets replicas again",
+        f"group {group} starts generation {answer['generation']} without its replicas on {left_out}",
+        "remove or replace these nodes: remove-node.sh, add-node.sh --replace; if one comes back, run set-replication "
+        "with the current replication factor to give it replicas again",
     ]
     asker.show(answer, lines)
 
 
 def _begun(asker: Asker, answer: dict[str, Any]) -> None:
     if not answer.get("change"):
-        asker.show(answer, ["nothing is to be done"])
+        asker.show(answer, ["nothing to do"])
     else:
-        asker.show(answer, [f"change {answer['change']} has begun: nodetool.sh migration shows how far it is"])
+        asker.show(answer, [f"change {answer['change']} has started: nodetool.sh migration shows its progress"])
 
 
 COMMANDS = (force_group, force_meta, header, migration, pause, rebalance, resume, set_replication, slot)

@@ -25,12 +25,12 @@ USAGE = """usage: {name} IP META_PORT [--accept-loss] [-c CONF_DIR] [-seed_nodes
        host=NAME, zone=NAME or a comma-separated list removes several nodes at once"""
 HELP = """
 
-Removes members, dead or alive, from a running cluster, and waits until they are gone.
+Remove dead or live nodes from a running cluster, and wait until the removal completes.
 
-  -c CONF_DIR        directory of the property files, whose seed_nodes are asked first
-  -seed_nodes LIST   these instead; a node is host:meta_port:data_port:client_port, with commas between them
-  --accept-loss      go on where the only copy of some data is lost with the member
-  -t SECONDS         wait at most so long (default: a day); the removal goes on"""
+  -c CONF_DIR        directory of the property files, whose seed_nodes are contacted first
+  -seed_nodes LIST   nodes to contact instead: host:meta_port:data_port:client_port, separated by commas
+  --accept-loss      proceed even if the node has the only replica of some data, which is then lost
+  -t SECONDS         how long to wait (default: one day); the removal continues after a timeout"""
 CONNECT_MS = 2_000
 LEAVE_MS = 20_000
 ASK_MS = 5_000
@@ -61,7 +61,7 @@ def _parse(words: Sequence[str]) -> _Arguments:
             try:
                 found.limit_s = float(value)
             except ValueError:
-                raise BadConfiguration(f"-t {value}: a number of seconds is wanted\n{usage()}") from None
+                raise BadConfiguration(f"-t {value}: expected a number of seconds\n{usage()}") from None
         elif word == "--accept-loss":
             found.accept_loss = True
         elif word.startswith("-"):
@@ -73,7 +73,7 @@ def _parse(words: Sequence[str]) -> _Arguments:
     elif len(plain) == 1:
         found.target = plain[0]
     else:
-        raise BadConfiguration(f"which node is to be removed?\n{usage()}")
+        raise BadConfiguration(f"specify the node to remove\n{usage()}")
     return found
 
 
@@ -97,7 +97,7 @@ def main(words: Sequence[str] | None = None) -> int:
     try:
         return asyncio.run(_remove(settings, arguments))
     except KeyboardInterrupt:
-        print("not waited for: the change goes on in the cluster; nodetool migration shows how far it is")
+        print("interrupted: the removal continues in the cluster; nodetool migration shows its progress")
         return 130
 
 
@@ -166,15 +166,15 @@ async def _remove(settings: Settings, arguments: _Arguments) -> int:
             if error.code in (Status.START_UP_ERROR, Status.ILLEGAL_PARAMETER):
                 print(f"refused: {error.message}", file=sys.stderr)
                 return REFUSED
-            print(f"no member of the cluster could begin it: {error.message}", file=sys.stderr)
+            print(f"no cluster member could start the removal: {error.message}", file=sys.stderr)
             return UNREACHABLE
         removed = left.get("removed", [left])  # older releases remove one node
         for row in removed:
-            how = "nobody reaches it: it is removed as dead" if row["dead"] else "it hands over what it has first"
-            print(f"node {row['node']} ({row['name']}) is to be removed; {how}", flush=True)
+            how = "it is unreachable and is removed as dead" if row["dead"] else "its data is moved first"
+            print(f"node {row['node']} ({row['name']}) will be removed; {how}", flush=True)
         if left.get("lost"):
-            print(f"{left['lost']} slots of which it had the only copy begin anew, empty", flush=True)
-            print(f"storage groups that are dropped: {', '.join(left['dropped']) or 'none'}", flush=True)
+            print(f"{left['lost']} slots whose only replica was on this node are recreated empty", flush=True)
+            print(f"dropped databases: {', '.join(left['dropped']) or 'none'}", flush=True)
         return await _follow(cluster, removed, arguments.limit_s)
     finally:
         await cluster.close()
@@ -200,10 +200,13 @@ async def _follow(cluster: _Cluster, removed: Sequence[dict[str, Any]], limit_s:
                 print(line, flush=True)
         except CallerError as error:
             if now - heard > SILENCE_S_MAX:
-                print(f"no member has answered for {SILENCE_S_MAX:.0f} s: {error.message}", file=sys.stderr)
+                print(f"no member has responded for {SILENCE_S_MAX:.0f} s: {error.message}", file=sys.stderr)
                 return UNREACHABLE
         if now - began > limit_s:
-            print(f"not removed within {limit_s:.0f} s; the change goes on: nodetool migration", file=sys.stderr)
+            print(
+                f"not removed within {limit_s:.0f} s; the removal continues, and nodetool migration shows its progress",
+                file=sys.stderr,
+            )
             return UNREACHABLE
         await asyncio.sleep(POLL_S)
 

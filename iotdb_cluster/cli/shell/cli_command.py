@@ -111,11 +111,11 @@ def _take(found: Arguments, option: str, value: str) -> None:
         found.file = Path(value)
     elif option == "-format":
         if value not in FORMATS:
-            raise BadUsage(f"-format {value}: one of {', '.join(FORMATS)} is wanted")
+            raise BadUsage(f"-format {value}: expected one of {', '.join(FORMATS)}")
         found.style = value
     elif option == "-p":
         if not value.isdigit() or not 0 < int(value) < 65_536:
-            raise BadUsage(f"-p {value}: a port from 1 to 65535 is wanted")
+            raise BadUsage(f"-p {value}: expected a port from 1 to 65535")
         found.port = int(value)
     else:
         try:

@@ -33,7 +33,7 @@ _PROMPT_FOR_PASSWORD = "\0"  # cannot be part of a command line
     type=click.IntRange(1, 65_535),
     default=DEFAULT_PORTS["cluster_rpc_port"],
     show_default=True,
-    help="Its client port.",
+    help="Client port of that node.",
 )
 @click.option("-u", "--user", default="root", show_default=True, help="User name.")
 @click.option(
@@ -93,7 +93,7 @@ def sql(
     """
     tables = tables or database is not None
     if tables and not DIALECTS_BY_NAME[dialect].ts_blocks:
-        raise click.UsageError("tables need the current dialect: leave out --dialect")
+        raise click.UsageError("tables need the current dialect: omit --dialect")
     scripts = _scripts(file, texts)
     if password == _PROMPT_FOR_PASSWORD:
         password = click.prompt("Password", hide_input=True, err=True)

@@ -99,7 +99,7 @@ class Deletions:
                     if self._prefix_paths is None:
                         raise TsFileError(
                             f"the deletion of {pattern.text} includes this series in IoTDB 0.12, but not in later "
-                            "releases; use --source-version to say which one wrote the file"
+                            "releases; use --source-version to specify which one wrote the file"
                         )
                     intervals.append((start, end))
         return intervals

@@ -32,7 +32,7 @@ def decode_values(data: bytes, kind: DataType, encoding: int, statistics: Statis
     if encoding == Encoding.PLAIN:
         strings = _strings(cursor, count)
         if not cursor.at_end:
-            raise corrupt("a page has more strings than its statistics say")
+            raise corrupt("a page has more strings than its statistics record")
         return strings, 0.0
     if encoding == Encoding.DICTIONARY:
         words = _strings(cursor, cursor.signed())

@@ -114,8 +114,8 @@ _CLUSTER: list[Key] = [
         "127.0.0.1:9003:40010:55560,127.0.0.1:9005:40012:55561,127.0.0.1:9007:40014:55562",
         "seeds",
         "seeds",
-        "the founding members, which a new node asks to join; host:meta:data:client or host:meta, an IPv6 address in "
-        "brackets; first start only",
+        "initial members of the cluster, which a new node contacts to join; each is host:meta:data:client or "
+        "host:meta, with IPv6 addresses in brackets; first start only",
         common=True,
     ),
     _c(
@@ -152,7 +152,7 @@ _CLUSTER: list[Key] = [
         "3",
         "replication",
         "positive",
-        "number of replicas of every slot; first start only, later `nodetool.sh set-replication` changes it",
+        "number of replicas of each slot; first start only, change it later with `iotdb nodetool set-replication`",
         common=True,
     ),
     _c(
@@ -160,47 +160,55 @@ _CLUSTER: list[Key] = [
         "hash",
         "slot_strategy",
         "slot_strategy",
-        "hash, or round_robin: a storage group named ..._N is placed entirely on founder N modulo the number of "
-        "founders, others by hash; fixed at the first start",
+        "hash or round_robin; round_robin places a database named ..._N entirely on initial member N modulo the "
+        "number of initial members, and other databases by hash; fixed at the first start",
         common=True,
     ),
     _c(
-        "cluster_name", "default", "cluster_name", "text", "nodes refuse to join a cluster of another name", common=True
+        "cluster_name",
+        "default",
+        "cluster_name",
+        "text",
+        "name of the cluster; a node cannot join a cluster with a different name",
+        common=True,
     ),
     _c(
         "cluster_secret_file",
         "",
         "cluster_secret_file",
         "file",
-        "a file with a secret that every node must know which joins this one or calls it; equal on all nodes",
+        "file with the shared secret that authenticates nodes to each other; the secret must be the same on all nodes",
     ),
     _c(
         "internal_security_optional",
         "false",
         "internal_security_optional",
         "bool",
-        "true while the secret or TLS is introduced in a running cluster, node by node: nodes without are taken, too",
+        "if true, nodes without the secret or TLS are also accepted; use it to enable them node by node in a running "
+        "cluster",
     ),
     _c(
         "internal_tls_certificate",
         "",
         "internal_tls_certificate",
         "file",
-        "this node's certificate for TLS between nodes, a PEM file; both ends must have one of internal_tls_ca",
+        "this node's certificate for TLS between nodes, a PEM file; both sides need a certificate signed by "
+        "internal_tls_ca",
     ),
     _c(
         "internal_tls_key",
         "",
         "internal_tls_key",
         "file",
-        "its private key; default: in the same file",
+        "private key of the certificate; default: read from the certificate file",
     ),
     _c(
         "internal_tls_ca",
         "",
         "internal_tls_ca",
         "file",
-        "the authority of the nodes' certificates, a PEM file; whoever has a certificate of it can act as a node",
+        "certificate authority of the nodes' certificates, a PEM file; any certificate that it signs allows its "
+        "holder to act as a node",
     ),
     _c("connection_timeout_ms", "20000", "connection_timeout_ms", "positive", "timeout for connecting to another node"),
     _c("write_operation_timeout_ms", "30000", "write_timeout_ms", "positive", "timeout of a write"),
@@ -220,31 +228,31 @@ _CLUSTER: list[Key] = [
         "false",
         "leader_lease",
         "bool",
-        "true: a leader that a majority has confirmed lately answers strong reads without asking again. That saves "
-        "messages, and trusts clocks: while a leader's clock stands still (a paused virtual machine), or runs slower "
-        "than another node's by 20 %, it may give old answers. It takes effect once a majority has it",
+        "if true, a leader recently confirmed by a majority serves strong reads without a quorum check. This saves "
+        "messages but relies on clocks: reads may be stale if the leader's clock stops (a paused virtual machine) or "
+        "runs 20% slower than another node's. Takes effect once it is set on a majority of nodes",
     ),
     _c(
         "max_read_log_lag",
         "1000",
         "read_lag_max",
         "positive",
-        "how many committed entries a replica may be behind to answer `mid` reads",
+        "maximum lag, in committed entries, at which a replica still serves `mid` reads",
     ),
     _c(
         "redirect_clients",
         "false",
         "redirect_clients",
         "bool",
-        "inserts of one device are answered with the address of the node that leads it. It saves a hop, but the stock "
-        "Java Session goes on using the address of a node that has died",
+        "if true, the response to a single-device insert redirects the client to the leader for that device. This "
+        "saves a hop, but the stock Java Session keeps using the address after that node fails",
     ),
     _c(
         "client_addresses",
         "",
         "client_addresses",
         "addresses",
-        "for redirect_clients, where clients reach nodes under other addresses than nodes do: "
+        "address mapping for redirect_clients, if clients and nodes use different addresses: "
         "node1:6667=db1.example.com:16667,...",
     ),
     _c("nodetool_port", "31999", "nodetool_port", "port", "port for nodetool.sh, on loopback"),
@@ -254,29 +262,29 @@ _CLUSTER: list[Key] = [
         "127.0.0.1",
         "web_listen_host",
         "listen",
-        "listen address of web_port; 0.0.0.0 means all. With rpc_tls_certificate it takes HTTPS, too",
+        "listen address of web_port; 0.0.0.0 means all. With rpc_tls_certificate it also accepts HTTPS",
     ),
     _c(
         "web_plain_passwords",
         "false",
         "web_plain_passwords",
         "bool",
-        "true: web_port takes passwords of other machines without TLS, readable on their way",
+        "if true, web_port accepts passwords from other machines without TLS, in clear text",
     ),
     _c(
         "max_raft_log_persist_data_size_per_file",
         "67108864",
         "log_segment_bytes",
         "segment",
-        "size of a segment of the durable log in bytes, clamped to 16 MiB .. 256 MiB",
+        "size of a write-ahead log segment in bytes, clamped to 16 MiB .. 256 MiB",
     ),
     _c(
         "log_bytes_max",
         "1073741824",
         "log_bytes_max",
         "positive",
-        "size limit of the log in bytes: beyond it, groups are flushed that keep old segments, and entries are no "
-        "longer kept for absent members",
+        "size limit of the write-ahead log in bytes; above it, groups that hold old segments are flushed, and "
+        "entries are no longer retained for offline members",
     ),
     _c(
         "max_memory_size_for_raft_log",
@@ -298,8 +306,8 @@ _CLUSTER: list[Key] = [
         "1000000",
         "log_entries_max",
         "positive",
-        "entries of a group that are kept for members that are behind; beyond it, as beyond log_bytes_max, these get a"
-        " snapshot",
+        "log entries per group retained for lagging members; above this limit or log_bytes_max, those members "
+        "receive a snapshot",
     ),
     _c(
         "uncommitted_raft_log_num_for_reject_threshold",
@@ -342,7 +350,8 @@ _CLUSTER: list[Key] = [
         "1073741824",
         "disk_free_min_bytes",
         "count",
-        "disk reserve: with less free space inserts fail with 413, and a leader hands over to a member that has more",
+        "disk reserve: with less free space inserts fail with 413, and a leader transfers leadership to a member "
+        "that has more",
     ),
     _c("start_timeout_ms", "300000", "start_timeout_ms", "positive", "how long the first start waits for a quorum"),
     _r(CLUSTER_FILE, "open_server_rpc_port", "true", "no port bypasses the cluster"),
@@ -359,7 +368,7 @@ _CLUSTER: list[Key] = [
     ),
     *_n(
         CLUSTER_FILE,
-        "memory and files of the durable log are limited by other keys",
+        "memory and files of the write-ahead log are limited by other keys",
         "min_num_of_logs_in_mem",
         "log_deletion_check_interval_second",
         "raft_log_buffer_size",
@@ -388,13 +397,14 @@ _ENGINE: list[Key] = [
     Key("rpc_port", ENGINE_FILE, "renamed", "", "used if cluster_rpc_port is not set", "client_port", "port"),
     _e("rpc_tls_certificate", "", "rpc_tls_certificate", "file", "certificate of the client port, a PEM file: clients "
        "must use TLS"),
-    _e("rpc_tls_key", "", "rpc_tls_key", "file", "its private key; default: in the same file"),
+    _e("rpc_tls_key", "", "rpc_tls_key", "file", "private key of the certificate; default: read from the "
+       "certificate file"),
     _e("rpc_tls_optional", "false", "rpc_tls_optional", "bool", "with rpc_tls_certificate clients may still connect "
        "without TLS"),
     _e("thrift_max_frame_size", "536870912", "frame_bytes_max", "positive", "size limit of a client's frame in bytes"),
     Key("rpc_max_concurrent_client_num", ENGINE_FILE, "renamed", "", "used if max_concurrent_client_num is not set",
         "connections_max", "positive"),
-    _e("wal_dir", "data/wal", "log_directory", "directory", "directory of the durable log"),
+    _e("wal_dir", "data/wal", "log_directory", "directory", "directory of the write-ahead log"),
     _e("system_dir", "data/system", "system_directory", "directory", "directory of the cluster's metadata"),
     _e("data_dirs", "data/data", "data_directories", "directories", "directories for series and points; only the first "
        "one is used"),
@@ -405,9 +415,9 @@ _ENGINE: list[Key] = [
     _e("partition_shards", "0", "partition_shards", "shards", "shards into which a new time partition may be divided "
        "by device, at most 128; 0: one per data group, or only one if every node stores all data"),
     _e("shard_min_devices", "64", "shard_min_devices", "positive", "a database uses one more shard of a time partition "
-       "for every so many devices, until it uses all of them"),
-    _e("memtable_size_threshold", "67108864", "memtable_flush_bytes", "positive", "a group whose memtables exceed this "
-       "size in bytes is flushed"),
+       "for each multiple of this number of devices, until it uses all of them"),
+    _e("memtable_size_threshold", "67108864", "memtable_flush_bytes", "positive", "size in bytes at which the "
+       "memtables of a group are flushed"),
     _e("memtable_memory_mb", "", "memtable_bytes_max", "megabytes", "limit for all memtables of the node, including "
        "flushed ones that cursors still read; beyond it writes wait, then fail with 413; default: a quarter of the "
        "memory available to the process"),
@@ -434,8 +444,8 @@ _ENGINE: list[Key] = [
     _e("default_client_dialect", "0.12", "default_dialect", "dialect", "dialect of clients that send no version at "
        "login: 0.12, 0.13 or 1.0 (which includes 2.x). Set 1.0 if all such clients are Go 1.x clients, such as "
        "Telegraf: docs/clients.md"),
-    _e("enable_influx_port", "false", "influx_enabled", "bool", "also serve InfluxDB's write API on a port of its "
-       "own, where /ping and /health respond as in InfluxDB: docs/influx.md"),
+    _e("enable_influx_port", "false", "influx_enabled", "bool", "also serve InfluxDB's write API on a separate port, "
+       "where /ping and /health respond as in InfluxDB: docs/influx.md"),
     _e("influx_host", "127.0.0.1", "influx_listen_host", "listen", "listen address of influx_port; 0.0.0.0 means all"),
     _e("influx_port", "8086", "influx_port", "port", "port for InfluxDB's write API"),
     _e("influx_exact_timestamps", "false", "influx_exact_timestamps", "bool", "if true, line protocol with timestamps "
@@ -446,7 +456,7 @@ _ENGINE: list[Key] = [
     _e("mqtt_max_message_size", "1048576", "mqtt_message_bytes_max", "positive", "size limit of an MQTT message in "
        "bytes; a client that sends a longer one is disconnected"),
     _e("default_storage_group_level", "1", "storage_group_level", "positive", "number of path nodes below root in the "
-       "name of a storage group that an insert creates", common=True),
+       "name of a database that an insert creates", common=True),
     _e("boolean_string_infer_type", "BOOLEAN", "infer_boolean", "type", "type inferred for true and false",
        common=True),
     _e("integer_string_infer_type", "FLOAT", "infer_integer", "type", "type inferred for an integer; for 1.0+ "
@@ -474,7 +484,7 @@ _ENGINE: list[Key] = [
         "wal_buffer_size"),
     *_n(ENGINE_FILE, "the key in iotdb-cluster.properties is used", "enable_auto_create_schema"),
     *_n(ENGINE_FILE, "out-of-order rows are always stored", "enable_discard_out_of_order_data"),
-    *_n(ENGINE_FILE, "TTLs are set per storage group with SET TTL TO", "default_ttl"),
+    *_n(ENGINE_FILE, "TTLs are set per database or path with SET TTL TO", "default_ttl"),
     *_n(ENGINE_FILE, "the valid columns of a row are always stored", "enable_partial_insert"),
     *_n(ENGINE_FILE, "time partitioning is always on", "enable_partition"),
     *_n(

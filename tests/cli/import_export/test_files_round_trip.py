@@ -156,7 +156,7 @@ class Failing(Connection):
     def send(self, method: str, *arguments: Any) -> None:
         Failing.tablets += method == "insertTablet"
         if method == "insertTablet" and Failing.tablets >= 3:
-            raise Disconnected("the server has closed the connection")
+            raise Disconnected("the server closed the connection")
         super().send(method, *arguments)
 
 

@@ -370,7 +370,7 @@ def test_writes_without_a_final_response_are_repeated(
             if not self.dropped.popleft():
                 return super().receive(method)
             if fault == "lost":
-                raise Disconnected("the server has closed the connection")
+                raise Disconnected("the server closed the connection")
             return client().TSStatus(fault, "injected")
 
     device, output = f"root.flaky.d{fault}", io.StringIO()

@@ -72,7 +72,7 @@ def test_a_zone_column(load: Load, header: str, zones: list[str], times: list[st
 
 def test_an_ambiguous_zone_is_asked_about(load: Load) -> None:
     content = "time,tz,a\n2024-07-01 12:00,IST,1\n"
-    with pytest.raises(Unclear, match="'IST' can mean several zones: say --zone"):
+    with pytest.raises(Unclear, match="'IST' can mean several zones: use --zone"):
         load(content)
     assert load(content, zone=ZoneInfo("Asia/Kolkata"), zone_given=True).points == {
         "root.f.a": {ms("2024-07-01T06:30Z"): 1}

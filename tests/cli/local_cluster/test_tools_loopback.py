@@ -69,7 +69,7 @@ def test_a_cluster_from_start_to_stop_with_the_scripts(tmp_path: Path, processes
 
         other = script("start-cluster.sh", 2, "--data", tmp_path / "other", "--port-offset", offset)
         assert other.returncode == 1
-        assert "taken ports on 127.0.0.1: " in other.stderr
+        assert "ports in use on 127.0.0.1: " in other.stderr
         assert "Another cluster may be running" in other.stderr
         assert [member.pid for member in Loopback(tmp_path / "other").members] == []
     finally:
@@ -78,7 +78,7 @@ def test_a_cluster_from_start_to_stop_with_the_scripts(tmp_path: Path, processes
     assert "2 nodes stopped" in ended.stdout
     assert [member.pid for member in Loopback(data).members] == [None, None]
     nothing = script("stop-cluster.sh", "--data", data)
-    assert (nothing.returncode, nothing.stdout) == (0, "nothing runs there\n")
+    assert (nothing.returncode, nothing.stdout) == (0, "no nodes are running there\n")
 
 
 def test_a_cluster_is_for_this_machine_and_this_user_alone(tmp_path: Path, processes: ModuleType) -> None:
@@ -100,7 +100,7 @@ def test_a_cluster_is_for_this_machine_and_this_user_alone(tmp_path: Path, proce
         (tmp_path / "elsewhere").mkdir()
         lost = script("stop-cluster.sh", "--data", tmp_path / "elsewhere")
         assert (lost.returncode, lost.stdout) == (1, "")
-        assert "no cluster was ever started in" in lost.stderr
+        assert "no cluster was found in" in lost.stderr
         assert str(data) in lost.stderr.partition("nodes run in ")[2]
 
         if os.getuid() == 0:
@@ -131,7 +131,7 @@ def as_nobody(*words: object) -> subprocess.CompletedProcess[str]:
 
 def test_stopping_where_nothing_was_ever_says_so(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["stop", "--data", str(tmp_path / "nowhere")]) == 1
-    assert f"no cluster was ever started in {tmp_path}/nowhere" in capsys.readouterr().err
+    assert f"no cluster was found in {tmp_path}/nowhere" in capsys.readouterr().err
     assert not (tmp_path / "nowhere").exists()
 
 
@@ -154,7 +154,7 @@ def test_a_taken_port_is_named_and_nothing_is_started(tmp_path: Path, taken: soc
     port = taken.getsockname()[1]
     cluster = Loopback(tmp_path / "data")
     cluster.settle(3, None, port - 55_561)
-    with pytest.raises(CannotStart, match=rf"taken ports on 127\.0\.0\.1: {port} \(node 2\)") as refused:
+    with pytest.raises(CannotStart, match=rf"ports in use on 127\.0\.0\.1: {port} \(node 2\)") as refused:
         cluster.start()
     assert refused.value.code == 1
     assert not any(member.directory.exists() for member in cluster.members)
@@ -169,7 +169,7 @@ def test_a_taken_nodetool_port_is_a_warning(
     with socket.create_server(("127.0.0.1", member.nodetool_port)):
         try:
             cluster.start()
-            assert f"port {member.nodetool_port} is taken: node 1 runs without nodetool" in capsys.readouterr().err
+            assert f"port {member.nodetool_port} is in use: node 1 runs without nodetool" in capsys.readouterr().err
             assert member.pid is not None
         finally:
             cluster.stop(cluster.members, quietly=True)
@@ -181,7 +181,7 @@ def test_no_room_on_disk_is_said_before_anything_is_started(tmp_path: Path, monk
     monkeypatch.setattr(shutil, "disk_usage", lambda _: usage(1 << 40, 0, 1 << 20))
     cluster = Loopback(tmp_path / "data")
     cluster.settle(3, None, 8_000)
-    with pytest.raises(CannotStart, match="1 MiB free; 512 MiB a node are needed") as refused:
+    with pytest.raises(CannotStart, match="1 MiB free; each node needs 512 MiB") as refused:
         cluster.start()
     assert refused.value.code == 4
     assert not any(member.directory.exists() for member in cluster.members)
@@ -191,7 +191,7 @@ def test_a_directory_that_cannot_be_made_is_unusable(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     cluster = Loopback(tmp_path / "file" / "data")
     cluster.settle(1, None, 8_000)
-    with pytest.raises(CannotStart, match="cannot be made") as refused:
+    with pytest.raises(CannotStart, match="cannot create the data directory") as refused:
         cluster.start()
     assert refused.value.code == 4
 
@@ -209,7 +209,7 @@ def test_half_started_leaves_no_process_behind(tmp_path: Path, processes: Module
     bad = cluster.members[1].conf / loopback.CLUSTER_FILE
     bad.parent.mkdir(parents=True)
     bad.write_text("internal_meta_port=none\n")
-    with pytest.raises(CannotStart, match=r"node 2 ended: .*internal_meta_port=none") as refused:
+    with pytest.raises(CannotStart, match=r"node 2 exited: .*internal_meta_port=none") as refused:
         cluster.start()
     assert refused.value.code == 1
     assert [cluster.pid(member) for member in cluster.members] == [None, None, None]

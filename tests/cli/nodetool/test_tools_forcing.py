@@ -61,8 +61,8 @@ def test_three_of_five_nodes_die(new_cluster: Any, replay: ModuleType) -> None:
     assert "the unreachable nodes [1, 2, 4] were a majority of the members [1, 2, 3, 4, 5]" in text
     assert "bring one back, or accept the loss with --accept-loss" in text
     said = forced(cluster, winner, "force-meta", "--accept-loss")
-    assert f"the meta group has begun generation 2 with the log of node {winner}" in said
-    assert "left out as dead: node 1, node 2, node 4; remove or replace each of them" in said
+    assert f"the meta group has started generation 2 with the log of node {winner}" in said
+    assert "excluded as dead: node 1, node 2, node 4; remove or replace each of them" in said
 
     assert "a majority of group 3 is alive: no forced recovery is needed" in refused(cluster, 5, "force-group", "3")
     for group, dead in ((1, "node 1, node 2"), (2, "node 2, node 4"), (4, "node 4, node 1"), (5, "node 1, node 2")):
@@ -70,7 +70,7 @@ def test_three_of_five_nodes_die(new_cluster: Any, replay: ModuleType) -> None:
         assert "only they acknowledged in its 2000 slots (" in text
         assert "bring one back, or accept the loss with --accept-loss" in text
         said = forced(cluster, 5, "force-group", str(group), "--accept-loss")
-        assert f"group {group} begins generation 2 without its replicas on {dead}" in said
+        assert f"group {group} starts generation 2 without its replicas on {dead}" in said
     for node in (1, 2, 4):
         cluster.remove(node, through=5)
 
@@ -113,9 +113,9 @@ def test_a_dead_node_had_the_only_copy(new_cluster: Any, replay: ModuleType) -> 
     assert cluster.nodetool("migration").stdout.startswith("No slots are in the state of data migration")
     run = remove("--accept-loss")
     assert run.returncode == 0, run.stderr
-    assert "3333 slots of which it had the only copy begin anew, empty" in run.stdout
+    assert "3333 slots whose only replica was on this node are recreated empty" in run.stdout
     told = cluster.nodetool("migration").stdout
-    assert "3333 slots of which dead node 2 had the only copy began anew, empty" in told
+    assert "3333 slots whose only replica was on dead node 2 were recreated empty" in told
     kept = 0
     for number in range(9):
         goes_on(peer, f"INSERT INTO root.copy{number}.d(timestamp, s) VALUES (2, 2.5)")

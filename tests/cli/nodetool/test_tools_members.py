@@ -62,11 +62,11 @@ def remove(cluster: Any, *words: str) -> subprocess.CompletedProcess[str]:
 @pytest.mark.parametrize(
     ("words", "text"),
     [
-        ([], "which node is to be removed?"),
-        (["127.0.0.1", "many"], "which node is to be removed?"),
+        ([], "specify the node to remove"),
+        (["127.0.0.1", "many"], "specify the node to remove"),
         (["4", "-x"], "-x is not an option"),
         (["4", "-t"], "-t needs a value"),
-        (["4", "-t", "soon"], "-t soon: a number of seconds is wanted"),
+        (["4", "-t", "soon"], "-t soon: expected a number of seconds"),
         (["4", "-c", "/nowhere"], "contains neither"),
     ],
     ids=lambda value: " ".join(value) if isinstance(value, list) else "",
@@ -79,7 +79,7 @@ def test_wrong_words_for_remove_node(words: list[str], text: str, capsys: pytest
 def test_nobody_answers_remove_node(processes: ModuleType, capsys: pytest.CaptureFixture[str]) -> None:
     port = 9003 + processes.free_offset()
     assert remove_main(["4", "-seed_nodes", f"127.0.0.1:{port}:1:2"]) == 2
-    assert f"no member of the cluster could begin it: 127.0.0.1:{port}" in capsys.readouterr().err
+    assert f"no cluster member could start the removal: 127.0.0.1:{port}" in capsys.readouterr().err
 
 
 def test_a_joiner_needs_somebody_else_to_ask(tmp_path: Path) -> None:
@@ -195,7 +195,7 @@ def test_a_node_joins_restarts_waits_is_copied_and_leaves(operator: Operator, re
     # Another change is under way: it waits, and says for what.
     fifth = operator.write(5, start_timeout_ms=4_000, default_replica_num=2)
     run = cluster.nodetool("set-replication", "2")
-    assert (run.returncode, "has begun" in run.stdout) == (0, True)
+    assert (run.returncode, "has started" in run.stdout) == (0, True)
     paused = cluster.nodetool("pause")
     if paused.returncode == 0:  # else it was done in no time
         code, said_by = operator.fails(5)
@@ -209,7 +209,7 @@ def test_a_node_joins_restarts_waits_is_copied_and_leaves(operator: Operator, re
 
     run = remove(cluster, f"127.0.0.1:{fourth.client_port}")
     assert run.returncode == 0, run.stderr
-    assert run.stdout.splitlines()[0] == f"node 4 ({fourth.seed}) is to be removed; it hands over what it has first"
+    assert run.stdout.splitlines()[0] == f"node 4 ({fourth.seed}) will be removed; its data is moved first"
     assert f"node 4 ({fourth.seed}) is successfully removed (" in run.stdout.splitlines()[-1]
     assert process.wait(60) == 3
     assert "node 4 was removed: it is no longer a member of the cluster" in operator.said(4)
@@ -295,7 +295,7 @@ def _replace_with_loss(operator: Operator) -> None:
     operator.settled()
     assert [node for node, _, _ in operator.tool("ring")["nodes"]] == [1, 3, 4]
     shown = cluster.nodetool("migration").stdout
-    assert "3333 slots of which dead node 2 had the only copy began anew, empty" in shown
+    assert "3333 slots whose only replica was on dead node 2 were recreated empty" in shown
     rows = operator.tool("digest")["groups"]
     assert rows
     assert all(row["equal"] for row in rows)

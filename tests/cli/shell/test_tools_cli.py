@@ -311,7 +311,7 @@ def test_a_file_of_unknown_encoding_is_refused_in_one_line(port: str, tmp_path: 
     made.write_bytes("insert into root.size.d(time, t) values(1, '温度传感器')".encode("gb18030"))
     code, out = cli("-p", port, "-f", str(made))
     assert code == 1
-    assert "line 1: the text is not UTF-8" in out
+    assert "line 1: the text is neither UTF-8 nor a Western code page" in out
     assert out.endswith("save it as UTF-8\n")
     assert out.count("\n") == 1
 
@@ -328,7 +328,7 @@ def test_a_port_that_is_none_for_clients_is_known_by_its_silence() -> None:
         port = silent.getsockname()[1]
         code, out = cli("-p", str(port), "-e", "show version")
     assert code == 1
-    assert out.endswith("(no answer within 10 s: is this a port for clients?)\n")
+    assert out.endswith("(no response within 10 s: check that this is the client port)\n")
 
 
 def test_who_cannot_log_in_is_told_why(port: str) -> None:

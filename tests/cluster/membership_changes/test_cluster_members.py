@@ -252,9 +252,9 @@ def test_nodetool_shows_slots_headers_and_that_nothing_moves(cluster: Any, repla
     told = json.loads(cluster.nodetool("--json", "migration").stdout)
     assert (told["change"], told["moves"], told["replication"], told["slots_left"]) == (None, [], 3, 0)
     for by in ("slots", "bytes", "points"):
-        assert lines(cluster.nodetool("rebalance", "--dry-run", "--by", by))[-1].startswith(("to do: ", "nothing"))
-    assert lines(cluster.nodetool("rebalance")) == ["nothing is to be done"]
-    assert lines(cluster.nodetool("set-replication", "3")) == ["nothing is to be done"]
+        assert lines(cluster.nodetool("rebalance", "--dry-run", "--by", by))[-1].startswith(("pending: ", "nothing"))
+    assert lines(cluster.nodetool("rebalance")) == ["nothing to do"]
+    assert lines(cluster.nodetool("set-replication", "3")) == ["nothing to do"]
     for word, text in (
         ("pause", "no membership change is in progress"),
         ("resume", "no membership change is in progress"),

@@ -39,7 +39,7 @@ def explain(conflict: Conflict, count: int) -> str:
         f"{count:,} {'value' if count == 1 else 'values'} would be overwritten, so nothing was written: "
         f"{where} give {shown_path(conflict.series)} "
         f"different values at the same time, {time_text(conflict.time, precision)}; "
-        f"{cause}, or say --last-wins to keep only the last value"
+        f"{cause}, or use --last-wins to keep only the last value"
     )
 
 
@@ -61,10 +61,10 @@ def _cause(plan: Plan, parts: Sequence[Cells], times: Sequence[str]) -> str:
         return f"{times[0]} and {times[1]} are the same instant at this precision ({precision}): check --zone"
     places = _distinguishing(plan, parts)
     if not places:
-        return "no column tells the rows apart: correct the times"
+        return "no column distinguishes the rows: correct the times"
     names = [plan.layout.names[place] for place in places]
     advice = " ".join(f"--device-column '{plan.layout.names[place]}'" for place in (*plan.tags.devices, *places))
-    return f"{' and '.join(names)} {'tell' if len(names) > 1 else 'tells'} the rows apart: say {advice}"
+    return f"{' and '.join(names)} {'tell' if len(names) > 1 else 'tells'} the rows apart: use {advice}"
 
 
 def _distinguishing(plan: Plan, parts: Sequence[Cells]) -> tuple[int, ...]:

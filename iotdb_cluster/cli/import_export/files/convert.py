@@ -110,7 +110,9 @@ def converted(plan: Plan, part: Part, known: Known, replaced: Replaced | None = 
             by_device.setdefault(destination.device, []).append(destination)
         for destinations in by_device.values():
             _add_tablets(batch, destinations, times, columns, order[start:stop])
-    check(batch.counts.is_balanced, "the values of line %d and later do not add up: %s", part.line, batch.counts)
+    check(
+        batch.counts.is_balanced, "the value counts from line %d onward are inconsistent: %s", part.line, batch.counts
+    )
     return batch
 
 

@@ -64,7 +64,7 @@ def describe(plan: Plan, known: Known) -> list[str]:
         **dict.fromkeys(plan.excluded, "excluded by --rename"),
         **{target.place: "no values" for target in plan.targets if target.kind is None},
     }
-    return lines + [f"  left out: {names[place] or f'column {place + 1}'}, {why}" for place, why in unused.items()]
+    return lines + [f"  skipped: {names[place] or f'column {place + 1}'}, {why}" for place, why in unused.items()]
 
 
 def _shown(cell: object, kind: ClientType) -> str:

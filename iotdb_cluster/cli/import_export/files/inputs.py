@@ -29,7 +29,9 @@ def sources_of(names: Iterable[str], sheet: str | None = None) -> list[Source]:
         elif path.is_dir():
             inside = [child for child in sorted(path.rglob("*")) if child.is_file() and _is_data(child.name)]
             if not inside:
-                raise Unclear(f"{name}: no file in this folder ends in {', '.join(data_suffixes())}")
+                raise Unclear(
+                    f"{name}: this folder has no file with one of the extensions {', '.join(data_suffixes())}"
+                )
             files += [Source(child, str(child)) for child in inside]
         elif not path.exists():
             raise Unclear(f"{name}: no such file")

@@ -62,7 +62,7 @@ def separator_of(text: str) -> str:
     """The character that a user means."""
     found = _SEPARATOR_WORDS.get(text.lower(), text)
     if len(found) != 1:
-        raise Unclear(f"--separator {text}: one character is wanted, or tab, space, comma, semicolon, pipe")
+        raise Unclear(f"--separator {text}: expected one character, or tab, space, comma, semicolon or pipe")
     return found
 
 
@@ -86,7 +86,7 @@ def layout_of(text: str, options: Options) -> Layout:
     if best is None:
         if not text.strip():
             raise NoRecords("Empty file!")
-        raise Unclear("no separator was found: each line has one field; say --separator")
+        raise Unclear("no separator was found: each line has one field; use --separator")
     return _table(best[1], best[2], text.encode(), options)
 
 
@@ -125,8 +125,8 @@ def _table(dialect: Dialect, rows: list[Row], data: bytes, options: Options) -> 
         if not options.names or not body:
             shown = dialect.separator.join(rows[0].cells)[:80]
             raise Unclear(
-                f"No headers! Line {rows[0].line} holds values ({shown}): "
-                f"say --names time,{','.join(f'x{at}' for at in range(1, len(rows[0].cells)))}"
+                f"No headers! Line {rows[0].line} contains values ({shown}): "
+                f"use --names time,{','.join(f'x{at}' for at in range(1, len(rows[0].cells)))}"
             )
         first, line, names, text = body[0].offset, body[0].line, list(options.names), ""
         above: list[str] = []
@@ -224,6 +224,6 @@ def _fitted(names: list[str], body: Sequence[Sequence[str]]) -> list[str]:
     if width > len(names) and all(not "".join(cells[len(names) :]).strip() for cells in body):
         return names + [""] * (width - len(names))
     raise Unclear(
-        f"the line of the names has {len(names)} fields, the records have {width}: say --skip-rows, how many lines "
-        "stand before the names, or --separator"
+        f"the header has {len(names)} fields but the records have {width}: use --skip-rows to give the number of "
+        "lines above the header, or --separator"
     )

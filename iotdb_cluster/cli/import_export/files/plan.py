@@ -153,7 +153,7 @@ def check_rounding(plans: Sequence[Plan], known: Known) -> None:
                 elsewhere = " in a new series (--device or --rename)" if measurement in known(device) else ""
                 raise Unclear(
                     f"{plan.source.title}, column {column}: {facts.rounded[index]} would be rounded in the {kind.name} "
-                    f"series {path}: say --type '{column}=TEXT' to keep all digits{elsewhere}, "
+                    f"series {path}: use --type '{column}=TEXT' to keep all digits{elsewhere}, "
                     f"or --type '{column}={kind.name}' to round it"
                 )
 

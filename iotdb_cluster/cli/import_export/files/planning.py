@@ -99,7 +99,7 @@ class _Planner:
         if not any(
             any(kind is not None for kind in facts.kinds or [t.kind for t in targets]) for facts in keys.values()
         ):
-            raise Unclear("no column holds a value beside the time")
+            raise Unclear("no column other than the time contains a value")
         zone_name = f"the zone in column {self.time.zone_header}" if self.time.zone is not None else self._zone_name
         plan = Plan(
             source,
@@ -177,7 +177,7 @@ class _Planner:
             advice = " ".join(f"{options[place]} '{column}'" for column in [*devices, name])
             raise Unclear(
                 f"column {name} has tags such as '{first}' and '{second}', whose values would be mixed in one series: "
-                f"say {advice} for one series per tag, or --wide to store {name} as a series of its own"
+                f"use {advice} for one series per tag, or --wide to store {name} as a separate series"
             )
 
     # --- series -------------------------------------------------------------------------------------------------------
@@ -267,7 +267,7 @@ def _stray_words(column: str, where: str, count: int, cells: int, words: Sequenc
     examples = [f"'{word}'" for word in words[:3]]
     return Unclear(
         f"column {column}{where}: {count} of {cells} values are not numbers ({', '.join(examples)}): "
-        f"say --null {examples[0]} to treat them as empty, or --type '{column}=TEXT' to store all as strings"
+        f"use --null {examples[0]} to treat them as empty, or --type '{column}=TEXT' to store all as strings"
     )
 
 
@@ -332,5 +332,6 @@ def _check_decimals(survey: Survey) -> None:
             sign = "," if evidence.open_comma else "."
             raise Unclear(
                 f"column {layout.names[place]}: {example} may be {example.replace(sign, '')} or "
-                f"{example.replace(sign, '.')}, and no other number tells: say --decimal , or --decimal ."
+                f"{example.replace(sign, '.')}, and no other value resolves the ambiguity: use --decimal , or "
+                "--decimal ."
             )

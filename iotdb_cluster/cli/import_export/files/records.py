@@ -111,7 +111,7 @@ def blocks(reader: TextReader, dialect: Dialect, offset: int, line: int) -> Iter
         if reader.at_end:
             return
         if len(rest) > RECORD_BYTES_MAX:
-            raise Unclear(f"line {line}: a quote opens here and is not closed; correct it, or leave the line out")
+            raise Unclear(f"line {line}: unterminated quote; correct or remove the line")
 
 
 def _end_of_records(data: bytes, separator: str) -> int:
@@ -194,7 +194,7 @@ def _cells(block: Block, width: int) -> Cells:
     except pa.ArrowInvalid as error:
         if "Empty CSV" in str(error):
             return Cells([pa.array([], pa.string())] * width, broken, None)
-        raise Unclear(f"from line {block.line} on the text cannot be cut into fields: {error}") from None
+        raise Unclear(f"cannot split the text into fields from line {block.line} onward: {error}") from None
     left_out = {*blank, *(one.row for one in broken)}
     rows = [row for row in range(table.num_rows + len(left_out)) if row not in left_out] if left_out else None
     return Cells([contiguous(column) for column in table.columns], broken, rows)

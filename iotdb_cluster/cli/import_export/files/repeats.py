@@ -51,7 +51,7 @@ class Repeat:
 
     @property
     def reason(self) -> str:
-        return "numbers the rows" if self.look is Look.NUMBER else "repeats the time"
+        return "contains row numbers" if self.look is Look.NUMBER else "repeats the time"
 
     def holds(self, column: Any, time_texts: Any) -> bool:
         """Return whether the column is redundant in this part, too."""

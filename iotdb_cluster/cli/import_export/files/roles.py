@@ -105,13 +105,13 @@ def time_places(layout: Layout, looks: Sequence[Look], options: Options) -> tupl
         if guessed and not date and not (len(guessed) > 2 and looks[called_time] is Look.OTHER):
             raise Unclear(
                 f"both {names[called_time]} and {names[guessed[0]]} may be the time of the row: "
-                f"say --time '{names[called_time]}' or --time '{','.join(names[at] for at in guessed)}'"
+                f"use --time '{names[called_time]}' or --time '{','.join(names[at] for at in guessed)}'"
             )
         return guessed or (called_time,)
     numbers = [at for at in ranked if looks[at] is Look.NUMBER and may_count(names[at])]
     places = guessed or tuple(numbers[:1]) or tuple(date_parts(names))
     if not places:
-        raise Unclear(f"no column of times was found among {', '.join(names)}: say --time NAME")
+        raise Unclear(f"no time column was found among {', '.join(names)}: use --time NAME")
     return places
 
 
@@ -125,7 +125,7 @@ def _by_values(layout: Layout, looks: Sequence[Look], named_date: tuple[int, ...
     ]
     if len(full) > 1:
         choice = ", ".join(names[at] for at in full)
-        raise Unclear(f"{choice} all hold times: say which one is that of the row, such as --time '{names[full[0]]}'")
+        raise Unclear(f"{choice} all contain times: select the time column, such as --time '{names[full[0]]}'")
     parts = tuple(date_parts(names))
     if full or named_date or len(parts) > 2:
         return tuple(full) or named_date or parts

@@ -154,7 +154,7 @@ class TextReader:
             self.at_end = len(text) < count
             return text.encode()
         except UnicodeError as error:
-            raise Unclear(f"the text is not {self.encoding}: {error}; say --encoding") from None
+            raise Unclear(f"the text is not {self.encoding}: {error}; use --encoding") from None
 
     @property
     def raw_bytes(self) -> int:
@@ -208,7 +208,7 @@ def _encoding(path: Path, wanted: str | None) -> str:
             try:
                 name = codecs.lookup(wanted).name
             except LookupError:
-                raise Unclear(f"--encoding {wanted}: Python knows no such encoding") from None
+                raise Unclear(f"--encoding {wanted}: unknown encoding") from None
             return "utf-8-sig" if name == "utf-8" and head.startswith(codecs.BOM_UTF8) else name
         for mark, name in _BOMS:
             if head.startswith(mark):
@@ -235,7 +235,7 @@ def _code_page(path: Path, piece: bytes, line: int) -> str:
     text = piece.decode("cp1252", "replace")
     if in_runs * 3 > high or "\ufffd" in text or _SIGN_IN_WORD.search(text):
         raise Unclear(
-            f"{path.name}, line {line}: the text is not UTF-8, and no Western code page either; say its encoding, "
+            f"{path.name}, line {line}: the text is neither UTF-8 nor a Western code page; specify its encoding, "
             "such as --encoding cp1250 (Central Europe), cp1251 (Cyrillic), gb18030, shift_jis"
         )
     return "cp1252"

@@ -97,7 +97,7 @@ class Survey:
         numbers = np.array([self.keys.setdefault(key, len(self.keys)) for key in groups.keys], np.int64)[groups.codes]
         if len(self.keys) > KEYS_MAX:
             names = ", ".join(self.table.layout.names[place] for place in self.tags.places)
-            raise Unclear(f"{names} has more than {KEYS_MAX:,} different tags: split the file, or say --wide")
+            raise Unclear(f"{names} has more than {KEYS_MAX:,} different tags: split the file, or use --wide")
         for place, reading in self.readings.items():
             column = cells.columns[place]
             evidence = self.columns.setdefault(place, ColumnEvidence())

@@ -71,7 +71,7 @@ class TableFile:
         self.values = [(names[target.header], kind) for target, kind in self._targets]
         used = [*self.tags, *(name for name, _ in self.values)]
         if "" in used or len(set(used)) < len(used):
-            raise Unclear("each column needs a name that differs from the others in more than case: use --rename")
+            raise Unclear("column names must be unique, ignoring case: use --rename")
 
     def repeated_rows(self) -> int:
         """Count the rows that have the tags and the time of an earlier row."""

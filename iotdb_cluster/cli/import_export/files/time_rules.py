@@ -41,7 +41,7 @@ def check_times(layout: Layout, time: tuple[int, ...], options: Options) -> None
     if all(2 * int(moments_of(texts, kind)[1].sum()) < len(texts) for kind in kinds):
         name = " and ".join(layout.names[at] for at in time)
         raise Unclear(
-            f"column {name}: '{texts[0]}' is not in a known time format: say --time for another column, or "
+            f"column {name}: '{texts[0]}' is not in a known time format: use --time for another column, or "
             "--time-format with a pattern such as %d-%b-%Y"
         )
 
@@ -59,8 +59,8 @@ def time_rule(layout: Layout, time: TimeColumns, seen: TimeEvidence, zone: tzinf
         by_steps = True in seen.even_if if seen.even_if is not None and len(seen.even_if) == 1 else None
         if by_others is None and by_steps is None:
             raise Unclear(
-                f"column {name}: {seen.example} can be read with the day or the month first, and no other row tells: "
-                "say --time-format day-first or month-first"
+                f"column {name}: {seen.example} can be read with the day or the month first, and no other row "
+                "resolves the ambiguity: use --time-format day-first or month-first"
             )
         rule = replace(rule, day_first=bool(by_steps if by_others is None else by_others))
     elif seen.second_max > 12 >= seen.first_max:
@@ -91,14 +91,14 @@ def _number_rule(rule: TimeRule, seen: TimeEvidence, name: str, as_exported: boo
     is_serial = seen.smallest >= 20_000 and seen.largest <= 80_000
     if unit == "" and (seen.fractions or (is_serial and not as_exported)):
         raise Unclear(
-            f"column {name}: {seen.largest:g} does not say what it counts: say --time-format s, ms, us or ns"
+            f"column {name}: cannot infer the time unit of {seen.largest:g}: use --time-format s, ms, us or ns"
             + (", or excel (days since 1900)" if is_serial else "")
         )
     if unit == rule.precision:
         unit = ""
     if unit and seen.numbers < seen.cells:
         raise Unclear(
-            f"column {name} holds dates and also numbers such as {seen.largest:.0f}: say --time-format {unit}, if the "
-            "numbers are meant so"
+            f"column {name} contains both dates and numbers such as {seen.largest:.0f}: use --time-format {unit} if "
+            "the numbers are timestamps"
         )
     return replace(rule, number=unit)

@@ -90,7 +90,7 @@ def zone_of_cell(text: str, header: str, options: Options) -> tzinfo:
     if word_of(header) == _USGS_COLUMN and text in _USGS_ZONES:
         return timezone(timedelta(hours=_USGS_ZONES[text]))
     problem = "can mean several zones" if text in _AMBIGUOUS else "is not a known zone"
-    raise Unclear(f"column {header}: '{text}' {problem}: say --zone, such as --zone America/Chicago")
+    raise Unclear(f"column {header}: '{text}' {problem}: use --zone, such as --zone America/Chicago")
 
 
 def zone_place(layout: Layout, others: Sequence[int]) -> int | None:
@@ -116,10 +116,10 @@ def default_zone(layout: Layout, time: Sequence[int], options: Options) -> tuple
     for header in headers:
         for text in _IN_HEADER.findall(header):
             if text in _AMBIGUOUS:
-                raise Unclear(f"column {header}: {text} can mean several zones: say --zone")
+                raise Unclear(f"column {header}: {text} can mean several zones: use --zone")
             if (zone := _zone(text)) is not None:
-                return UTC if zone == UTC else zone, f"{text}, as the column says"
+                return UTC if zone == UTC else zone, f"{text}, from the column"
     for text in layout.above:
         if "/" in text and (zone := _zone(text)) is not None:
-            return zone, f"{text}, as the file says"
+            return zone, f"{text}, from the file"
     return options.zone, options.zone_name
