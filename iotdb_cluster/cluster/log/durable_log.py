@@ -533,9 +533,7 @@ class DurableLog:
                 self._add_segment(self._create_segment(self._next_number()))
             except OSError as exception:
                 if not self._in_use and not self._free:
-                    raise LogFault(
-                        f"{self._directory}: not enough disk space for a log segment: {exception}"
-                    ) from exception
+                    raise LogFault(f"{self._directory}: no space for a log segment: {exception}") from exception
                 self._no_spare(exception)
                 return
 

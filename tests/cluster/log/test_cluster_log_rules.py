@@ -352,7 +352,7 @@ def test_a_full_disk(make_bench: Any, kit: Any) -> None:
     assert not [name for name in bench.disk.list(kit.DIRECTORY) if name.endswith(".tmp")]
     other = make_bench(segment_bytes=8 * kit.BLOCK)
     other.disk.capacity = 7 * kit.BLOCK
-    with pytest.raises(LogFault, match="not enough disk space"):
+    with pytest.raises(LogFault, match="no space for a log segment"):
         other.open()
 
 

@@ -89,7 +89,7 @@ async def test_nobody_there_is_a_system_fault_that_names_the_missing() -> None:
 @pytest.mark.parametrize(
     ("changes", "named"),
     [
-        ({"cluster_name": "other"}, "cluster_name is 'default' here and 'other' there"),
+        ({"cluster_name": "other"}, "cluster_name is 'default' on this node and 'other' on the other node"),
         ({"replication": 2}, "default_replica_num is 3 on this node and 2 on the other node"),
         ({"partition_interval_ms": 1_000}, "partition_interval is 604800 on this node and 1 on the other node"),
         ({"seeds": SEEDS[:2]}, "seed_nodes is"),
