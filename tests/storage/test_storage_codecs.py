@@ -148,6 +148,16 @@ def test_some_slices_of_a_page_are_those_of_the_whole(form: str, count: int) -> 
         assert found.tobytes() == np.concatenate([values[part] for part in parts.slices()]).tobytes()
 
 
+def test_columns_have_the_same_sums_together_as_one_by_one() -> None:
+    values = np.random.default_rng(5).normal(size=(4, 3_000)) + np.array([[0.0], [50.0], [0.0], [-1e9]])
+    starts = np.array([0, 1_024, 2_048])
+    least, greatest = segment_bounds(values, starts)
+    largest, smallest = largest_of(least, greatest), smallest_of(least, greatest)
+    hi, lo = segment_sums(values, starts, largest, smallest)
+    for row in range(len(values)):
+        assert np.array_equal((hi[row], lo[row]), segment_sums(values[row], starts, largest[row]))
+
+
 def test_sums_do_not_depend_on_order_and_carry_what_is_not_finite() -> None:
     generator = np.random.default_rng(3)
     values = generator.normal(size=4096) * 10.0 ** generator.integers(-8, 12, 4096)

@@ -26,8 +26,7 @@ from iotdb_cluster.storage.statistics.segments import BLOCK, block_statistics, p
 from iotdb_cluster.storage.tables import Table
 from iotdb_cluster.storage.types import Position
 
-STACK_ROWS_MAX = 2_048  # columns of shorter pages have their statistics computed together ...
-STACK_COLUMNS = 32  # ... so many at a time
+STACK_CELLS_MAX = 1 << 16  # of the columns whose statistics are computed together; more do not fit in the CPU cache
 BLOCKS_LEVEL = 4  # of statistics, which are few: trials of what suits them best would cost more than their encoding
 GROUP_ROWS_MAX = 1 << 20  # rows of one row group; its description is read as a whole
 TABLE_ROWS_MAX = 1 << 22  # a table group ends with the device that reaches this; its head is read as a whole
@@ -232,7 +231,7 @@ class GroupWriter:
     def _append_statistics(
         self, full: dict[DataType, list[tuple[int, Array]]], times: Int64Array, starts: Int64Array
     ) -> None:
-        width = STACK_COLUMNS if len(times) <= STACK_ROWS_MAX else 1
+        width = max(1, STACK_CELLS_MAX // len(times))
         for kind, columns in full.items():
             for begin in range(0, len(columns), width):
                 part = columns[begin : begin + width]
@@ -276,7 +275,7 @@ class GroupWriter:
         last_times = np.concatenate([last for _, last in self._time_blocks])
         columns = np.zeros(len(self._series), layout.COLUMN)
         for at, (_, kind) in enumerate(self._series):
-            blocks = np.concatenate(self._blocks[at])
+            blocks = np.frombuffer(b"".join([part.tobytes() for part in self._blocks[at]]), BLOCK)
             plain = b"".join(
                 (
                     np.array(self._pages[at], layout.PAGE).tobytes(),

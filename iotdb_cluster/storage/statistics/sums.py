@@ -37,7 +37,7 @@ def _split_sums(
     rest = values
     for _ in range(2):
         constant = np.ldexp(1.0, exponent + room.astype(np.int64))
-        spread = np.repeat(constant, lengths, axis=-1)
+        spread = constant if len(starts) == 1 else np.repeat(constant, lengths, axis=-1)
         high = rest + spread
         high -= spread
         parts.append(np.add.reduceat(high, starts, axis=-1))
@@ -50,18 +50,24 @@ def _split_sums(
     return _two_sum(hi, lo + lower)
 
 
-def _near_sums(
+def _finite_sums(
     values: Float64Array, starts: Int64Array, lengths: Int64Array, largest: Float64Array, smallest: Float64Array
-) -> tuple[Float64Array, Float64Array] | None:
-    """As `_split_sums`, by one split for all segments, whose rests add without rounding; None where they may not.
+) -> tuple[Float64Array, Float64Array]:
+    """Return what `_split_sums` does, but split only once in the rows of `values` whose rests add without rounding.
 
     A rest is below 2^(exponent + room - 53) and a multiple of the last bit of the smallest number.
     """
     room = math.ceil(math.log2(int(lengths.max()))) + 2
-    exponent = np.frexp(largest)[1].max(axis=-1, keepdims=True)
-    lowest = np.frexp(smallest)[1].min(axis=-1, keepdims=True)
-    if not (smallest > 0).all() or (exponent - lowest + 2 * room - 2 > 53).any():
-        return None
+    exponent = np.frexp(largest.max(axis=-1, keepdims=True))[1]
+    lowest = smallest.min(axis=-1, keepdims=True)
+    near = ((lowest > 0) & (exponent - np.frexp(lowest)[1] + 2 * room - 2 <= 53))[..., 0]
+    if not near.any():
+        return _split_sums(values, starts, lengths, largest)
+    if not near.all():
+        hi, lo = np.empty_like(largest), np.empty_like(largest)
+        for rows in (near, ~near):
+            hi[rows], lo[rows] = _finite_sums(values[rows], starts, lengths, largest[rows], smallest[rows])
+        return hi, lo
     constant = np.ldexp(1.0, exponent + room)
     high = values + constant
     high -= constant
@@ -87,15 +93,13 @@ def segment_sums(
         hi = whole.astype(np.float64)
         return hi, (whole - hi.astype(np.int64)).astype(np.float64)
     numbers: Float64Array = values.astype(np.float64, copy=False)
-    lengths = np.diff(starts, append=numbers.shape[-1])
+    lengths = np.concatenate((starts[1:], (numbers.shape[-1],))) - starts
     largest = largest.astype(np.float64, copy=False)
     with np.errstate(all="ignore"):
         finite = np.isfinite(largest)
         if finite.all() and (largest < HUGE).all():
             if smallest is not None:
-                sums = _near_sums(numbers, starts, lengths, largest, smallest)
-                if sums is not None:
-                    return sums
+                return _finite_sums(numbers, starts, lengths, largest, smallest)
             return _split_sums(numbers, starts, lengths, largest)
         odd = np.add.reduceat(np.where(np.isfinite(numbers), 0.0, numbers), starts, axis=-1)
         clean = np.where(np.isfinite(numbers), numbers, 0.0) / SCALE
