@@ -22,6 +22,7 @@ from iotdb_cluster.sql.ast.statements import GroupByTime, Statement
 from iotdb_cluster.sql.source import Source
 from iotdb_cluster.sql.times import ParseContext
 
+RECENT_INSTANCES_MAX = 512
 _TIMESTAMP_DIGITS_MIN = 10
 _TIMESTAMP = re.compile(rf"[0-9]{{{_TIMESTAMP_DIGITS_MIN},}}")
 _IN_NAME = re.compile(r"(?<=[A-Za-z_])[0-9]+")
@@ -43,6 +44,8 @@ class StatementCache:
 
     def __init__(self, entries_max: int = STATEMENT_CACHE_ENTRIES_MAX) -> None:
         self._entries = Cache[tuple[object, ...], _Entry]("statements", entries_max=entries_max)
+        # Instances with timestamps. Most never recur, so they must not evict the templates.
+        self._recent = Cache[tuple[object, ...], _Entry]("statements", entries_max=RECENT_INSTANCES_MAX)
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -51,7 +54,7 @@ class StatementCache:
         if len(text) > STATEMENT_CACHE_CHARS_MAX:
             return None
         key = (text, context.precision, dialect)
-        entry = self._entries.get(key)
+        entry = self._entries.get(key) or self._recent.get(key)
         if entry is not None and (entry.zone is None or entry.zone == context.zone):
             return entry.statement
         for pattern in _TEMPLATES if text[:1] in ("s", "S") else ():
@@ -59,8 +62,8 @@ class StatementCache:
             entry = self._entries.get(_template_key(text, pattern, context, dialect)) if numbers else None
             if entry is not None and all(len(n) < 19 or (len(n) == 19 and int(n) <= INT64_MAX) for n in numbers):
                 statement = _instance(entry.statement, pattern, iter(numbers))
-                if statement is not None and _TIMESTAMP.search(text) is None:  # this very text is likely to recur
-                    self._entries.put(key, _Entry(statement, None))
+                if statement is not None:
+                    (self._recent if _TIMESTAMP.search(text) else self._entries).put(key, _Entry(statement, None))
                 return statement
         return None
 

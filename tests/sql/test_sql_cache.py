@@ -88,6 +88,14 @@ def test_one_entry_serves_all_times_and_numbered_names() -> None:
     assert len(cache) == 1
 
 
+def test_a_repeated_text_with_timestamps_is_not_substituted_again() -> None:
+    cache = StatementCache()
+    text = "select avg(s1) from root.a group by ([1600000000000, 1600000100000), 1h)"
+    _, second, third = (parse(text, CONTEXT, cache=cache) for _ in range(3))
+    assert third is second
+    assert third == parse_by_grammar(text, CONTEXT)
+
+
 @pytest.mark.parametrize("text", ["time > #", "time > # and time < 1600000000000"])
 def test_a_typed_sign_is_no_number(text: str) -> None:
     """The cache puts it in the place of numbers."""
