@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, field
-from operator import is_
 from typing import Any
 
 from iotdb_cluster.common.cache import Cache
@@ -29,11 +28,9 @@ class Plain:
     _compiled: dict[Hashable, tuple[list[Sequence[SeriesInfo]], Any]] = field(default_factory=dict)
 
     def compiled(self, key: Hashable, series: list[Sequence[SeriesInfo]]) -> Any:
-        """Return what was compiled for these very lists of series, or None."""
+        """Return what was compiled for equal lists of series, or None."""
         entry = self._compiled.get(key)
-        if entry is None or len(entry[0]) != len(series) or not all(map(is_, entry[0], series)):
-            return None
-        return entry[1]
+        return entry[1] if entry is not None and entry[0] == series else None
 
     def keep(self, key: Hashable, series: list[Sequence[SeriesInfo]], compiled: Any) -> None:
         self._compiled[key] = series, compiled
