@@ -29,20 +29,20 @@ class BufferedResult:
     def __init__(self, header: ResultHeader, rows: RowBatch) -> None:
         self.header = header
         self.rows = len(rows)
-        self._rest = rows
+        self._rest = rows if self.rows else None
 
     @property
     def done(self) -> bool:
-        return not len(self._rest)
+        return self._rest is None
 
     async def fetch(self, rows: int) -> RowBatch | None:
         """The next rows, None at the end."""
         batch = self._rest
-        if len(batch) <= rows:
-            self._rest = batch[:0]
-        else:
-            batch, self._rest = batch[:rows], batch[rows:]
-        return batch if len(batch) else None
+        if batch is None or len(batch) <= rows:
+            self._rest = None
+            return batch
+        self._rest = batch[rows:]
+        return batch[:rows]
 
     async def fetch_columns(self, rows: int) -> list[tuple[Int64Array, Column]] | None:
         """The next points of each series, None at the end."""
