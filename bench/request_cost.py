@@ -22,11 +22,12 @@ import sys
 import tarfile
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeAlias
 
 import numpy as np
 
@@ -60,6 +61,8 @@ AGAIN = ("count, avg, max", "GROUP BY 1 h", "LAST of 10")
 ASKED_AGAIN = ", again"
 WRITES = {"insertRecord": "record", "insertRecords 100 x 10": "records", "insertTablet 1,000 x 10": "tablet"}
 PARTS = ("reads", "writes", "thin")
+Clusters: TypeAlias = dict[str, dict[str, list[int]]]  # by commit: what `cluster` yields
+Step: TypeAlias = Callable[[str, int], Awaitable[float]]  # (commit, turn) -> ms of CPU
 # Runs a cluster with the code of the directory that it is started in, until its input ends.
 DRIVER = """
 import json, sys
@@ -183,21 +186,46 @@ async def cost(
     return Cost(spent / calls, calls / seconds)
 
 
-async def query_round(clusters: dict[str, dict[str, list[int]]], kind: str, rows: int, turn: int) -> dict[str, float]:
+async def in_turns(names: Iterable[str], turns: range, step: Step) -> dict[str, list[float]]:
+    """Run a step for each commit in every turn, in alternating order. Return the results by commit."""
+    results: dict[str, list[float]] = {name: [] for name in names}
+    for turn in turns:
+        for name in list(results)[:: 1 if turn % 2 else -1]:
+            results[name].append(await step(name, turn))
+    return results
+
+
+def medians(spent: dict[str, list[float]]) -> dict[str, float]:
+    """Return the median of each commit's rounds, without the first, which warms up."""
+    return {name: round(statistics.median(rounds[1:]), 3) for name, rounds in spent.items()}
+
+
+async def query_round(clusters: Clusters, kind: str, rows: int, turn: int) -> dict[str, float]:
     """Return the CPU ms per query of one round, by commit."""
     prepared = {name: await prepare(running, kind, rows, turn, CLIENTS, QUERIES) for name, running in clusters.items()}
-    spent = dict.fromkeys(clusters, 0.0)
     size = QUERIES // CLIENTS // SLICES
-    for number in range(SLICES):
-        for name in list(clusters)[:: 1 if (turn + number) % 2 else -1]:
-            connections, work = prepared[name]
-            before = cpu_ms(*clusters[name]["pids"])
-            await send(connections, [(method, frames[number * size :][:size]) for method, frames in work])
-            spent[name] += cpu_ms(*clusters[name]["pids"]) - before
+
+    async def send_slice(name: str, slice_turn: int) -> float:
+        connections, work = prepared[name]
+        start, before = (slice_turn - turn) * size, cpu_ms(*clusters[name]["pids"])
+        await send(connections, [(method, frames[start : start + size]) for method, frames in work])
+        return cpu_ms(*clusters[name]["pids"]) - before
+
+    spent = await in_turns(clusters, range(turn, turn + SLICES), send_slice)
     for connections, _ in prepared.values():
         for connection in connections:
             connection.writer.close()
-    return {name: total / QUERIES for name, total in spent.items()}
+    return {name: sum(slices) / QUERIES for name, slices in spent.items()}
+
+
+async def write_round(clusters: Clusters, kind: str, rows: int, name: str, turn: int) -> float:
+    """Return the CPU ms per insert of one round of one commit."""
+    return (await cost(clusters[name], kind, rows, turn)).cpu_ms
+
+
+async def thin_round(clusters: Clusters, kind: str, name: str, turn: int) -> float:
+    """Return the CPU ms of one round of one commit with thin data."""
+    return await thin_cost(clusters[name], kind, turn)
 
 
 def export(commit: str, directory: str) -> Path:
@@ -209,9 +237,7 @@ def export(commit: str, directory: str) -> Path:
     return tree
 
 
-async def measure(
-    clusters: dict[str, dict[str, list[int]]], rows: int, rounds: int, parts: Sequence[str]
-) -> dict[str, dict[str, float]]:
+async def measure(clusters: Clusters, rows: int, rounds: int, parts: Sequence[str]) -> dict[str, dict[str, float]]:
     """Medians by kind and commit."""
     for running in clusters.values():
         filling = options("tablet", rows // 1_000 * DEVICES)
@@ -222,30 +248,23 @@ async def measure(
     for kind in [*asked, *WRITES]:  # reads before further rows come
         if ("writes" if kind in WRITES else "reads") not in parts:
             continue
-        spent: dict[str, list[float]] = {name: [] for name in clusters}
-        for turn in range(rounds + 1):
-            if kind in WRITES:
-                for name in list(clusters)[:: 1 if turn % 2 else -1]:
-                    spent[name].append((await cost(clusters[name], kind, rows, turn)).cpu_ms)
-            else:
-                for name, query_ms in (await query_round(clusters, kind, rows, turn)).items():
-                    spent[name].append(query_ms)
-        found[kind] = {name: round(statistics.median(some[1:]), 3) for name, some in spent.items()}  # without the first
+        if kind in WRITES:
+            spent = await in_turns(clusters, range(rounds + 1), partial(write_round, clusters, kind, rows))
+        else:
+            by_round = [await query_round(clusters, kind, rows, turn) for turn in range(rounds + 1)]
+            spent = {name: [costs[name] for costs in by_round] for name in clusters}
+        found[kind] = medians(spent)
     return found
 
 
-async def measure_thin(clusters: dict[str, dict[str, list[int]]], rounds: int) -> dict[str, dict[str, float]]:
+async def measure_thin(clusters: Clusters, rounds: int) -> dict[str, dict[str, float]]:
     """What thin data cost, by kind and commit."""
     for running in clusters.values():
         await prepare_thin(running)
-    medians = {}
-    for kind in reversed(THIN_AIMS):  # the counts come before the flushes, which add many databases
-        spent: dict[str, list[float]] = {name: [] for name in clusters}
-        for turn in range(rounds + 1):
-            for name in list(clusters)[:: 1 if turn % 2 else -1]:
-                spent[name].append(await thin_cost(clusters[name], kind, turn))
-        medians[kind] = {name: round(statistics.median(some[1:]), 3) for name, some in spent.items()}
-    return medians
+    return {
+        kind: medians(await in_turns(clusters, range(rounds + 1), partial(thin_round, clusters, kind)))
+        for kind in reversed(THIN_AIMS)  # the counts come before the flushes, which add many databases
+    }
 
 
 def main() -> None:
