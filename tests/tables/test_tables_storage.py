@@ -7,12 +7,13 @@ from unittest.mock import patch
 import pytest
 
 from iotdb_cluster.cluster.coordinator.tables.definitions import change_catalog
-from iotdb_cluster.cluster.operations.backup import Backup
+from iotdb_cluster.cluster.migration import Fetcher
 from iotdb_cluster.cluster.operations.restore_metadata import MetadataRestore
+from iotdb_cluster.cluster.replicas import barrier_at_leader
 from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.schema import SchemaTree
-from iotdb_cluster.tables.changes import AnyChange, DropTable, RenameColumn, RenameTable
+from iotdb_cluster.tables.changes import AnyChange, RenameColumn, RenameTable
 from tests.cluster.operations.test_cluster_restore import SETTINGS, files_below, run_job, target_with
 from tests.cluster.trial import Trial
 from tests.tables.sessions import ATTRIBUTE, FIELD, TAG, SqlSession
@@ -108,24 +109,29 @@ def test_a_restore_carries_tables_views_and_grants() -> None:
 
 @pytest.mark.parametrize("is_dropped", [False, True])
 def test_columns_added_during_a_backup_keep_their_values(is_dropped: bool) -> None:
-    copy_group = Backup._copy_group
+    end = Fetcher.end
 
-    async def overtaken(backup: Backup, *arguments: Any) -> Any:
+    async def before_the_copy(*arguments: Any) -> Any:
         await sql.rows("ALTER TABLE m ADD COLUMN w INT32")
         await sql.rows("ALTER TABLE m ADD COLUMN model ATTRIBUTE")
         await sql.rows("ALTER TABLE m ADD COLUMN unit TAG")
         await sql.rows("INSERT INTO m(time, site, w, model, unit) VALUES (2, 'a', 2, 'x', 'u')")
-        copied = await copy_group(backup, *arguments)
+        return await barrier_at_leader(*arguments)
+
+    async def after_the_copy(*arguments: Any) -> None:
+        await end(*arguments)
         if is_dropped:
-            await change_catalog(backup._node, DropTable("plant", table="m"), backup._node.deadline(5_000))
-        return copied
+            await sql.rows("DROP TABLE m")
 
     with Trial(1, nodes=1, replication=1, partition_interval_ms=WEEK_MS) as source:
         sql = SqlSession(source)
         sql("CREATE DATABASE plant")
         sql("CREATE TABLE m (site TAG, v INT32)")
         sql("INSERT INTO m VALUES (1, 'a', 1)")
-        with patch.object(Backup, "_copy_group", overtaken):
+        with (
+            patch("iotdb_cluster.cluster.operations.backup.barrier_at_leader", before_the_copy),
+            patch.object(Fetcher, "end", after_the_copy),
+        ):
             assert not run_job(source, "backup")["failure"]
         backup = dict(files_below(source.disk(1), "/backup"))
     with target_with(backup) as target:
