@@ -196,6 +196,19 @@ def wait_until(holds: Any, seconds: float = 20) -> None:
         time.sleep(0.05)
 
 
+def test_statements_run_in_a_database_of_tables(page: Any, port: int) -> None:
+    caller = Caller(port)
+    assert caller.call("POST", "/rest/table/v1/nonQuery", json.dumps({"sql": "CREATE DATABASE site"}))[0] == 200
+    caller.close()
+    page.get_by_role("link", name="Query").click()
+    page.get_by_label("Database of tables").fill("site")
+    field = page.get_by_label("SQL")
+    field.fill("CREATE TABLE t (d TAG, v INT32); INSERT INTO t VALUES (1, 'a', 4711); SELECT v + 1 AS next FROM t")
+    field.press("Control+Enter")
+    page.locator(".rows").get_by_text("4712", exact=True).wait_for()
+    assert "next" in page.locator(".rows").inner_text()
+
+
 def test_a_node_dies_and_comes_back(page: Any, cluster: Any) -> None:
     page.get_by_role("link", name="Cluster").click()
     page.get_by_text("The cluster is healthy").wait_for()
