@@ -282,7 +282,6 @@ class Checkpointer:
         settings = self._node.settings
         try:
             if self._node.world.files.free_bytes(settings.data_paths[0]) < settings.start_room_bytes:
-                flush.close()
                 raise OSError(errno.ENOSPC, "not enough free space", settings.data_paths[0])
             await flush
         except (SystemFault, OSError) as error:
@@ -291,6 +290,8 @@ class Checkpointer:
             logger.warning("cannot flush group %d, its data stays in memory: %s", number, error)
             self._status(number).not_before_ms = self._node.world.clock.monotonic_ms() + FULL_PAUSE_MS
             return False
+        finally:
+            flush.close()  # it has not started if the check of free space failed
         return True
 
     async def _checkpoint(self, machine: DataMachine) -> None:

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import random
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given, settings
@@ -353,6 +355,19 @@ def test_over_the_budget_the_oldest_cursor_ends_where_cursors_keep_the_memory(
         kept.keeper.checkpoint = checkpointed([])  # type: ignore[method-assign]
         await kept.keeper.one_round()
         assert len(kept.ended) == ended
+
+    run_virtual(main)
+
+
+def test_a_flush_is_closed_if_the_check_of_free_space_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        kept = Kept({7: SimpleNamespace()}, {})
+        flush = asyncio.sleep(0)
+        monkeypatch.setattr(kept.keeper, "_checkpoint", lambda _: flush)
+        monkeypatch.setattr(kept.node.world.files, "free_bytes", Mock(side_effect=OSError("unreadable")))
+        with pytest.raises(OSError, match="unreadable"):
+            await kept.keeper.checkpoint(7)
+        assert inspect.getcoroutinestate(flush) == inspect.CORO_CLOSED
 
     run_virtual(main)
 
