@@ -30,7 +30,7 @@ class NodeRun:
         self.number = number
         self.alive = True
         self.paused = False
-        self.held: list[_Handle | _TimerHandle] = []
+        self.held: list[_Handle] = []
         self.tasks: dict[asyncio.Future[Any], None] = {}  # in the order of their making
 
     def __repr__(self) -> str:
@@ -47,18 +47,30 @@ class _Selector:
         return []
 
 
-class _Handle(asyncio.Handle):
-    """A callback that is ready, and whose it is."""
+class _Handle(asyncio.TimerHandle):
+    """A scheduled callback and the node run that owns it.
+
+    Every step of a run creates one, so this omits what asyncio's handles do for its debug mode.
+    """
 
     __slots__ = ("run",)
-    run: NodeRun | None
+    _repr = _source_traceback = None
 
+    def __init__(
+        self, when: float, callback: Callable[..., Any], args: tuple[Any, ...], context: contextvars.Context | None
+    ) -> None:
+        self._when = when
+        self._callback: Any = callback
+        self._args: Any = args
+        self._context = context = contextvars.copy_context() if context is None else context
+        self.run = run = context.get(NODE_RUN)
+        self._cancelled = False
+        if run is not None and not run.alive:
+            self.cancel()
 
-class _TimerHandle(asyncio.TimerHandle):
-    """A callback that becomes ready at some time, and whose it is."""
-
-    __slots__ = ("run",)
-    run: NodeRun | None
+    def cancel(self) -> None:
+        self._cancelled = True
+        self._callback = self._args = None
 
 
 class VirtualLoop(asyncio.BaseEventLoop):
@@ -77,8 +89,8 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self._selector = _Selector()
         self._now = 0.0
         self._turn: Callable[[], None] | None = None
-        self._ready: deque[_Handle | _TimerHandle] = deque()
-        self._timers: list[tuple[float, int, _TimerHandle]] = []
+        self._ready: deque[_Handle] = deque()
+        self._timers: list[tuple[float, int, _Handle]] = []
         self._timers_made = count()
         self._executor_delay = executor_delay
         self.set_task_factory(self._make_task)  # type: ignore[arg-type]
@@ -110,8 +122,13 @@ class VirtualLoop(asyncio.BaseEventLoop):
                 continue
             if handle.run is not None and handle.run.paused:
                 handle.run.held.append(handle)
-            else:
-                handle._run()
+                continue
+            try:
+                handle._context.run(handle._callback, *handle._args)
+            except (SystemExit, KeyboardInterrupt):
+                raise
+            except BaseException as error:
+                self.call_exception_handler({"message": f"{handle!r} failed", "exception": error, "handle": handle})
 
     def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:  # type: ignore[override]  # noqa: ARG002
         return self.run_later(func, *args, before=self._executor_delay(), after=0.0)
@@ -141,12 +158,8 @@ class VirtualLoop(asyncio.BaseEventLoop):
         return future
 
     def call_soon(self, callback: Callable[..., Any], *args: Any, context: Any = None) -> asyncio.Handle:  # type: ignore[override]
-        run = NODE_RUN.get() if context is None else context.get(NODE_RUN)
-        handle = _Handle(callback, args, self, context)
-        handle.run = run
-        if run is not None and not run.alive:
-            handle.cancel()
-        else:
+        handle = _Handle(self._now, callback, args, context)
+        if not handle._cancelled:
             self._ready.append(handle)
         return handle
 
@@ -155,19 +168,19 @@ class VirtualLoop(asyncio.BaseEventLoop):
     def call_at(  # type: ignore[override]
         self, when: float, callback: Callable[..., Any], *args: Any, context: Any = None
     ) -> asyncio.TimerHandle:
-        run = NODE_RUN.get() if context is None else context.get(NODE_RUN)
-        handle = _TimerHandle(when, callback, args, self, context)
-        handle.run = run
-        if run is not None and not run.alive:
-            handle.cancel()
-        else:
+        handle = _Handle(when, callback, args, context)
+        if not handle._cancelled:
             heappush(self._timers, (when, next(self._timers_made), handle))
         return handle
 
     def call_later(  # type: ignore[override]
         self, delay: float, callback: Callable[..., Any], *args: Any, context: Any = None
     ) -> asyncio.TimerHandle:
-        return self.call_at(self._now + delay, callback, *args, context=context)
+        when = self._now + delay
+        handle = _Handle(when, callback, args, context)
+        if not handle._cancelled:
+            heappush(self._timers, (when, next(self._timers_made), handle))
+        return handle
 
     def resume(self, run: NodeRun) -> None:
         """Let a paused node run go on with what was held back, in the order in which it became due."""
