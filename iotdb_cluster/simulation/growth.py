@@ -43,6 +43,7 @@ from iotdb_cluster.simulation.nodes import (
     shard_settings,
     small_groups,
     until_serving,
+    warm_up_parsers,
 )
 from iotdb_cluster.simulation.swarm import SwarmFailure, SwarmResult, cheap_passwords, command
 from iotdb_cluster.simulation.topology import Topology, check_placement, newest_state
@@ -143,6 +144,7 @@ class Growth:
 
     def run(self, *, debug: bool = False) -> SwarmResult:
         """From empty disks to the verdict. Raises SwarmFailure."""
+        warm_up_parsers()
         with (
             cheap_passwords(),
             small_groups(),

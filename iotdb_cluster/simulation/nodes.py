@@ -16,9 +16,11 @@ from iotdb_cluster.cluster.config import NodeAddress, Settings
 from iotdb_cluster.cluster.node import Node
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB, MIB
+from iotdb_cluster.dialects import DIALECTS
 from iotdb_cluster.runtime.world import World
 from iotdb_cluster.simulation.client import UNKNOWN, Record, SimulatedClient, ask_admin
 from iotdb_cluster.simulation.world import Main
+from iotdb_cluster.sql import warm_up
 from iotdb_cluster.storage.chunk import layout, rewrite
 
 META_PORT, DATA_PORT, CLIENT_PORT, NODETOOL_PORT = 9003, 40010, 55560, 31999
@@ -82,6 +84,12 @@ def small_groups() -> Iterator[None]:
         yield
     finally:
         rewrite.SHORT_ROWS, layout.TABLE_PAGE_ROWS = shipped
+
+
+def warm_up_parsers() -> None:
+    """Build all parsers. A node that has to build one uses a worker, so a run would depend on earlier runs."""
+    for dialect in DIALECTS:
+        warm_up(dialect)
 
 
 def node_main(settings: Settings) -> Main:

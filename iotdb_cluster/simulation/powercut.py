@@ -40,6 +40,7 @@ from iotdb_cluster.simulation.nodes import (
     small_groups,
     until_serving,
     verify,
+    warm_up_parsers,
 )
 from iotdb_cluster.simulation.swarm import cheap_passwords
 from iotdb_cluster.simulation.world import Simulation
@@ -73,6 +74,7 @@ class _Run:
     """One cluster and what was written to it."""
 
     def __init__(self, simulation: Simulation) -> None:
+        warm_up_parsers()
         self.simulation = simulation
         self.points = cut_load.Points()
         self.victims: list[str] = []

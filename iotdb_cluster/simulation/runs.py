@@ -10,8 +10,8 @@ from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wai
 from dataclasses import dataclass
 
 from iotdb_cluster.rpc.idl import client
+from iotdb_cluster.simulation.nodes import warm_up_parsers
 from iotdb_cluster.simulation.swarm import SwarmFailure, SwarmResult, run_seed
-from iotdb_cluster.sql import warm_up
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +40,7 @@ def _begin(level: int) -> None:
     """What a process does once: its first seed would pay for that. `level`: log records up to it are dropped."""
     logging.disable(level)
     client()
-    warm_up()
+    warm_up_parsers()
 
 
 def run(seed: int, of: Callable[[int], SwarmResult] = run_seed) -> Run:

@@ -41,6 +41,7 @@ from iotdb_cluster.simulation.nodes import (
     shard_settings,
     small_groups,
     until_serving,
+    warm_up_parsers,
 )
 from iotdb_cluster.simulation.plan import DOMAIN_KINDS, LEFT_OUT, Plan, Shape
 from iotdb_cluster.simulation.topology import Topology, check_placement, newest_state
@@ -212,6 +213,7 @@ class Swarm:
 
     def run(self, *, faults: bool = True, debug: bool = False) -> SwarmResult:
         """From empty disks to the verdict. Raises SwarmFailure."""
+        warm_up_parsers()
         drift = CLOCK_DRIFT_MAX / 2 if self.shape.leader_lease else 0.01
         with (
             cheap_passwords(),

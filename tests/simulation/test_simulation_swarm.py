@@ -13,11 +13,13 @@ from typing import Any
 
 import pytest
 
+from iotdb_cluster.dialects import DIALECTS
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.simulation.nemesis import Nemesis
 from iotdb_cluster.simulation.plan import DOMAIN_KINDS, KINDS, Plan
 from iotdb_cluster.simulation.swarm import Swarm, SwarmFailure, run_seed
 from iotdb_cluster.simulation.world import Simulation
+from iotdb_cluster.sql.parser import current_parser, is_warm
 
 FIVE_NODES = 11
 LATE_S = 0.5
@@ -27,6 +29,15 @@ def test_a_seed_repeats_event_for_event() -> None:
     first, second = run_seed(1), run_seed(1)
     assert first == second
     assert first.crashes > 0
+
+
+def test_the_first_run_of_a_process_does_not_build_a_parser(monkeypatch: pytest.MonkeyPatch) -> None:
+    """That would draw random numbers for a worker, and so change the events of only that run."""
+    current_parser.cache_clear()
+    warm: list[bool] = []
+    monkeypatch.setattr(Swarm, "_run", lambda *_: warm.extend(map(is_warm, DIALECTS)))
+    run_seed(1)
+    assert warm == [True] * len(DIALECTS)
 
 
 def test_five_nodes() -> None:
