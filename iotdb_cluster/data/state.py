@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from itertools import groupby, repeat
 from typing import Any
 
 from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, Status
@@ -14,7 +15,7 @@ from iotdb_cluster.common.packing import pack, typed, unpack
 from iotdb_cluster.common.request_ids import RequestWindow
 from iotdb_cluster.data.entries import DeleteIntent, Header, IntentKind, OpenUnit
 from iotdb_cluster.data.intents import Intent
-from iotdb_cluster.data.moves import Runs
+from iotdb_cluster.data.moves import Runs, runs_of
 from iotdb_cluster.data.outcomes import NotReady, Retiring
 from iotdb_cluster.data.shards import Sharding
 from iotdb_cluster.schema import PathPattern, SchemaTree
@@ -247,18 +248,12 @@ class GroupState:
         """Consecutive slots with equal states as one run: [first slot, last slot, epoch, meta index], followed by
         [owned, move, fence] unless the slots are owned and not fenced."""
         runs: list[list[int]] = []
-        last = -2
-        known: SlotState | None = None
-        for slot in sorted(self.slots):
-            one = self.slots[slot]
-            if slot == last + 1 and (one is known or one == known):
-                runs[-1][1] = slot
-            else:
-                plain = one.owned and not one.fence
-                runs.append([slot, slot, one.epoch, one.meta_index])
-                runs[-1] += [] if plain else [int(one.owned), one.move, one.fence]
-                known = one
-            last = slot
+        for state, equal in groupby(sorted(self.slots), self.slots.__getitem__):
+            slots = list(equal)
+            has_gaps = slots[-1] - slots[0] >= len(slots)
+            spans = runs_of(zip(slots, repeat(state.epoch))) if has_gaps else ((slots[0], slots[-1], state.epoch),)
+            rest = [] if state.owned and not state.fence else [int(state.owned), state.move, state.fence]
+            runs += [[*span, state.meta_index, *rest] for span in spans]
         return runs
 
     def to_json(self) -> dict[str, Any]:

@@ -13,7 +13,7 @@ def due_decisions(state: MetaState, index: int, data: DataGroup) -> list[Own | F
     `index` is the last meta entry applied to `state`; a move with a higher id is unknown to `state`, not over. One OWN
     entry takes over all slots of a move, together with the state imported for that move.
     """
-    changed = state.members_changed
+    changed, table = state.members_changed, state.table
     arrivals: list[Own | Discard] = []
     arriving: dict[int, int] = {}  # slot -> the epoch under which a move brings it
     decided = _decided_for(state, data)
@@ -27,15 +27,15 @@ def due_decisions(state: MetaState, index: int, data: DataGroup) -> list[Own | F
     for move in data.moves_away():
         gone = []
         for slot, epoch in slots_in(data.fenced(move)).items():
-            owner, newest = state.table.owner(slot)
+            owner, newest = table.owner(slot)
             # Either another group owns the slot, or it has left and a later move already brings it back.
             if (owner != data.number and newest >= epoch) or arriving.get(slot, 0) > epoch:
                 gone.append((slot, epoch))
         if gone:
             drops.append(DropSlots(runs_of(gone), changed))
     plain = []
-    for slot in state.table.slots_of(data.number):
-        epoch = state.table.owner(slot)[1]
+    for slot in table.slots_of(data.number):
+        epoch = table.owner(slot)[1]
         if arriving.get(slot) != epoch and data.slot_epoch(slot) < epoch:
             plain.append((slot, epoch))
     fences = _lost_fences(state, index, data)
@@ -47,9 +47,9 @@ def _lost_fences(state: MetaState, index: int, data: DataGroup) -> list[Fence]:
 
     The fence carries an unused move id. Once it is applied, the slots are dropped like any others.
     """
-    gone = []
+    gone, table = [], state.table
     for slot, epoch in data.slots().items():
-        owner, newest = state.table.owner(slot)
+        owner, newest = table.owner(slot)
         if owner != data.number and newest > epoch and not data.is_fenced(slot):
             gone.append((slot, newest))
     number = index
