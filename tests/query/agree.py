@@ -17,9 +17,12 @@ import math
 import sys
 import tempfile
 import time
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from operator import methodcaller
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 HERE = Path(__file__).parent
 sys.path[:0] = [
@@ -33,6 +36,7 @@ from replay import Case, Peer, same  # noqa: E402
 from scripts import Change, Script  # noqa: E402
 from tree_scripts import TreeScript  # noqa: E402
 
+T = TypeVar("T")
 HOST = "127.0.0.1"
 ROUND = 100  # queries of one database
 FLEET_EVERY = 5  # every fifth database is a fleet
@@ -167,6 +171,17 @@ class Server:
             peer.close()
 
 
+def on_each(servers: Sequence[Any], call: Callable[[Any], T]) -> list[T]:
+    """Call each cluster on its own thread, since the clusters are independent; return the results in order."""
+    with ThreadPoolExecutor(len(servers)) as pool:
+        return list(pool.map(call, servers))
+
+
+def answers(peers: list[list[Peer]], text: str) -> list[list[str]]:
+    """Return the answer of each session. `peers` are grouped by cluster, whose sessions are queried one by one."""
+    return [lines for cluster in on_each(peers, lambda own: [peer.answer(text) for peer in own]) for lines in cluster]
+
+
 def run_script(seed: int, clusters: list[list[int]], queries: int, every_port: bool, precision: str) -> int:
     """How many queries agreed; Disagreement with all that is needed to run it again."""
     script = Script(seed, precision)
@@ -177,20 +192,18 @@ def run_script(seed: int, clusters: list[list[int]], queries: int, every_port: b
     known_queries: list[Query] = []
     try:
         begun = script.begin()
-        for server in servers:
-            server.apply(begun, 0)
+        on_each(servers, methodcaller("apply", begun, 0))
         for batch in range(BATCHES):
             change = script.change()
             flush = random.random() < 0.6
-            for server in servers:
-                server.apply(change, batch)
-                if flush:
-                    server.peers[0].answer("FLUSH")
+            on_each(servers, methodcaller("apply", change, batch))
+            if flush:
+                answers([server.peers[:1] for server in servers], "FLUSH")
             for number in range(queries // BATCHES):
                 if number % SHOW_EVERY == 0:
                     text, known, rows = script.show()
-                    for peer in [peer for server in servers for peer in server.peers]:
-                        compare_list(peer.answer(text), known, rows)
+                    for lines in answers([server.peers for server in servers], text):
+                        compare_list(lines, known, rows)
                     done += 1
                     continue
                 if known_queries and random.random() < AGAIN:
@@ -203,16 +216,14 @@ def run_script(seed: int, clusters: list[list[int]], queries: int, every_port: b
                     want: list[Row] | int = script.model.answer(query)
                 except Refused as refusal:
                     want = refusal.code
-                first = servers[0].peers[0].answer(text)
+                asked = [server.peers if every_port else [random.choice(server.peers)] for server in servers[1:]]
+                first, *others = answers([servers[0].peers[:1], *asked], text)
                 compare_with_model(query, want, first)
                 plain = [line for line in first if not line.startswith("# ")]
-                for server in servers[1:]:
-                    asked = server.peers if every_port else [random.choice(server.peers)]
-                    for peer in asked:
-                        compare_servers(plain, [line for line in peer.answer(text) if not line.startswith("# ")])
+                for lines in others:
+                    compare_servers(plain, [line for line in lines if not line.startswith("# ")])
                 done += 1
-        for server in servers:
-            server.apply(script.end(), 0)
+        on_each(servers, methodcaller("apply", script.end(), 0))
     except Disagreement as found:
         raise Disagreement(f"seed {seed}, query {done} of it, zone {script.tz}: {text}\n{found}") from None
     finally:
@@ -233,25 +244,21 @@ def run_tree_script(script: TreeScript, clusters: list[list[int]], queries: int,
     text, done = "setting up", 0
     try:
         begun = script.begin()
-        for server in servers:
-            server.say(begun, 0)
+        on_each(servers, methodcaller("say", begun, 0))
         for batch in range(BATCHES):
             change, flush = script.change(), script.chance(0.6)
-            for server in servers:
-                server.say([*change, "FLUSH"] if flush else change, batch)
+            on_each(servers, methodcaller("say", [*change, "FLUSH"] if flush else change, batch))
             for _ in range(queries // BATCHES):
                 question = script.ask()
                 text = question.sql
                 wanted = Case(0, text, question.want, frozenset(["unordered"] if question.unordered else []))
-                for server in servers:
-                    for peer in server.peers if every_port else [script.random.choice(server.peers)]:
-                        got = peer.answer(text)
-                        if not same(wanted, got):
-                            raise Disagreement(first_difference(wanted.want, got))
-                        wanted = replace(wanted, want=got)
+                asked = [server.peers if every_port else [script.random.choice(server.peers)] for server in servers]
+                for got in answers(asked, text):
+                    if not same(wanted, got):
+                        raise Disagreement(first_difference(wanted.want, got))
+                    wanted = replace(wanted, want=got)
                 done += 1
-        for server in servers:
-            server.say(script.end(), 0)
+        on_each(servers, methodcaller("say", script.end(), 0))
     except Disagreement as found:
         raise Disagreement(f"seed {script.seed}, query {done} of it, as a later client: {text}\n{found}") from None
     finally:

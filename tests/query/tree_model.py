@@ -11,6 +11,7 @@ import math
 import re
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 from itertools import groupby, pairwise
 from operator import itemgetter
 from typing import Any
@@ -251,10 +252,11 @@ class ByTime:
 
     def groups(self, rows: list[Row], from_newest: bool) -> list[Group]:
         del from_newest
-        return [
-            (shown, high, [row for row in rows if low <= row["time"] <= high])
-            for shown, low, high in windows(self)  # type: ignore[arg-type]  # has what it needs of a query
-        ]
+        return [(shown, high, [row for row in rows if low <= row["time"] <= high]) for shown, low, high in self.windows]
+
+    @cached_property
+    def windows(self) -> list[tuple[int, int, int]]:
+        return windows(self)  # type: ignore[arg-type]  # has what it needs of a query
 
 
 def slides(grouping: ByTime | ByRows) -> bool:
@@ -467,8 +469,11 @@ def rows_of(query: Query, own: dict[str, Series]) -> list[Row]:
     names |= query.grouping.reads if query.grouping else frozenset()
     names &= own.keys()
     times = sorted({time for name in names for time in own[name].points})
-    rows = [{"time": time, **{name: own[name].points.get(time) for name in names}} for time in times]
-    rows = [row for row in rows if query.where is None or query.where.value(row) is True]
+    by_time: dict[int, Row] = {time: {"time": time} for time in times}
+    for name in names:
+        for time, cell in own[name].points.items():
+            by_time[time][name] = cell
+    rows = [row for row in by_time.values() if query.where is None or query.where.value(row) is True]
     if not query.aggregated:
         return rows
     from_newest = ("TIME", True) in query.order
