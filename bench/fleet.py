@@ -2,7 +2,8 @@
 
 Runs a tidy and an untidy fleet on one server after another: this one, VictoriaMetrics if it is on the PATH, QuestDB if
 QUESTDB_JAR names its jar, and Apache IoTDB 2.0 if IOTDB_HOME names its directory. Every result is compared with
-numpy's, and no query is sent twice. docs/performance.md describes the method.
+numpy's, and no query is sent twice. This server also gets the tidy fleet as a table: once in tablets, and once as the
+line protocol requests that VictoriaMetrics gets. docs/performance.md describes the method.
 
 Prints each phase, tables with ratios and targets, and a line of JSON. Exits with 1 if this server returned a wrong
 result or failed a request. Wrong results of other servers and missed targets are listed, but do not change the exit
@@ -27,11 +28,11 @@ from typing import Any
 from fleet_data import KINDS, MODELS, Fleet
 from fleet_report import HERE, REFERENCE, Report
 from fleet_run import IDLE_WINDOW_S, Outcome, Run
-from fleet_servers import FAILURES, Server, apache_iotdb, questdb, this_server, victoria_metrics
+from fleet_servers import FAILURES, Server, apache_iotdb, line_protocol_server, questdb, this_server, victoria_metrics
 from fleet_tables import TableClient
 from measuring import commit
 
-APACHE, TABLES = "IoTDB", "tables"
+APACHE, TABLES, LINES = "IoTDB", "tables", "lines"
 FLEETS = ("tidy", "untidy")
 SCALES = {"devices": "ten times the devices", "ticks": "ten times the ticks", "nodes": "three nodes"}
 Starter = Callable[[], AbstractContextManager[Server]]
@@ -39,6 +40,7 @@ Starter = Callable[[], AbstractContextManager[Server]]
 
 def installed_servers() -> dict[str, Starter]:
     servers: dict[str, Starter] = {HERE: this_server, TABLES: partial(this_server, client=TableClient)}
+    servers[LINES] = line_protocol_server
     if shutil.which("victoria-metrics"):
         servers[REFERENCE] = victoria_metrics
     if jar := os.environ.get("QUESTDB_JAR"):
@@ -56,7 +58,8 @@ def measure(name: str, start: Starter, fleet_name: str, options: argparse.Namesp
     fleet = Fleet(devices, ticks, options.seed, untidy=fleet_name == "untidy")
     try:
         with start() as server:
-            return Run(server, fleet, options).run()
+            run = Run(server, fleet, options)
+            return run.run_ingest() if name == LINES else run.run()
     except FAILURES as error:
         return Outcome(failed=[f"start: {error}"])
 
@@ -81,7 +84,7 @@ def parse_options() -> argparse.Namespace:
     add("--seed", type=int, default=1)
     add("--small", action="store_true", help="default to 200 devices and 10 ticks, and measure briefly")
     add("--fleets", nargs="+", choices=FLEETS, default=FLEETS)
-    add("--only", nargs="+", metavar="SERVER", help=f"of {HERE}, {TABLES}, {REFERENCE}, QuestDB and {APACHE}")
+    add("--only", nargs="+", metavar="SERVER", help=f"of {HERE}, {TABLES}, {LINES}, {REFERENCE}, QuestDB and {APACHE}")
     add("--scale", nargs="+", choices=[*SCALES, "all"], default=[], help="also run: " + ", ".join(SCALES.values()))
     add("--queries", nargs="*", choices=KINDS, default=KINDS)
     add("--seconds", type=float, help="how long to repeat each kind of query; default: 1")
@@ -112,9 +115,12 @@ def print_tables(runs: dict[str, dict[str, Outcome]]) -> list[str]:
         if scale:
             report.scaled(title, ours[fleet_name], ours[title], nodes=scale == SCALES["nodes"])
         else:
-            report.servers(f"{title} fleet", outcomes, judged=title == "tidy")
+            queried = {name: outcome for name, outcome in outcomes.items() if name != LINES}
+            report.servers(f"{title} fleet", queried, judged=title == "tidy")
     if {HERE, TABLES} <= runs.get("tidy", {}).keys():
         report.tables(runs["tidy"][HERE], runs["tidy"][TABLES])
+    if {LINES, REFERENCE} <= runs.get("tidy", {}).keys():
+        report.lines(runs["tidy"][LINES], runs["tidy"][REFERENCE])
     if all(name in ours for name in FLEETS):
         report.untidy(ours["tidy"], ours["untidy"])
     for title, outcome in ours.items():
@@ -134,7 +140,7 @@ def main() -> int:
         fleet_name: {
             name: measure(name, start, fleet_name, options)
             for name, start in servers.items()
-            if name != TABLES or fleet_name == "tidy"
+            if name not in (TABLES, LINES) or fleet_name == "tidy"
         }
         for fleet_name in options.fleets
     }
@@ -151,7 +157,7 @@ def main() -> int:
             print(f"{name}, {title}: {problem}")
         costs = {key: round(value, 3) for key, value in outcome.costs.items()}
         details[title][name] = {**costs, "checked": outcome.checked, "wrong": len(outcome.wrong)}
-    ok = not any(name in (HERE, TABLES) and (outcome.wrong or outcome.failed) for _, name, outcome in outcomes)
+    ok = not any(name in (HERE, TABLES, LINES) and (outcome.wrong or outcome.failed) for _, name, outcome in outcomes)
     sizes = {name: getattr(options, name) for name in ("devices", "ticks", "seed")}
     facts = {"load": round(os.getloadavg()[0], 1), "commit": commit(), "seconds": round(time.monotonic() - began)}
     print(json.dumps({"target": "bench-fleet", "ok": ok, "missed": missed, **sizes, **facts, "runs": details}))

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import base64
 import http.client
 import json
 import struct
 import time
 from collections.abc import Callable
 from functools import cache
-from typing import Any
+from typing import Any, ClassVar
 from urllib.parse import urlencode
 
 import numpy as np
@@ -208,6 +209,7 @@ class LineClient:
     """A database that takes the Influx line protocol over HTTP."""
 
     consistent = probed = False
+    headers: ClassVar[dict[str, str]] = {}
 
     def __init__(self, fleet: Fleet, port: int, timeout_s: float) -> None:
         self.fleet, self.timeout_s = fleet, timeout_s
@@ -219,7 +221,7 @@ class LineClient:
         self.connection.close()
 
     def request(self, path: str, body: bytes | None = None, **parameters: Any) -> bytes:
-        request = "GET" if body is None else "POST", f"{path}?{urlencode(parameters)}", body
+        request = "GET" if body is None else "POST", f"{path}?{urlencode(parameters)}", body, self.headers
         try:
             self.connection.request(*request)
             response = self.connection.getresponse()
@@ -252,6 +254,15 @@ class LineClient:
 
     def compact(self) -> None:
         """Do nothing by default."""
+
+
+class InfluxClient(LineClient):
+    """The line protocol route of this server."""
+
+    headers: ClassVar[dict[str, str]] = {"Authorization": "Basic " + base64.b64encode(b"root:root").decode()}
+
+    def write(self, lines: bytes) -> None:
+        self.request("/write", lines, db="fleet", precision="ms")
 
 
 class VictoriaClient(LineClient):

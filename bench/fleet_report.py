@@ -21,6 +21,7 @@ ROWS = {
 }
 UNTIDY_RATIO_MAX = 2  # per point, to the tidy fleet
 TABLE_INGEST_RATIO_MAX, TABLE_QUERY_RATIO_MAX, TABLE_QUERY_EXTRA_MS = 1.2, 1.5, 5
+LINE_INGEST_RATIO_MAX = 1  # to VictoriaMetrics
 TENFOLD_RATIO_MAX = 15
 THREE_NODES_RATIO_MAX = 3.5
 MEMORY_MB_MAX, WAIT_MS_MAX, RESTART_S_MAX = 600, 100, 10
@@ -86,6 +87,15 @@ class Report:
                 limit = round(TABLE_QUERY_RATIO_MAX + TABLE_QUERY_EXTRA_MS / tree.costs[name], 2)
             cells = [_number(outcome.costs.get(name), divisor) for outcome in (tree, table)]
             self._row(label, [*cells, _number(ratio)], ratio, limit)
+
+    def lines(self, here: Outcome, reference: Outcome) -> None:
+        """Print the cost of the same line protocol requests on this server and on VictoriaMetrics."""
+        self._heading("line protocol", HERE, REFERENCE, "ratio", "target")
+        for name in ("create", "write"):
+            label, divisor, _ = ROWS[name]
+            ratio = _ratio(here, reference, name)
+            cells = [_number(outcome.costs.get(name), divisor) for outcome in (here, reference)]
+            self._row(label, [*cells, _number(ratio)], ratio, LINE_INGEST_RATIO_MAX)
 
     def scaled(self, title: str, base: Outcome, scaled: Outcome, *, nodes: bool) -> None:
         """Print a run with ten times the data, or on three nodes, beside the plain one."""

@@ -60,6 +60,19 @@ class Run:
             self.outcome.failed += self.server.cluster.complaints()[:5]
         return self.outcome
 
+    def run_ingest(self) -> Outcome:
+        """Measure only the writes, and check what they stored with one query of each kind."""
+        with self._noting_failure("run"):
+            self._write()
+            self._flush()
+            with self._connect() as client:
+                for query in map(self.fleet.query, self.options.queries):
+                    self._check(client, query, client.run(query), query.kind)
+            self.outcome.costs["memory"] = max(memory_mb(pid, peak=True) for pid in self.server.pids)
+        if self.server.cluster is not None:
+            self.outcome.failed += self.server.cluster.complaints()[:5]
+        return self.outcome
+
     # --- measuring ----------------------------------------------------------------------------------------------------
 
     def _connect(self, number: int = 0) -> Any:

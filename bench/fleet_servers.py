@@ -12,11 +12,12 @@ import time
 import urllib.request
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
 from fleet_clients import ApacheClient, QuestClient, TreeClient, VictoriaClient
+from fleet_tables import TableLineClient
 from peer_commands import free_port, questdb_command, victoria_command
 from thrift_session import RequestFailed
 
@@ -65,6 +66,18 @@ def this_server(nodes: int = 1, client: type[TreeClient] = TreeClient, **setting
     ):
         data = [cluster.member(1).directory / "data" / "data"]
         yield Server(client, cluster.ports, node_pids(cluster), data, cluster)
+
+
+@contextmanager
+def line_protocol_server() -> Iterator[Server]:
+    with this_server() as server:
+        assert server.cluster is not None
+        port = server.cluster.member(1).web_port
+
+        class Client(TableLineClient):
+            web_port = port
+
+        yield replace(server, client=Client)
 
 
 @contextmanager

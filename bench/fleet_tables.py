@@ -1,11 +1,11 @@
-"""The tidy fleet as one table: relational tablets, and SQL of the table model."""
+"""The tidy fleet as one table: relational tablets or line protocol, and SQL of the table model."""
 
 from __future__ import annotations
 
 import struct
 
 import numpy as np
-from fleet_clients import TreeClient, table_of, without_nulls
+from fleet_clients import InfluxClient, TreeClient, table_of, without_nulls
 from fleet_data import DOUBLE, SLOTS, Batch, Fleet, Query, Table, numbers
 from thrift_session import THRIFT, ResultSet
 
@@ -83,3 +83,23 @@ class TableClient(TreeClient):
         if query.kind == "hourly":
             table["window"] = (others[1] - query.begin) / query.window_ms
         return without_nulls(table)
+
+
+class TableLineClient(TableClient):
+    """Sends the request bodies that VictoriaMetrics gets. A subclass sets `web_port`."""
+
+    web_port: int
+
+    def __init__(self, fleet: Fleet, port: int, timeout_s: float) -> None:
+        super().__init__(fleet, port, timeout_s)
+        self._lines = InfluxClient(fleet, self.web_port, timeout_s)
+
+    def close(self) -> None:
+        self._lines.close()
+        super().close()
+
+    def encode(self, batch: Batch) -> bytes:
+        return self._lines.encode(batch)
+
+    def write(self, lines: bytes) -> None:
+        self._lines.write(lines)
