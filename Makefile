@@ -16,7 +16,7 @@ PRECISION ?= ms
 export PYTHONPATH := $(CURDIR)
 unexport PYTHONDONTWRITEBYTECODE  # tests start hundreds of processes: they must share compiled bytecode
 
-.PHONY: help env test test-slow test-times package test-clients lint check ci format docs sim sim-membership sim-zones soak soak-fleet soak-membership raft-oracle failover upgrade mutants catch-up bench bench-fleet bench-scale bench-peers bench-restart curves bench-storage storage-model powercut bitflips fuzz fuzz-sql agree conformance
+.PHONY: help env test test-slow test-times package test-clients lint check ci format docs sim sim-membership sim-zones soak soak-fleet soak-membership raft-oracle failover upgrade mutants catch-up bench bench-fleet bench-join bench-scale bench-peers bench-restart curves bench-storage storage-model powercut bitflips fuzz fuzz-sql agree conformance
 
 help:            ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*##/\t/' | expand -t 18
@@ -96,6 +96,9 @@ bench-peers: env ## the same requests to VictoriaMetrics, InfluxDB and QuestDB, 
 bench-fleet: env ## device fleets, compared with VictoriaMetrics: DEVICES=10000 TICKS=30 SEED=1; SMALL=1; SCALE="devices ticks nodes" or all; ONLY=here
 	$(PY) bench/fleet.py --seed $(SEED) $(if $(DEVICES),--devices $(DEVICES)) $(if $(TICKS),--ticks $(TICKS)) \
 		$(if $(SMALL),--small) $(if $(SCALE),--scale $(SCALE)) $(if $(ONLY),--only $(ONLY)) $(if $(FLEET),--fleets $(FLEET))
+
+bench-join: env  ## a join over POINTS=100000000 of two tables: the result is right, and the node stays within 1 GiB
+	$(PY) bench/fleet_join.py --seed $(SEED) $(if $(POINTS),--points $(POINTS))
 
 bench-scale: env ## one database on 1 to 12 nodes against its targets; ROWS="share ingest hourly writes latency ten"; BASE=51cbfc0; SMALL=1
 	-@$(PY) -m pip install --quiet --disable-pip-version-check --no-input --no-deps --requirement requirements/clients.txt
