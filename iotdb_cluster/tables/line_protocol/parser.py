@@ -87,7 +87,7 @@ class _Chunk:
 
     def lines(self, clock: Clock) -> Iterator[Lines]:
         data, records, pairs = self._tokens.data, self._tokens.records, self._tokens.pairs
-        names, name_indexes = distinct(data, pairs[1], pairs[2])
+        names, name_indexes = distinct(data, pairs[1], pairs[2], period=pairs.shape[1] // records.shape[1])
         kinds, values, valid = self._values()
         if not valid.all():
             invalid = np.flatnonzero(~valid)
@@ -178,7 +178,9 @@ class _Chunk:
         rows, _, equals, ends, is_field = self._tokens.pairs
         folded: dict[str, int] = {}
         columns = np.array([folded.setdefault(name.lower(), len(folded)) for name in names])
-        cells = np.sort(rows * len(folded) + columns.take(name_indexes))
+        cells = rows * len(folded) + columns.take(name_indexes)
+        if (cells[1:] < cells[:-1]).any():
+            cells.sort()
         if len(repeated := cells[1:][cells[1:] == cells[:-1]]):
             folded_names = list(folded)
             for column, positions in _groups(repeated % len(folded)):

@@ -25,6 +25,7 @@ _END = re.compile(rb"(?: ++([^ \r\n]++))? *+\r?(?:\n|\Z)")
 _TAG = re.compile(rb",(%b)=(%b)" % (_NAME, _NAME))
 _FIELD = re.compile(rb",?(%b)=(%b)" % (_NAME, _VALUE), re.DOTALL)
 _IGNORED = re.compile(rb"[ \t]*+(?:#|\r?(?:\n|\Z))")
+_PLAIN_SEPARATORS = re.compile(rb"((?:,=)*+) =(?:,=)*+ ?\n")
 _NAME_ESCAPE = re.compile(rb"\\([\\, =])")
 _STRING_ESCAPE = re.compile(rb'\\([\\"])')
 
@@ -53,7 +54,9 @@ def tokenize(body: bytes, start: int, end: int, first_line: int, rejections: Rej
     marks = data.take(positions)
     ends = positions[marks == _NEWLINE]
     starts = np.append(0, ends[:-1] + 1)
-    is_regular, records, pairs = _split(data, positions, marks, starts, ends)
+    is_regular, records, pairs = _split_uniform(positions, marks, starts) or _split(
+        data, positions, marks, starts, ends
+    )
     is_regular &= (data[starts] != _HASH) & (data[starts] >= _SPACE)
     if b"\\" in chunk:
         is_regular[ends.searchsorted(np.flatnonzero(data == _BACKSLASH))] = False
@@ -85,6 +88,27 @@ def _is_utf8(text: bytes) -> bool:
         return text.isascii() or bool(text.decode())
     except UnicodeDecodeError:
         return False
+
+
+def _split_uniform(
+    positions: Int64Array, marks: Array, starts: Int64Array
+) -> tuple[BoolArray, Int64Array, Int64Array] | None:
+    """As `_split`, if all lines are regular and have the same separators, which then form a matrix; otherwise None."""
+    count, separators = len(starts), marks.tobytes()
+    first = _PLAIN_SEPARATORS.match(separators)
+    if first is None or len(separators) != count * first.end() or separators != first[0] * count:
+        return None
+    if not positions[0] or (positions[1:] - positions[:-1]).min() == 1:  # an empty token
+        return None
+    matrix, width, lines = positions.reshape(count, -1), first[0].count(b"="), np.arange(count)
+    pairs = np.empty((5, count, width), np.int64)
+    pairs[0], pairs[4] = lines[:, None], np.arange(width) >= len(first[1]) // 2
+    for offset in range(3):
+        pairs[1 + offset] = matrix[:, offset : offset + 2 * width : 2]
+    pairs[1] += 1
+    time_starts = np.minimum(matrix[:, 2 * width] + 1, matrix[:, -1])
+    records = np.array([lines, starts, matrix[:, 0], time_starts, matrix[:, -1]])
+    return np.ones(count, np.bool_), records, pairs.reshape(5, -1)
 
 
 def _split(

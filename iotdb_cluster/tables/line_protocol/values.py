@@ -10,9 +10,9 @@ import pyarrow.compute as pc
 
 from iotdb_cluster.common.columns import Array, BoolArray, Int32Array, Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.tables.arrays import integers
 
 _CHECKED_SINGLY_MAX = 32  # Arrow does not say which token is invalid, so longer arrays are bisected
+_REPEATS_MIN = 100  # a comparison per token of a period costs as much as hashing this many tokens
 _INTEGER = re.compile(r"(-?)0*([0-9]{1,19})")
 _FLOAT = re.compile(r"-?(?:[0-9]++\.?[0-9]*+|\.[0-9]++)(?:[eE][-+]?[0-9]++)?")
 _BOOLEANS = dict.fromkeys(("t", "T", "true", "True", "TRUE"), 1) | dict.fromkeys(
@@ -20,19 +20,35 @@ _BOOLEANS = dict.fromkeys(("t", "T", "true", "True", "TRUE"), 1) | dict.fromkeys
 )
 
 
-def _cut(data: bytes, starts: Int64Array, ends: Int64Array) -> pa.Array:
-    """Return these ascending ranges as strings."""
+def _with_gaps(data: bytes, starts: Int64Array, ends: Int64Array) -> pa.Array:
+    """Return these ascending ranges as strings, without a copy: the bytes after each one are a null."""
     offsets = np.full(2 * len(starts) + 1, len(data))
     offsets[:-1:2], offsets[1::2] = starts, ends
-    buffers = [None, pa.py_buffer(offsets), pa.py_buffer(data)]
-    with_gaps = pa.Array.from_buffers(pa.large_string(), 2 * len(starts), buffers)
-    return pc.take(with_gaps, integers(np.arange(0, len(with_gaps), 2)), boundscheck=False)
+    buffers = [pa.py_buffer(b"\x55" * (len(starts) // 4 + 1)), pa.py_buffer(offsets), pa.py_buffer(data)]
+    return pa.Array.from_buffers(pa.large_string(), 2 * len(starts), buffers, null_count=len(starts))
 
 
-def distinct(data: bytes, starts: Int64Array, ends: Int64Array) -> tuple[list[str], Int32Array]:
-    """Return the distinct tokens, and for each token its index among them."""
-    encoded = pc.dictionary_encode(_cut(data, starts, ends))
-    return encoded.dictionary.to_pylist(), np.frombuffer(encoded.indices.buffers()[1], np.int32, len(starts))
+def distinct(data: bytes, starts: Int64Array, ends: Int64Array, period: int = 1) -> tuple[list[str], Int32Array]:
+    """Return the distinct non-empty tokens, and for each token its index. They may repeat after `period` tokens."""
+    repeats, rest = divmod(len(starts), period)
+    if repeats >= _REPEATS_MIN and not rest and _are_equal(data, starts.reshape(-1, period), ends.reshape(-1, period)):
+        tokens, indexes = distinct(data, starts[:period], ends[:period], period)
+        return tokens, np.tile(indexes, repeats)
+    encoded = pc.dictionary_encode(_with_gaps(data, starts, ends))
+    indexes = np.frombuffer(encoded.indices.buffers()[1], np.int32, 2 * len(starts))
+    return encoded.dictionary.to_pylist(), indexes[::2].copy()
+
+
+def _are_equal(data: bytes, starts: Int64Array, ends: Int64Array) -> bool:
+    """Return whether all rows of a matrix of ranges have the same tokens."""
+    lengths = ends - starts
+    if not (lengths == lengths[0]).all():
+        return False
+    for column, length in zip(starts.T, lengths[0].tolist(), strict=True):
+        tokens = np.ndarray(len(data) - length + 1, f"V{length}", data, strides=1)[column].tobytes()
+        if tokens != tokens[:length] * len(column):
+            return False
+    return True
 
 
 def read_booleans(data: bytes, starts: Int64Array, ends: Int64Array) -> tuple[Int64Array, BoolArray]:
@@ -43,7 +59,7 @@ def read_booleans(data: bytes, starts: Int64Array, ends: Int64Array) -> tuple[In
 
 
 def read_integers(data: bytes, starts: Int64Array, ends: Int64Array) -> tuple[Int64Array, BoolArray]:
-    values, valid = _cast(_cut(data, starts, ends), np.dtype(np.int64))
+    values, valid = _cast(_with_gaps(data, starts, ends), np.dtype(np.int64))
     source = np.frombuffer(data, np.uint8)
     is_hexadecimal = source.take(starts + 1, mode="clip") | 0x20 == ord("x")  # Arrow reads 0x1F and +1
     return values, valid & ~is_hexadecimal & (source.take(starts) != ord("+"))
@@ -51,22 +67,24 @@ def read_integers(data: bytes, starts: Int64Array, ends: Int64Array) -> tuple[In
 
 def read_floats(data: bytes, starts: Int64Array, ends: Int64Array) -> tuple[Int64Array, BoolArray]:
     """Return the bits of the values, and which tokens are valid."""
-    values, valid = _cast(_cut(data, starts, ends), np.dtype(np.float64))
+    values, valid = _cast(_with_gaps(data, starts, ends), np.dtype(np.float64))
     return values.view(np.int64), valid & np.isfinite(values) & (np.frombuffer(data, np.uint8).take(starts) != ord("+"))
 
 
 def _cast(tokens: pa.Array, dtype: np.dtype[np.generic]) -> tuple[Array, BoolArray]:
-    count, is_float = len(tokens), dtype.kind == "f"
+    """Convert the result of `_with_gaps`."""
+    count, is_float = len(tokens) // 2, dtype.kind == "f"
     try:
         converted = pc.cast(tokens, pa.float64() if is_float else pa.int64())
     except pa.ArrowInvalid:
         if count <= _CHECKED_SINGLY_MAX:
-            cells = [_float(token) if is_float else _integer(token) for token in tokens.to_pylist()]
+            cells = [_float(token) if is_float else _integer(token) for token in tokens.to_pylist()[::2]]
             is_valid = np.array([cell is not None for cell in cells])
             return np.array([0 if cell is None else cell for cell in cells], dtype), is_valid
-        values, valid = zip(_cast(tokens[: count // 2], dtype), _cast(tokens[count // 2 :], dtype), strict=True)
+        middle = count // 2 * 2
+        values, valid = zip(_cast(tokens[:middle], dtype), _cast(tokens[middle:], dtype), strict=True)
         return np.concatenate(values), np.concatenate(valid)
-    return np.frombuffer(converted.buffers()[1], dtype, count, 8 * converted.offset), np.ones(count, np.bool_)
+    return np.frombuffer(converted.buffers()[1], dtype, 2 * count, 8 * converted.offset)[::2], np.ones(count, np.bool_)
 
 
 def _float(token: str) -> float | None:

@@ -168,6 +168,23 @@ def test_it_agrees_with_a_naive_parser(lines: list[str], noise: list[tuple[int, 
     assert vectorized(bytes(body), chunk_bytes) == naive(bytes(body))
 
 
+@pytest.mark.parametrize("end", [" 5", ""])
+@pytest.mark.parametrize(
+    "odd",
+    [
+        *("m,d=x a=1,b=t", "n,d=x a=1,b=t", "m,e=x a=1,b=t", "m,d=x b=t,a=1", "m,d=x a=1,A=2", "m,d=x a=1,bb=t"),
+        *("m,d= a=1,b=t", ",d=x a=1,b=t", "m,d=x a=,b=t", "#,d=x a=1,b=t", r"m,d=x\ a=1,b=t", "m,d=x,a=1 b=t"),
+        *("m,d=x a=1,b=x", "m,d=x a=1i,b=f", "m,d=x a=1,b=t "),
+    ],
+)
+def test_one_line_differs_from_many_of_the_same_layout(odd: str, end: str) -> None:
+    for position in (0, 119):
+        lines = [f"m,d=d{row} a={row},b=t{end}" for row in range(120)]
+        lines[position] = odd + end
+        body = "\n".join(lines).encode()
+        assert vectorized(body, 10_000) == naive(body)
+
+
 def test_invalid_values_are_found_among_many() -> None:
     lines = [f"m,d=d{row} a={row}.5,b={row}i {row}" for row in range(500)]
     lines[17], lines[333], lines[499] = "m a=1..5 1", "m b=9223372036854775808i 1", "m a=1 x"
