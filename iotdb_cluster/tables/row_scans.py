@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+import math
+from collections.abc import Collection, Iterator, Mapping
+from functools import partial, reduce
 from typing import NamedTuple
 
 import numpy as np
@@ -15,8 +17,10 @@ from iotdb_cluster.query.device_pages import Page, batch_of, device_of_rows
 from iotdb_cluster.query.device_sets import Fleet, MeasurementSet, series_of
 from iotdb_cluster.query.device_states import run_starts
 from iotdb_cluster.query.operators.basic import Scan, batch_rows_for
+from iotdb_cluster.query.planner.conditions import expression_to_json
 from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX
 from iotdb_cluster.query.requests import DevicePart, Measurement, ScanDevices, Steps
+from iotdb_cluster.sql.ast.expressions import Binary, Constant, ConstantKind, Path
 from iotdb_cluster.tables.arrays import ARROW_TYPES, LABEL_TYPE, integers, to_arrow
 from iotdb_cluster.tables.catalog import Category, TableColumn
 from iotdb_cluster.tables.layout import ROW_MARKER, measurement_name
@@ -60,7 +64,10 @@ class Rows(NamedTuple):
 
 
 class RowSource:
-    """The rows of the devices at `positions`, a part of `order_by_set`, with at least the `wanted` fields."""
+    """The rows of the devices at `positions`, a part of `order_by_set`, with at least the `wanted` fields.
+
+    For `rows_each` and `bounds`, see `RowScan`. Fields with bounds must be wanted.
+    """
 
     def __init__(
         self,
@@ -69,7 +76,9 @@ class RowSource:
         wanted: Collection[FieldKey],
         span: tuple[int, int],
         rows_each: int = 0,
+        bounds: Mapping[FieldKey, tuple[float, float]] | None = None,
     ) -> None:
+        self._bounds = bounds or {}
         self._devices, self._wanted, self._span, self._rows_each = devices, wanted, span, rows_each
         self._unread = positions if span[0] <= span[1] else positions[:0]
         self._chunk = FIRST_DEVICES  # 0: the next device is streamed
@@ -88,12 +97,26 @@ class RowSource:
             item for item in members.measurements if key_of(item) in self._wanted or makes_rows(self._devices, item)
         )
 
+    def _part(self, members: MeasurementSet, positions: Int64Array) -> DevicePart:
+        read = self._measurements(members)
+        if any(key_of(item) in self._bounds for item in read):  # then every row that passes has a wanted field
+            read = tuple(item for item in read if key_of(item) in self._wanted)
+        part = partial(DevicePart, members.database_id, members.visible_from, self._devices.fleet.names(positions))
+        tests = [
+            Binary(symbol, Path(f"p{number}"), Constant(ConstantKind.NUMBER, repr(bound)))
+            for number, item in enumerate(read)
+            for symbol, bound in zip((">=", "<="), self._bounds.get(key_of(item), ()), strict=False)
+            if math.isfinite(bound)
+        ]
+        if not tests:
+            return part(read, returned=len(read))
+        paths: dict[str, tuple[int, ...]] = {f"p{number}": (number,) for number in range(len(read))}
+        return part(read, expression_to_json(reduce(partial(Binary, "&"), tests)), paths, len(read))
+
     def _scanned(self) -> Steps[list[Rows]]:
         fleet, chunk = self._devices.fleet, self._unread[: self._chunk]
-        runs, parts = list(runs_by_set(fleet, chunk)), []
-        for members, _, positions in runs:
-            read, names = self._measurements(members), fleet.names(positions)
-            parts.append(DevicePart(members.database_id, members.visible_from, names, read, returned=len(read)))
+        runs = list(runs_by_set(fleet, chunk))
+        parts = [self._part(members, positions) for members, _, positions in runs]
         bytes_max = scaled(SCAN_BATCH_BYTES)
         pages: list[Page] = yield ScanDevices(tuple(parts), (self._span,), bytes_max, self._rows_each)
         pieces, done, size = [], 0, 0
@@ -150,7 +173,9 @@ class RowCursor:
         devices = self._devices = scan.devices
         self._columns = [devices.table.by_name[name] for name in scan.columns]
         wanted = {field_key(column) for column in self._columns if column.category is Category.FIELD}
-        self._source = RowSource(devices, order_by_set(devices.fleet), wanted, (scan.low, scan.high), scan.rows_each)
+        bounds = {field_key(devices.table.by_name[name]): pair for name, pair in scan.bounds.items()}
+        order, span = order_by_set(devices.fleet), (scan.low, scan.high)
+        self._source = RowSource(devices, order, wanted | bounds.keys(), span, scan.rows_each, bounds)
         self.schema = pa.schema(
             (column.name, LABEL_TYPE if column.name in devices.labels else ARROW_TYPES[column.type])
             for column in self._columns

@@ -7,7 +7,7 @@ those of `tables.arrays`. Time bounds are inclusive, and TTLs are applied.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Protocol
 
 import pyarrow as pa
@@ -45,7 +45,8 @@ class RowScan:
 
     Tags and attributes are `arrays.LABEL_TYPE`. Name at least one column. The rows of each device ascend in time, but
     devices are in no particular order. `rows_each`, unless it is 0: only that many first rows of each device are
-    needed, or last rows if it is negative; more may be returned.
+    needed, or last rows if it is negative; more may be returned. `bounds`: only rows in which each of these numeric
+    fields is within its inclusive bounds are needed; others may be returned too.
     """
 
     devices: DeviceList
@@ -53,6 +54,7 @@ class RowScan:
     low: int = INT64_MIN
     high: int = INT64_MAX
     rows_each: int = 0
+    bounds: Mapping[str, tuple[float, float]] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -68,7 +70,8 @@ class AggregateScan:
       These are null if the count is 0. SUM and EXTREMES need a type stored as a number. NaN is the greatest value.
 
     Without `row_counts`, `rows` is only positive; exact counts need a scan of a view's rows. Without `row_times`,
-    `first_time` and `last_time` are meaningless, and counts may come from statistics.
+    `first_time` and `last_time` are meaningless, and counts may come from statistics. Without `per_device`, a row may
+    stand for several devices, and `device` is any of them.
     """
 
     devices: DeviceList
@@ -77,6 +80,7 @@ class AggregateScan:
     ends: Int64Array
     row_counts: bool = True
     row_times: bool = True
+    per_device: bool = True
 
 
 @dataclass(frozen=True, slots=True, eq=False)

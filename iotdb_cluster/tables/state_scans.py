@@ -24,18 +24,18 @@ from iotdb_cluster.tables.scans import AggregateScan, DeviceList, LatestScan
 Outputs = Callable[[Measurement], Sequence[tuple[int, Needs]]]  # the numbers and needs of a measurement's outputs
 
 
-def _parts(devices: DeviceList, chunk: Int64Array, outputs_of: Outputs) -> tuple[DevicePart, ...]:
-    """Request output i of the chunk's device j in slot i * len(chunk) + j."""
-    parts = []
+def _parts(devices: DeviceList, chunk: Int64Array, outputs_of: Outputs, merged: bool = False) -> tuple[DevicePart, ...]:
+    """Request output i of the chunk's device j in slot i * len(chunk) + j, or in slot i if the devices are `merged`."""
+    parts, stride = [], 0 if merged else 1
     for members, first, positions in runs_by_set(devices.fleet, chunk):
         read = tuple(filter(outputs_of, members.measurements))
         outputs = tuple(
-            Output(position, needs, number * len(chunk) + first)
+            Output(position, needs, number if merged else number * len(chunk) + first)
             for position, measurement in enumerate(read)
             for number, needs in outputs_of(measurement)
         )
         names = devices.fleet.names(positions)
-        parts.append(DevicePart(members.database_id, members.visible_from, names, read, outputs=outputs))
+        parts.append(DevicePart(members.database_id, members.visible_from, names, read, outputs=outputs, stride=stride))
     return tuple(parts)
 
 
@@ -97,13 +97,17 @@ class AggregateCursor:
             columns.append((f"count_{index}", pa.int64()))
             columns += [(f"{name}_{index}", ARROW_TYPES[kind]) for name, kind in _state_columns(needs, field.type)]
         self.schema = pa.schema(columns)
+        self._has_ends = any(Needs.ENDS in needs for _, needs in self._fields)
+        self._counts_rows = scan.row_counts and scan.devices.table.view is not None
+        # The query breaks ties between the ends of devices by value, which data groups do not.
+        self._merged = not (scan.per_device or self._has_ends or self._counts_rows)
         self._requests = self._chunks()
 
     def _chunks(self) -> Iterator[tuple[Int64Array, int, int]]:
         """Yield (devices, first window, end of the windows) of each request."""
         order, windows = order_by_set(self._scan.devices.fleet), len(self._scan.starts)
         cells = max(1, scaled(STATES_MAX) // (len(self._fields) + 1))
-        size = max(1, min(CHUNK_DEVICES_MAX, cells // max(windows, 1)))
+        size = max(1, min(CHUNK_DEVICES_MAX, (scaled(STATES_MAX) if self._merged else cells) // max(windows, 1)))
         for first in range(0, len(order), size):
             for window in range(0, windows, cells):
                 yield order[first : first + size], window, min(windows, window + cells)
@@ -114,17 +118,17 @@ class AggregateCursor:
 
     def next(self) -> Steps[pa.RecordBatch | None]:
         scan = self._scan
-        with_times = scan.row_times or any(Needs.ENDS in needs for _, needs in self._fields)
+        with_times = scan.row_times or self._has_ends
         for chunk, first, stop in self._requests:
-            parts, windows = _parts(scan.devices, chunk, self._outputs_of), stop - first
+            parts, windows = _parts(scan.devices, chunk, self._outputs_of, self._merged), stop - first
             starts, ends = scan.starts[first:stop], scan.ends[first:stop]
             response: StatesByKind = yield AggregateDevices(parts, with_times, False, starts, ends)
-            cells = len(chunk) * windows
+            cells = windows if self._merged else len(chunk) * windows
             rows = _output(response, state_kind(DataType.INT64, Needs.COUNT), 0, cells)
             if not len(rows):
                 continue
             counts = rows.partials.count
-            if scan.row_counts and scan.devices.table.view and any(len(part.measurements) > 1 for part in parts):
+            if self._counts_rows and any(len(part.measurements) > 1 for part in parts):
                 counts = yield from self._counted(chunk, starts, ends, rows.keys)
             devices, window = np.divmod(rows.keys, windows)
             arrays = [integers(chunk[devices], ClientType.INT32), integers(window + first, ClientType.INT32)]

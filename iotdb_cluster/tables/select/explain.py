@@ -40,6 +40,8 @@ def _scan_lines(scan: ScanPlan, query: Translation, precision: str) -> Iterator[
     tests += [f"({query.statement.restore(written(test.node))})" for test in scan.device_tests]
     if tests:
         yield "Pushed device filter: " + " AND ".join(tests)
+    if scan.bounds:
+        yield "Pushed value ranges: " + ", ".join(f"{name} [{a:g}, {b:g}]" for name, (a, b) in scan.bounds.items())
     if scan.rows_each:
         yield f"Pushed limit: {'first' if scan.rows_each > 0 else 'last'} {abs(scan.rows_each)} rows of each device"
     if scan.partials is not None:

@@ -118,11 +118,11 @@ def open_input(plan: ScanPlan, reader: TableReader, connection: Connection) -> R
     partials = plan.partials
     lookups: dict[str, tuple[pa.Array, str]] = {}
     if partials is None:
-        request = RowScan(devices, tuple(columns.values()), low, high, plan.rows_each)
+        request = RowScan(devices, tuple(columns.values()), low, high, plan.rows_each, plan.bounds)
     else:
         labels = devices.labels
         lookups = {name: (labels[column], "device") for name, column in columns.items() if column in labels}
-        columns = partials.columns
+        columns, per_device = partials.columns, bool(lookups)
         if partials.latest:
             columns = {**columns, partials.time: "last_time"}
             request = LatestScan(devices, tuple(partials.fields), low)
@@ -131,7 +131,8 @@ def open_input(plan: ScanPlan, reader: TableReader, connection: Connection) -> R
             lookups[partials.time] = _arrow(starts), "window"
             parts = set(columns.values())
             row_counts, row_times = "rows" in parts, not parts.isdisjoint(("first_time", "last_time"))
-            request = AggregateScan(devices, tuple(partials.fields.items()), starts, ends, row_counts, row_times)
+            fields = tuple(partials.fields.items())
+            request = AggregateScan(devices, fields, starts, ends, row_counts, row_times, per_device)
     opened = _opened(plan, len(devices), lambda: reader.scan(request), columns, lookups)
     opened.is_complete = is_empty
     return opened
@@ -191,7 +192,7 @@ def _windows(
     bins = partials.bins
     is_open_ended = low == INT64_MIN or high == INT64_MAX
     if bins is not None and (is_open_ended or bins.count(low, high) * len(devices) > UNCHECKED_CELLS_MAX):
-        whole_range = AggregateScan(devices, (), _array(low), _array(high))
+        whole_range = AggregateScan(devices, (), _array(low), _array(high), per_device=False)
         rows, first, last = yield ClusterRead(_extent(reader.scan(whole_range)))
         low, high = (first, last) if rows else (low, low)
         count = bins.count(low, high)

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import math
 import operator
 import re
 from collections.abc import Sequence
+from dataclasses import replace
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.tables.errors import TableStatus, semantic_error, table_error
@@ -36,6 +38,7 @@ from iotdb_cluster.tables.select.values import (
 )
 
 MIRRORED = {"=": "=", "<>": "<>", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
+BOUND_MAX = 1e30  # larger constants give no bounds, which must be finite as FLOAT
 _FOLDED = {"+": operator.add, "-": operator.sub, "*": operator.mul}
 
 
@@ -100,11 +103,29 @@ def compare(symbol: str, left: Value, right: Value, calendar: Calendar) -> Value
         symbol, left, right = MIRRORED[symbol], right, left
     larger = left if symbol[0] == ">" else right
     may_be_nan = larger.type in FLOATS and larger.constant is None and "SELECT" not in larger.sql
+    bounds = _bounds(symbol, left, right)
     left, right = comparable((left, right), calendar, f"the comparison {symbol}")
     sql = f"{left.sql} {symbol} {right.sql}"
     if may_be_nan and symbol not in ("=", "<>"):  # DuckDB orders NaN above all numbers
         sql += f" AND NOT isnan({larger.sql})"
-    return computed(sql, BOOLEAN, _comparison_facts(symbol, left, right))
+    facts = _comparison_facts(symbol, left, right)
+    return computed(sql, BOOLEAN, replace(facts, bounds=bounds) if bounds else facts)
+
+
+def _bounds(symbol: str, column: Value, other: Value) -> dict[str, tuple[float, float]]:
+    """Return limits that hold in whichever numeric type the sides are compared, and for both signs of zero."""
+    if not column.is_column or column.type not in NUMBERS or other.type not in NUMBERS or symbol == "<>":
+        return {}
+    if other.constant is None or not abs(other.constant) < BOUND_MAX:
+        return {}
+    margin = abs(other.constant) / 2**22 + 1 / BOUND_MAX  # exceeds the error of rounding to FLOAT
+    low = -math.inf if symbol[0] == "<" else other.constant - margin
+    return {column.sql: (low, math.inf if symbol[0] == ">" else other.constant + margin)}
+
+
+def narrow_bounds(bounds: dict[str, tuple[float, float]], name: str, low: float, high: float) -> None:
+    known = bounds.get(name, (low, high))
+    bounds[name] = max(low, known[0]), min(high, known[1])
 
 
 def _comparison_facts(symbol: str, column: Value, other: Value) -> Facts:
@@ -136,14 +157,18 @@ def is_in(value: Value, candidates: Sequence[Value], calendar: Calendar) -> Valu
 def all_of(conditions: Sequence[Value]) -> Value:
     ranges: dict[str, tuple[int, int]] = {}
     choices: dict[str, frozenset[str]] = {}
+    bounds: dict[str, tuple[float, float]] = {}
     for facts in (value.facts for value in conditions):
+        for name, pair in facts.bounds.items():
+            narrow_bounds(bounds, name, *pair)
         for name, (low, high) in facts.ranges.items():
             known = ranges.get(name, (low, high))
             ranges[name] = max(low, known[0]), min(high, known[1])
         for name, texts in facts.choices.items():
             choices[name] = choices.get(name, texts) & texts
     sql = " AND ".join(condition(value, "AND").sql for value in conditions)
-    return computed(sql or "true", BOOLEAN, Facts(ranges, choices, all(value.facts.exact for value in conditions)))
+    exact = all(value.facts.exact for value in conditions)
+    return computed(sql or "true", BOOLEAN, Facts(ranges, choices, exact, bounds=bounds))
 
 
 def any_of(conditions: Sequence[Value]) -> Value:

@@ -52,7 +52,7 @@ class ScanPlan:
     """One mention of a table. The scan must apply the time range and `choices` exactly; the rest only saves work.
 
     `columns` are by their names in the SQL. `choices` are the possible values of tags and attributes. The time range
-    of each scan in `joined_on_time` also applies to this one. For `rows_each`, see `scans.RowScan`.
+    of each scan in `joined_on_time` also applies to this one. For `rows_each` and `bounds`, see `scans.RowScan`.
     """
 
     name: str
@@ -64,6 +64,7 @@ class ScanPlan:
     device_tests: list[DeviceTest] = field(default_factory=list)
     joined_on_time: list[ScanPlan] = field(default_factory=list)
     rows_each: int = 0
+    bounds: dict[str, tuple[float, float]] = field(default_factory=dict)
     partials: Partials | None = None
 
     def narrow(self, low: int, high: int) -> None:

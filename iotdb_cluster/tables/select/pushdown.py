@@ -15,11 +15,13 @@ from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.select.calls import Call
 from iotdb_cluster.tables.select.expressions import COMPARISONS, Aggregate, Findings
 from iotdb_cluster.tables.select.functions import extreme_of, function_named, picked
+from iotdb_cluster.tables.select.operators import narrow_bounds
 from iotdb_cluster.tables.select.plans import DeviceTest, Partials, ScanPlan
 from iotdb_cluster.tables.select.scopes import Ordering, Origin, Relation, Workspace
 from iotdb_cluster.tables.select.values import DATE, FLOATS, NUMBERS, SQL_TYPES, TIMESTAMP, Value, names_in
 
 ROWS_EACH_MAX = 100_000  # a larger LIMIT is not pushed down
+BOUNDED_FIELDS_MAX = 16  # of one scan
 
 # A pushed condition also runs for devices that the rest of the query would never reach, so it must not be able to fail.
 _INFALLIBLE = (
@@ -42,6 +44,10 @@ def push_condition(
         if name in origins and origins[name].is_label:
             choices, label = origins[name].scan.choices, origins[name].column.name
             choices[label] = choices.get(label, texts) & texts
+    for name, pair in facts.bounds.items():
+        origin = origins.get(name)
+        if origin and origin.column.category is Category.FIELD and len(origin.scan.bounds) < BOUNDED_FIELDS_MAX:
+            narrow_bounds(origin.scan.bounds, origin.column.name, *pair)
     for target, source in (facts.equal, facts.equal[::-1]) if facts.equal else ():
         bounded = origins.get(source) or (others or {}).get(source)
         if target in origins and origins[target].is_time and bounded is not None and bounded.is_time:

@@ -42,12 +42,14 @@ class Facts:
     """What holds for every row on which a condition is true, by column name.
 
     `ranges` are inclusive. `exact`: the ranges and choices are also sufficient. `equal` are two equal columns.
+    `bounds` are inclusive limits of numeric columns, which may be wider than the condition's.
     """
 
     ranges: Mapping[str, tuple[int, int]] = field(default_factory=dict)
     choices: Mapping[str, frozenset[str]] = field(default_factory=dict)
     exact: bool = False
     equal: tuple[str, str] | None = None
+    bounds: Mapping[str, tuple[float, float]] = field(default_factory=dict)
 
 
 NO_FACTS = Facts()

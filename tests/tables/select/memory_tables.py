@@ -107,6 +107,8 @@ class MemoryTables:
         rows = []
         for all_rows in request.devices.fleet.rows:
             inside, each = [row for row in all_rows if request.low <= row["time"] <= request.high], request.rows_each
+            for name, (low, high) in request.bounds.items():
+                inside = [row for row in inside if row.get(name) is not None and low <= row[name] <= high]
             rows += inside[:each] if each > 0 else inside[each:]
         types = {
             name: LABEL_TYPE if name in request.devices.labels else ARROW_TYPES[table.by_name[name].type]

@@ -67,6 +67,36 @@ def test_insert_select_does_not_read_its_own_rows(session):
     assert session.query("SELECT v FROM own WHERE device = 'last'")[1] == [(0,)]
 
 
+def test_data_groups_filter_values_and_merge_devices(session):
+    session.insert_doubles("wide", [f"d{device}" for device in range(50)], np.arange(4), {"v": np.arange(200)})
+    for text, result, rows_read in (
+        ("SELECT device, v FROM wide WHERE v > 198.5", [("d49", 199)], 1),
+        ("SELECT count(v), count(*), sum(v), min(v), max(time) FROM wide", [(200, 200, 19_900, 0, 3)], 1),
+        ("SELECT date_bin(2ms, time), max(v) FROM wide GROUP BY 1 ORDER BY 1", [(0, 197), (2, 199)], 2),
+        ("SELECT count(v) FROM wide WHERE device LIKE 'd4%'", [(44,)], 11),
+    ):
+        assert session.query(text)[1] == result
+        assert session.query(f"EXPLAIN ANALYZE {text}")[1][-2] == (f"  Rows read: {rows_read}",)
+
+
+def test_pushed_value_ranges_keep_rows_at_their_limits(session):
+    session.start("CREATE TABLE edges (i INT32, l INT64, f FLOAT, d DOUBLE)")
+    rows = "(1, 0, 0, 0.0, 0.0), (2, null, null, -0.0, -0.0), (3, 16777217, 9007199254740993, 16777216, 0.1)"
+    session.start(f"INSERT INTO edges (time, i, l, f, d) VALUES {rows}, (4, -1, -1, 0.1, null)")
+    for column in "ilfd":
+        for test in (
+            ">= 0",
+            "<= -0.0",
+            "= 16777217",
+            "<= 9007199254740992.0",
+            "= 9007199254740993",
+            "> 0.1",
+            "< 1e300",
+        ):
+            text = f"SELECT time FROM edges WHERE {column} {test} ORDER BY time"
+            assert session.query(text) == session.query(f"{text} /*+ NO_PUSHDOWN */"), text
+
+
 def test_kill_query_ends_a_computation_while_the_node_keeps_serving(connect, session):
     with connect() as other, ThreadPoolExecutor(1) as threads:
         outcome = threads.submit(other.query, ENDLESS)

@@ -35,7 +35,7 @@ def test_random_queries_agree_with_pushdown_on_and_off(db, random_queries, monke
 PLANS = {
     "SELECT i FROM m WHERE time > 5 AND time < 1h AND site IN ('south', 'north') AND model LIKE 'A%' AND d > 0": [
         "columns: model, i, d", "time range: time >= 6 AND time <= 3599999",
-        "device filter: site IN ('north', 'south') AND (model LIKE 'A%')",
+        "device filter: site IN ('north', 'south') AND (model LIKE 'A%')", "value ranges: d [-1e-30, inf]",
     ],
     "WITH q AS (SELECT *, d + l AS x FROM m) SELECT i FROM q WHERE time = 7 OR time = 9": [
         "columns: time, i", "time range: time >= 7 AND time <= 9",
@@ -46,7 +46,10 @@ PLANS = {
         "aggregates per device and 1mo window: rows, d (count, sum, min, max)",
     ],
     "SELECT date_bin(1ms, time), avg(d) FROM m GROUP BY 1": ["columns: time, d"],
-    "SELECT avg(d) FROM m WHERE i > 0": ["columns: i, d"],
+    "SELECT avg(d) FROM m WHERE i > 0": ["columns: i, d", "value ranges: i [-1e-30, inf]"],
+    "SELECT i FROM m WHERE d BETWEEN 2 AND 5 AND 3 > d AND (i < 1 OR l > 2)": [
+        "columns: i, l, d", "value ranges: d [2, 3]",
+    ],
     "SELECT 1 FROM m LEFT JOIN n USING (time) WHERE m.time < 9 AND n.site = 'x'": [
         "columns: time", "time range: time <= 8", "columns: time, site", "time range: time <= 8",
     ],
