@@ -111,7 +111,7 @@ def open_input(plan: ScanPlan, reader: TableReader, connection: Connection) -> R
         rows = yield ClusterRead(reader.system_rows(table), inline=True)
         return _opened(plan, 0, lambda: _Rows(rows), columns, {})
     tags = {tag.name: plan.choices[tag.name] for tag in table.tags if tag.name in plan.choices}
-    devices = _selected((yield ClusterRead(reader.devices(table, tags), inline=True)), plan, connection)
+    devices = _selected((yield ClusterRead(reader.devices(table, tags))), plan, connection)
     is_empty = plan.low > plan.high or not len(devices)
     low, high = (0, 0) if is_empty else (plan.low, plan.high)
     request: RowScan | AggregateScan | LatestScan

@@ -45,6 +45,7 @@ from iotdb_cluster.sql.ast.statements import GroupByTime, Statement
 from iotdb_cluster.sql.times import too_deep
 
 T = TypeVar("T")
+_Submit = Callable[[Callable[[], Any]], Awaitable[tuple[bool, Any]]]
 
 REPLANS_MAX = 5  # attempts to plan a statement while slots are moving or series are being deleted
 # Processing the answers to these requests may take long: it runs on a worker thread, ...
@@ -336,10 +337,10 @@ class Runner:
         finally:
             steps.close()
 
-    async def run_unbounded(self, steps: Steps[T], *, inline: bool) -> T:
-        """As `run`, for work that `bounded` is already limiting."""
+    async def run_unbounded(self, steps: Steps[T], *, inline: bool = False, submit: _Submit | None = None) -> T:
+        """As `run`, for work that `bounded` is already limiting. If there is a `submit`, it runs every step."""
         try:
-            return await self._run(steps, inline)
+            return await self._run(steps, inline, submit)
         finally:
             steps.close()
 
@@ -377,9 +378,9 @@ class Runner:
         finally:
             self._entry.scope = None
 
-    async def _run(self, steps: Steps[T], inline: bool) -> T:
+    async def _run(self, steps: Steps[T], inline: bool, submit: _Submit | None = None) -> T:
         long_text = len(self._entry.info.statement) > STATEMENT_INLINE_CHARS
-        ended, found = await self._advance(steps, None, long_text or not inline)
+        ended, found = await self._advance(steps, None, long_text or not inline, submit)
         while not ended:
             self._entry.check()
             request: Request = found
@@ -390,7 +391,8 @@ class Runner:
             try:
                 answer = await self._privileges.answer(self._reads, request)
             except CallerError as error:
-                ended, found = self._account.run(_throw, steps, error)
+                throw = partial(self._account.run, _throw, steps, error)
+                ended, found = throw() if submit is None else await submit(throw)
                 continue
             if self._entry.trace is not None:
                 self._entry.trace.asked(request, answer, self._world.clock.monotonic_ms() - began_ms)
@@ -398,12 +400,14 @@ class Runner:
             if isinstance(request, ListQueries) and not self._reads.has_exact_patterns:  # these list themselves, too
                 answer = [query for query in answer if query.id != self._entry.info.id]
             heavy = long_text or isinstance(request, HEAVY) or _items(answer) > ITEMS_INLINE_MAX
-            ended, found = await self._advance(steps, answer, heavy)
+            ended, found = await self._advance(steps, answer, heavy, submit)
         result: T = found
         return result
 
-    async def _advance(self, steps: Steps[T], answer: Any, heavy: bool) -> tuple[bool, Any]:
+    async def _advance(self, steps: Steps[T], answer: Any, heavy: bool, submit: _Submit | None) -> tuple[bool, Any]:
         """Run one step: on a worker if it is `heavy`, or if the query holds enough rows to make any step long."""
+        if submit is not None:
+            return await submit(partial(self._account.run, _step, steps, answer))
         if heavy or self._account.reserved_bytes > RESERVED_INLINE_BYTES:
             return await self._world.workers.run(self._account.run, _step, steps, answer, pool=Pool.LONG)
         return self._account.run(_step, steps, answer)

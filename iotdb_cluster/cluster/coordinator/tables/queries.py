@@ -14,6 +14,7 @@ from iotdb_cluster.cluster.coordinator.tables.queries_engine import QueryEngine
 from iotdb_cluster.common.columns import ClientType, Int64Array, RowBatch
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.rpc.handler import ResultHeader, ResultSet
 from iotdb_cluster.runtime.native_calls import NativeCalls
 from iotdb_cluster.runtime.world import Pool
@@ -85,9 +86,9 @@ class TableQueries:
             calls.ask if node.world.workers.has_threads else None,
         )
         reads = execution.start(call.text, call.fetch_rows)
-        step = await calls.run(partial(_advance, reads, None))
+        step = await runner.run_unbounded(_advance(reads, None), submit=calls.run)
         while not isinstance(step, RowBatch):
-            step = await calls.run(partial(_advance, reads, await answer(step)))
+            step = await runner.run_unbounded(_advance(reads, await answer(step)), submit=calls.run)
         if not execution.ended:
             runner.retain(RESULT_BUFFER_BYTES)
         return _TableRows(execution, calls), step
@@ -97,12 +98,20 @@ async def _no_reads(_question: None) -> None:
     """Devices are evaluated in memory."""
 
 
-def _advance(reads: Reads[RowBatch], answer: Any) -> ClusterRead | RowBatch:
-    try:
-        return reads.send(answer)
-    except StopIteration as stop:
-        first: RowBatch = stop.value
-        return first
+def _advance(reads: Reads[RowBatch], answer: Any) -> Steps[ClusterRead | RowBatch]:
+    """Continue up to the first rows, or up to a read that must begin on the event loop.
+
+    The steps of other reads share a worker call with the computation around them, which saves thread switches.
+    """
+    while True:
+        try:
+            read = reads.send(answer)
+        except StopIteration as stop:
+            first: RowBatch = stop.value
+            return first
+        if read.inline:
+            return read
+        answer = yield from read.steps
 
 
 class _TableRows:
