@@ -97,6 +97,26 @@ def test_pushed_value_ranges_keep_rows_at_their_limits(session):
             assert session.query(text) == session.query(f"{text} /*+ NO_PUSHDOWN */"), text
 
 
+def test_pushdown_into_a_view_whose_devices_have_different_series(session):
+    for text in (
+        "SET SQL_DIALECT = TREE",
+        "INSERT INTO root.mixed.d0 (time, a, b) VALUES (1, 1.5, 2.5), (2, null, 3.5), (3, 7.5, null)",
+        "INSERT INTO root.mixed.d1 (time, a) VALUES (1, 4.5), (4, 0.5)",
+        "INSERT INTO root.mixed.d2 (time, b) VALUES (5, 9.5)",
+        "SET SQL_DIALECT = TABLE",
+        "USE fleet",
+        "CREATE VIEW mixed (device TAG, a DOUBLE FIELD, b DOUBLE FIELD) AS root.mixed.**",
+    ):
+        session.start(text)
+    for text, rows in (
+        ("SELECT device, time FROM mixed WHERE a > 1 ORDER BY 1, 2", [("d0", 1), ("d0", 3), ("d1", 1)]),
+        ("SELECT device, time FROM mixed WHERE a > 1 AND b < 10", [("d0", 1)]),
+        ("SELECT count(a), sum(b), max(a), max(time) FROM mixed", [(4, 15.5, 7.5, 5)]),
+        ("SELECT count(*), count(b) FROM mixed", [(6, 3)]),
+    ):
+        assert session.query(text)[1] == rows
+
+
 def test_kill_query_ends_a_computation_while_the_node_keeps_serving(connect, session):
     with connect() as other, ThreadPoolExecutor(1) as threads:
         outcome = threads.submit(other.query, ENDLESS)
