@@ -24,7 +24,7 @@ help:            ## list the targets
 env:             ## create the virtual environment with the test dependencies
 	@sbin/env.sh --dev
 
-test: env        ## the quick tests of every package, with a real three-node cluster: five to eight minutes on 2 cores
+test: env        ## the quick tests of every package, with a real three-node cluster: about five minutes on 2 cores
 	$(PYTEST) -n 2 -m "not slow"
 
 test-slow: env   ## all other tests; three workers, because many of these tests wait for timeouts
