@@ -23,7 +23,7 @@ from iotdb_cluster.simulation.runs import Run, runs
 from iotdb_cluster.simulation.swarm import run_seed
 from iotdb_cluster.simulation.zone_loss import run_zone_loss
 
-MINUTES_MAX = 30.0
+MINUTES_MAX = 240.0
 JOBS_MAX = 64
 
 
@@ -45,7 +45,7 @@ def _commit() -> str:
 @click.option("--seed", type=int, default=1, show_default=True)
 @click.option("--seeds", type=click.IntRange(1), help="Run so many seeds, from --seed on, once each.")
 @click.option("--jobs", type=click.IntRange(1, JOBS_MAX), default=1, show_default=True, help="Processes.")
-@click.option("--minutes", type=float, default=MINUTES_MAX, show_default=True, help="Begin no seed after that.")
+@click.option("--minutes", type=float, default=MINUTES_MAX, show_default=True, help="Fail if seeds remain by then.")
 @click.option("--keep-going", is_flag=True, help="Go on after a seed that fails.")
 @click.option("--growth", is_flag=True, help="Sequences of joins and leaves instead of the swarm.")
 @click.option("--zones", type=click.IntRange(6), help="Instead, so many nodes form, grow and lose a zone.")
@@ -68,7 +68,7 @@ def main(
     else:
         logging.disable(logging.CRITICAL)
     which = f"seed {seed}, twice" if seeds is None else f"{seeds} seeds from {seed} on"
-    print(f"whole nodes in the simulated world: {which}; begins none after {minutes:g} minutes", flush=True)
+    print(f"whole nodes in the simulated world: {which}; time limit {minutes:g} minutes", flush=True)
     began = time.monotonic()
     ran: list[Run] = []
     one = partial(run_sequence if growth else run_seed, precision=precision)
@@ -83,11 +83,13 @@ def main(
     digests = [run.result.digest for run in ran if run.result is not None]
     if seeds is None and len(set(digests)) > 1:
         failures.append("two runs of one seed gave different digests")
+    if not failures and len(ran) < (seeds or 2):
+        failures.append(f"only {len(ran)} of {seeds or 2} runs started in {minutes:g} minutes: raise --minutes")
     costs = [run.cpu_s for run in ran] or [0.0]
     three = [run.cpu_s for run in ran if run.result is not None and run.result.nodes == 3] or [0.0]
     summary = {
         "target": "sim-zones" if zones else "sim-membership" if growth else "sim",
-        "ok": bool(ran) and not failures,
+        "ok": not failures,
         "seed": seed,
         "precision": precision,
         "runs": len(ran),
@@ -100,7 +102,7 @@ def main(
         "seconds": round(time.monotonic() - began, 1),
     }
     print(json.dumps(summary))
-    sys.exit(1 if failures or not ran else 0)
+    sys.exit(1 if failures else 0)
 
 
 if __name__ == "__main__":

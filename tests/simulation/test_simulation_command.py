@@ -1,0 +1,14 @@
+"""The simulation's command line."""
+
+import json
+
+from click.testing import CliRunner
+
+from iotdb_cluster.simulation.__main__ import main
+
+
+def test_seeds_that_do_not_start_in_time_are_a_failure() -> None:
+    result = CliRunner().invoke(main, ["--seeds", "3", "--minutes", "-1", "--log", "warning"])
+    summary = json.loads(result.output.splitlines()[-1])
+    assert (result.exit_code, summary["ok"]) == (1, False)
+    assert "only 0 of 3 runs" in summary["failures"][0]
