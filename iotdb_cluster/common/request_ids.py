@@ -34,7 +34,7 @@ class Admission(Enum):
 
     NEW = "new"
     APPLIED = "applied"  # a repetition: do nothing; the answer is that of the first time
-    OLD_START = "old start"  # the node has started anew since: nobody waits for the answer
+    OLD_START = "old start"  # the node has restarted since: no caller waits for the response
     BELOW_LOW = "below low"  # the node has given up, or answered, this request
     TOO_FAR_AHEAD = "too far ahead"  # more than REQUESTS_AHEAD_MAX beyond its own low
 

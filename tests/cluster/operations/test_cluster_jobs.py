@@ -74,6 +74,7 @@ class Giver(Backup):
             groups=(SimpleNamespace(id=7),),
             nodes=(SimpleNamespace(id=1),),
             settings={},
+            tables=SimpleNamespace(all_tables=list),
             dump=lambda: b"meta",
         )
         data = SimpleNamespace(number=7, slots=dict, imports=dict, moves_away=list)

@@ -251,7 +251,8 @@ def test_a_refusal_that_may_change_is_confirmed_by_a_majority(refusal: CallerErr
             """There is room."""
 
         guard = SimpleNamespace(admit=admit)
-        serving = WriteServing(context_of(world, driver=driver, machines=machines), guard)  # type: ignore[arg-type]
+        context = context_of(world, settings=SETTINGS, driver=driver, machines=machines)
+        serving = WriteServing(context, guard)  # type: ignore[arg-type]
         body = memoryview(GROUP.pack(7) + b"entry")
         if confirmed:
             assert await serving.propose(body, Deadline(world, 1_000)) == "done"
