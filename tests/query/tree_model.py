@@ -581,8 +581,8 @@ def merged(tree: Tree, source: str, calls: list[tuple[str, str]], level: int | N
     header = [column.split(" ", 1)[1] for column in columns]
     rows_out = [[label, *(own_cells.get(column) for column in columns)] for label, own_cells in cells.items()]
     if level is None:
-        return text, lines_of(["k:TEXT", *header], rows_out)
-    return text, lines_of(header, [row[1:] for row in rows_out])
+        return text, lines_of(["k:TEXT", *header] if cells else ["Time:INT64"], rows_out)
+    return text, lines_of(header if cells else ["Time:INT64"], [row[1:] for row in rows_out])
 
 
 def lines_of(header: list[str], table: list[list[Any]]) -> list[str]:
