@@ -44,6 +44,13 @@ class _Peer:
         self.heard_heartbeat = 0  # tick of its last heartbeat with an equal hash
         self.heartbeats_alive = False  # whether that is recent enough to count
 
+    def has_heartbeat_since(self, tick: int) -> bool:
+        """Return whether a follower that was last used in this tick must reset its election timer.
+
+        A heartbeat of the same tick may have arrived after that use, so it counts unless the peer is gone.
+        """
+        return self.heard_heartbeat > tick or (self.heard_heartbeat == tick and self.heartbeats_alive)
+
 
 class Timers:
     """`step(group, message)` hands a heartbeat to a replica; `due(group)` asks for a look at its Ready."""
@@ -86,7 +93,7 @@ class Timers:
             return
         raw = group.raw
         peer = self._leader_peer(group)
-        if peer is not None and peer.heard_heartbeat > group.ticked:
+        if peer is not None and peer.has_heartbeat_since(group.ticked):
             raw.leader_is_alive(peer.heard_heartbeat - group.ticked)
             group.ticked = peer.heard_heartbeat
         elif group.quiesced_on:

@@ -110,6 +110,28 @@ def test_quiet_groups_cost_nothing_and_keep_their_leaders(plain: bool) -> None:
     run_virtual(main)
 
 
+@pytest.mark.parametrize("seed", range(2))
+def test_steady_reads_at_followers_cause_no_election(seed: int) -> None:
+    """Reads use a group in every tick, also before that tick's coalesced heartbeat arrives."""
+
+    async def main() -> None:
+        cluster, watch = await quiet_cluster(seed, group_count=2)
+        for node, driver in cluster.drivers.items():
+            driver._tick_at += node * TICK_S / 3  # real nodes do not tick at the same moment
+        followers = [(d, group) for d in cluster.drivers.values() for group in d.groups.values() if not group.leads]
+        cluster.delivered.clear()
+        watch.changes = 0
+        for _ in range(4 * 4 * ELECTION_TICKS):
+            async with asyncio.timeout(2 * TICK_S):  # a lost read is repeated only after three ticks
+                await asyncio.gather(*(driver.read_barrier(group) for driver, group in followers))
+            await asyncio.sleep(TICK_S / 4)
+        assert not watch.changes
+        assert not cluster.delivered["PRE_VOTE"]
+        await cluster.close()
+
+    run_virtual(main)
+
+
 @pytest.mark.parametrize("plain", [False, True])
 @pytest.mark.parametrize("seed", range(4))
 def test_a_node_that_is_cut_off_loses_its_quiet_groups_in_time(seed: int, plain: bool) -> None:
