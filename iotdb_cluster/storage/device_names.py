@@ -15,7 +15,7 @@ from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.storage.tombstones import Tombstone
 
-NAMES_PER_STEP = 8_192  # handled by one call that holds the interpreter lock
+NAMES_PER_STEP = 2_048  # handled by one call that holds the interpreter lock
 SAMPLES_PER_STEP = 32
 MATCHES_BYTES_MAX = 8 * MIB  # of the cache of tombstone matches, which is cleared when full
 MATCHES_OVERHEAD_BYTES = 300
@@ -160,7 +160,7 @@ class GrowingNames(DeviceNames):
             new, first = list(dict.fromkeys(filterfalse(self._numbers.__contains__, devices))), len(self.names)
         self._numbers.update(zip(new, count(first)))
         self.names += new
-        return self.find_all(devices)
+        return np.arange(first, first + len(new)) if len(new) == len(devices) else self.find_all(devices)
 
     def _starting_with(self, prefixes: tuple[str, ...], begin: int, end: int) -> list[Int64Array]:
         matching = map(str.startswith, self.names[begin:end], repeat(prefixes))
