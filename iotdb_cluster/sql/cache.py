@@ -45,7 +45,7 @@ class StatementCache:
     def __init__(self, entries_max: int = STATEMENT_CACHE_ENTRIES_MAX) -> None:
         self._entries = Cache[tuple[object, ...], _Entry]("statements", entries_max=entries_max)
         # Instances with timestamps. Most never recur, so they must not evict the templates.
-        self._recent = Cache[tuple[object, ...], _Entry]("statements", entries_max=RECENT_INSTANCES_MAX)
+        self._recent = Cache[tuple[object, ...], _Entry]("recent_statements", entries_max=RECENT_INSTANCES_MAX)
 
     def __len__(self) -> int:
         return len(self._entries)
