@@ -7,6 +7,7 @@ import operator
 import re
 from collections.abc import Sequence
 from dataclasses import replace
+from typing import TypeVar
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.tables.errors import TableStatus, semantic_error, table_error
@@ -37,6 +38,7 @@ from iotdb_cluster.tables.select.values import (
     widened,
 )
 
+Bound = TypeVar("Bound", int, float)
 MIRRORED = {"=": "=", "<>": "<>", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 BOUND_MAX = 1e30  # larger constants give no bounds, which must be finite as FLOAT
 _FOLDED = {"+": operator.add, "-": operator.sub, "*": operator.mul}
@@ -123,7 +125,7 @@ def _bounds(symbol: str, column: Value, other: Value) -> dict[str, tuple[float, 
     return {column.sql: (low, math.inf if symbol[0] == ">" else other.constant + margin)}
 
 
-def narrow_bounds(bounds: dict[str, tuple[float, float]], name: str, low: float, high: float) -> None:
+def narrow_bounds(bounds: dict[str, tuple[Bound, Bound]], name: str, low: Bound, high: Bound) -> None:
     known = bounds.get(name, (low, high))
     bounds[name] = max(low, known[0]), min(high, known[1])
 
@@ -161,9 +163,8 @@ def all_of(conditions: Sequence[Value]) -> Value:
     for facts in (value.facts for value in conditions):
         for name, pair in facts.bounds.items():
             narrow_bounds(bounds, name, *pair)
-        for name, (low, high) in facts.ranges.items():
-            known = ranges.get(name, (low, high))
-            ranges[name] = max(low, known[0]), min(high, known[1])
+        for name, span in facts.ranges.items():
+            narrow_bounds(ranges, name, *span)
         for name, texts in facts.choices.items():
             choices[name] = choices.get(name, texts) & texts
     sql = " AND ".join(condition(value, "AND").sql for value in conditions)

@@ -14,6 +14,7 @@ import numpy as np
 
 from iotdb_cluster.auth.table_privileges import Scope, TablePrivilege
 from iotdb_cluster.cluster.coordinator.tables.access import TableAccess, denial
+from iotdb_cluster.cluster.coordinator.tables.truncated_rows import INLINE_VALUES_MAX
 from iotdb_cluster.cluster.coordinator.tables.writer import Creates, TableWriter
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
@@ -36,7 +37,6 @@ T = TypeVar("T")
 
 INLINE_BODY_BYTES_MAX = 16 * KIB  # longer bodies are parsed on a worker thread
 SHORT_BODY_BYTES_MAX = 4 * MIB
-INLINE_VALUES_MAX = 20_000  # more are arranged as rows on a worker thread
 TABLES_AT_ONCE = 16  # of one request
 _MODULES = ("iotdb_cluster.tables.line_protocol.parser", "iotdb_cluster.tables.line_protocol.stored_rows")
 _STALE_COLUMNS = (TableStatus.TYPE_MISMATCH, TableStatus.CATEGORY_MISMATCH)

@@ -18,7 +18,7 @@ from iotdb_cluster.tables.catalog import Table
 if TYPE_CHECKING:
     from iotdb_cluster.tables.line_protocol.stored_rows import Comparison
 
-INLINE_VALUES_MAX = 20_000  # a larger tablet is compared on a worker thread
+INLINE_VALUES_MAX = 20_000  # more values are arranged or compared on a worker thread
 GAP_MS = 600_000  # a longer period without rows is worth a separate read
 
 
