@@ -43,14 +43,14 @@ def _commit() -> str:
 
 @click.command()
 @click.option("--seed", type=int, default=1, show_default=True)
-@click.option("--seeds", type=click.IntRange(1), help="Run so many seeds, from --seed on, once each.")
+@click.option("--seeds", type=click.IntRange(1), help="Run this many seeds, from --seed on, once each.")
 @click.option("--jobs", type=click.IntRange(1, JOBS_MAX), default=1, show_default=True, help="Processes.")
 @click.option("--minutes", type=float, default=MINUTES_MAX, show_default=True, help="Fail if seeds remain by then.")
-@click.option("--keep-going", is_flag=True, help="Go on after a seed that fails.")
+@click.option("--keep-going", is_flag=True, help="Continue after a seed fails.")
 @click.option("--growth", is_flag=True, help="Sequences of joins and leaves instead of the swarm.")
-@click.option("--zones", type=click.IntRange(6), help="Instead, so many nodes form, grow and lose a zone.")
-@click.option("--precision", type=click.Choice(list(PER_MS)), default="ms", show_default=True, help="Of timestamps.")
-@click.option("--log", "level", default="", help="Level of the nodes' own log lines; without it there are none.")
+@click.option("--zones", type=click.IntRange(6), help="Form a cluster of this many nodes and lose a zone.")
+@click.option("--precision", type=click.Choice(list(PER_MS)), default="ms", show_default=True, help="Timestamp unit.")
+@click.option("--log", "level", default="", help="Log level of the nodes; by default they log nothing.")
 def main(
     seed: int,
     seeds: int | None,

@@ -203,14 +203,14 @@ def _answered(case: Case, answer: bytes, status: int) -> CutResult:
 
 
 @click.command()
-@click.option("--calls", type=int, default=2_000, show_default=True, help="The first so many calls.")
-@click.option("--first", type=int, default=1, show_default=True, help="Begin with this call.")
-@click.option("--step", type=int, default=1, show_default=True, help="Only each so-manieth call.")
-@click.option("--nodes", type=click.Choice(["1", "2", "3", "each"]), default="each", help="How many lose power.")
+@click.option("--calls", type=int, default=2_000, show_default=True, help="Number of the last disk call.")
+@click.option("--first", type=int, default=1, show_default=True, help="Number of the first disk call.")
+@click.option("--step", type=int, default=1, show_default=True, help="Cut the power at every nth call.")
+@click.option("--nodes", type=click.Choice(["1", "2", "3", "each"]), default="each", help="Nodes that lose power.")
 @click.option("--jobs", type=int, default=1, show_default=True, help="Processes.")
 @click.option("--seed", type=int, default=1, show_default=True)
 def main(calls: int, first: int, step: int, nodes: str, jobs: int, seed: int) -> None:
-    """Exit 1 where anything acknowledged is lost, or a node does not start again."""
+    """Exit with 1 if acknowledged data is lost or a node does not restart."""
     numbers = (1, 2, 3) if nodes == "each" else (int(nodes),)
     cases = [(call, count) for call in range(first, calls + 1, step) for count in numbers]
     print(f"{len(cases)} power cuts of three simulated nodes; at most {TIME_LIMIT_S // 60} minutes", flush=True)
