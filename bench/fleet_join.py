@@ -1,4 +1,4 @@
-"""Joins two tables row by row on one node that has the default settings for 1 GiB of memory.
+"""Joins two tables row by row on one node that is configured for 1 GiB of memory.
 
 Prints a line of JSON. Exits with 1 if a request fails, the result is wrong, or the node's peak resident memory, during
 the writes or the join, exceeds 1 GiB. The limit is checked, not imposed, since a control group needs privileges.
@@ -25,6 +25,12 @@ from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.server.memory import MEMTABLE_PART
 
 MEMORY_MIB_MAX = 1_024
+SETTINGS = {
+    "memtable_memory_mb": MEMORY_MIB_MAX // MEMTABLE_PART,
+    # These give DuckDB 256 MiB. With the default of 192 MiB, it cannot partition two sides of 50 million rows.
+    "query_memory_mb": 384,
+    "node_query_memory_mb": 512,
+}
 DEVICES, TABLET_ROWS = 100, 50_000
 JOIN = "SELECT count(*), sum(a.v * b.v) FROM a JOIN b ON a.device = b.device AND a.time = b.time"
 
@@ -62,7 +68,7 @@ def main() -> int:
     parser.add_argument("--timeout", type=float, default=1_800, help="seconds per request")
     options = parser.parse_args()
     rows, figures = max(1, options.points // (2 * DEVICES)), {}
-    with this_server(memtable_memory_mb=MEMORY_MIB_MAX // MEMTABLE_PART) as server:
+    with this_server(**SETTINGS) as server:
         assert server.cluster is not None
         (pid,), problems = server.pids, []
         try:
