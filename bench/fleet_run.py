@@ -24,6 +24,7 @@ ENCODED_ROWS_MAX = 300_000  # requests are encoded this far ahead, while nothing
 PROBE_PAUSE_S = 0.1
 IDLE_CORES, IDLE_WINDOW_S = 0.05, 0.3  # a process is idle if it uses less CPU than this for this long
 REPEATS_MAX, UNFLUSHED_REPEATS_MAX = 300, 3
+REPEATED_QUERY_MS_MAX = 5_000  # a slower query runs once, so its cost includes filling the caches
 RESULT_BYTES_MAX = 20_000_000  # results are kept until the measurement ends, and then checked
 DURING_INGEST = ("count", "top10", "history", "threshold", "max8", "hourly")
 
@@ -48,32 +49,39 @@ class Run:
         self._probed_devices = np.random.default_rng(options.seed).permutation(fleet.undeleted_devices()).tolist()
 
     def run(self) -> Outcome:
-        with self._noting_failure("run"):
+        with self._running():
             self._write()
             self._query_all("unflushed ", UNFLUSHED_REPEATS_MAX)
             self._flush()
             self._query_all("", REPEATS_MAX)
-            self.outcome.costs["memory"] = max(memory_mb(pid, peak=True) for pid in self.server.pids)
             if self.server.cluster is not None:
                 self._restart(self.server.cluster)
-        if self.server.cluster is not None:
-            self.outcome.failed += self.server.cluster.complaints()[:5]
         return self.outcome
 
     def run_ingest(self) -> Outcome:
         """Measure only the writes, and check what they stored with one query of each kind."""
-        with self._noting_failure("run"):
+        with self._running():
             self._write()
             self._flush()
             with self._connect() as client:
                 for query in map(self.fleet.query, self.options.queries):
                     self._check(client, query, client.run(query), query.kind)
-            self.outcome.costs["memory"] = max(memory_mb(pid, peak=True) for pid in self.server.pids)
-        if self.server.cluster is not None:
-            self.outcome.failed += self.server.cluster.complaints()[:5]
         return self.outcome
 
     # --- measuring ----------------------------------------------------------------------------------------------------
+
+    @contextmanager
+    def _running(self) -> Iterator[None]:
+        """Record a failure of the block, the peak memory and the errors in the nodes' logs."""
+        with self._noting_failure("run"):
+            yield
+            self._note_peak_memory()
+        if self.server.cluster is not None:
+            self.outcome.failed += self.server.cluster.complaints()[:5]
+
+    def _note_peak_memory(self) -> None:
+        peak = max(memory_mb(pid, peak=True) for pid in self.server.pids)
+        self.outcome.costs["memory"] = max(self.outcome.costs.get("memory", 0), peak)
 
     def _connect(self, number: int = 0) -> Any:
         port = self.server.ports[number % len(self.server.ports)]
@@ -264,7 +272,7 @@ class Run:
             result = client.run(query)
         self._check(client, query, result, phase)
         costs[phase], results = costs[f"first {phase}"], []
-        if costs[phase] < 1_000 * max(2, 2 * budget_s):
+        if costs[phase] < max(REPEATED_QUERY_MS_MAX, 2_000 * budget_s):
             del costs[phase]
             queries = [
                 self.fleet.query(kind) for _ in range(min(repeats_max, 1 + RESULT_BYTES_MAX // (1 + len(result))))
@@ -282,6 +290,7 @@ class Run:
 
     def _restart(self, cluster: Any) -> None:
         """Measure a clean stop, and the time from the start to the first result. Then check every kind again."""
+        self._note_peak_memory()
         began = time.monotonic()
         cluster.stop()
         stopped = time.monotonic()
@@ -296,8 +305,6 @@ class Run:
                     result = client.run(query)
                 self._check(client, query, result, f"restarted {kind}")
                 self._report(f"restarted {kind}")
-        peak = max(memory_mb(pid, peak=True) for pid in self.server.pids)
-        self.outcome.costs["memory"] = max(self.outcome.costs["memory"], peak)
 
 
 def _terms(cluster: Any) -> int:
