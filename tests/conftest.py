@@ -1,4 +1,4 @@
-"""Fixtures that the tests of several packages share: clusters of real processes, and modules of the tests by their path."""
+"""Shared fixtures: clusters of real processes, and modules of the tests by their path."""
 
 import gc
 import importlib.util
