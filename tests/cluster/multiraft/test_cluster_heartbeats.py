@@ -116,8 +116,12 @@ def test_steady_reads_at_followers_cause_no_election(seed: int) -> None:
 
     async def main() -> None:
         cluster, watch = await quiet_cluster(seed, group_count=2)
-        for node, driver in cluster.drivers.items():
-            driver._tick_at += node * TICK_S / 3  # real nodes do not tick at the same moment
+        for node in (2, 3):  # so that the nodes tick at different moments
+            await cluster.crash(node)
+            await asyncio.sleep(TICK_S / 3)
+            await cluster.start_node(node)
+        await all_led(cluster)
+        await asyncio.sleep(3)
         followers = [(d, group) for d in cluster.drivers.values() for group in d.groups.values() if not group.leads]
         cluster.delivered.clear()
         watch.changes = 0
