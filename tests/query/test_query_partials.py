@@ -67,6 +67,20 @@ def expected(function: str, cells: list[tuple[int, Any]]) -> Any:
     }[function]
 
 
+def is_sum_of(total: float, values: list[Any]) -> bool:
+    """A double-double's error applies before the final rounding, so it can decide a near tie."""
+    exact, error = sum(map(Fraction, values)), sum(abs(Fraction(value)) for value in values) / 10**28
+    return float(exact - error) <= total <= float(exact + error)
+
+
+def test_a_sum_near_a_rounding_tie_is_one_of_its_neighbours() -> None:
+    values = [2.0, 2.0**53 - 1, 1e-86]
+    state = partials.of_points(np.arange(3), Column.of(DataType.DOUBLE, values), np.array([0]), np.array([2]), ALL)
+    assert is_sum_of(finish("sum", state).tolist()[0], values)
+    assert not is_sum_of(2.0**53 - 1, values)
+    assert not is_sum_of(2.0**53, [2.0**53, 2.0])
+
+
 @some.composite
 def windows(draw: Any) -> list[tuple[int, int]]:
     edges = sorted(draw(some.lists(some.integers(-50, 50), min_size=2, max_size=12, unique=True)))
@@ -103,9 +117,9 @@ def test_states_of_points_are_those_of_python(kind: DataType, data: Any) -> None
                 pairs = [(a, b) for a, b in zip(want, got, strict=True) if a is not None]
                 assert all(math.isclose(a, b, rel_tol=1e-15, abs_tol=1e280) for a, b in pairs)
             elif function in ("sum", "sum_or_zero"):
-                scale = float(sum(abs(Fraction(value)) for _, value in points)) * 1e-28
-                pairs = [(a, b) for a, b in zip(want, got, strict=True) if a is not None or b is not None]
-                assert all(abs(a - b) <= scale for a, b in pairs), (want, got)
+                assert [value is None for value in want] == [value is None for value in got]
+                for (low, high), total in zip(bounds, got, strict=True):
+                    assert total is None or is_sum_of(total, [value for time, value in points if low <= time <= high])
             else:
                 assert all(map(same, want, got)), (function, want, got)
 
