@@ -195,7 +195,11 @@ class SimulatedNetwork:
             self.trace("network", "connect", node, host, port, "refused")
             raise ConnectionRefusedError(errno.ECONNREFUSED, os.strerror(errno.ECONNREFUSED), f"{host}:{port}")
         mine = self._join(node, host, port, factory, listener)
-        await asyncio.sleep(self.delay_s())
+        try:
+            await asyncio.sleep(self.delay_s())
+        except asyncio.CancelledError:
+            mine.abort()  # as asyncio does: the caller never gets this connection
+            raise
         if mine.is_closing() and mine.broken:
             raise ConnectionResetError(errno.ECONNRESET, os.strerror(errno.ECONNRESET))
         return mine, mine.get_protocol()

@@ -548,3 +548,21 @@ def test_a_paused_node_stands_still_and_goes_on() -> None:
         simulation.restart("a")
         simulation.run_until(50.0)
         assert simulation.is_running("a")
+
+
+def test_a_cancelled_connect_leaves_no_connection_open() -> None:
+    with Simulation(1) as simulation:
+        simulation.network.faults.delay_ms = (100.0, 100.0)
+        simulation.add_node("a", serve)
+        client = simulation.world("client")
+
+        async def cancel_during_handshake() -> None:
+            await asyncio.sleep(0.1)
+            connecting = asyncio.ensure_future(connect(client, "a"))
+            await asyncio.sleep(0.15)
+            assert simulation.network.open_ends == 2
+            connecting.cancel()
+            await asyncio.sleep(1)
+
+        simulation.run(cancel_during_handshake())
+        assert simulation.network.open_ends == 0
