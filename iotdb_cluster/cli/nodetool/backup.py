@@ -29,7 +29,8 @@ _RESTORED = {
 def backup(asker: Asker, directory: str) -> None:
     """Back up the cluster to a new directory on the connected node"""
     result = _carried_out(asker, "backup", directory)
-    text = f"backup of {result.get('groups')} groups, {result.get('bytes', 0) / MIB:.1f} MiB, in {directory}"
+    groups = "1 group" if result.get("groups") == 1 else f"{result.get('groups')} groups"
+    text = f"backup of {groups}, {result.get('bytes', 0) / MIB:.1f} MiB, in {directory}"
     asker.show(result, [text])
 
 
@@ -73,7 +74,8 @@ def _carried_out(asker: Asker, command: str, directory: str) -> dict[str, Any]:
     number = state["job"]
     with progress(quiet=asker.as_json) as shown:
         while not state["ended"]:
-            shown.show(state)
+            if state["phase"] != "begins":  # the job has no total yet
+                shown.show(state)
             time.sleep(POLL_S)
             state = asker("job")
             if state["job"] != number:
