@@ -24,7 +24,8 @@ DATABASES = {"d08a80a": "root.plant", "51cbfc0": "root.alpha"}  # these have fil
 
 def extract(archive: Path, directory: Path) -> None:
     with tarfile.open(archive) as opened:
-        opened.extractall(directory, filter="data")
+        opened.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.4 added filters
+        opened.extractall(directory)
 
 
 def check_content(release: Path, questions: Path, cluster: Any, processes: ModuleType) -> None:

@@ -18,7 +18,8 @@ def test_a_node_of_another_unit_opens_whole_and_moves_by_a_backup(
 ) -> None:
     home, backup = tmp_path / "home", str(tmp_path / "backup")
     with tarfile.open(DATA / f"{unit}.tar.xz") as archive:
-        archive.extractall(home, filter="data")
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.4 added filters
+        archive.extractall(home)
     with processes.Processes(home, timestamp_precision=unit) as cluster:
         words = ("-p", str(cluster.ports[0]), "-format", "csv", "-disableISO8601", "-f", str(home / "questions.sql"))
         assert processes.run_tool("cli", *words).stdout == (DATA / f"{unit}.csv").read_text()

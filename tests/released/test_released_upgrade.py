@@ -28,7 +28,8 @@ def previous_tree(tmp_path: Path) -> Path:
     if archive.returncode:
         pytest.skip(f"this checkout does not have commit {PREVIOUS_RELEASE}")
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as opened:
-        opened.extractall(tmp_path / "previous", filter="data")
+        opened.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.4 added filters
+        opened.extractall(tmp_path / "previous")
     return tmp_path / "previous"
 
 
