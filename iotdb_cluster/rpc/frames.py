@@ -12,6 +12,7 @@ from typing import cast
 
 from iotdb_cluster.common.limits import KIB, RECEIVE_BYTES_MAX
 from iotdb_cluster.rpc.wire import Buffer
+from iotdb_cluster.runtime.tasks import shielded
 
 HEAD_BYTES = 4
 HELD_BYTES_MAX = 64 * KIB  # of frames that wait for the next loop turn, to share a write
@@ -102,7 +103,7 @@ class Frames(asyncio.Protocol):
     async def drained(self) -> None:
         """Wait until at most `output_bytes_max` bytes are unsent, or the connection is closed."""
         if self._writable is not None:
-            await asyncio.shield(self._writable)
+            await shielded(self._writable)
 
     def pause(self) -> None:
         """Stop reading from the socket until `resume`."""

@@ -45,6 +45,17 @@ async def cancelled(*tasks: asyncio.Future[Any]) -> None:
     await asyncio.gather(*tasks, return_exceptions=True)
 
 
+async def shielded(work: Awaitable[T]) -> T:
+    """Return the result of work that continues if the caller is cancelled. Its owner must keep a reference to it.
+
+    From Python 3.14 on, `asyncio.shield` reports a later exception to the loop even if the owner handles it.
+    """
+    future = asyncio.ensure_future(work)
+    if not future.done():
+        await asyncio.wait([future])
+    return future.result()
+
+
 async def completes(work: Awaitable[object], timeout_ms: float) -> bool:
     """Wait for an event, at most for this time. Returns whether it came."""
     try:

@@ -72,6 +72,9 @@ class _Handle(asyncio.TimerHandle):
         self._cancelled = True
         self._callback = self._args = None
 
+    def __repr__(self) -> str:
+        return f"<callback {self._callback!r} of {self.run}>"
+
 
 class VirtualLoop(asyncio.BaseEventLoop):
     """Time is in virtual seconds from 0. Callbacks and tasks of a node run that has died are dropped.

@@ -15,6 +15,7 @@ from typing import Any, Final, TypeVar
 
 from iotdb_cluster.common.errors import check
 from iotdb_cluster.runtime.cancellation import Abandoned, Work
+from iotdb_cluster.runtime.tasks import shielded
 from iotdb_cluster.runtime.world import Pool, World
 from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 from iotdb_cluster.simulation.loop import NODE_RUN, NodeRun, VirtualLoop
@@ -85,7 +86,7 @@ class SimulatedWorkers:
         call = partial(long.run, work) if pool is Pool.LONG else work
         running: asyncio.Future[T] = self._loop.run_later(call, *args, before=before, after=after)
         try:
-            return await asyncio.shield(running)
+            return await shielded(running)
         except asyncio.CancelledError:
             long.abandon()
             for _ in range(CANCELS_MAX):

@@ -33,7 +33,7 @@ from iotdb_cluster.common.limits import (
 from iotdb_cluster.common.packing import pack, unpack
 from iotdb_cluster.data.copies import CopiedFile
 from iotdb_cluster.data.group import DataGroup
-from iotdb_cluster.runtime.tasks import cancelled
+from iotdb_cluster.runtime.tasks import cancelled, shielded
 from iotdb_cluster.runtime.world import File, World
 from iotdb_cluster.storage import PinnedUnit, UnitId
 
@@ -262,7 +262,7 @@ class Fetcher:
             while flying:
                 await self._take(node, *flying.popleft(), fetched, ending)
             while ending:
-                await asyncio.shield(ending[0])
+                await shielded(ending[0])
                 ending.popleft()
         finally:
             if ending:  # the workers must not interfere with a later attempt on the same files
@@ -306,7 +306,7 @@ class Fetcher:
         if piece.offset + piece.length == piece.target.wanted.size:
             ending.append(asyncio.ensure_future(self._node.world.workers.run(piece.target.finish)))
             while len(ending) > (0 if self._bandwidth.busy else COPY_SYNCS_IN_FLIGHT):
-                await asyncio.shield(ending[0])
+                await shielded(ending[0])
                 ending.popleft()
 
     async def end(self, node: int, copy: int, broken: BrokenFile | None = None) -> None:

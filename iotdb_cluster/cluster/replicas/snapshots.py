@@ -28,7 +28,7 @@ from iotdb_cluster.common.limits import SNAPSHOT_PIECE_BYTES, SNAPSHOT_PIECES_IN
 from iotdb_cluster.data.copies import CopiedFile, GroupCopy
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.raft import Message, Snapshot
-from iotdb_cluster.runtime.tasks import cancelled
+from iotdb_cluster.runtime.tasks import cancelled, shielded
 from iotdb_cluster.runtime.world import World
 
 logger = logging.getLogger(__name__)
@@ -140,7 +140,7 @@ class SnapshotSender:
         self._takings.add(taking)
         taking.add_done_callback(self._takings.discard)
         try:
-            return await asyncio.shield(taking)
+            return await shielded(taking)
         except asyncio.CancelledError:
             taking.add_done_callback(self._release)
             raise

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import base64
 import re
 from collections.abc import Awaitable, Callable, Coroutine
@@ -19,6 +18,7 @@ from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.common.outcomes import outcome_of
 from iotdb_cluster.rpc.handler import Session
+from iotdb_cluster.runtime.tasks import shielded
 from iotdb_cluster.server.http.rest import Clients, Refused
 from iotdb_cluster.server.http.rest.calls import update
 from iotdb_cluster.tables.errors import TableStatus
@@ -150,7 +150,7 @@ async def _run(site: Site, path: str, session: Session, work: Callable[[Clients]
         await clients.counted(path, session, work(clients))
 
     try:
-        await asyncio.shield(site.on_node(counted()))
+        await shielded(site.on_node(counted()))
     except CallerError:
         raise
     except Exception as error:

@@ -33,6 +33,7 @@ from iotdb_cluster.common.limits import (
     WEB_SMALL_BODY_BYTES,
 )
 from iotdb_cluster.rpc.handler import Session
+from iotdb_cluster.runtime.tasks import shielded
 from iotdb_cluster.runtime.tls import Tls, is_encrypted
 from iotdb_cluster.runtime.world import Network
 from iotdb_cluster.server.http.console_routes import Watched, add_console
@@ -201,7 +202,7 @@ class _Site:
             return await clients.counted(path, session, call.run(clients, session, asked))
 
         if not call.is_query:  # what has begun to be written is completed, also where the client goes
-            return call.write(await asyncio.shield(self._node_loop.run(run())))
+            return call.write(await shielded(self._node_loop.run(run())))
         result = await self._node_loop.run(run())
         return await self._converted(getattr(result, "nbytes", 0), call.write, result)
 

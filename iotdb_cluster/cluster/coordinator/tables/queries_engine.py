@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.runtime.native_calls import preload
-from iotdb_cluster.runtime.tasks import Tasks
+from iotdb_cluster.runtime.tasks import Tasks, shielded
 from iotdb_cluster.runtime.world import Pool
 
 if TYPE_CHECKING:
@@ -58,7 +58,7 @@ class QueryEngine:
     async def release(self, connection: Connection) -> None:
         try:
             if not connection.is_closed:
-                await asyncio.shield(self._tasks.start(self._node.world.workers.run(connection.close, pool=Pool.SHORT)))
+                await shielded(self._tasks.start(self._node.world.workers.run(connection.close, pool=Pool.SHORT)))
         finally:
             self._open -= 1
             if not self._open:
