@@ -22,7 +22,7 @@ from iotdb_cluster.storage.reader import UnitReader
 from iotdb_cluster.storage.shared.files import SharedFiles
 from iotdb_cluster.storage.shared.parts import UnitFile
 from iotdb_cluster.storage.types import FileInfo, Position, StoreOptions, UnitId
-from iotdb_cluster.storage.unit import Sealed, Unit
+from iotdb_cluster.storage.unit import Sealed, Unit, folded_after_merge
 
 T = TypeVar("T")
 
@@ -278,14 +278,13 @@ class CompactionJob(SteppedWork, _FileJob):
         infos = [file.info for file in self._inputs]
         written = None
         if self._reader is not None:
-            stones = [stone.position for stone in self._reader.snapshot.tombstones]
             written = yield from self._write(
                 self._store.options.compaction_level,
                 COMPACTED_PAGE_ROWS,
                 self._merge,
                 min(info.low for info in infos),
                 max(info.high for info in infos),
-                max([*stones, *(info.folded for info in infos)]),
+                folded_after_merge(self._reader.snapshot.tombstones, infos),
             )
         removed = [number for number, info in self._unit.state.files.items() if info in infos]
         if self._publish(written, removed):

@@ -21,6 +21,14 @@ def settled_at(info: FileInfo) -> Position:
     return max(info.high, info.folded)
 
 
+def folded_after_merge(stones: Iterable[Tombstone], infos: Iterable[FileInfo]) -> Position:
+    """Return the position up to which tombstones are applied to all rows of files that are merged under `stones`.
+
+    After a restart, some of the files may have a tombstone applied that the log has not replayed yet.
+    """
+    return max([min(info.folded for info in infos), *(stone.position for stone in stones)])
+
+
 def in_force(stones: Iterable[Tombstone], infos: Iterable[FileInfo]) -> list[Tombstone]:
     """The tombstones, in the order of their positions, that still hide something of any of the files.
 

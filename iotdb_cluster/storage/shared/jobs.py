@@ -35,7 +35,7 @@ from iotdb_cluster.storage.memtable import Memtable
 from iotdb_cluster.storage.reader import UnitReader
 from iotdb_cluster.storage.shared.parts import FilePart, UnitFile
 from iotdb_cluster.storage.types import FileInfo, Position, UnitId
-from iotdb_cluster.storage.unit import Sealed, Unit
+from iotdb_cluster.storage.unit import Sealed, Unit, folded_after_merge
 
 
 @dataclass(slots=True)
@@ -216,9 +216,9 @@ class _Member:
     @classmethod
     def of(cls, unit: Unit, chosen: Choice, reader: UnitReader | None) -> _Member:
         infos = [file.info for file in chosen.files]
-        stones = [] if reader is None else [stone.position for stone in reader.snapshot.tombstones]
+        stones = () if reader is None else reader.snapshot.tombstones
         low, high = min(info.low for info in infos), max(info.high for info in infos)
-        return cls(unit, chosen.files, reader, _Rows(low, high, max([*stones, *(info.folded for info in infos)])))
+        return cls(unit, chosen.files, reader, _Rows(low, high, folded_after_merge(stones, infos)))
 
 
 class SharedCompactionJob(SteppedWork):

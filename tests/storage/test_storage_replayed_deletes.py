@@ -1,0 +1,64 @@
+"""Deletes that compaction has applied to only some files when the node restarts."""
+
+from __future__ import annotations
+
+import random
+from typing import Any
+
+import numpy as np
+import pytest
+
+from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
+from iotdb_cluster.simulation.disk import SimulatedDisk
+from iotdb_cluster.storage import MergeRequest, Store, UnitId
+
+DEVICE = "root.sg.d0"
+ROWS, DELETED = 20, (5, 24)  # rows of each of two files; the range has rows of both
+INTERVAL = 1_000
+
+
+def tablet(first: int) -> Tablet:
+    times = np.arange(first, first + ROWS)
+    return Tablet(DEVICE, shape_of(("a",), (DataType.INT64,)), times, [Column(DataType.INT64, times)])
+
+
+@pytest.mark.parametrize("unit_count", [1, 4], ids=["own files", "shared files"])
+def test_a_merge_before_the_replay_does_not_bring_deleted_points_back(tools: Any, unit_count: int) -> None:
+    disk, units = SimulatedDisk(random.Random(1)), [UnitId(1, partition) for partition in range(unit_count)]
+
+    def write(index: int, offset: int) -> None:
+        for unit in units:
+            store.write(unit, 1, index, [tablet(unit.partition * INTERVAL + offset)])
+
+    def delete() -> None:
+        for unit in units:
+            store.delete(unit, 1, 3, ".*", *(unit.partition * INTERVAL + bound for bound in DELETED))
+
+    def merge() -> None:
+        store.request_merge(MergeRequest.FULL)
+        assert tools.compact(store)
+        while tools.compact(store):
+            pass
+
+    store = Store.open(disk, "/s")
+    for unit in units:
+        store.open_unit(unit, (1, 0))
+    write(1, 0)
+    tools.flush(store)
+    write(2, ROWS)
+    flushes = store.seal(None)
+    delete()
+    merge()  # applies the unflushed delete to the first file only
+    for job in flushes:
+        job.run()
+        job.finish()
+
+    store = Store.open(disk, "/s")
+    merge()
+    delete()  # replayed from the log
+
+    for unit in units:
+        with store.reader(unit) as reader:
+            batches = reader.read(DEVICE, "a", DataType.INT64, tools.MIN, tools.MAX, True, 1_000)
+            offsets = [time - unit.partition * INTERVAL for times, _ in batches for time in times.tolist()]
+        assert offsets == [offset for offset in range(2 * ROWS) if not DELETED[0] <= offset <= DELETED[1]]
