@@ -47,11 +47,6 @@ class TableRows:
     columns: list[Column]
     remainders: Int64Array | None = None
 
-    def take(self, positions: Int64Array) -> TableRows:
-        columns = [column[positions] for column in self.columns]
-        remainders = None if self.remainders is None else self.remainders[positions]
-        return TableRows(self.table, self.shape, self.categories, self.times[positions], columns, remainders)
-
 
 def with_remainders(tablet: Tablet, remainders: Int64Array) -> Tablet:
     shape = client_shape((*tablet.shape.measurements, REMAINDER), (*tablet.shape.client_types, ClientType.INT32))

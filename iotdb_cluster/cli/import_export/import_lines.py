@@ -71,7 +71,7 @@ class _Import:
         stored = refused = truncated = 0
         with closing(RejectedRows(source, "", append=False)) as rejected:
             for text, first_line, parsed, rejections in _chunks(source, self._clock):
-                self._collisions.reject(parsed, None, rejections)
+                self._collisions.reject(parsed, rejections)
                 for lines in sorted(parsed, key=lambda lines: lines.numbers[0]):
                     self._write(lines, rejections)
                     stored += int(np.count_nonzero(lines.accepted))

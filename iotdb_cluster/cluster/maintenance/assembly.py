@@ -21,7 +21,7 @@ from iotdb_cluster.cluster.replicas import (
     SnapshotSender,
     StepDown,
 )
-from iotdb_cluster.cluster.serving import PointServing, SchemaServing, WriteServing
+from iotdb_cluster.cluster.serving import ComparedInserts, PointServing, SchemaServing, WriteServing
 
 
 class Maintenance:
@@ -43,7 +43,7 @@ class Maintenance:
         node.endings.push_async_callback(self.sender.close)
         guard = AdmissionControl(node.settings, checkpointer.memory_bytes, node.id, gossip.free_bytes)
         self.compaction = Compaction(node, checkpointer, guard.lacks_space)
-        WriteServing(node, guard)
+        ComparedInserts(node, WriteServing(node, guard))
         replicas.connect(self.sender, receiver, guard, ForcedRecovery(node, checkpointer.checkpoint))
         replicas.on_close(
             lambda number: self.points.end_group(number, "its data moved to other nodes"),

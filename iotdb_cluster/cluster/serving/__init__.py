@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from iotdb_cluster.cluster.serving.compared_inserts import ComparedInserts
 from iotdb_cluster.cluster.serving.points import PointServing
 from iotdb_cluster.cluster.serving.schema import SchemaServing
 from iotdb_cluster.cluster.serving.writes import WriteServing
 
 __all__ = [
+    "ComparedInserts",
     "PointServing",
     "SchemaServing",
     "WriteServing",

@@ -101,7 +101,7 @@ class PointServing:
                     raise
                 continue
             except CorruptData as damage:
-                raise self._unreadable(number, damage) from None
+                raise corruption_error(self._node, number, damage) from None
             pins.callback(reader.close)
             units.append(Unit.of_shard(reader, key, interval))
         return units
@@ -122,22 +122,13 @@ class PointServing:
                     self._account(pins).run, _compute, units, request, pool=Pool.LONG
                 )
             except CorruptData as damage:
-                raise self._unreadable(asked.group, damage) from None
+                raise corruption_error(self._node, asked.group, damage) from None
 
     def _account(self, pins: ExitStack) -> Account:
         """Open an account in the node's query budget, which is closed together with the pins."""
         account = Account(self._node.query_budget, self._node.settings)
         pins.callback(account.close)
         return account
-
-    def _unreadable(self, number: int, damage: CorruptData) -> CallerError:
-        """The error for damaged data: the caller retries until another member leads, or the unit is repaired."""
-        logger.warning("group %d: a read found corrupt data: %s", number, damage)
-        if self._node.machines[number].alone:
-            return CallerError(Status.INTERNAL_SERVER_ERROR, f"a file is corrupt, and there is no other copy: {damage}")
-        return NotReady(
-            f"group {number}: a file of this replica is corrupt and being repaired from another replica: try again"
-        )
 
     async def open_scan(self, asked: ReadPoints, deadline: Deadline) -> messages.Cursor:
         request = await self._request(asked)
@@ -173,7 +164,7 @@ class PointServing:
         except CorruptData as damage:
             self._end(number)
             # With other copies, the coordinator starts the statement again if the client has no rows yet.
-            raise self._unreadable(cursor.group, damage) from None
+            raise corruption_error(self._node, cursor.group, damage) from None
         except BaseException:
             self._end(number)
             raise
@@ -234,6 +225,16 @@ class PointServing:
     def close(self) -> None:
         for number in list(self._cursors):
             self._end(number)
+
+
+def corruption_error(node: NodeContext, number: int, damage: CorruptData) -> CallerError:
+    """Return the error for corrupt data: the caller retries until another member leads, or the unit is repaired."""
+    logger.warning("group %d: a read found corrupt data: %s", number, damage)
+    if node.machines[number].alone:
+        return CallerError(Status.INTERNAL_SERVER_ERROR, f"a file is corrupt, and there is no other copy: {damage}")
+    return NotReady(
+        f"group {number}: a file of this replica is corrupt and being repaired from another replica: try again"
+    )
 
 
 def _pull_one(rows: Iterator[RowBatch]) -> tuple[bytes, bool]:

@@ -143,14 +143,14 @@ class WriteServing:
             if accepted is not None:
                 return accepted
         group = replica_that_leads(self._node.driver, number)
-        await self._slow_down(group, payloads, deadline)
-        refusals = [await self._refusal(group, payload, deadline) for payload in payloads]
+        await self.slow_down(group, payloads, deadline)
+        refusals = [await self.refusal(group, payload, deadline) for payload in payloads]
         taken = [payload for payload, refusal in zip(payloads, refusals, strict=True) if refusal is None]
         futures = self._node.driver.propose(group, taken) if taken else []
-        outcomes = iter(await self._applied(group, futures, deadline))
+        outcomes = iter(await self.applied(group, futures, deadline))
         return [(None, refusal) if refusal is not None else next(outcomes) for refusal in refusals]
 
-    async def _applied(self, group: Group, futures: Sequence[asyncio.Future[Outcome]], deadline: Deadline) -> Outcomes:
+    async def applied(self, group: Group, futures: Sequence[asyncio.Future[Outcome]], deadline: Deadline) -> Outcomes:
         """(value, error) of each proposal, as soon as all are applied."""
         timer = self._loop.call_later(max(0.0, deadline.left_ms) / 1000, _expire, group, futures)
         found: Outcomes = []
@@ -187,7 +187,7 @@ class WriteServing:
                 joined = self._rounds.enqueue(released, size)
                 await (asyncio.sleep(0) if released.done() else released)  # in the same loop turn as the others
             futures = self._append_inserts(group, payloads, blocks)
-            return None if futures is None else await self._applied(group, futures, deadline)
+            return None if futures is None else await self.applied(group, futures, deadline)
         finally:
             if joined is not None:
                 self._rounds.finish(joined)
@@ -209,7 +209,7 @@ class WriteServing:
         except CallerError:
             return None
 
-    async def _slow_down(self, group: Group, payloads: Sequence[bytes], deadline: Deadline) -> None:
+    async def slow_down(self, group: Group, payloads: Sequence[bytes], deadline: Deadline) -> None:
         """Delay a call with points for slots that are written faster than their move can copy them."""
         slowed = self._node.machines[group.id].slowed if group.id else {}
         if slowed:
@@ -218,7 +218,7 @@ class WriteServing:
             delays = [slowed.get(unit.slot, 0.0) for unit in units]
             await asyncio.sleep(min(max(delays, default=0.0), deadline.left_ms / 2) / 1000)
 
-    async def _refusal(self, group: Group, payload: bytes, deadline: Deadline) -> CallerError | None:
+    async def refusal(self, group: Group, payload: bytes, deadline: Deadline) -> CallerError | None:
         """Why an entry must not be proposed. Raises NotLeader where leadership was lost while the entry waited."""
         if not group.id:
             return None

@@ -21,6 +21,7 @@ from iotdb_cluster.cluster.transport.proposals import (
 from iotdb_cluster.cluster.transport.request_ids import RequestIds
 from iotdb_cluster.cluster.transport.shard_messages import (
     DIGEST_PAGE,
+    INSERT_COMPARED,
     SHARD_DEVICES,
     SHARD_SURVEY,
     DigestPage,
@@ -34,6 +35,7 @@ from iotdb_cluster.cluster.transport.wait_report import Waits
 __all__ = [
     "DIGEST_PAGE",
     "GROUP",
+    "INSERT_COMPARED",
     "SHARD_DEVICES",
     "SHARD_SURVEY",
     "Answer",

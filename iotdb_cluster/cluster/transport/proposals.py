@@ -71,13 +71,15 @@ class ProposedEntry:
     """`payload(id)`: the entry's bytes under that request id.
 
     Inserts have `open_unit`, which opens the units that are closed, and the `blocks` of which the entry is made. A
-    `divisible` one does not wait for a unit: it is refused, so that others that share the entry can go on.
+    `divisible` one does not wait for a unit: it is refused, so that others that share the entry can go on. Another
+    `method` is only for `propose_once`, without `blocks`.
     """
 
     payload: Callable[[RequestId], bytes]
     open_unit: Callable[[], Awaitable[None]] | None = None
     blocks: BlocksByUnit | None = None
     divisible: bool = False
+    method: Method[memoryview, Any] = PROPOSE
 
 
 class Proposals:
@@ -166,6 +168,7 @@ class Proposals:
         pause_ms = float(PAUSE_MS_FIRST)
         step = step_after(refusal)
         open_unit, divisible = (None, False) if entry is None else (entry.open_unit, entry.divisible)
+        method = PROPOSE if entry is None else entry.method
         while step in (Step.ASK, Step.WAIT, Step.OPEN):
             if divisible and step is not Step.ASK and not doubt.open:
                 break
@@ -184,7 +187,7 @@ class Proposals:
                     await asyncio.sleep(pause_ms / 1000)
                     pause_ms = min(pause_ms * 2, PAUSE_MS_MAX)
                 number = group()
-                return await self._ask(PROPOSE, number, GROUP.pack(number) + payload, doubt, deadline)
+                return await self._ask(method, number, GROUP.pack(number) + payload, doubt, deadline)
             except CallerError as error:
                 refusal, step = error, step_after(error)
             if step is Step.ASK:  # it was asked until the deadline

@@ -52,3 +52,5 @@ class OfShard(Message, frozen=True):
 SHARD_SURVEY = Method("shard survey", OfDatabase, ShardSurvey, read=True, level=lambda _: FLEET_LEVEL)
 SHARD_DEVICES = Method("shard devices", OfShard, list[int], read=True, level=lambda _: FLEET_LEVEL)
 DIGEST_PAGE = Method("digest page", ReadDigestPage, DigestPage, read=True, level=lambda _: FLEET_LEVEL)
+# Request: as for `PROPOSE`, with an INSERT of one tablet. Response: the rows that collide; all others are stored.
+INSERT_COMPARED = Method("insert compared", memoryview, list[int], level=lambda _: FLEET_LEVEL)

@@ -1,4 +1,4 @@
-"""Rejects lines that would overwrite a point that is not stored yet; `stored_rows` compares with the stored ones.
+"""Rejects lines that would overwrite a point of the same request or import; see also `stored_rows`.
 
 Each point gets a 64-bit fingerprint: the upper bits identify its cell in the table, and the lower bits its variant, the
 nanoseconds cut off its timestamp. Two points collide if they have the same cell and different variants.
@@ -6,7 +6,7 @@ nanoseconds cut off its timestamp. Two points collide if they have the same cell
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Sequence
+from collections.abc import Sequence
 
 import numpy as np
 
@@ -32,48 +32,41 @@ def _mixed(values: Array) -> Array:
 class _Fingerprints:
     """`row_hashes` has an entry for each line; `rows`, `cells` and `variants` have one for each field value."""
 
-    def __init__(self, lines: Lines, scope: Hashable) -> None:
+    def __init__(self, lines: Lines) -> None:
         is_tag = lines.is_tag()
         tags, fields = np.flatnonzero(is_tag), np.flatnonzero(~is_tag)
         names = np.array([hash(key.name) for key in lines.keys], np.int64)
         tag_values = np.fromiter(map(hash, lines.strings(lines.values[tags]).tolist()), np.int64, len(tags))
-        self.row_hashes = _mixed(lines.times ^ hash((scope, lines.measurement)))
+        self.row_hashes = _mixed(lines.times ^ hash(lines.measurement))
         np.add.at(self.row_hashes, lines.rows[tags], _mixed(tag_values + 3 * names[lines.columns[tags]]))
         self.rows, columns = lines.rows.take(fields), lines.columns.take(fields)
         self.cells = self.row_hashes.take(self.rows) + names.take(columns)
         self.variants = lines.remainders.astype(np.int32).take(self.rows)
 
 
-class Collisions:
-    """Finds every collision within one call, and collisions with recent calls as far as a fixed-size cache reaches.
+def reject_collisions(parsed: Sequence[Lines], rejections: Rejections) -> None:
+    """Reject the later line of each collision within one request."""
+    _reject_within(parsed, list(map(_Fingerprints, parsed)), rejections)
 
-    Threads may share it: a race can only lose cache entries.
-    """
+
+class Collisions:
+    """Finds every collision within one call, and collisions with recent calls as far as a fixed-size cache reaches."""
 
     def __init__(self) -> None:
         self._recent = np.zeros(RECENT_POINTS_MAX, np.int64)  # indexed by the lower bits of a cell
 
-    def reject(self, parsed: Sequence[Lines], scope: Hashable, rejections: Rejections) -> list[Array]:
-        """Reject the later line of each collision, and return the cached cells. Different scopes never collide."""
-        prints = [_Fingerprints(lines, scope) for lines in parsed]
+    def reject(self, parsed: Sequence[Lines], rejections: Rejections) -> None:
+        """Reject the later line of each collision."""
+        prints = list(map(_Fingerprints, parsed))
         for lines, own in zip(parsed, prints, strict=True):
             difference = self._recent.take(own.cells & _VARIANT_MASK) ^ (own.cells & ~_VARIANT_MASK | own.variants)
             if (collides := (difference > 0) & (difference <= _VARIANT_MASK)).any():
                 lines.reject(own.rows[collides], time_collision(), rejections)
         _reject_within(parsed, prints, rejections)
-        cached = []
         for lines, own in zip(parsed, prints, strict=True):
             kept: slice | BoolArray = slice(None) if lines.accepted.all() else lines.accepted[own.rows]
             cells = own.cells[kept]
             self._recent[cells & _VARIANT_MASK] = cells & ~_VARIANT_MASK | own.variants[kept]
-            cached.append(cells)
-        return cached
-
-    def evict(self, cached: Sequence[Array]) -> None:
-        """Remove the cells that `reject` returned, once their points are stored or have failed."""
-        for cells in cached:
-            slots = cells & _VARIANT_MASK
-            self._recent[slots[(self._recent.take(slots) ^ cells) >> _VARIANT_BITS == 0]] = 0
 
 
 def _reject_within(parsed: Sequence[Lines], prints: Sequence[_Fingerprints], rejections: Rejections) -> None:

@@ -3,18 +3,20 @@
 import asyncio
 import re
 from collections.abc import Iterator
+from functools import partial
 from unittest.mock import patch
 
 import pytest
 
-from iotdb_cluster.cluster.coordinator.read.reads import StatementReads
-from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, CorruptData
 from iotdb_cluster.common.outcomes import outcome_of
+from iotdb_cluster.storage.device_scan import scan_devices
 from tests.cluster.operations.test_cluster_restore import SETTINGS, files_below, run_job, target_with
 from tests.cluster.trial import Trial
 from tests.tables.sessions import SqlSession
 
 DAY_NS = 86_400 * 10**9
+SCAN = "iotdb_cluster.tables.line_protocol.stored_rows.scan_devices"
 
 
 async def rejected_lines(sql: SqlSession, body: str) -> list[int]:
@@ -74,7 +76,7 @@ def test_only_the_colliding_lines_of_a_request_are_rejected(trial: Trial) -> Non
 
     assert send(trial, 1, "\n".join(line(number, 1, 5) for number in range(1, 41))) == []
     second = "\n".join(line(number, 2, 5 if number % 2 else number % 4 * 3) for number in range(1, 61))
-    with patch("iotdb_cluster.tables.row_scans.SCAN_BATCH_BYTES", 50):
+    with patch(SCAN, partial(scan_devices, slice_cells=10)):
         assert send(trial, 2, second) == list(range(2, 41, 2))
     assert SqlSession(trial)("SELECT a, count(*) FROM m GROUP BY a ORDER BY a") == [(1, 20), (2, 40)]
 
@@ -93,7 +95,7 @@ def test_a_rejected_or_deleted_point_does_not_block_others(trial: Trial) -> None
     assert SqlSession(trial)("SELECT * FROM m") == [(0, 4)]
 
 
-@pytest.mark.parametrize(("node", "second"), [(1, "m a=2 2"), (2, "M a=2 1"), (2, "m A=2 1")])
+@pytest.mark.parametrize(("node", "second"), [(1, "m a=2 2"), (2, "m a=2 2"), (2, "M a=2 1"), (2, "m A=2 1")])
 def test_one_of_two_concurrent_requests_wins(trial: Trial, node: int, second: str) -> None:
     async def both() -> list[list[int]]:
         first = rejected_lines(SqlSession(trial, 1), "m a=1 1")
@@ -116,11 +118,19 @@ def test_the_first_line_decides_the_spelling_in_a_table_from_sql(trial: Trial) -
 
 
 def test_only_tables_with_truncated_timestamps_are_read_before_a_write(trial: Trial) -> None:
-    with patch.object(StatementReads, "answer", side_effect=CallerError(Status.QUERY_PROCESS_ERROR, "unreadable")):
-        assert send(trial, 1, "m a=1 1000000\nm a=2") == []
+    with patch(SCAN, side_effect=CorruptData("unreadable")):
+        assert send(trial, 1, "m a=1 1000000\nm a=2 2000000") == []
         with pytest.raises(CallerError, match="unreadable") as failure:
             send(trial, 1, "m a=1 1000001")
     assert not outcome_of(failure.value).is_final
+
+
+def test_lines_without_timestamps_are_compared_but_do_not_mark_the_table(trial: Trial) -> None:
+    for node, rejected in (1, []), (2, [1]):
+        with patch.object(trial.nodes[node].context.world.clock, "wall_ns", return_value=5 * 10**6 + node):
+            assert send(trial, node, f"m a={node}") == rejected
+    assert SqlSession(trial)("SELECT * FROM m") == [(5, 1)]
+    assert not trial.state().tables.get("plant", "m").has_truncated_times
 
 
 def test_collisions_are_found_after_a_restart_and_a_restore() -> None:

@@ -223,7 +223,7 @@ def test_exact_timestamps_are_not_truncated() -> None:
 def test_distinct_points_do_not_overwrite_each_other(second: str, collides: bool, together: bool) -> None:
     collisions, rejections, first = Collisions(), Rejections(), "m,t=x a=1 1000000\n"
     for body in [first + second] * 2 if together else [first, "\n" + second, first]:
-        collisions.reject(parse(body.encode(), Clock(1, "ms", NOW), rejections), "db", rejections)
+        collisions.reject(parse(body.encode(), Clock(1, "ms", NOW), rejections), rejections)
     assert set(numbers_of(rejections)) == ({2} if collides else set())
 
 

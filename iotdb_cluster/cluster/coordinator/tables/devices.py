@@ -15,7 +15,6 @@ from iotdb_cluster.cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.cluster.coordinator.tables.attributes import AttributeWriter, Values
 from iotdb_cluster.cluster.coordinator.tables.queries import TableQueries
 from iotdb_cluster.cluster.coordinator.tables.results import columns_result, rows_result
-from iotdb_cluster.cluster.coordinator.tables.truncated_rows import advance
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.columns import ClientType, Column, DataType, Int64Array, pick
 from iotdb_cluster.common.errors import CallerError
@@ -66,9 +65,9 @@ class TableDevices:
         node, session = self._node, call.session
         deadline = node.deadline(call.timeout_ms or node.settings.query_timeout_ms)
         reads = StatementReads(self._services, deadline, node.world.clock.wall_ms(), session.client, session.user)
-        ended, value = await node.world.workers.run(advance, steps, None, pool=Pool.SHORT)
+        ended, value = await node.world.workers.run(_advance, steps, None, pool=Pool.SHORT)
         while not ended:
-            ended, value = await node.world.workers.run(advance, steps, await reads.answer(value), pool=Pool.LONG)
+            ended, value = await node.world.workers.run(_advance, steps, await reads.answer(value), pool=Pool.LONG)
         result: T = value
         return result
 
@@ -181,3 +180,11 @@ class TableDevices:
         for start in range(0, len(patterns), PATTERNS_PER_DELETE):
             intent = DeleteIntent(kind, tuple(patterns[start : start + PATTERNS_PER_DELETE]), *times)
             await self._changes.delete_in(group, intent, self._deadline())
+
+
+def _advance(steps: Steps[Any], response: Any) -> tuple[bool, Any]:
+    """Return whether the computation has ended, and its result or its next request."""
+    try:
+        return False, steps.send(response)
+    except StopIteration as stop:
+        return True, stop.value

@@ -14,8 +14,8 @@ import numpy as np
 
 from iotdb_cluster.auth.table_privileges import Scope, TablePrivilege
 from iotdb_cluster.cluster.coordinator.tables.access import TableAccess, denial
-from iotdb_cluster.cluster.coordinator.tables.truncated_rows import INLINE_VALUES_MAX
 from iotdb_cluster.cluster.coordinator.tables.writer import Creates, TableWriter
+from iotdb_cluster.cluster.coordinator.write.parts import Failure
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.columns import Array
@@ -27,7 +27,7 @@ from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.changes import RecordLineSource
 from iotdb_cluster.tables.errors import TableStatus, semantic_error
-from iotdb_cluster.tables.line_protocol.collisions import Collisions
+from iotdb_cluster.tables.line_protocol.collisions import reject_collisions
 from iotdb_cluster.tables.line_protocol.fitting import NEW_TABLE, case_conflict, fit, table_rows
 from iotdb_cluster.tables.line_protocol.lines import Lines, Rejections
 from iotdb_cluster.tables.rows import TableRows
@@ -36,9 +36,10 @@ logger = logging.getLogger(__name__)
 T = TypeVar("T")
 
 INLINE_BODY_BYTES_MAX = 16 * KIB  # longer bodies are parsed on a worker thread
+INLINE_VALUES_MAX = 20_000  # more values are arranged on a worker thread
 SHORT_BODY_BYTES_MAX = 4 * MIB
 TABLES_AT_ONCE = 16  # of one request
-_MODULES = ("iotdb_cluster.tables.line_protocol.parser", "iotdb_cluster.tables.line_protocol.stored_rows")
+_PARSER = "iotdb_cluster.tables.line_protocol.parser"
 _STALE_COLUMNS = (TableStatus.TYPE_MISMATCH, TableStatus.CATEGORY_MISMATCH)
 
 
@@ -51,52 +52,35 @@ class LineWriter:
     def __init__(self, node: NodeContext, writer: TableWriter) -> None:
         self._node = node
         self._writer = writer
-        self._collisions: Collisions | None = None
+        self._has_parser = False
 
     async def write(self, user: str, database: str, body: bytes, unit_ns: int) -> None:
         """See `ClientHandler.insert_lines`."""
-        if self._collisions is None:
-            for module in _MODULES:
-                await self._node.world.workers.run(importlib.import_module, module, pool=Pool.SHORT)
-            self._collisions = self._collisions or Collisions()
-        node, collisions, rejections = self._node, self._collisions, Rejections()
+        node, rejections = self._node, Rejections()
+        if not self._has_parser:
+            await node.world.workers.run(importlib.import_module, _PARSER, pool=Pool.SHORT)
+            self._has_parser = True
         now_ns = node.world.clock.wall_ns()
-        parse = partial(
-            self._parse, body, unit_ns, now_ns, rejections, partial(collisions.reject, scope=(user, database))
-        )
+        parse = partial(self._parse, body, unit_ns, now_ns, rejections)
         pool = Pool.SHORT if len(body) <= SHORT_BODY_BYTES_MAX else Pool.LONG
-        is_inline = len(body) <= INLINE_BODY_BYTES_MAX
-        by_table, in_flight = parse() if is_inline else await node.world.workers.run(parse, pool=pool)
-        try:
-            await _Request(node, self._writer, user, database, rejections, now_ns).write(by_table)
-        finally:
-            if sum(map(len, in_flight)) <= INLINE_VALUES_MAX:
-                collisions.evict(in_flight)
-            else:
-                await node.world.workers.run(collisions.evict, in_flight, pool=pool)
+        by_table = parse() if len(body) <= INLINE_BODY_BYTES_MAX else await node.world.workers.run(parse, pool=pool)
+        await _Request(node, self._writer, user, database, rejections, now_ns).write(by_table)
         if rejections:
             raise await node.world.workers.run(_rejection, rejections, pool=Pool.SHORT)
 
-    def _parse(
-        self,
-        body: bytes,
-        unit_ns: int,
-        now_ns: int,
-        rejections: Rejections,
-        reject_collisions: Callable[..., list[Array]],
-    ) -> tuple[list[list[Lines]], list[Array]]:
-        """Return the lines of each table, and the cells to evict from `Collisions` after the write."""
+    def _parse(self, body: bytes, unit_ns: int, now_ns: int, rejections: Rejections) -> list[list[Lines]]:
+        """Return the lines of each table."""
         from iotdb_cluster.tables.line_protocol.parser import Clock, parse
 
         settings = self._node.settings
         clock = Clock(unit_ns, settings.timestamp_precision, now_ns, settings.influx_exact_timestamps)
         parsed = parse(body, clock, rejections)
-        is_truncated = any(lines.remainders.any() for lines in parsed)
-        in_flight = reject_collisions(parsed, rejections=rejections) if is_truncated else []
+        if any(lines.remainders.any() for lines in parsed):
+            reject_collisions(parsed, rejections)
         by_table: dict[str, list[Lines]] = {}
         for lines in sorted(parsed, key=lambda lines: lines.numbers[0]):
             by_table.setdefault(lines.table, []).append(lines)
-        return list(by_table.values()), in_flight
+        return list(by_table.values())
 
 
 def _rejection(rejections: Rejections) -> CallerError:
@@ -170,7 +154,7 @@ class _Request:
         return CreationDenied(f"the line has a new column. {denial(TablePrivilege.ALTER, scope)}")
 
     def _is_truncated(self, lines: Lines, indexes: Array) -> bool:
-        """Lines without a timestamp do not count: only concurrent requests can give them the same time."""
+        """Lines without a timestamp do not count: they are compared themselves, but do not slow down other lines."""
         remainders = lines.remainders[indexes]
         if not remainders.any():
             return False
@@ -203,6 +187,16 @@ class _Request:
             logger.warning("line protocol timestamps for %s are truncated: see docs/influx.md", rows.table)
         return matching()
 
+    async def _store(self, table: Table, rows: TableRows, remainders: Array) -> list[Failure]:
+        write = partial(self._writer.write, self._user)
+        if not table.has_truncated_times and not remainders.any():
+            failures = await write(rows, Creates.DATABASE, self._deadline())
+            current = self._node.meta.state.tables.get(*rows.table)
+            if current is None or not current.has_truncated_times:
+                return failures
+            # The table's first truncated timestamp arrived meanwhile. Writing again reports collisions with it.
+        return await write(replace(rows, remainders=remainders), Creates.DATABASE, self._deadline())
+
     async def _write(self, lines: Lines, *, may_refit: bool) -> bool:
         """Return False if another request has meanwhile created or spelled the table or a column differently."""
         scope = Scope(self._database, lines.table)
@@ -224,9 +218,7 @@ class _Request:
                 keys = tuple([columns[name].spelling or name for name in rows.shape.measurements])
                 if (table := await self._recorded(lines, indexes, rows, keys)) is None:
                     return False
-                if table.has_truncated_times:
-                    rows = replace(rows, remainders=lines.remainders[indexes])
-                failures = await self._writer.write(self._user, rows, Creates.DATABASE, self._deadline())
+                failures = await self._store(table, rows, lines.remainders[indexes])
                 errors = [(indexes if each.rows is None else indexes[each.rows], each.error) for each in failures]
             except CallerError as error:
                 errors = [(indexes, error)]

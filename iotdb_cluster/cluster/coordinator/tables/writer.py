@@ -12,17 +12,16 @@ from iotdb_cluster.cluster.coordinator.read.reads import ReadServices
 from iotdb_cluster.cluster.coordinator.tables.access import TableAccess, denial
 from iotdb_cluster.cluster.coordinator.tables.attributes import AttributeWriter
 from iotdb_cluster.cluster.coordinator.tables.definitions import change_catalog
-from iotdb_cluster.cluster.coordinator.tables.truncated_rows import compare_with_stored
 from iotdb_cluster.cluster.coordinator.write.parts import Failure
 from iotdb_cluster.cluster.coordinator.write.service import WriteService
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.cache import Cache
-from iotdb_cluster.common.columns import Shape, Tablet
+from iotdb_cluster.common.columns import Shape
 from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import Category, Table
-from iotdb_cluster.tables.errors import TableStatus, time_collision, unknown_column, unknown_database, unknown_table
+from iotdb_cluster.tables.errors import TableStatus, unknown_column, unknown_database, unknown_table
 from iotdb_cluster.tables.rows import TableRows, WritePlan, declared_columns, with_remainders, write_plan
 
 PLANS_MAX = 4_096
@@ -44,7 +43,6 @@ class TableWriter:
     def __init__(
         self, services: ReadServices, privileges: Privileges, writes: WriteService, attributes: AttributeWriter
     ) -> None:
-        self._services = services
         self._node = services.node
         self._catalog = services.catalog
         self._privileges = privileges
@@ -136,28 +134,11 @@ class TableWriter:
         await self._node.meta.barrier(deadline)  # without it, a node that lags would report a final error
 
     async def _write(self, plan: WritePlan, rows: TableRows, deadline: Deadline) -> list[Failure]:
-        tablet = await self._tablet(plan, rows)
-        if rows.remainders is None:
-            return await self._store(plan, rows, tablet, deadline)
-        collides, remainders = await compare_with_stored(self._services, plan.table, tablet, rows.remainders, deadline)
-        if not collides.any():
-            return await self._store(plan, rows, with_remainders(tablet, remainders), deadline)
-        failures, kept = [Failure(0, np.flatnonzero(collides), time_collision())], np.flatnonzero(~collides)
-        if len(kept):
-            rows = await self._node.world.workers.run(rows.take, kept, pool=Pool.SHORT)
-            tablet = with_remainders(await self._tablet(plan, rows), remainders[kept])
-            others = await self._store(plan, rows, tablet, deadline)
-            failures += [Failure(0, kept if each.rows is None else kept[each.rows], each.error) for each in others]
-        return failures
-
-    async def _tablet(self, plan: WritePlan, rows: TableRows) -> Tablet:
-        if len(rows.times) <= INLINE_ROWS_MAX:
-            return plan.tablet(rows)
-        return await self._node.world.workers.run(plan.tablet, rows, pool=Pool.SHORT)
-
-    async def _store(self, plan: WritePlan, rows: TableRows, tablet: Tablet, deadline: Deadline) -> list[Failure]:
         is_long, run = len(rows.times) > INLINE_ROWS_MAX, self._node.world.workers.run
-        failures = await self._writes.write_table_rows(tablet, deadline)
+        tablet = await run(plan.tablet, rows, pool=Pool.SHORT) if is_long else plan.tablet(rows)
+        if rows.remainders is not None:
+            tablet = with_remainders(tablet, rows.remainders)
+        failures = await self._writes.write_table_rows(tablet, deadline, compared=rows.remainders is not None)
         if plan.attributes:
             stored = np.ones(len(tablet), np.bool_)
             for failure in failures:

@@ -34,6 +34,7 @@ class WriteOptions(NamedTuple):
     user: str | None = None  # who must be allowed to create missing series; None: no check, and tables are writable
     widens: bool = False  # accept a narrower numeric type as for 1.0+ clients, whatever the dialect
     lenient: bool = False
+    compared: bool = False  # rows have remainders, and fail if they would overwrite a value of another timestamp
 
     @property
     def is_lenient(self) -> bool:

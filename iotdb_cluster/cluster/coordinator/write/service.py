@@ -43,7 +43,6 @@ from iotdb_cluster.sql.times import semantic_error
 ROW_COLUMNS_MAX = 65_535  # a log entry counts the columns of a row in 16 bits
 NAMES_CACHED_BYTES_MAX = 8 * MIB
 INSERTS_TOGETHER_MAX = 1_000  # untyped ones; more are written in several steps, between which other tasks run
-_OF_TABLES = WriteOptions(CURRENT_DIALECT)
 
 Errors = list[CallerError | None]
 
@@ -67,11 +66,12 @@ class WriteService:
             self._check_plausible(max([span_of(block)[1] for block in batch.blocks]))
         return await self._write_blocks(session, batch, options, deadline)
 
-    async def write_table_rows(self, tablet: Tablet, deadline: Deadline) -> list[Failure]:
+    async def write_table_rows(self, tablet: Tablet, deadline: Deadline, *, compared: bool) -> list[Failure]:
         """Write rows into the hidden storage group of a table. The caller has checked the table's privileges."""
         self._check_plausible(span_of(tablet)[1])
         self._privileges.require_writable()
-        return await self._writer.insert([tablet], self._node.world.clock.wall_ms(), deadline, _OF_TABLES)
+        options = WriteOptions(CURRENT_DIALECT, compared=compared)
+        return await self._writer.insert([tablet], self._node.world.clock.wall_ms(), deadline, options)
 
     async def write_query_result(self, request: Write, deadline: Deadline) -> None:
         """Write rows of SELECT INTO or a continuous query. Raises the most severe error; other rows are stored."""

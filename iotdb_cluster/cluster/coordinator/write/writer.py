@@ -11,6 +11,7 @@ import numpy as np
 
 from iotdb_cluster.cluster.coordinator.schema.auto_creation import AutoCreation
 from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog, Place
+from iotdb_cluster.cluster.coordinator.write.compared_entries import ComparedEntries
 from iotdb_cluster.cluster.coordinator.write.hot_devices import Heat
 from iotdb_cluster.cluster.coordinator.write.lanes import Lanes, Load
 from iotdb_cluster.cluster.coordinator.write.open_units import OpenUnits
@@ -54,6 +55,7 @@ class Writer:
         self._router = Router(catalog, creation)
         self._units = OpenUnits(node, catalog)
         self._entries = SharedEntries(node, self._units.open)
+        self._compared = ComparedEntries(node, self._units.open)
         self._lanes = Lanes(node, self._insert_calls, JOINED_LOAD_MAX, lambda _: "a write for several calls")
         self._losses: object = ()  # the accepted losses of data when the caches were last cleared
         self.took = Durations()  # each call
@@ -108,7 +110,7 @@ class Writer:
             failures += refused
             batch, moved = Batch(), False
             for wave in waves(parts):
-                for part, error in await self._write(wave, losses, deadline):
+                for part, error in await self._write(wave, losses, options, deadline):
                     if error is None:
                         self._count(part)
                     elif step_after(error) is Step.PLAN and deadline.left_ms > pause_ms:
@@ -239,7 +241,7 @@ class Writer:
     # --- writing ------------------------------------------------------------------------------------------------------
 
     async def _write(
-        self, parts: Sequence[Part], losses: object, deadline: Deadline
+        self, parts: Sequence[Part], losses: object, options: WriteOptions, deadline: Deadline
     ) -> list[tuple[Part, CallerError | None]]:
         """Write parts, with one call per data group. Return the part for each shard with its error or None.
 
@@ -249,6 +251,8 @@ class Writer:
         if self._clear_caches_after_loss() != losses:  # the call may have waited for the group that was recovered
             error = StaleSchema("data loss was accepted during the write: try again")
             return [(part, error) for part in parts]
+        if options.compared:
+            return [*outcomes, *await self._compared.write(placed, deadline)]
         by_owner: dict[int, list[tuple[Part, Place]]] = {}
         for part, place in placed:
             by_owner.setdefault(place.group, []).append((part, place))

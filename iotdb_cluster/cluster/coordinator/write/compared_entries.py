@@ -1,0 +1,77 @@
+"""Sends rows with truncated timestamps to their shards' leaders, which compare them with the stored rows."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+
+import numpy as np
+
+from iotdb_cluster.cluster.coordinator.schema.catalog import Place
+from iotdb_cluster.cluster.coordinator.write.parts import Batch, Part, within
+from iotdb_cluster.cluster.coordinator.write.shared_entries import OpenUnit, Placed, Written
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import INSERT_COMPARED, Deadline, ProposedEntry
+from iotdb_cluster.common.columns import Int64Array
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.request_ids import RequestId
+from iotdb_cluster.data.blocks import encoded_bytes
+from iotdb_cluster.data.cutting import take_rows
+from iotdb_cluster.data.entries import Header, encode_insert
+from iotdb_cluster.tables.errors import time_collision
+
+SHARDS_AT_ONCE = 32  # of one call
+
+
+class ComparedEntries:
+    """Gives each block its own entry, unlike `SharedEntries`: a leader does not compare blocks with each other."""
+
+    def __init__(self, node: NodeContext, open_unit: OpenUnit) -> None:
+        self._node = node
+        self._open_unit = open_unit
+
+    async def write(self, placed: Placed, deadline: Deadline) -> Written:
+        """Return the rows as new parts, each with its error. The blocks of a shard are written in order."""
+        by_shard: dict[tuple[int, int], list[tuple[Part, Place]]] = {}
+        for part, place in placed:
+            blocks = zip(part.batch.origins, part.batch.blocks, part.batch.rows, strict=True)
+            by_shard.setdefault((part.group.id, part.partition), []).extend(
+                (_part_with(part, Batch([origin], [block], [rows])), place) for origin, block, rows in blocks
+            )
+        pending, written = iter(by_shard.values()), Written()
+
+        async def write_pending() -> None:
+            for parts in pending:
+                for part, place in parts:
+                    written.extend(await self._write_block(part, place, deadline))
+
+        await asyncio.gather(*(write_pending() for _ in range(min(len(by_shard), SHARDS_AT_ONCE))))
+        return written
+
+    async def _write_block(self, part: Part, place: Place, deadline: Deadline) -> Written:
+        def payload(request: RequestId) -> bytes:
+            header = Header(request, part.group.id, place.slot, place.epoch, part.epoch, part.partition)
+            return encode_insert(header, part.batch.blocks)
+
+        open_unit = partial(self._open_unit, part.group, part.partition, deadline)
+        entry = ProposedEntry(payload, open_unit, method=INSERT_COMPARED)
+        try:
+            collisions = await self._node.proposals.propose_once(lambda: place.group, entry, deadline)
+        except CallerError as error:
+            return [(part, error)]
+        if not collisions:
+            return [(part, None)]
+        rejected = np.array(collisions, np.int64)
+        stored = np.delete(np.arange(len(part.batch.blocks[0])), rejected)
+        outcomes = (stored, None), (rejected, time_collision())
+        return [(_take(part, rows), outcome) for rows, outcome in outcomes if len(rows)]
+
+
+def _take(part: Part, rows: Int64Array) -> Part:
+    """Return some rows of a part that has one block."""
+    batch = part.batch
+    return _part_with(part, Batch(batch.origins, [take_rows(batch.blocks[0], rows)], [within(batch.rows[0], rows)]))
+
+
+def _part_with(part: Part, batch: Batch) -> Part:
+    return Part(part.group, part.partition, part.epoch, batch, encoded_bytes(batch.blocks[0]))

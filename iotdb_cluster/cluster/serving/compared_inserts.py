@@ -1,0 +1,121 @@
+"""Inserts rows with truncated timestamps at their shard's leader, except those that would overwrite another point.
+
+The comparison and the insert are atomic. The leader locks the rows' devices, applies its whole log, compares, and
+appends an ordinary insert in the same term before it unlocks. See docs/design/tables.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+
+from iotdb_cluster.cluster.multiraft import Group
+from iotdb_cluster.cluster.replicas import NodeContext, applied_here, barrier_at_leader, replica_that_leads
+from iotdb_cluster.cluster.serving.points import corruption_error
+from iotdb_cluster.cluster.serving.writes import WriteServing
+from iotdb_cluster.cluster.transport import GROUP, INSERT_COMPARED, Deadline
+from iotdb_cluster.common.columns import Tablet
+from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, OutcomeUnknown, StaleSchema, Status
+from iotdb_cluster.common.precision import from_ms
+from iotdb_cluster.data.bodies import Kind
+from iotdb_cluster.data.entries import Header, decode_header, decode_insert, encode_insert
+from iotdb_cluster.data.outcomes import NotReady
+from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.tables.layout import REMAINDER
+from iotdb_cluster.tables.line_protocol.stored_rows import compare
+
+GAP_MS = 600_000  # a longer period without rows is worth a separate read
+LOCKS_MAX = 256  # held or awaited in one shard; coordinators retry further inserts after a pause
+CATCH_UP_MS_MAX = 1_000  # a deposed leader may never apply the end of its log
+
+
+class _DeviceLocks:
+    """Exclusive locks on sets of devices, granted in the order of the requests."""
+
+    def __init__(self) -> None:
+        self._by_shard: dict[tuple[int, int], dict[asyncio.Event, frozenset[str]]] = {}
+
+    @asynccontextmanager
+    async def hold(self, shard: tuple[int, int], devices: Sequence[str]) -> AsyncIterator[None]:
+        locks = self._by_shard.setdefault(shard, {})
+        if len(locks) >= LOCKS_MAX:
+            raise NotReady(f"{LOCKS_MAX} writes of line protocol are waiting for one shard")
+        released, names = asyncio.Event(), frozenset(devices)
+        earlier = [event for event, others in locks.items() if not names.isdisjoint(others)]
+        locks[released] = names
+        try:
+            for event in earlier:
+                await event.wait()
+            yield
+        finally:
+            released.set()
+            del locks[released]
+            if not locks:
+                del self._by_shard[shard]
+
+
+class ComparedInserts:
+    """Serves `INSERT_COMPARED`."""
+
+    def __init__(self, node: NodeContext, writes: WriteServing) -> None:
+        self._node = node
+        self._writes = writes
+        self._locks = _DeviceLocks()
+        node.calls.serve(INSERT_COMPARED, self._insert)
+
+    async def _insert(self, body: memoryview, deadline: Deadline) -> list[int]:
+        driver, payload = self._node.driver, bytes(body[GROUP.size :])
+        group = replica_that_leads(driver, GROUP.unpack_from(body)[0])
+        header, tablet = _decode(payload)
+        await self._writes.slow_down(group, [payload], deadline)
+        devices = [tablet.device] if isinstance(tablet.device, str) else tablet.device.names
+        async with self._locks.hold((header.storage_group, header.partition), devices):
+            term = group.raw.term
+            await self._catch_up(group, deadline)
+            if (refusal := await self._writes.refusal(group, payload, deadline)) is not None:
+                raise refusal
+            collisions, accepted = await self._compare(group, header, tablet, payload)
+            if not group.leads or group.raw.term != term:
+                raise group.not_leader()
+            futures = driver.propose(group, [accepted]) if accepted else []
+        if not futures:  # no commit shows that this node's rows were current
+            await barrier_at_leader(driver, group.id, "strong", deadline)
+        for _, error in await self._writes.applied(group, futures, deadline):
+            if error is not None:
+                raise error
+        return collisions
+
+    async def _catch_up(self, group: Group, deadline: Deadline) -> None:
+        """Apply every entry that precedes the insert, including those of earlier leaders and of abandoned calls."""
+        try:
+            await applied_here(self._node.driver, group, group.raw.last_index, deadline.within(CATCH_UP_MS_MAX))
+        except CallerError as error:
+            raise NotReady(error.message) if group.leads else group.not_leader() from None
+
+    async def _compare(self, group: Group, header: Header, tablet: Tablet, payload: bytes) -> tuple[list[int], bytes]:
+        """Return the rows that collide, and the insert of the others, which is empty if there are none."""
+        node, gap = self._node, from_ms(GAP_MS, self._node.settings.timestamp_precision)
+
+        def run() -> tuple[list[int], bytes]:
+            collisions, kept = compare(reader, tablet, gap)
+            if kept is tablet:
+                return [], payload
+            return collisions.tolist(), encode_insert(header, [kept]) if len(kept) else b""
+
+        place = header.storage_group, header.partition, header.slot, header.slot_epoch, header.schema_epoch
+        try:
+            with node.machines[group.id].data.reader(*place) as reader:
+                return await node.world.workers.run(run, pool=Pool.SHORT)
+        except CorruptData as error:
+            raise corruption_error(node, group.id, error) from None
+        except (Moved, StaleSchema) as error:  # validation skips these checks for a request that was applied before
+            raise OutcomeUnknown(f"the rows were written, but their shard has changed since: {error.message}") from None
+
+
+def _decode(payload: bytes) -> tuple[Header, Tablet]:
+    kind, header = decode_header(payload)
+    match decode_insert(payload) if kind is Kind.INSERT else None:
+        case [Tablet() as tablet] if len(tablet) and REMAINDER in tablet.shape.measurements:
+            return header, tablet
+    raise CallerError(Status.INTERNAL_SERVER_ERROR, "a compared insert must be one tablet with remainders")
