@@ -74,7 +74,7 @@ def _carried_out(asker: Asker, command: str, directory: str) -> dict[str, Any]:
     number = state["job"]
     with progress(quiet=asker.as_json) as shown:
         while not state["ended"]:
-            if state["phase"] != "begins":  # the job has no total yet
+            if state["total"]:  # a job has none until its first phase
                 shown.show(state)
             time.sleep(POLL_S)
             state = asker("job")
