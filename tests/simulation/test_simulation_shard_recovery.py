@@ -6,7 +6,10 @@ from dataclasses import replace
 import pytest
 
 from iotdb_cluster.cluster.log.viewer import log_facts
+from iotdb_cluster.common.errors import NotLeader
+from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.common.shard_keys import key_bucket, key_partition
+from iotdb_cluster.meta import commands
 from iotdb_cluster.simulation.client import Record
 from iotdb_cluster.simulation.nodes import PARTITION_MS, SERVES_AGAIN_MS, ask_node, until_serving
 from tests.simulation.test_simulation_shards import DEVICES, Cluster, cluster_of
@@ -35,12 +38,32 @@ def stored_points(cluster: Cluster, groups: list[int]) -> set[tuple[str, int]]:
     return points
 
 
-@pytest.mark.parametrize("with_series", [True, False], ids=["series survive", "series are lost"])
-def test_surviving_points_stay_readable_and_deletable_after_a_forced_recovery(with_series: bool) -> None:
+def depose_before_the_report(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> list[int]:
+    """Make the first meta leader that has recovered the shards lose its report. Return the terms of all reports."""
+    finish_rollback, terms = commands.finish_rollback, []
+
+    def report(request: RequestId, loss: int) -> bytes:
+        contexts = (node.context for name, node in cluster.nodes.items() if cluster.simulation.is_running(name))
+        (driver,) = [context.driver for context in contexts if context.meta.leads]
+        terms.append(driver.groups[0].raw.term)
+        if len(terms) == 1:
+            driver.step_down(driver.groups[0])
+            raise NotLeader(0, "the leader was deposed")
+        return finish_rollback(request, loss)
+
+    monkeypatch.setattr(commands, "finish_rollback", report)
+    return terms
+
+
+@pytest.mark.parametrize("case", ["series survive", "series are lost", "the meta leader changes"])
+def test_surviving_points_stay_readable_and_deletable_after_a_forced_recovery(
+    case: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with cluster_of(5, replication=3) as cluster:
         simulation = cluster.simulation
+        terms = depose_before_the_report(cluster, monkeypatch) if case == "the meta leader changes" else None
         cluster.execute("SET STORAGE GROUP TO root.f")
-        if with_series:
+        if case != "series are lost":
             create_series(cluster)
             cluster.write([(DEVICES[0], 0)])
         lagging, *dead = schema_nodes(cluster)
@@ -74,6 +97,7 @@ def test_surviving_points_stay_readable_and_deletable_after_a_forced_recovery(wi
         cluster.points = {cell: value for cell, value in cluster.points.items() if cell[1] >= 1_000}
         cluster.write([(device, PARTITION_MS) for device in DEVICES[::2]])
         cluster.check()
+        assert terms is None or len(set(terms)) > 1
 
 
 def test_coordinators_drop_their_caches_when_a_node_starts_without_part_of_its_log() -> None:
