@@ -30,8 +30,7 @@ LIMIT_S = 600  # of one run of a suite
 TAIL_LINES = 40  # shown of a suite that did not do what it should
 MARK = "IOTDB_MUTANTS_OF"  # in the environment of all that is started: what is left over is known by it
 PYTEST = ("-m", "pytest")
-# A planted bug is to be found each time: hypothesis draws the same examples, and no run leaves some for the next.
-PYTEST_OPTIONS = ("-q", "-x", "-p", "no:cacheprovider", "--hypothesis-seed=0", f"--timeout={LIMIT_S // 2}")
+PYTEST_OPTIONS = ("-q", "-x", "-p", "no:cacheprovider", f"--timeout={LIMIT_S // 2}")
 
 
 class Broken(Exception):

@@ -407,10 +407,10 @@ class Runner:
     async def _advance(self, steps: Steps[T], answer: Any, heavy: bool, submit: _Submit | None) -> tuple[bool, Any]:
         """Run one step: on a worker if it is `heavy`, or if the query holds enough rows to make any step long."""
         if submit is not None:
-            return await submit(partial(self._account.run, _step, steps, answer))
+            return await submit(partial(self._account.run, advance, steps, answer))
         if heavy or self._account.reserved_bytes > RESERVED_INLINE_BYTES:
-            return await self._world.workers.run(self._account.run, _step, steps, answer, pool=Pool.LONG)
-        return self._account.run(_step, steps, answer)
+            return await self._world.workers.run(self._account.run, advance, steps, answer, pool=Pool.LONG)
+        return self._account.run(advance, steps, answer)
 
     async def _check(self, paths: Iterable[str]) -> None:
         for at, path in enumerate(paths):
@@ -425,8 +425,8 @@ def _by_months(statement: Statement) -> bool:
     return isinstance(grouping, GroupByTime) and bool(grouping.interval.months or grouping.step.months)
 
 
-def _step(steps: Steps[T], answer: Any) -> tuple[bool, Any]:
-    """(True, the result), or (False, the next request)."""
+def advance(steps: Steps[T], answer: Any) -> tuple[bool, Any]:
+    """Return whether the computation has ended, and its result or its next request."""
     try:
         return False, steps.send(answer)
     except StopIteration as stop:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from iotdb_cluster.auth.table_privileges import TablePrivilege
 from iotdb_cluster.cluster.coordinator.read.buffered_result import BufferedResult
-from iotdb_cluster.cluster.coordinator.read.queries import StatementCall
+from iotdb_cluster.cluster.coordinator.read.queries import StatementCall, advance
 from iotdb_cluster.cluster.coordinator.read.reads import ReadServices, StatementReads
 from iotdb_cluster.cluster.coordinator.schema.changes import PATTERNS_PER_DELETE, SchemaChanges
 from iotdb_cluster.cluster.coordinator.tables.access import TableAccess
@@ -65,9 +65,9 @@ class TableDevices:
         node, session = self._node, call.session
         deadline = node.deadline(call.timeout_ms or node.settings.query_timeout_ms)
         reads = StatementReads(self._services, deadline, node.world.clock.wall_ms(), session.client, session.user)
-        ended, value = await node.world.workers.run(_advance, steps, None, pool=Pool.SHORT)
+        ended, value = await node.world.workers.run(advance, steps, None, pool=Pool.SHORT)
         while not ended:
-            ended, value = await node.world.workers.run(_advance, steps, await reads.answer(value), pool=Pool.LONG)
+            ended, value = await node.world.workers.run(advance, steps, await reads.answer(value), pool=Pool.LONG)
         result: T = value
         return result
 
@@ -180,11 +180,3 @@ class TableDevices:
         for start in range(0, len(patterns), PATTERNS_PER_DELETE):
             intent = DeleteIntent(kind, tuple(patterns[start : start + PATTERNS_PER_DELETE]), *times)
             await self._changes.delete_in(group, intent, self._deadline())
-
-
-def _advance(steps: Steps[Any], response: Any) -> tuple[bool, Any]:
-    """Return whether the computation has ended, and its result or its next request."""
-    try:
-        return False, steps.send(response)
-    except StopIteration as stop:
-        return True, stop.value
