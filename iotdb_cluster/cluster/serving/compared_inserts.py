@@ -7,18 +7,21 @@ appends an ordinary insert in the same term before it unlocks. See docs/design/t
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+
+import numpy as np
 
 from iotdb_cluster.cluster.multiraft import Group
 from iotdb_cluster.cluster.replicas import NodeContext, applied_here, barrier_at_leader, replica_that_leads
-from iotdb_cluster.cluster.serving.points import corruption_error
+from iotdb_cluster.cluster.serving.points import DECODE_INLINE_BYTES, corruption_error
 from iotdb_cluster.cluster.serving.writes import WriteServing
 from iotdb_cluster.cluster.transport import GROUP, INSERT_COMPARED, Deadline
 from iotdb_cluster.common.columns import Tablet
 from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, OutcomeUnknown, StaleSchema, Status
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.data.bodies import Kind
+from iotdb_cluster.data.cutting import span_of, take_rows
 from iotdb_cluster.data.entries import Header, decode_header, decode_insert, encode_insert
 from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.runtime.world import Pool
@@ -27,6 +30,7 @@ from iotdb_cluster.tables.line_protocol.stored_rows import compare
 
 GAP_MS = 600_000  # a longer period without rows is worth a separate read
 LOCKS_MAX = 256  # held or awaited in one shard; coordinators retry further inserts after a pause
+NAMES_PER_TURN = 20_000  # device names that a lock compares before other tasks may run
 CATCH_UP_MS_MAX = 1_000  # a deposed leader may never apply the end of its log
 
 
@@ -37,16 +41,19 @@ class _DeviceLocks:
         self._by_shard: dict[tuple[int, int], dict[asyncio.Event, frozenset[str]]] = {}
 
     @asynccontextmanager
-    async def hold(self, shard: tuple[int, int], devices: Sequence[str]) -> AsyncIterator[None]:
+    async def hold(self, shard: tuple[int, int], devices: frozenset[str]) -> AsyncIterator[None]:
         locks = self._by_shard.setdefault(shard, {})
         if len(locks) >= LOCKS_MAX:
             raise NotReady(f"{LOCKS_MAX} writes of line protocol are waiting for one shard")
-        released, names = asyncio.Event(), frozenset(devices)
-        earlier = [event for event, others in locks.items() if not names.isdisjoint(others)]
-        locks[released] = names
+        released, earlier, compared = asyncio.Event(), list(locks.items()), 0
+        locks[released] = devices
         try:
-            for event in earlier:
-                await event.wait()
+            for event, others in earlier:
+                if not event.is_set() and not devices.isdisjoint(others):
+                    await event.wait()
+                if (compared := compared + min(len(devices), len(others))) > NAMES_PER_TURN:
+                    compared = 0
+                    await asyncio.sleep(0)
             yield
         finally:
             released.set()
@@ -66,10 +73,12 @@ class ComparedInserts:
 
     async def _insert(self, body: memoryview, deadline: Deadline) -> list[int]:
         driver, payload = self._node.driver, bytes(body[GROUP.size :])
+        if len(payload) <= DECODE_INLINE_BYTES:
+            header, tablet, devices = _decode(payload)
+        else:
+            header, tablet, devices = await self._node.world.workers.run(_decode, payload, pool=Pool.SHORT)
         group = replica_that_leads(driver, GROUP.unpack_from(body)[0])
-        header, tablet = _decode(payload)
         await self._writes.slow_down(group, [payload], deadline)
-        devices = [tablet.device] if isinstance(tablet.device, str) else tablet.device.names
         async with self._locks.hold((header.storage_group, header.partition), devices):
             term = group.raw.term
             await self._catch_up(group, deadline)
@@ -98,24 +107,27 @@ class ComparedInserts:
         node, gap = self._node, from_ms(GAP_MS, self._node.settings.timestamp_precision)
 
         def run() -> tuple[list[int], bytes]:
-            collisions, kept = compare(reader, tablet, gap)
-            if kept is tablet:
+            collisions, marked = compare(reader, tablet, gap)
+            if marked is tablet and not len(collisions):
                 return [], payload
+            kept = take_rows(marked, np.delete(np.arange(len(tablet)), collisions))
             return collisions.tolist(), encode_insert(header, [kept]) if len(kept) else b""
 
+        low, high = span_of(tablet)
+        pool = Pool.SHORT if high - low <= gap else Pool.LONG  # current rows must not wait behind long queries
         place = header.storage_group, header.partition, header.slot, header.slot_epoch, header.schema_epoch
         try:
             with node.machines[group.id].data.reader(*place) as reader:
-                return await node.world.workers.run(run, pool=Pool.SHORT)
+                return await node.world.workers.run(run, pool=pool)
         except CorruptData as error:
             raise corruption_error(node, group.id, error) from None
         except (Moved, StaleSchema) as error:  # validation skips these checks for a request that was applied before
             raise OutcomeUnknown(f"the rows were written, but their shard has changed since: {error.message}") from None
 
 
-def _decode(payload: bytes) -> tuple[Header, Tablet]:
+def _decode(payload: bytes) -> tuple[Header, Tablet, frozenset[str]]:
     kind, header = decode_header(payload)
     match decode_insert(payload) if kind is Kind.INSERT else None:
         case [Tablet() as tablet] if len(tablet) and REMAINDER in tablet.shape.measurements:
-            return header, tablet
+            return header, tablet, frozenset([tablet.device] if isinstance(tablet.device, str) else tablet.device.names)
     raise CallerError(Status.INTERNAL_SERVER_ERROR, "a compared insert must be one tablet with remainders")

@@ -20,7 +20,7 @@ SPANS_MAX = 8  # time ranges that are read for one tablet
 
 
 class Comparison(NamedTuple):
-    """The rows that would overwrite a value of another timestamp, and the tablet to store: all other rows."""
+    """The rows that would overwrite a value of another timestamp, and all rows with the remainders to store."""
 
     collisions: Int64Array
     tablet: Tablet
@@ -29,7 +29,7 @@ class Comparison(NamedTuple):
 def compare(reader: SnapshotReader, tablet: Tablet, gap: int) -> Comparison:
     """Read the stored rows, skipping the longest periods over `gap` in which the tablet has no row.
 
-    Returns the same tablet if it can be stored as it is.
+    Returns the same tablet if no remainder changes.
     """
     names, devices = device_numbers(tablet)
     times, ranks = np.unique(tablet.times.astype(np.int64), return_inverse=True)
@@ -52,12 +52,11 @@ def compare(reader: SnapshotReader, tablet: Tablet, gap: int) -> Comparison:
             for number in fields:
                 collides[own] |= tablet.columns[number].mask()[own] & stored.columns[number].mask()[other]
     kept = np.flatnonzero(~collides)
-    is_mixed = is_mixed[kept] | _have_several_remainders(row_ids[kept], remainders[kept])
-    if len(kept) < len(tablet) or is_mixed.any():
-        columns = [column[kept] for column in tablet.columns]
-        columns[remainder_column] = Column(DataType.INT32, np.where(is_mixed, MIXED, remainders[kept]).astype(np.int32))
-        device = tablet.device if isinstance(tablet.device, str) else tablet.device.take(kept)
-        tablet = Tablet(device, tablet.shape, tablet.times[kept], columns)
+    is_mixed[kept] |= _have_several_remainders(row_ids[kept], remainders[kept])
+    if is_mixed[kept].any():
+        columns = list(tablet.columns)
+        columns[remainder_column] = Column(DataType.INT32, np.where(is_mixed, MIXED, remainders).astype(np.int32))
+        tablet = Tablet(tablet.device, tablet.shape, tablet.times, columns)
     return Comparison(np.flatnonzero(collides), tablet)
 
 

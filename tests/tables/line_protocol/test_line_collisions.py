@@ -25,9 +25,8 @@ async def rejected_lines(sql: SqlSession, body: str) -> list[int]:
     except CallerError as error:
         if not error.message.startswith("partial write"):
             raise
-        return sorted(
-            int(number) for part in re.findall(r"lines? ([\d, ]+):", error.message) for number in part.split(",")
-        )
+        listed = re.findall(r"lines? ([\d, ]+?)(?: and \d+ more)?:", error.message)
+        return sorted(int(number) for part in listed for number in part.split(","))
     return []
 
 

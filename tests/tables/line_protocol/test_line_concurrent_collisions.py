@@ -2,17 +2,22 @@
 
 import asyncio
 from collections.abc import Callable
+from typing import Any
 from unittest.mock import patch
 
 import pytest
 
 from iotdb_cluster.cluster.coordinator.write.parts import Failure
 from iotdb_cluster.cluster.coordinator.write.service import WriteService
+from iotdb_cluster.cluster.serving.compared_inserts import NAMES_PER_TURN
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.columns import Tablet
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.outcomes import outcome_of
+from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.simulation.nodes import node_name
+from iotdb_cluster.simulation.world import SimulatedWorkers
 from tests.cluster.trial import Trial
 from tests.tables.line_protocol.test_line_collisions import rejected_lines, send
 from tests.tables.sessions import SqlSession
@@ -87,6 +92,74 @@ def test_the_same_holds_while_leaders_change(seed: int) -> None:
         race = Race(trial)
         race.run(10, fault)
         race.verify()
+
+
+class Comparisons:
+    """Records the pool of each comparison, and withholds the result of the first one until `resumed` is set."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.pools: list[Pool] = []
+        self.resumed = asyncio.Event()
+        original = SimulatedWorkers.run
+
+        async def run(workers: SimulatedWorkers, work: Any, *args: Any, pool: Pool = Pool.UPKEEP) -> Any:
+            result = await original(workers, work, *args, pool=pool)
+            if getattr(work, "__qualname__", "").startswith("ComparedInserts."):
+                self.pools.append(pool)
+                if len(self.pools) == 1:
+                    await self.resumed.wait()
+            return result
+
+        monkeypatch.setattr(SimulatedWorkers, "run", run)
+
+
+def test_a_leader_that_was_deposed_and_elected_again_compares_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    def lead_all_groups(target: int) -> None:
+        for group in (0, *trial.machines(1)):
+            current, replicas = trial.leader(group), trial.groups(group)
+            trial.nodes[current].context.driver.transfer_leader(replicas[current], replicas[target].raw.id)
+            trial.until(lambda group=group: trial.leader(group) == target)
+
+    with Trial(1, nodes=3) as trial:
+        assert send(trial, 3, "m a=0 1") == []
+        lead_all_groups(1)
+        comparisons, network = Comparisons(monkeypatch), trial.simulation.network
+        first = trial.simulation.spawn(rejected_lines(SqlSession(trial, 3), "m a=1 1000001"))
+        trial.until(lambda: bool(comparisons.pools))
+        network.partition([node_name(3)], [node_name(1), node_name(2)])  # or node 3 would cancel its call
+        lead_all_groups(2)
+        assert send(trial, 2, "m a=2 1000002") == []
+        lead_all_groups(1)
+        comparisons.resumed.set()
+        trial.simulation.run_until(100)
+        network.heal()
+        trial.until(first.done)
+        assert first.result() == [1]
+        assert SqlSession(trial)("SELECT a FROM m WHERE time = 1") == [(2,)]
+
+
+def test_only_comparisons_of_long_periods_share_the_workers_of_queries(monkeypatch: pytest.MonkeyPatch) -> None:
+    with Trial(1, nodes=1, replication=1, partition_interval_ms=3_600_000) as trial:
+        comparisons = Comparisons(monkeypatch)
+        comparisons.resumed.set()
+        for last_s in (600, 601):
+            assert send(trial, 1, f"m a=0 1\nm a=0 {last_s * 10**9 + 1}") == []
+        assert comparisons.pools == [Pool.SHORT, Pool.LONG]
+
+
+def test_many_devices_are_locked_and_rejected_like_few() -> None:
+    async def all_senders() -> list[int]:
+        bodies = ["\n".join(f"m,t=d{device} a={number}i {10**6 + number}" for device in devices) for number in numbers]
+        outcomes = await asyncio.gather(*(is_accepted(body) for body in bodies))
+        return [number for number, outcome in zip(numbers, outcomes, strict=True) if outcome]
+
+    async def is_accepted(body: str) -> bool:
+        return not await rejected_lines(SqlSession(trial), body)
+
+    devices, numbers = range(NAMES_PER_TURN // 2 + 1), range(1, 4)
+    with Trial(1, nodes=1, replication=1, log_segment_bytes=MIB, log_bytes_max=16 * MIB) as trial:
+        (winner,) = trial.run(all_senders())
+        assert SqlSession(trial)("SELECT a, count(*) FROM m GROUP BY a") == [(winner, len(devices))]
 
 
 def test_a_line_in_progress_while_its_table_is_marked_is_told_of_a_collision() -> None:

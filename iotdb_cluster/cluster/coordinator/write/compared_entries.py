@@ -18,6 +18,7 @@ from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.data.blocks import encoded_bytes
 from iotdb_cluster.data.cutting import take_rows
 from iotdb_cluster.data.entries import Header, encode_insert
+from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.errors import time_collision
 
 SHARDS_AT_ONCE = 32  # of one call
@@ -61,10 +62,15 @@ class ComparedEntries:
             return [(part, error)]
         if not collisions:
             return [(part, None)]
-        rejected = np.array(collisions, np.int64)
-        stored = np.delete(np.arange(len(part.batch.blocks[0])), rejected)
-        outcomes = (stored, None), (rejected, time_collision())
-        return [(_take(part, rows), outcome) for rows, outcome in outcomes if len(rows)]
+        return await self._node.world.workers.run(_split, part, collisions, pool=Pool.SHORT)
+
+
+def _split(part: Part, collisions: list[int]) -> Written:
+    """Separate the stored rows from the rejected ones."""
+    rejected = np.array(collisions, np.int64)
+    stored = np.delete(np.arange(len(part.batch.blocks[0])), rejected)
+    outcomes = (stored, None), (rejected, time_collision())
+    return [(_take(part, rows), outcome) for rows, outcome in outcomes if len(rows)]
 
 
 def _take(part: Part, rows: Int64Array) -> Part:
