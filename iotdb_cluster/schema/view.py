@@ -97,6 +97,10 @@ class SchemaView:
 
     # --- devices of tables, whose attributes are those of one measurement ---------------------------------------------
 
+    def devices_below_max(self, prefixes: Sequence[str]) -> int:
+        """Return an upper bound of the number of devices at or below these paths, without reading them."""
+        return sum([self._index.candidates(DevicePattern(prefix, (), True)) for prefix in prefixes])
+
     def attributes_below(self, prefixes: Sequence[str], measurement: str) -> tuple[list[str], list[int], list[Pairs]]:
         """Return (devices at or below these disjoint paths, the number of each one's attributes, those attributes)."""
         distinct: Memo[Pairs, int] = Memo(lambda _: len(distinct))

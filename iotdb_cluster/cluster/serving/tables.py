@@ -8,11 +8,11 @@ from typing import Any
 import msgspec
 
 from iotdb_cluster.cluster.transport.messages import SchemaQuestion
-from iotdb_cluster.schema import PathPattern, SchemaView
+from iotdb_cluster.schema import SchemaView
 from iotdb_cluster.tables.layout import ROW_MARKER
 
 DEVICES_PER_STRING = 10_000  # splitting one holds the GIL for a millisecond
-SERIES_INLINE_MAX = 20_000  # below the requested paths, if their devices are listed on the event loop
+DEVICES_INLINE_MAX = 5_000  # below the requested paths, if they are listed on the event loop
 PATHS_INLINE_MAX = 50
 COMPARED_INLINE_CHARS = 20_000
 
@@ -43,8 +43,6 @@ def is_quick_for_table(tree: SchemaView, version: str, asked: SchemaQuestion) ->
     """Return whether the request may run on the event loop."""
     if asked.question == "table attributes":
         return len(asked.key) <= COMPARED_INLINE_CHARS
-    if asked.key == version or len(tree) <= SERIES_INLINE_MAX:
+    if asked.key == version:
         return True
-    if len(asked.patterns) > PATHS_INLINE_MAX:
-        return False
-    return all(tree.is_quick(PathPattern.parse(path), SERIES_INLINE_MAX // PATHS_INLINE_MAX) for path in asked.patterns)
+    return len(asked.patterns) <= PATHS_INLINE_MAX and tree.devices_below_max(asked.patterns) <= DEVICES_INLINE_MAX

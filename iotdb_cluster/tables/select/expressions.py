@@ -137,6 +137,8 @@ def calls_in(node: exp.Expr) -> Iterator[tuple[Function, exp.Expr]]:
 
 
 def has_aggregate(node: exp.Expr) -> bool:
+    if isinstance(node, exp.Column):  # the usual entry of a select list needs no walk
+        return False
     return any(function.kind is Kind.AGGREGATE and not _has_over(call) for function, call in calls_in(node))
 
 

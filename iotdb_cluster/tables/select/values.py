@@ -34,6 +34,7 @@ SQL_TYPES: dict[Type, str] = {
     STRING: "VARCHAR",
     None: "VARCHAR",
 }
+_WORD_CHARACTER = re.compile(r"\w")
 _NAME = re.compile(r"\bc[0-9]+\b")
 
 
@@ -155,6 +156,18 @@ def substituted(sql: str, names: Mapping[str, str]) -> str:
     """Replace each expression that is a key of `names` with the column that holds its value."""
     for expression in sorted(names, key=len, reverse=True):
         if expression[0] == "(" and expression in sql:
-            # After a letter, the parenthesis opens the arguments of a function.
-            sql = re.sub(rf"(?<!\w){re.escape(expression)}", names[expression], sql)
+            sql = _replaced(sql, expression, names[expression])
     return _NAME.sub(lambda name: names.get(name[0], name[0]), sql)
+
+
+def _replaced(sql: str, expression: str, name: str) -> str:
+    """Replace a parenthesized expression. A pattern would be compiled for each query, since it contains literals."""
+    pieces: list[str] = []
+    copied = start = 0
+    while (start := sql.find(expression, start)) >= 0:
+        if start and _WORD_CHARACTER.match(sql, start - 1):  # the parenthesis opens the arguments of a function
+            start += 1
+        else:
+            pieces += sql[copied:start], name
+            copied = start = start + len(expression)
+    return "".join((*pieces, sql[copied:]))
