@@ -36,10 +36,12 @@ from iotdb_cluster.tables.select.inputs import (
     open_input,
 )
 from iotdb_cluster.tables.select.literals import split_statement
+from iotdb_cluster.tables.select.plans import DirectRead, WindowRead
 from iotdb_cluster.tables.select.scopes import Field, Scope, Workspace
 from iotdb_cluster.tables.select.times import Calendar
 from iotdb_cluster.tables.select.translator import Translation, translate
 from iotdb_cluster.tables.select.values import TEXT, Value, condition, names_in
+from iotdb_cluster.tables.select.window_rows import window_rows
 
 TRANSLATION_CACHE_BYTES = 8 * MIB
 SCAN_BYTES = 2 * KIB  # estimated size of a cached scan
@@ -94,8 +96,10 @@ class Execution:
             direct, first = query.direct, next(iter(inputs.values()), None)
             if any(item.plan.table.id == self._options.target_id and not item.is_complete for item in inputs.values()):
                 self._connection.start(_materialized(query.sql), sources, _batch_rows(query, inputs))
-            elif direct is not None and first is not None and (first.devices <= 1 or not direct.by_time):
+            elif isinstance(direct, DirectRead) and first and (first.devices <= 1 or not direct.by_time):
                 self._batches = (batch.select(direct.columns) for batch in sources[first.plan.name].batches())
+            elif isinstance(direct, WindowRead) and first and (windows := window_rows(direct, first)) is not None:
+                self._batches = iter((windows,))
             else:
                 self._connection.start(query.sql, sources, _batch_rows(query, inputs))
         if statement.explain:

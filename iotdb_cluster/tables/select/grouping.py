@@ -8,7 +8,8 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.expressions import Findings
 from iotdb_cluster.tables.select.operators import all_of
-from iotdb_cluster.tables.select.pushdown import is_fully_pushed, push_aggregates
+from iotdb_cluster.tables.select.plans import WindowRead
+from iotdb_cluster.tables.select.pushdown import is_fully_pushed, push_aggregates, unmerged_columns
 from iotdb_cluster.tables.select.scopes import Ordering, Relation, Workspace
 from iotdb_cluster.tables.select.values import TIMESTAMP, Value, names_in, substituted
 
@@ -58,6 +59,22 @@ class Grouping:
             workspace.note("merge partial aggregates" if pushed else "aggregate")
         body = f"FROM ({sql})" + ("" if having is None else f" WHERE {self.resolve(having.sql)}")
         return self._gap_filled(body, conditions) if findings.gap_filled else body
+
+    def window_read(self, values: Sequence[Value], order: Sequence[Ordering]) -> WindowRead | None:
+        """Describe a query whose only clauses besides GROUP BY are this select list and order. Call it after `rows`."""
+        source, findings = self._source, self._findings
+        partials = None if source.scan is None else source.scan.partials
+        if partials is None or partials.bins is None or partials.bins.months or len(self._keys) != 1:
+            return None
+        (window,) = self._names.values()
+        columns = {window: (partials.time, None)} | {
+            aggregate.column.sql: unmerged_columns(self._workspace, source, partials, aggregate)
+            for aggregate in findings.aggregates.values()
+        }
+        selected = tuple(filter(None, [columns.get(value.sql) for value in values]))
+        if findings.gap_filled or len(selected) < len(values) or any(key != Ordering(window) for key in order):
+            return None
+        return WindowRead(selected, partials.time, partials.bins)
 
     def _gap_filled(self, body: str, conditions: Sequence[Value]) -> str:
         key, *more = self._findings.gap_filled

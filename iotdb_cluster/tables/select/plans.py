@@ -47,6 +47,19 @@ class DirectRead:
     by_time: bool
 
 
+@dataclass(frozen=True, slots=True)
+class WindowRead:
+    """A query that only merges the partial aggregates of each fixed-width window.
+
+    If no window has several, each result column is a column of the scan, divided by a second one for a mean. The scan's
+    column `time` stands for the start of the window.
+    """
+
+    columns: tuple[tuple[str, str | None], ...]
+    time: str
+    bins: Bins
+
+
 @dataclass(eq=False, slots=True)
 class ScanPlan:
     """One mention of a table. The scan must apply the time range and `choices` exactly; the rest only saves work.

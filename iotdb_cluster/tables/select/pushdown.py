@@ -29,6 +29,7 @@ _INFALLIBLE = (
     *(exp.And, exp.Or, exp.Not, exp.Paren, exp.Column, exp.Identifier, exp.Literal, exp.Null, exp.Boolean),
     *(exp.In, exp.Is, exp.Between, exp.Like, exp.Escape, exp.NullSafeEQ, exp.NullSafeNEQ, exp.Case, exp.If),
 )
+_QUOTIENT = re.compile(r"(\w+)(?: / (\w+))?")
 _INPUT = re.compile(r"\binput[0-9]+\b")
 
 
@@ -124,6 +125,15 @@ def push_aggregates(
     return [f"({sql})" for sql in merged], needs_grouping
 
 
+def unmerged_columns(
+    workspace: Workspace, source: Relation, partials: Partials, aggregate: Aggregate
+) -> tuple[str, str | None] | None:
+    """Return the scan's column, and any divisor, that give a pushed aggregate's value for a group of one row."""
+    sql = _Merger(workspace, source.origins, partials, grouped=False).merged(aggregate)
+    match = _QUOTIENT.fullmatch(sql or "")
+    return (match[1], match[2]) if match and match[1] in partials.columns else None
+
+
 def _ignores_repeats(aggregate: Aggregate, origins: Mapping[str, Origin]) -> bool:
     """Return whether one row of each device gives the same result as all of its rows."""
     is_idempotent = aggregate.call.distinct or aggregate.name in ("min", "max", "approx_count_distinct")
@@ -136,7 +146,7 @@ class _Merger:
     def __init__(self, workspace: Workspace, origins: Mapping[str, Origin], partials: Partials, grouped: bool) -> None:
         self.partials = partials
         self._workspace, self._origins, self._grouped = workspace, origins, grouped
-        self._names: dict[str, str] = {}
+        self._names = {part: name for name, part in partials.columns.items()}
 
     def merged(self, aggregate: Aggregate) -> str | None:
         name, call = aggregate.name, aggregate.call

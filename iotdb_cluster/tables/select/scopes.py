@@ -13,7 +13,7 @@ from iotdb_cluster.tables.errors import semantic_error, syntax_error, unknown_co
 from iotdb_cluster.tables.select.dialect import allow_only
 from iotdb_cluster.tables.select.errors import shortened
 from iotdb_cluster.tables.select.literals import Statement
-from iotdb_cluster.tables.select.plans import DirectRead, ScanPlan
+from iotdb_cluster.tables.select.plans import DirectRead, ScanPlan, WindowRead
 from iotdb_cluster.tables.select.times import Calendar
 from iotdb_cluster.tables.select.values import NULL, Type, Value
 
@@ -72,7 +72,7 @@ class Relation:
     order: Sequence[Ordering] = ()
     origins: dict[str, Origin] = field(default_factory=dict)
     scan: ScanPlan | None = None
-    direct: DirectRead | None = None
+    direct: DirectRead | WindowRead | None = None
 
 
 def qualifier_of(node: exp.Column) -> tuple[str, ...]:

@@ -16,7 +16,7 @@ from iotdb_cluster.tables.select.expressions import Compiler, Findings, calls_in
 from iotdb_cluster.tables.select.fill import filled
 from iotdb_cluster.tables.select.grouping import Grouping, times_last
 from iotdb_cluster.tables.select.operators import all_of
-from iotdb_cluster.tables.select.plans import DirectRead
+from iotdb_cluster.tables.select.plans import DirectRead, WindowRead
 from iotdb_cluster.tables.select.pushdown import is_enforced, is_fully_pushed, is_per_device, push_condition, push_limit
 from iotdb_cluster.tables.select.scopes import Field, Ordering, Relation, Scope, only_field, order_by, qualifier_of
 from iotdb_cluster.tables.select.values import Value, names_in, substituted
@@ -50,6 +50,7 @@ class Select:
         self._distinct = isinstance(node, exp.Select) and bool(node.args.get("distinct"))
         self._conditions: list[Value] = []
         self._added: set[str] = set()  # the differences that the rows already have
+        self._is_unfiltered = False  # the scan applies all of WHERE, and there is no HAVING
 
     def translate(self) -> Relation:
         node = self._node
@@ -65,6 +66,7 @@ class Select:
         having = node.args.get("having")
         test = None if having is None else replace(compiler, clause="HAVING", windows=None).condition(having.this)
         body = self._with_differences(body)
+        self._is_unfiltered = body == f"FROM {self._source.sql}" and test is None
         if grouping is not None:
             body = grouping.rows(body, self._conditions, test)
             fields = [
@@ -232,13 +234,18 @@ class Select:
             Field(field.label, column, is_time=field.value.sql in times)
             for field, column in zip(fields, columns, strict=True)
         ]
-        is_scan = source.scan is not None and body == f"FROM {source.sql}" and takes_first_rows and is_transparent
-        return Relation(
-            f"({sql})", results, kept_order, origins, direct=self._direct(values, order) if is_scan else None
-        )
+        has_no_modifiers = fill is None and limit is None and not offset and not self._distinct
+        direct = self._direct(values, order, grouping) if has_no_modifiers else None
+        return Relation(f"({sql})", results, kept_order, origins, direct=direct)
 
-    def _direct(self, values: Sequence[Value], order: Sequence[Ordering]) -> DirectRead | None:
+    def _direct(
+        self, values: Sequence[Value], order: Sequence[Ordering], grouping: Grouping | None
+    ) -> DirectRead | WindowRead | None:
         origins = self._source.origins
+        if self._source.scan is None or not self._is_unfiltered or not self._workspace.pushdown:
+            return None
+        if grouping is not None:
+            return grouping.window_read(values, order)
         by_time = (
             len(order) == 1 and not order[0].direction and order[0].sql in origins and origins[order[0].sql].is_time
         )

@@ -16,7 +16,7 @@ from iotdb_cluster.tables.select.errors import shortened, too_complex, unsupport
 from iotdb_cluster.tables.select.expressions import Compiler
 from iotdb_cluster.tables.select.joins import cross_join, join
 from iotdb_cluster.tables.select.literals import Statement
-from iotdb_cluster.tables.select.plans import DirectRead, ScanPlan
+from iotdb_cluster.tables.select.plans import DirectRead, ScanPlan, WindowRead
 from iotdb_cluster.tables.select.pushdown import finish_scans
 from iotdb_cluster.tables.select.scopes import Field, Ordering, Origin, Relation, Scope, Workspace
 from iotdb_cluster.tables.select.selects import Select
@@ -44,7 +44,7 @@ class Translation:
     tables: Mapping[TableName, Table]
     operations: Sequence[str]
     uses_now: bool
-    direct: DirectRead | None
+    direct: DirectRead | WindowRead | None
 
 
 @dataclass(slots=True)

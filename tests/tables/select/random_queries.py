@@ -52,7 +52,7 @@ class Queries:
         self.rng = rng
 
     def query(self) -> str:
-        forms = (self.rows, self.grouped, self.grouped, self.grouped, self.filled, self.joined, self.nested)
+        forms = (self.rows, self.grouped, self.grouped, self.grouped, self.chart, self.filled, self.joined, self.nested)
         return self.rng.choice(forms)()
 
     def time(self) -> int:
@@ -109,6 +109,15 @@ class Queries:
         columns = [*keys, *(self.aggregate(only_last) for _ in range(self.rng.randint(0 if keys else 1, 3)))]
         group = f" GROUP BY {', '.join(keys)}" if keys else ""
         return f"SELECT {', '.join(columns)} FROM m{self.where()}{group}{pick(('', '', ' HAVING count(i) > 1'))}"
+
+    def chart(self) -> str:
+        """Aggregates by window only, which often need no merge."""
+        pick, low = self.rng.choice, self.time()
+        simple = [f"{pick(('min', 'max', 'sum', 'avg', 'count'))}({pick(NUMBERS)})" for _ in range(pick((1, 2, 3)))]
+        columns = ", ".join((*simple, pick(("count(*)", "max(dt)", "min(time)", self.aggregate(False)))))
+        devices = pick(("", " AND site IN ('north', 'south')", " AND site = 'north' AND unit = 'u1'"))
+        rows = f"FROM m WHERE time > {low} AND time < {low} + {pick((3, 30, 90))}d{devices}"
+        return f"SELECT {self.bins()}, {columns} {rows} GROUP BY 1{pick(('', ' ORDER BY 1'))}"
 
     def filled(self) -> str:
         pick, low = self.rng.choice, self.time()

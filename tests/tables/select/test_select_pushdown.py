@@ -1,11 +1,15 @@
 """Pushdown never changes a result, and EXPLAIN shows what it did."""
 
 import random
+from unittest.mock import patch
 
 import pytest
 
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.tables.scans import RowScan
 from iotdb_cluster.tables.select import execution, inputs
+from iotdb_cluster.tables.select.engine import Connection
 
 
 @pytest.fixture
@@ -65,6 +69,41 @@ def test_explain_shows_what_is_pushed_down(db, text):
     header, lines = db.query(f"EXPLAIN {text}")
     assert header == ["distribution plan:TEXT"]
     assert [line.removeprefix("  Pushed ") for (line,) in lines if "Pushed" in line] == PLANS[text]
+
+
+CHART_ROWS = [(-3, "a", 1), (4, "a", 2), (5, "a", 5), (14, "a", None), (25, "a", 7), (6, "b", 9)]
+CHART = "SELECT date_bin(10ms, time, 2) AS t, {} FROM c WHERE time > -4 AND time < 30 AND {} GROUP BY 1 {}"
+
+
+@pytest.mark.parametrize(
+    ("parts", "rows", "uses_duckdb"),
+    [
+        (("avg(v), count(v)", "k = 'a'", "ORDER BY t"), [(-8, 1, 1), (2, 3.5, 2), (12, None, 0), (22, 7, 1)], False),
+        (("last(v), count(*)", "k = 'a'", ""), [(-8, 1, 1), (2, 5, 2), (12, None, 1), (22, 7, 1)], False),
+        (("min(v), min(v), max(time), sum(v)", "k = 'b'", ""), [(2, 9, 9, 6, 9)], False),
+        (("max(v)", "k IN ('a', 'b')", "ORDER BY t"), [(-8, 1), (2, 9), (12, None), (22, 7)], True),
+        (("max(v)", "k = 'a'", "ORDER BY t DESC"), [(22, 7), (12, None), (2, 5), (-8, 1)], True),
+        (("max(v)", "k = 'a'", "ORDER BY t LIMIT 1"), [(-8, 1)], True),
+        (("max(v)", "k = 'a'", "HAVING max(v) > 5"), [(22, 7)], True),
+        (("max(v)", "k = 'a'", "FILL METHOD PREVIOUS"), [(-8, 1), (2, 5), (12, 5), (22, 7)], True),
+        (("max(v) + 1", "k = 'b'", ""), [(2, 10)], True),
+        (("max(k)", "k = 'b'", ""), [(2, "b")], True),
+        (("max(v)", "k = 'a' AND v > 5", ""), [(22, 7)], True),
+        (("max(v)", "k = 'none'", ""), [], True),
+    ],
+)
+def test_windows_with_one_partial_aggregate_each_need_no_engine(memory_tables, parts, rows, uses_duckdb):
+    db = memory_tables.MemoryTables().create("c", "k STRING TAG, v INT32", CHART_ROWS)
+    with patch.object(Connection, "start", autospec=True, side_effect=Connection.start) as start:
+        header, pushed = db.query(CHART.format(*parts))
+    assert (pushed, start.called) == (rows, uses_duckdb)
+    assert header == db.query(CHART.format(*parts), pushdown=False)[0]
+
+
+def test_a_window_that_starts_before_the_first_timestamp_is_an_error(memory_tables):
+    db = memory_tables.MemoryTables().create("c", "k STRING TAG, v INT32", [(INT64_MIN + 1, "a", 1)])
+    with pytest.raises(CallerError, match="numeric overflow"):
+        db.query("SELECT date_bin(1d, time), max(v) FROM c GROUP BY 1")
 
 
 def test_explain_analyze_counts_what_was_read(db):

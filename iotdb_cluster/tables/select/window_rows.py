@@ -1,0 +1,28 @@
+"""Returns partial aggregates as the result when each window has only one, so that DuckDB has nothing to merge."""
+
+from __future__ import annotations
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from iotdb_cluster.tables.arrays import integers as arrow_integers
+from iotdb_cluster.tables.select.inputs import OpenInput, integers
+from iotdb_cluster.tables.select.plans import WindowRead
+
+MAGNITUDE_MAX = 1 << 61  # of times and widths; beyond it a window's start may overflow, which DuckDB reports
+
+
+def window_rows(read: WindowRead, opened: OpenInput) -> pa.RecordBatch | None:
+    """Return the result in ascending order of its windows, or None if DuckDB must compute it."""
+    if not opened.is_complete or len(opened.ahead) != 1:
+        return None
+    (batch,), bins = opened.ahead, read.bins
+    times = integers(batch.column(read.time))
+    if (times[1:] <= times[:-1]).any() or max(-times.item(0), times.item(-1), bins.width) > MAGNITUDE_MAX:
+        return None
+    starts = arrow_integers(times - (times - bins.origin % bins.width) % bins.width)
+    columns = [starts if name == read.time else batch.column(name) for name, _ in read.columns]
+    for index, (_, divisor) in enumerate(read.columns):
+        if divisor is not None:
+            columns[index] = pc.divide(columns[index], batch.column(divisor))
+    return pa.RecordBatch.from_arrays(columns, names=[name for name, _ in read.columns])
