@@ -53,6 +53,7 @@ class LineWriter:
         self._node = node
         self._writer = writer
         self._has_parser = False
+        self._parsing = asyncio.Lock()  # parallel parses contend for the GIL, which costs a quarter more CPU
 
     async def write(self, user: str, database: str, body: bytes, unit_ns: int) -> None:
         """See `ClientHandler.insert_lines`."""
@@ -62,8 +63,13 @@ class LineWriter:
             self._has_parser = True
         now_ns = node.world.clock.wall_ns()
         parse = partial(self._parse, body, unit_ns, now_ns, rejections)
-        pool = Pool.SHORT if len(body) <= SHORT_BODY_BYTES_MAX else Pool.LONG
-        by_table = parse() if len(body) <= INLINE_BODY_BYTES_MAX else await node.world.workers.run(parse, pool=pool)
+        if len(body) <= INLINE_BODY_BYTES_MAX:
+            by_table = parse()
+        elif len(body) <= SHORT_BODY_BYTES_MAX:
+            async with self._parsing:
+                by_table = await node.world.workers.run(parse, pool=Pool.SHORT)
+        else:
+            by_table = await node.world.workers.run(parse, pool=Pool.LONG)
         await _Request(node, self._writer, user, database, rejections, now_ns).write(by_table)
         if rejections:
             raise await node.world.workers.run(_rejection, rejections, pool=Pool.SHORT)
