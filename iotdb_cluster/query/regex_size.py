@@ -10,7 +10,7 @@ import math
 import re
 
 _TOKEN = re.compile(
-    r"(?P<repeat>\{(?P<count>[0-9]+)(?:,[0-9]*)?\}|\+)[?+]?|[*?][?+]?|\\.|\[\^?\]?(?:\\.|[^\]\\])*+\]|.", re.DOTALL
+    r"(?P<repeat>\{(?P<count>[0-9]+)(?:,[0-9]*)?\}|\+)[?+]?|[*?][?+]?|\\.|\[\^?\]?(?>\\.|[^\]\\])*+\]|.", re.DOTALL
 )
 # Syntax in which brackets and parentheses may not mean what `_TOKEN` assumes: comments, verbose mode, nested sets.
 _AMBIGUOUS = re.compile(r"\(\?(?:#|[a-zA-Z0-9-]*[xV])|\[:")

@@ -27,9 +27,9 @@ _BULK_MIN = 24  # for fewer elements the numpy calls cost more than they save
 _COMPACT_STRING = b"|".join(rb"\x%02x.{%d}" % (size, size) for size in range(1, 128) if size < 16 or size % 16 != 8)
 # What an inner list usually looks like, by (binary protocol, element type).
 _INNER_LISTS = {
-    (True, STRING): rb"\x0b\0\0..[^\x0b]*+(?:\x0b(?!\0\0)[^\x0b]*+)*+",
-    (True, I32): rb"\x08\0\0..(?:\0\0\0.)*+",
-    (False, STRING): rb"(?:\xf8[\x80-\xff]*.|.)(?:%b)*+" % _COMPACT_STRING,
+    (True, STRING): rb"\x0b\0\0..[^\x0b]*+(?>\x0b(?!\0\0)[^\x0b]*+)*+",
+    (True, I32): rb"\x08\0\0..(?>\0\0\0.)*+",
+    (False, STRING): rb"(?:\xf8[\x80-\xff]*.|.)(?>%b)*+" % _COMPACT_STRING,
     (False, I32): rb"(?:\xf5[\x80-\xff]*.|.)[\0\x02\x04\x06\x08\x0a\x10\x12\x14\x16]*+",
 }
 

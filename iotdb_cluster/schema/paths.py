@@ -25,8 +25,8 @@ _SERIES_NODE = re.compile(rf"[A-Za-z0-9{_CJK}/ ,:@#$%&{{}}()*=?!~\[\]\-+_]+")
 _STORAGE_GROUP_NODE = re.compile(rf"[\w\-{_CJK}]+")
 _RESERVED = frozenset({"time", "timestamp"})
 _ONE_NODE = re.compile(_ANY_NODE, re.DOTALL)
-_FILLED_NODE = r'(?:"(?:[^"\\]++|\\.)++"|[^."]++)'
-_is_path = re.compile(rf"{_FILLED_NODE}(?:\.{_FILLED_NODE})*+", re.DOTALL).fullmatch
+_FILLED_NODE = r'(?:"(?>[^"\\]++|\\.)++"|[^."]++)'
+_is_path = re.compile(rf"{_FILLED_NODE}(?>\.{_FILLED_NODE})*+", re.DOTALL).fullmatch
 _PLAIN_NODE = rf'(?:(?!(?i:time|timestamp)(?:\.|\Z)){_SERIES_NODE.pattern[:-1]}{{1,200}}+(?<!\*)|"[^"\\\n\0]{{1,200}}")'
 # Quick tests for the usual names: a plain device and a plain measurement always form a legal series path.
 is_plain_device = re.compile(rf"{ROOT}(?:\.{_PLAIN_NODE}){{1,100}}").fullmatch

@@ -23,10 +23,10 @@ _BLANK = r"[ \t\r\n]*+"
 _COMMA = f"{_BLANK},{_BLANK}"
 _NAME = r"[A-Za-z_][A-Za-z0-9_]*+"
 _HEAD = re.compile(
-    rf"{_BLANK}(?i:insert)[ \t\r\n]++(?i:into)[ \t\r\n]++(root(?:\.[0-9]*+{_NAME})++){_BLANK}"
+    rf"{_BLANK}(?i:insert)[ \t\r\n]++(?i:into)[ \t\r\n]++(root(?>\.[0-9]*+{_NAME})++){_BLANK}"
     rf"\(([^)]*+)\){_BLANK}((?i:aligned)[ \t\r\n]++)?(?i:values){_BLANK}"
 )
-_NAME_LIST = re.compile(f"{_BLANK}{_NAME}(?:{_COMMA}{_NAME})++{_BLANK}")
+_NAME_LIST = re.compile(f"{_BLANK}{_NAME}(?>{_COMMA}{_NAME})++{_BLANK}")
 _NUMBER = r"[0-9]++(?:\.(?:[0-9]++(?:[eE][+-]?[0-9]++)?)?|[eE][+-]?[0-9]++)?"
 _VALUE = rf"""(?:[+-]?{_NUMBER}|'[^']*+'|"[^"]*+"|true|TRUE|false|FALSE|NaN|null|NULL)"""
 _LEGACY_VALUE = rf"""(?:-?{_NUMBER}|'[^'\\]*+'|"[^"\\]*+"|(?i:true|false)|NaN)"""
@@ -59,8 +59,8 @@ def _layout(column_list: str, legacy: bool) -> _Layout | None:
     if (_LEGACY_SPECIAL if legacy else _SPECIAL) & set(map(str.upper, names)):
         return None
     time, value = ("[0-9]++", _LEGACY_VALUE) if legacy else (f"(?:{DATE}|-?[0-9]++)", _VALUE)
-    row = rf"\({_BLANK}(?:{value}{_COMMA}){{{index}}}+{time}(?:{_COMMA}{value}){{{len(names) - index}}}+{_BLANK}\)"
-    rows = row if legacy else f"{row}(?:{_COMMA}{row})*+"
+    row = rf"\({_BLANK}(?>{value}{_COMMA}){{{index}}}+{time}(?>{_COMMA}{value}){{{len(names) - index}}}+{_BLANK}\)"
+    rows = row if legacy else f"{row}(?>{_COMMA}{row})*+"
     cells = value if legacy else f"{DATE}|{value}"
     return _Layout(tuple(names), index, re.compile(f"{rows}{_BLANK};?{_BLANK}"), re.compile(cells))
 

@@ -76,7 +76,7 @@ _ANY = (
     r"|(?P<real>[0-9]++\.(?:[0-9]++(?:[eE][+-]?[0-9]++)?)?|\.[0-9]++(?:[eE][+-]?[0-9]++)?"
     rf"|[0-9]++[eE][+-]?[0-9]++(?!{_NAME}))"
     rf"|(?P<word>{_NAME}++)|(?P<star>\*\*?)|(?P<symbol>[,.()\[\];+/%-]|==?|>=?|<[=>]?|!=?|&&?|\|\|?)"
-    r"|(?P<string>'(?:''|[^'])*+'|\"(?:\"\"|[^\"])*+\")|(?P<quoted>`(?:``|[^`])++`)|(?P<other>.)"
+    r"|(?P<string>'(?>''|[^'])*+'|\"(?>\"\"|[^\"])*+\")|(?P<quoted>`(?>``|[^`])++`)|(?P<other>.)"
 )
 _TOKEN = re.compile(rf"{_BLANK}(?:{_ANY})", re.DOTALL)
 # Within a path, a dot followed by digits is not a number: root.mill.2nd_floor.
@@ -85,13 +85,13 @@ _AFTER_DOT = re.compile(rf"{_BLANK}(?:(?P<node>{_NAME}++)|{_ANY})", re.DOTALL)
 _WORD = re.compile(rf"{_NAME}++")
 _STARS = re.compile(rf"{_BLANK}(\*\*?)")
 _NEXT = re.compile(rf"{_BLANK}({_NAME}++|.|\Z)", re.DOTALL)
-_DOUBLE_QUOTED = re.compile(r'"(?:\\.|[^"\\])++"')
-_WITH_SIGNS = re.compile(rf"{_NAME}++(?:[-+/%]++{_NAME}*+)++\*?")
+_DOUBLE_QUOTED = re.compile(r'"(?>\\.|[^"\\])++"')
+_WITH_SIGNS = re.compile(rf"{_NAME}++(?>[-+/%]++{_NAME}*+)++\*?")
 _WITH_BRACKETS = re.compile(rf"{_NAME}*+\[{_NAME}*+\]{_NAME}*+")
-_ESCAPED = re.compile(r"'(?:\\.|[^'\\])*+'(?!')", re.DOTALL)
+_ESCAPED = re.compile(r"'(?>\\.|[^'\\])*+'(?!')", re.DOTALL)
 # A SELECT whose quotes are balanced if a backslash escapes the next character of a string.
 _SELECT_WITH_ESCAPES = re.compile(
-    rf"\s*+(?i:select)(?:[^'\"\\]++|{_ESCAPED.pattern}|{_DOUBLE_QUOTED.pattern})*+", re.DOTALL
+    rf"\s*+(?i:select)(?>[^'\"\\]++|{_ESCAPED.pattern}|{_DOUBLE_QUOTED.pattern})*+", re.DOTALL
 )
 _NUMBER_NEXT = re.compile(rf"{_BLANK}\.?[0-9]")
 

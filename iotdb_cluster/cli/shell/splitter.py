@@ -40,7 +40,7 @@ class _Quoting:
     """The patterns that depend on how a dialect quotes. A backslash escapes only in 0.12."""
 
     def __init__(self, dialect: Dialect) -> None:
-        inside = r"(?:\\.|[^{0}\\])*+" if dialect.grammar.backslash_escapes else r"[^{0}]*+"
+        inside = r"(?>\\.|[^{0}\\])*+" if dialect.grammar.backslash_escapes else r"[^{0}]*+"
         opened = [quote + inside.format(quote) for quote in "'\""]
         name = r"`[^`\n]*+`"
         self.plain = re.compile(rf"""[^'"`;()]++|{opened[0]}'|{opened[1]}"|{name}|`""", re.DOTALL)

@@ -53,7 +53,7 @@ _NAME = f"[{_NAME_START}][{_NAME_START}:\\-]*+"
 _TOKEN = re.compile(
     rf"[ \t\r\n]*+(?:(?P<word>{_NAME})"
     r"|(?P<symbol>[,.()\[\];*]|==?|>=?|<[=>]?|!=?|\|\|?|-)"
-    r"|(?P<single>'(?:\\.|[^'\\])*+')|(?P<double>\"(?:\\.|[^\"\\])*+\")"
+    r"|(?P<single>'(?>\\.|[^'\\])*+')|(?P<double>\"(?>\\.|[^\"\\])*+\")"
     r"|(?P<open>['\"])|(?P<other>.))",
     re.DOTALL,
 )
@@ -62,7 +62,7 @@ _DATE = re.compile(
     r"(?:(?:[tT]|[ \t\r\n]+)[0-9]+:[0-9]+:[0-9]+(?:\.[0-9]+)?(?:[+-][0-9]+:[0-9]+)?)?"
 )
 _DATE_LIKE = re.compile(r"[0-9]++[-/][0-9]")
-_DURATION = re.compile(r"(?:[0-9]++(?:mo|ms|us|ns|[ywdhms]))++", re.IGNORECASE)
+_DURATION = re.compile(r"(?>[0-9]++(?:mo|ms|us|ns|[ywdhms]))++", re.IGNORECASE)
 _EXPONENT = re.compile(r"[0-9]+[eE][+-]?[0-9]+")
 _INT = re.compile(r"[0-9]+")
 _CALL = re.compile(r"[ \t\r\n]*\([ \t\r\n]*\)")

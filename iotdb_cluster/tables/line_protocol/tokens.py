@@ -17,15 +17,15 @@ from iotdb_cluster.tables.errors import syntax_error
 from iotdb_cluster.tables.line_protocol.lines import Rejections
 
 _NEWLINE, _RETURN, _SPACE, _QUOTE, _HASH, _COMMA, _EQUALS, _BACKSLASH = b'\n\r "#,=\\'
-_NAME = rb"(?:[^\\, =\n]++|\\[^\n])++"
-_VALUE = rb'"(?:[^"\\]++|\\.)*+"|[^", \r\n]++'
-_SERIES = re.compile(rb"[ \t]*+((?:[^\\, \n]++|\\[^\n])++)((?:,%b=%b)*+)" % (_NAME, _NAME))
-_FIELDS = re.compile(rb" ++(%b=(?:%b)(?:,%b=(?:%b))*+)" % (_NAME, _VALUE, _NAME, _VALUE), re.DOTALL)
+_NAME = rb"(?>[^\\, =\n]++|\\[^\n])++"
+_VALUE = rb'"(?>[^"\\]++|\\.)*+"|[^", \r\n]++'
+_SERIES = re.compile(rb"[ \t]*+((?>[^\\, \n]++|\\[^\n])++)((?>,%b=%b)*+)" % (_NAME, _NAME))
+_FIELDS = re.compile(rb" ++(%b=(?:%b)(?>,%b=(?:%b))*+)" % (_NAME, _VALUE, _NAME, _VALUE), re.DOTALL)
 _END = re.compile(rb"(?: ++([^ \r\n]++))? *+\r?(?:\n|\Z)")
 _TAG = re.compile(rb",(%b)=(%b)" % (_NAME, _NAME))
 _FIELD = re.compile(rb",?(%b)=(%b)" % (_NAME, _VALUE), re.DOTALL)
 _IGNORED = re.compile(rb"[ \t]*+(?:#|\r?(?:\n|\Z))")
-_PLAIN_SEPARATORS = re.compile(rb"((?:,=)*+) =(?:,=)*+ ?\n")
+_PLAIN_SEPARATORS = re.compile(rb"((?>,=)*+) =(?>,=)*+ ?\n")
 _NAME_ESCAPE = re.compile(rb"\\([\\, =])")
 _STRING_ESCAPE = re.compile(rb'\\([\\"])')
 

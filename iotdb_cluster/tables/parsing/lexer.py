@@ -16,17 +16,17 @@ from iotdb_cluster.sql.source import Source, shown, syntax_error
 GRAMMAR = files("iotdb_cluster.tables.parsing").joinpath("grammar.lark").read_text(encoding="utf-8")
 TERMINALS = frozenset(re.findall(r"\b_?[A-Z][A-Z_]+\b", re.sub(r"//.*", "", GRAMMAR)))
 
-SPACE = r"(?:\s++|--[^\n]*+|/\*(?s:.*?)\*/)*+"
+SPACE = r"(?>\s++|--[^\n]*+|/\*(?s:.*?)\*/)*+"
 DATE = (
     r"[0-9]{4}[-/.][0-9]{1,2}[-/.][0-9]{1,2}"
     r"(?:[Tt ][0-9]{1,2}:[0-9]{2}(?::[0-9]{2}(?:\.[0-9]++)?)?(?:[Zz]|[+-][0-9]{2}:[0-9]{2})?)?"
 )
 NUMBER = r"(?:[0-9]++(?:\.[0-9]*+)?|\.[0-9]++)(?:[eE][+-]?[0-9]++)?"
-STRING = r"'(?:[^']++|'')*+'"
-QUOTED_NAME = r'"(?:[^"]++|"")*+"|`(?:[^`]++|``)*+`'
+STRING = r"'(?>[^']++|'')*+'"
+QUOTED_NAME = r'"(?>[^"]++|"")*+"|`(?>[^`]++|``)*+`'
 NOW = r"(?i:now)\s*+\(\s*+\)"
 TOKEN = re.compile(
-    rf"{SPACE}(?:(?P<DATE>{DATE})|(?P<DURATION>(?:[0-9]++(?i:mo|ms|us|ns|[ywdhms]))++\b)|(?P<NUMBER>{NUMBER})"
+    rf"{SPACE}(?:(?P<DATE>{DATE})|(?P<DURATION>(?>[0-9]++(?i:mo|ms|us|ns|[ywdhms]))++\b)|(?P<NUMBER>{NUMBER})"
     rf"|(?P<STRING>{STRING})|(?P<NOW>{NOW})|(?P<WORD>[^\W\d]\w*+)|(?P<NAME>{QUOTED_NAME})"
     r"|(?P<COMPARISON><>|!=|[<>]=?)|(?P<SYMBOL>\S))"
 )
@@ -34,7 +34,7 @@ _SYMBOLS = {"(": "_LPAR", ")": "_RPAR", ",": "_COMMA", ".": "_DOT", ";": "_SEMIC
 _SYMBOLS |= {"=": "EQ", "+": "PLUS", "-": "MINUS"}
 _NOT_KEYWORDS = frozenset({*_SYMBOLS.values(), "_ONLY_CONDITION"})
 _AFTER_EXPRESSIONS = frozenset({",", ";", ")", "WHERE", "LIMIT", "OFFSET"})
-QUERY_START = re.compile(rf"(?:{SPACE}\()*+{SPACE}(?:select|with|table)\b", re.IGNORECASE)
+QUERY_START = re.compile(rf"(?>{SPACE}\()*+{SPACE}(?:select|with|table)\b", re.IGNORECASE)
 
 
 def expression_end(text: str, start: int) -> int:

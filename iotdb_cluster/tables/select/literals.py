@@ -20,18 +20,18 @@ _TOKEN = re.compile(
     |(?P<space>\s++|--[^\n]*+|/\*.*?\*/)
     |(?P<blob>X'[^']*+')
     |(?P<typed>(?:DATE|TIMESTAMP)\s*+'[^']*+')
-    |(?P<word>[^\W\d]\w*+|"(?:[^"]++|"")++")
-    |(?P<string>'(?:[^']++|'')*+')
+    |(?P<word>[^\W\d]\w*+|"(?>[^"]++|"")++")
+    |(?P<string>'(?>[^']++|'')*+')
     |(?P<time>[0-9]{4}(?P<dash>[-/.])[0-9]{1,2}(?P=dash)[0-9]{1,2}
         (?:[T\ ][0-9]{2}:[0-9]{2}(?::[0-9]{2}(?:\.[0-9]++)?)?(?:Z|[-+][0-9]{2}:[0-9]{2})?)?(?![\w.]))
-    |(?P<duration>(?:[0-9]++(?:mo|ms|us|ns|[ywdhms]))++(?!\w))
+    |(?P<duration>(?>[0-9]++(?:mo|ms|us|ns|[ywdhms]))++(?!\w))
     |(?P<integer>[0-9]++(?![\w.]))
     |(?P<decimal>(?:[0-9]++\.?[0-9]*+|\.[0-9]++)(?:E[-+]?[0-9]++)?(?![\w.]))
     |(?P<symbol>(?!/\*)[-+*/%(),.;<>=!|:\[\]?&^~])
     |(?P<invalid>.)""",
     re.VERBOSE | re.IGNORECASE | re.DOTALL,
 )
-_SLOT = re.compile(r""""(?:[^"]|"")*+"|'([0-9]+)'|\b([0-9]+)\b""")
+_SLOT = re.compile(r""""(?>[^"]|"")*+"|'([0-9]+)'|\b([0-9]+)\b""")
 _EXPLAIN = re.compile(r"\s*EXPLAIN\b\s*(ANALYZE\b\s*(?:VERBOSE\b)?)?", re.IGNORECASE)
 _TABLE = re.compile(r"^\s*TABLE\b", re.IGNORECASE)
 _UNCLOSED = {"'": "string", '"': "quoted name", "/": "comment"}

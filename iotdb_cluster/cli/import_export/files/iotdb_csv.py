@@ -10,12 +10,12 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
-_ESCAPED = rb'(?:[^,\\\r\n]|\\[,\\rn"])'
-_FIELD = rb'(?:"' + _ESCAPED + rb'++(?<=")|root\.' + _ESCAPED + rb'*+|(?!")(?:[^,\\\r\n]|\\,)*+)'
-_LINES = re.compile(rb'(?:(?!"-?\d[\d:.TZ+-]*",)' + _FIELD + rb"(?:," + _FIELD + rb")*+\r?\n)*+")
+_ESCAPED = rb'(?>[^,\\\r\n]|\\[,\\rn"])'
+_FIELD = rb'(?:"' + _ESCAPED + rb'++(?<=")|root\.' + _ESCAPED + rb'*+|(?!")(?>[^,\\\r\n]|\\,)*+)'
+_LINES = re.compile(rb'(?>(?!"-?\d[\d:.TZ+-]*",)' + _FIELD + rb"(?>," + _FIELD + rb")*+\r?\n)*+")
 _LONE_QUOTE = re.compile(rb'"(?<=[^,"\\\r\n]")[^,"\r\n]')  # standard CSV would double it
 _LEADING_QUOTE = re.compile(rb',""[^,"\r\n]')
-_SPECIAL_FIELD = re.compile(rb'(?<![^,\n])(?!"[^"\\,\r\n]*+"(?:[,\r\n]|\Z))(?=[^,\r\n]*?["\\])(?:[^,\\\r\n]|\\.?)++')
+_SPECIAL_FIELD = re.compile(rb'(?<![^,\n])(?!"[^"\\,\r\n]*+"(?:[,\r\n]|\Z))(?=[^,\r\n]*?["\\])(?>[^,\\\r\n]|\\.?)++')
 _ESCAPE = re.compile(rb'\\([,\\rn"])')
 _CONTROLS = {b"r": b"\r", b"n": b"\n"}
 

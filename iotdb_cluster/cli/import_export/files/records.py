@@ -24,7 +24,7 @@ BLOCK_BYTES = 4 << 20
 RECORD_BYTES_MAX = 256 << 20  # a quote that nobody closed would take in the rest of the file
 MARK = "\x01"
 _NEEDS_QUOTES = re.compile(r'[,"\r\n]')
-_QUOTED = rb'"[^"]*+(?:""[^"]*+)*+"'
+_QUOTED = rb'"[^"]*+(?>""[^"]*+)*+"'
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,12 +45,12 @@ class _Patterns(NamedTuple):
 def _patterns(separator: str) -> _Patterns:
     sep = re.escape(separator.encode())
     field = rb"(?:[ ]*+" + _QUOTED + rb"[^" + sep + rb"\r\n]*+|(?![ ]*+\")[^" + sep + rb"\r\n]*+)"
-    record = rb"(?:" + field + sep + rb")*+" + field + rb"(?:\r\n|\r(?!\Z)|\n)"
+    record = rb"(?>" + field + sep + rb")*+" + field + rb"(?:\r\n|\r(?!\Z)|\n)"
     return _Patterns(
-        re.compile(rb"(?:" + record + rb")*+"),
+        re.compile(rb"(?>" + record + rb")*+"),
         re.compile(record + rb"|[^\r\n]+\r?\Z"),
         re.compile(
-            rb"(?:(?<=[" + sep + rb"\r\n])|\A)[ ]*+\"([^\"]*+(?:\"\"[^\"]*+)*+)\"[ ]*+(?=[" + sep + rb"\r\n]|\Z)"
+            rb"(?:(?<=[" + sep + rb"\r\n])|\A)[ ]*+\"([^\"]*+(?>\"\"[^\"]*+)*+)\"[ ]*+(?=[" + sep + rb"\r\n]|\Z)"
         ),
         re.compile(rb"(?<=[^ \r\n]) +(?=[^ \r\n])"),
     )
