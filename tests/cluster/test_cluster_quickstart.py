@@ -127,14 +127,19 @@ def test_partition_shows_who_holds_what(cluster: Any) -> None:
 
 @pytest.mark.usefixtures("peer")
 def test_groups_show_one_leader_each(cluster: Any) -> None:
-    head, *rows = lines(cluster.nodetool("groups"))
-    assert head.split() == ["Group", "Node", "Role", "Term", "Commit", "Applied", "Lag"]
-    cells = [row.split() for row in rows]
-    assert sorted((int(row[0]), row[1]) for row in cells) == [
-        (g, t) for g in range(4) for t in sorted(node_texts(cluster))
-    ]
-    for group in range(4):
-        assert sorted(row[2] for row in cells if row[0] == str(group)) == ["follower", "follower", "leader"]
+    wanted = [["follower", "follower", "leader"]] * 4
+    deadline = time.monotonic() + 30
+    while True:  # a new cluster balances its leaders, and a group has none during a transfer
+        head, *rows = lines(cluster.nodetool("groups"))
+        assert head.split() == ["Group", "Node", "Role", "Term", "Commit", "Applied", "Lag"]
+        cells = [row.split() for row in rows]
+        assert sorted((int(row[0]), row[1]) for row in cells) == [
+            (g, t) for g in range(4) for t in sorted(node_texts(cluster))
+        ]
+        roles = [sorted(row[2] for row in cells if row[0] == str(group)) for group in range(4)]
+        if roles == wanted or time.monotonic() > deadline:
+            break
+    assert roles == wanted
 
 
 @pytest.mark.usefixtures("peer")
