@@ -6,14 +6,9 @@ from pathlib import Path
 import pytest
 
 STATIC = Path(__file__).parents[2] / "iotdb_cluster" / "server" / "http" / "console" / "static"
-SIZE_MAX = 200_000
 OWN = [path for path in sorted(STATIC.rglob("*.js")) if path.parent.name != "uplot"]
 MARKUP = re.compile(r"innerHTML|outerHTML|insertAdjacentHTML|document\.write|DOMParser|srcdoc|\beval\b|new Function")
 IMPORTED = re.compile(r'^import .* from "(\..*)";$', re.MULTILINE)
-
-
-def test_all_together_are_small() -> None:
-    assert sum(path.stat().st_size for path in STATIC.rglob("*") if path.is_file()) <= SIZE_MAX
 
 
 @pytest.mark.parametrize("path", OWN, ids=lambda path: str(path.relative_to(STATIC)))

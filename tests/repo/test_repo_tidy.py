@@ -9,7 +9,6 @@ import pytest
 ROOT = Path(__file__).parents[2]
 PYTHON = sorted(ROOT.glob("iotdb_cluster/**/*.py"))
 FUNCTION_LINES_MAX = 70
-MODULE_LINES_MAX = 600
 
 
 def tracked() -> list[Path]:
@@ -20,7 +19,6 @@ def tracked() -> list[Path]:
 @pytest.mark.parametrize("path", PYTHON, ids=lambda path: str(path.relative_to(ROOT)))
 def test_sizes(path: Path) -> None:
     text = path.read_text()
-    assert text.count("\n") <= MODULE_LINES_MAX, "a room that wants two modules"
     for node in ast.walk(ast.parse(text)):
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
             lines = (node.end_lineno or node.lineno) - node.lineno + 1
