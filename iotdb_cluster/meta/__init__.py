@@ -11,13 +11,14 @@ from iotdb_cluster.meta.cluster import META_VOTERS_MAX, refused
 from iotdb_cluster.meta.continuous import ContinuousQuery
 from iotdb_cluster.meta.lengths import UNIT_KEY, counts_ms, marked
 from iotdb_cluster.meta.records import META_GROUP, Group, Move, Node, NodeAddress, NodeState, Role, StorageGroup
-from iotdb_cluster.meta.state import FLEET_LEVEL, LEVEL, MetaState
+from iotdb_cluster.meta.state import FLEET_LEVEL, LEVEL, LIFECYCLE_LEVEL, MetaState
 from iotdb_cluster.meta.ttls import TtlRules
 from iotdb_cluster.meta.view import cluster_view
 
 __all__ = [
     "FLEET_LEVEL",
     "LEVEL",
+    "LIFECYCLE_LEVEL",
     "META_GROUP",
     "META_VOTERS_MAX",
     "UNDER_WAY",

@@ -31,9 +31,10 @@ from iotdb_cluster.schema.paths import PathPattern
 # The highest cluster level that this program knows: 2 has TTLs of paths, later privileges and continuous queries; 3 has
 # chunk files that several units share, and log entries with the points of several units; 4 has the restore
 # commands and log entries that expire the points of some paths; 5 has blocks, schema entries, chunk files and
-# requests that span many devices.
-LEVEL = 5
+# requests that span many devices; 6 has the commands, entries and requests of release 0.4.0.
+LEVEL = 6
 FLEET_LEVEL = 5
+LIFECYCLE_LEVEL = 6
 _ENVELOPE = packing.Envelope("a meta snapshot", b"META", 1, 2)
 _NOT_FOUNDED = "the cluster is not bootstrapped yet: try again later"
 
