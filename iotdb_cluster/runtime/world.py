@@ -41,6 +41,7 @@ from iotdb_cluster.common.limits import (
     UPKEEP_THREADS,
 )
 from iotdb_cluster.runtime.cancellation import InlineWork, Lane, SharedWork
+from iotdb_cluster.runtime.sockets import check_outgoing
 from iotdb_cluster.runtime.threads import Threads
 from iotdb_cluster.runtime.tls import Tls, TlsServer
 
@@ -414,9 +415,11 @@ class _RealNetwork:
                 transport, protocol = await loop.create_connection(factory, host, port, ssl=tls)
         except TimeoutError:
             raise OSError(errno.ETIMEDOUT, f"no response from {host}:{port} within {timeout_ms:.0f} ms") from None
-        # The system draws this end's port from a range that the usual ports of a node lie in: a node of this machine
-        # that is down must get its port back when it starts again, also while this connection has it.
-        transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        try:
+            check_outgoing(transport.get_extra_info("socket"))
+        except OSError:
+            transport.abort()
+            raise
         return transport, protocol
 
 

@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import errno
 import socket
+from functools import partial
 from types import ModuleType
 
 import pytest
 
+from iotdb_cluster.cli.client.admin_client import AdminUnreachable, ask
 from iotdb_cluster.runtime.world import real_world
 
 
@@ -46,3 +48,12 @@ def test_the_ports_of_a_test_cluster_are_given_to_no_connection_and_can_be_liste
         with socket.socket() as connection, pytest.raises(OSError, match="in use"):
             connection.bind(("127.0.0.1", port))  # as the system does when it draws a port
         socket.create_server(("127.0.0.1", port)).close()
+
+
+def test_a_poll_that_connects_to_itself_fails_and_frees_the_port(monkeypatch: pytest.MonkeyPatch) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        address = probe.getsockname()
+    monkeypatch.setattr(socket, "create_connection", partial(socket.create_connection, source_address=address))
+    with pytest.raises(AdminUnreachable, match="refused"):
+        ask(*address, {"command": "status"})
+    socket.create_server(address).close()

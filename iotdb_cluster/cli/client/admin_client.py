@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import socket
 import ssl
 import sys
 from dataclasses import dataclass
@@ -14,6 +13,7 @@ import click
 from iotdb_cluster.cli.client.port_hints import with_port_hint
 from iotdb_cluster.common.addresses import place_text, plain_host
 from iotdb_cluster.common.errors import Status
+from iotdb_cluster.runtime import sockets
 from iotdb_cluster.runtime.tls import secured
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, REFUSED, UNREACHABLE
 
@@ -29,7 +29,7 @@ def ask(
 ) -> dict[str, Any]:
     """The node's answer. Raises AdminUnreachable."""
     try:
-        plain = socket.create_connection((plain_host(host), port), timeout_s)
+        plain = sockets.connect(plain_host(host), port, timeout_s)
         with secured(plain, tls, plain_host(host)) as connection:
             connection.sendall(json.dumps(request).encode() + b"\n")
             received = bytearray()

@@ -28,6 +28,7 @@ from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
 from iotdb_cluster.rpc.checker import decode, encode
 from iotdb_cluster.rpc.idl import client
 from iotdb_cluster.rpc.wire import BINARY, COMPACT, Malformed, MessageKind, guarded
+from iotdb_cluster.runtime import sockets
 from iotdb_cluster.runtime.tls import secured
 
 CONNECT_TIMEOUT_S = 10.0  # also of the first answer
@@ -126,7 +127,7 @@ class Connection:
         self.cancels_queries = True  # on Ctrl-C; otherwise that raises KeyboardInterrupt at once
         self.properties: Any = None  # of the server, once the session is open
         try:
-            plain = socket.create_connection((plain_host(host), port), CONNECT_TIMEOUT_S)
+            plain = sockets.connect(plain_host(host), port, CONNECT_TIMEOUT_S)
             self.socket = secured(plain, tls, plain_host(host))
         except OSError as error:
             raise Disconnected(with_port_hint(error, host, port)) from None
