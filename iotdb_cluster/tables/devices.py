@@ -27,7 +27,7 @@ from iotdb_cluster.tables.layout import (
     tag_node,
 )
 from iotdb_cluster.tables.scans import DeviceList
-from iotdb_cluster.tables.views import device_patterns, node_value
+from iotdb_cluster.tables.views import device_patterns, node_value, source_types
 
 PREFIXES_MAX = 1_000  # combinations of values of the first tags that narrow a listing of a table, ...
 VIEW_PREFIXES_MAX = 32  # ... and of a view
@@ -87,7 +87,7 @@ def view_devices(
     )
     patterns = device_patterns(prefixes, len(view.tags) - depth, source.restrict)
     fleet: Fleet = yield MatchSets((patterns,))
-    wanted = {(field.source, field.type.name) for field in view.fields}
+    wanted = {(field.source, kind.name) for field in view.fields for kind in source_types(field)}
     numbers: dict[MeasurementSet, int] = {}
     renumbered = np.full(len(fleet.sets), -1)
     for index, members in enumerate(interruptible(fleet.sets)):

@@ -25,6 +25,7 @@ from iotdb_cluster.tables.arrays import ARROW_TYPES, LABEL_TYPE, integers, to_ar
 from iotdb_cluster.tables.catalog import Category, TableColumn
 from iotdb_cluster.tables.layout import ROW_MARKER, measurement_name
 from iotdb_cluster.tables.scans import DeviceList, RowScan
+from iotdb_cluster.tables.views import source_types
 
 FIRST_DEVICES = 4_096  # of the first request; later ones follow the size of the responses
 GROWTH = 4
@@ -33,6 +34,11 @@ FieldKey = tuple[str, str]  # a measurement and its declared type
 
 def field_key(field: TableColumn) -> FieldKey:
     return measurement_name(field), field.type.name
+
+
+def source_keys(field: TableColumn) -> list[FieldKey]:
+    """Return the keys of all series that the field reads. A device has at most one of them."""
+    return [(measurement_name(field), kind.name) for kind in source_types(field)]
 
 
 def key_of(measurement: Measurement) -> FieldKey:
@@ -172,7 +178,7 @@ class RowCursor:
     def __init__(self, scan: RowScan) -> None:
         devices = self._devices = scan.devices
         self._columns = [devices.table.by_name[name] for name in scan.columns]
-        wanted = {field_key(column) for column in self._columns if column.category is Category.FIELD}
+        wanted = {key for column in self._columns if column.category is Category.FIELD for key in source_keys(column)}
         bounds = {field_key(devices.table.by_name[name]): pair for name, pair in scan.bounds.items()}
         order, span = order_by_set(devices.fleet), (scan.low, scan.high)
         self._source = RowSource(devices, order, wanted | bounds.keys(), span, scan.rows_each, bounds)
@@ -205,7 +211,10 @@ def _values(column: TableColumn, pieces: list[Rows]) -> pa.Array:
     for piece in pieces:
         if column.category is Category.TIME:
             arrays.append(to_arrow(Column(column.type.kept, piece.times), column.type))
-        elif (values := piece.columns.get(field_key(column))) is not None:
+        elif keys := piece.columns.keys() & source_keys(column):
+            values, kind = piece.columns[keys.pop()], column.type.kept
+            if values.type is not kind:
+                values = Column(kind, np.asarray(values.values, kind.dtype), values.valid)
             arrays.append(to_arrow(values, column.type))
         else:
             arrays.append(pa.nulls(len(piece.times), ARROW_TYPES[column.type]))

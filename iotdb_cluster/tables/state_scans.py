@@ -3,23 +3,40 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 
 import numpy as np
 import pyarrow as pa
 
-from iotdb_cluster.common.columns import Array, ClientType, Column, DataType, Int64Array, Values, spread
+from iotdb_cluster.common.columns import ClientType, Column, DataType, Int64Array, Values, spread
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.query import partials
 from iotdb_cluster.query.budget import scaled
-from iotdb_cluster.query.device_states import StateKind, States, StatesByKind, run_starts, state_kind
+from iotdb_cluster.query.device_states import (
+    StateKind,
+    States,
+    StatesByKind,
+    concatenated,
+    reduced,
+    run_starts,
+    state_kind,
+)
 from iotdb_cluster.query.operators.states import STATES_MAX
 from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX
 from iotdb_cluster.query.requests import AggregateDevices, DevicePart, Measurement, Needs, Output, Steps
 from iotdb_cluster.storage import round_values
 from iotdb_cluster.tables.arrays import ARROW_TYPES, integers, to_arrow
-from iotdb_cluster.tables.catalog import TableColumn
-from iotdb_cluster.tables.row_scans import FieldKey, RowSource, field_key, key_of, makes_rows, order_by_set, runs_by_set
+from iotdb_cluster.tables.row_scans import (
+    FieldKey,
+    RowSource,
+    key_of,
+    makes_rows,
+    order_by_set,
+    runs_by_set,
+    source_keys,
+)
 from iotdb_cluster.tables.scans import AggregateScan, DeviceList, LatestScan
+from iotdb_cluster.tables.views import source_types
 
 Outputs = Callable[[Measurement], Sequence[tuple[int, Needs]]]  # the numbers and needs of a measurement's outputs
 
@@ -46,6 +63,24 @@ def _output(response: StatesByKind, kind: StateKind, number: int, cells: int) ->
         return States(np.zeros(0, np.int64), partials.empty(*kind, 0))
     own = states.take(slice(*np.searchsorted(states.keys, (number * cells, (number + 1) * cells)).tolist()))
     return States(own.keys - number * cells, own.partials)
+
+
+def _combined(pieces: Sequence[States], kind: DataType) -> States:
+    """Merge the states that a field has for each type of series, converting their values to `kind`."""
+    if len(pieces) == 1:
+        return pieces[0]
+    widened = [States(piece.keys, _widened(piece.partials, kind)) for piece in pieces if len(piece)]
+    return reduced(concatenated(widened)) if widened else pieces[0]
+
+
+def _widened(states: partials.Partials, kind: DataType) -> partials.Partials:
+    if states.type is kind:
+        return states
+    low, high, first, last = (
+        None if values is None else np.asarray(values, kind.dtype)
+        for values in (states.low, states.high, states.first, states.last)
+    )
+    return replace(states, type=kind, low=low, high=high, first=first, last=last)
 
 
 class _Aligned:
@@ -93,7 +128,8 @@ class AggregateCursor:
         columns = [("device", pa.int32()), ("window", pa.int32())]
         columns += [(name, pa.int64()) for name in ("rows", "first_time", "last_time")]
         for index, (field, needs) in enumerate(self._fields):
-            self._outputs.setdefault(field_key(field), []).append((index + 1, needs))
+            for key in source_keys(field):
+                self._outputs.setdefault(key, []).append((index + 1, needs))
             columns.append((f"count_{index}", pa.int64()))
             columns += [(f"{name}_{index}", ARROW_TYPES[kind]) for name, kind in _state_columns(needs, field.type)]
         self.schema = pa.schema(columns)
@@ -134,7 +170,9 @@ class AggregateCursor:
             arrays = [integers(chunk[devices], ClientType.INT32), integers(window + first, ClientType.INT32)]
             arrays += map(integers, (counts, rows.partials.first_time, rows.partials.last_time))
             for index, (field, needs) in enumerate(self._fields):
-                states = _Aligned(_output(response, state_kind(field.type.kept, needs), index + 1, cells), rows.keys)
+                state_kinds = dict.fromkeys(state_kind(source.kept, needs) for source in source_types(field))
+                pieces = [_output(response, source, index + 1, cells) for source in state_kinds]
+                states = _Aligned(_combined(pieces, field.type.kept), rows.keys)
                 arrays.append(integers(spread(states.partials.count, states.rows, len(rows))))
                 for name, kind in _state_columns(needs, field.type):
                     arrays.append(states.array(_state_values(states.partials, name), kind))
@@ -165,7 +203,7 @@ class LatestCursor:
         self._low = scan.low
         self._fields = [devices.table.by_name[name] for name in scan.fields]
         of_rows = [item for members in devices.fleet.sets for item in members.measurements if makes_rows(devices, item)]
-        keys = dict.fromkeys([*map(field_key, self._fields), *map(key_of, of_rows)])
+        keys = dict.fromkeys([*(key for field in self._fields for key in source_keys(field)), *map(key_of, of_rows)])
         self._numbers = {key: number for number, key in enumerate(keys)}
         self._row_keys = list(dict.fromkeys(map(key_of, of_rows)))
         self._unread = order_by_set(devices.fleet)
@@ -198,24 +236,27 @@ class LatestCursor:
                 continue
             arrays = [integers(chunk[cells], ClientType.INT32), integers(times[cells])]
             for field in self._fields:
-                latest = _Aligned(self._states(response, field_key(field), len(chunk)), cells)
-                values = self._rounded(field, latest.partials.last, chunk[cells[latest.rows]])
-                arrays += [latest.array(values, field.type), latest.array(latest.partials.last_time, ClientType.INT64)]
+                pieces = [
+                    self._rounded(self._states(response, key, len(chunk)), key, chunk) for key in source_keys(field)
+                ]
+                latest = _Aligned(_combined(pieces, field.type.kept), cells)
+                arrays.append(latest.array(latest.partials.last, field.type))
+                arrays.append(latest.array(latest.partials.last_time, ClientType.INT64))
             return pa.RecordBatch.from_arrays(arrays, schema=self.schema)
         return None
 
-    def _rounded(self, field: TableColumn, values: Values | None, positions: Array) -> Values | None:
+    def _rounded(self, states: States, key: FieldKey, chunk: Int64Array) -> States:
         """Round the values of a view's devices as their series declare; scans do so at the data groups."""
-        fleet, key = self._devices.fleet, field_key(field)
+        fleet, values = self._devices.fleet, states.partials.last
         sets: dict[int, list[int]] = {}  # by the number of decimals
         for number, members in enumerate(fleet.sets):
             for measurement in members.measurements:
                 if measurement.decimals is not None and key_of(measurement) == key:
                     sets.setdefault(measurement.decimals, []).append(number)
         if not sets or values is None:
-            return values
+            return states
         rounded = np.array(values)
         for decimals, numbers in sets.items():
-            own = np.isin(fleet.set_of[positions], numbers)
+            own = np.isin(fleet.set_of[chunk[states.keys]], numbers)
             rounded[own] = round_values(rounded[own], decimals)
-        return rounded
+        return States(states.keys, replace(states.partials, last=rounded))

@@ -13,6 +13,19 @@ from iotdb_cluster.tables.catalog import Category, TableColumn, TreeSource
 from iotdb_cluster.tables.columns import ColumnSpec
 from iotdb_cluster.tables.errors import TableStatus, semantic_error, table_error
 
+# The other types of series whose values a field converts to its own type. The narrowest field type comes first.
+_WIDENED = {
+    ClientType.INT64: (ClientType.INT32,),
+    ClientType.DOUBLE: (ClientType.INT32, ClientType.INT64, ClientType.FLOAT),
+    ClientType.STRING: (ClientType.TEXT,),
+    ClientType.TEXT: (ClientType.STRING,),
+}
+
+
+def source_types(field: TableColumn) -> tuple[ClientType, ...]:
+    """Return the types of the series that a field reads. Only a field of a view has several."""
+    return (field.type,) if field.source is None else (field.type, *_WIDENED.get(field.type, ()))
+
 
 def device_patterns(prefixes: Sequence[str], tags: int, restrict: bool) -> tuple[str, ...]:
     """Return patterns for all series of the devices that are up to `tags` levels below the prefixes."""
@@ -49,12 +62,23 @@ def _field(spec: ColumnSpec, types: dict[str, set[str]]) -> TableColumn:
     if source not in types:  # table names ignore case, but the tree's do not
         alike = [name for name in types if name.lower() == source.lower()]
         source = alike[0] if len(alike) == 1 else source
-    kind, found = spec.type, sorted(types.get(source, ()))
-    if kind is None and not found:
-        text = f"no series of the view is named {source}: give the field '{spec.name}' a type"
-        raise table_error(TableStatus.COLUMN_NOT_EXIST, text)
-    if kind is None and len(found) > 1:
-        text = f"the series named {source} have the types {' and '.join(found)}: give the field '{spec.name}' a type"
-        raise table_error(TableStatus.TYPE_MISMATCH, text)
-    kind = ClientType[found[0]] if kind is None else kind
+    kind = _common_type(spec.name, source, types.get(source, set())) if spec.type is None else spec.type
     return TableColumn(spec.name, kind, Category.FIELD, comment=spec.comment, source=source)
+
+
+def _common_type(field: str, source: str, type_names: set[str]) -> ClientType:
+    """Return the narrowest field type that reads series of all these types."""
+    if not type_names:
+        text = f"no series of the view is named {source}: give the field '{field}' a type"
+        raise table_error(TableStatus.COLUMN_NOT_EXIST, text)
+    kinds = {ClientType[name] for name in type_names}
+    if len(kinds) == 1:
+        return kinds.pop()
+    for kind, narrower in _WIDENED.items():
+        if kinds <= {kind, *narrower}:
+            return kind
+    raise table_error(
+        TableStatus.TYPE_MISMATCH,
+        f"the series named {source} have the types {' and '.join(sorted(type_names))}, which no single field can hold: "
+        f"declare one field per type, as `name TYPE FIELD FROM {source}`; each reads the other series as null",
+    )

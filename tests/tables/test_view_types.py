@@ -1,0 +1,50 @@
+"""Views over series of one name and several types."""
+
+from collections.abc import Iterator
+
+import pytest
+
+from tests.cluster.trial import Trial
+from tests.tables.sessions import SqlSession
+
+POINTS = {  # device: the types of its series v and s, and the values of v at times 1 and 2
+    "a": ("FLOAT", "TEXT", (1.5, 20.25)),
+    "b": ("INT32", "STRING", (100, -7)),
+    "c": ("DOUBLE", "TEXT", (1015.5, 0.1)),
+    "d": ("INT64", "STRING", (2**40, 3)),
+}
+ROWS = [(device, time, value) for device, (*_, values) in POINTS.items() for time, value in enumerate(values, 1)]
+
+
+@pytest.fixture(scope="module")
+def sql() -> Iterator[SqlSession]:
+    with Trial(1, nodes=1, replication=1) as trial:
+        tree, tables = SqlSession(trial, tables=False), SqlSession(trial)
+        for device, (number_type, string_type, _) in POINTS.items():
+            tree(f"CREATE TIMESERIES root.p.{device}.v {number_type}")
+            tree(f"CREATE TIMESERIES root.p.{device}.s {string_type}")
+        for device, time, value in ROWS:
+            tree(f"INSERT INTO root.p.{device}(time, v, s) VALUES ({time}, {value}, '{device}{time}')")
+        tables("CREATE DATABASE plant")
+        tables("CREATE VIEW inferred (k TAG) AS root.p.**")
+        tables("CREATE VIEW declared (k TAG, v DOUBLE FIELD, s STRING FIELD, n INT64 FIELD FROM v) AS root.p.**")
+        yield tables
+
+
+@pytest.mark.parametrize("view", ["inferred", "declared"])
+def test_scans_aggregates_and_latest_values_include_narrower_series(sql: SqlSession, view: str) -> None:
+    values = [value for *_, value in ROWS]
+    assert sql(f"SELECT k, time, v, s FROM {view} ORDER BY k, time") == [(k, t, v, f"{k}{t}") for k, t, v in ROWS]
+    assert sql(f"SELECT v FROM {view} WHERE v > 2.5 ORDER BY v") == [(v,) for v in sorted(values) if v > 2.5]
+    assert sql(f"SELECT sum(v), count(s) FROM {view}") == [(pytest.approx(sum(values), rel=1e-15), 8)]
+    assert sql(f"SELECT min(v), max(v), count(v) FROM {view}") == [(min(values), max(values), 8)]
+    expected = [(device, pair[0], max(pair), 2) for device, (*_, pair) in POINTS.items()]
+    assert sql(f"SELECT k, first(v), max(v), count(*) FROM {view} GROUP BY k ORDER BY k") == expected
+    latest = [(device, value, f"{device}2") for device, time, value in ROWS if time == 2]
+    assert sql(f"SELECT k, last(v), last(s) FROM {view} GROUP BY k ORDER BY k") == latest
+
+
+def test_an_integer_field_does_not_truncate_floating_point_series(sql: SqlSession) -> None:
+    rows = sql("SELECT last(n), last(v) FROM declared GROUP BY k ORDER BY k")
+    assert rows == [(None, 20.25), (-7, -7), (None, 0.1), (3, 3)]
+    assert sql("SELECT min(n), count(n), count(v) FROM declared") == [(-7, 4, 8)]
