@@ -173,8 +173,14 @@ def _of_creation_gap(gap: Mapping[str, Any]) -> Finding:
     return Finding(False, "", what, f"create the series in advance, or run: {grants}")
 
 
+def _release(row: Mapping[str, Any]) -> str:
+    """Name a node's release. Two releases report the version 0.2.0, and only their cluster levels differ."""
+    version: str = row["report"]["version"]
+    return f"{version} (cluster level {row['level']})" if "level" in row else version
+
+
 def _of_differences(rows: list[dict[str, Any]]) -> Iterator[Finding]:
-    versions = _by_value({row["node"]: row["report"]["version"] for row in rows})
+    versions = _by_value({row["node"]: _release(row) for row in rows})
     if len(versions) > 1:
         do = "upgrade the other nodes one at a time: docs/operations.md, Upgrading"
         yield Finding(False, "", f"releases differ: {_told(versions)}", do)

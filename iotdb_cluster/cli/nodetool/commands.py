@@ -94,13 +94,13 @@ def host(asker: Asker, cluster_wide: bool) -> None:
 
 
 @main.command()
-@click.option("-path", "--path", required=True)
+@click.option("-path", "--path", required=True, help="A tree path, or DATABASE.TABLE.")
 @click.option("-st", "--starttime", type=int)
 @click.option("-et", "--endtime", type=int)
 @click.option("-m", "--metadata", is_flag=True)
 @click.pass_obj
 def partition(asker: Asker, path: str, starttime: int | None, endtime: int | None, metadata: bool) -> None:
-    """Print the nodes that store a database in a time range"""
+    """Print the nodes that store a database or table in a time range"""
     now = time.time_ns() // 1_000_000  # nodes of release 0.1 need it, others know the unit of their timestamps
     start = now if starttime is None else starttime
     end = max(start, now if endtime is None else endtime)

@@ -54,6 +54,7 @@ class Checkup:
 
     async def _ask(self, member: Node) -> dict[str, Any]:
         row: dict[str, Any] = {"id": member.id, "node": member.address.text, "state": str(member.state)}
+        row["level"] = member.level
         clock = self._node.world.clock
         try:
             began_ms = clock.monotonic_ms()

@@ -15,6 +15,7 @@ from iotdb_cluster.common.limits import HOTTEST_DEVICES
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.meta import NodeState
 from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.tables.display import DisplayNames
 
 DAY_MS = 86_400_000
 PROBE_MS = 1_000  # a node that does not answer within this time is shown as off
@@ -61,7 +62,8 @@ class Load:
         rates: Counter[str] = Counter()
         for answer in answers.values():
             rates.update({device: points / answer.seconds for device, points in answer.devices if answer.seconds})
-        return {"devices": [[device, round(rate, 1)] for device, rate in rates.most_common(HOTTEST_DEVICES)]}
+        names = DisplayNames(self._node.meta.state.tables.all_tables())
+        return {"devices": [[names.of(device), round(rate, 1)] for device, rate in rates.most_common(HOTTEST_DEVICES)]}
 
     async def _tell(self, _: None, __: Deadline) -> messages.NodeLoad:
         took = {"writes": self._coordinator.writer.took.took, "queries": self._coordinator.queries.took.took}

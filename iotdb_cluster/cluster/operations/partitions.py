@@ -7,9 +7,22 @@ from typing import Any
 from iotdb_cluster.cluster.coordinator import Directory
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import messages
-from iotdb_cluster.meta import FLEET_LEVEL, StorageGroup
+from iotdb_cluster.meta import FLEET_LEVEL, MetaState, StorageGroup
 
 SCHEMA_TIMEOUT_MS = 3_000
+
+
+def resolve_path(state: MetaState, name: str) -> tuple[StorageGroup | None, str]:
+    """Return the storage group and the path that a tree path, `database.table` or `database.view` refers to."""
+    if (group := state.storage_group_of(name)) is not None:
+        return group, name
+    spellings = {name.lower(), name.lower().replace('"', "")}
+    table = next((table for table in state.tables.all_tables() if table.full_name in spellings), None)
+    if table is None:
+        return None, name
+    if table.view is not None:
+        return state.storage_group_of(table.view.prefix), table.view.prefix
+    return state.table_storage(table.storage_path), table.storage_path
 
 
 async def shards_of(node: NodeContext, database: StorageGroup, path: str, partitions: range) -> list[tuple[int, int]]:

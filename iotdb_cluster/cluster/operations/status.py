@@ -12,7 +12,7 @@ from iotdb_cluster.cluster.coordinator import Audit
 from iotdb_cluster.cluster.maintenance import damaged_replica
 from iotdb_cluster.cluster.membership import FORCE_META
 from iotdb_cluster.cluster.multiraft import Group
-from iotdb_cluster.cluster.operations.partitions import shards_of
+from iotdb_cluster.cluster.operations.partitions import resolve_path, shards_of
 from iotdb_cluster.cluster.replicas import (
     NodeContext,
     SnapshotProgress,
@@ -152,7 +152,7 @@ class StatusCommands:
 
     async def _partition(self, request: dict[str, Any]) -> dict[str, Any]:
         state = self._node.meta.state
-        group = state.storage_group_of(str(request.get("path", "")))
+        group, path = resolve_path(state, str(request.get("path", "")))
         if group is None:
             return {"known": False}
         if request.get("metadata"):
@@ -172,7 +172,7 @@ class StatusCommands:
             )
         partitions, rows, notes = range(first, last + 1), [], {}
         try:
-            shards = await shards_of(self._node, group, str(request["path"]), partitions)
+            shards = await shards_of(self._node, group, path, partitions)
         except CallerError as error:  # operators need this command most while a group is down
             shards = [(partition, state.slot_map.slot_of(group.path, partition)) for partition in partitions]
             notes["warning"] = f"Only the first shard of each partition is shown: {error.message}"

@@ -13,6 +13,7 @@ from iotdb_cluster.common.limits import HOTTEST_WATCHED_MS
 from iotdb_cluster.server.findings import findings
 from iotdb_cluster.storage import FileInfo, UnitId
 from tests.cluster.trial import Trial
+from tests.tables.sessions import SqlSession
 
 
 def test_growth_by_what_is_there() -> None:
@@ -157,3 +158,28 @@ def test_a_checkup_names_what_is_wrong() -> None:
         wrong = judged()
         assert any(node == "node3" and "does not respond" in what for node, what in wrong)
         assert not any("has no connection to" in what for _, what in wrong)
+
+
+def test_operators_see_tables_by_name_and_tags() -> None:
+    with Trial(3, nodes=1, replication=1) as trial:
+        sql = SqlSession(trial)
+        sql("CREATE DATABASE plant")
+        sql("CREATE TABLE cpu (host TAG, rack TAG, region TAG, v INT32)")
+        trial.ask(1, "hottest")
+        sql("INSERT INTO cpu VALUES (1, 'web1.köln', null, 'it''s', 1)")
+        ((device, _),) = trial.ask(1, "hottest")["devices"]
+        assert device == "plant.cpu (host='web1.köln', region='it''s')"
+        for name in ("plant.cpu", 'Plant."CPU"'):
+            response = trial.ask(1, "partition", path=name, start=0, end=5)
+            assert [(low, high, len(nodes)) for low, high, nodes in response["partitions"]] == [(0, 5, 1)]
+            assert "warning" not in response
+        assert trial.ask(1, "partition", path="plant.mem", start=0, end=5) == {"known": False}
+
+
+def test_doctor_distinguishes_releases_with_one_version_by_level() -> None:
+    with Trial(4, nodes=2, replication=1) as trial:
+        checkup, groups = trial.ask(1, "checkup"), trial.ask(1, "groups")
+    assert not [finding for finding in findings(checkup, groups) if "releases differ" in finding.what]
+    checkup["nodes"][1]["level"] -= 1
+    (text,) = [finding.what for finding in findings(checkup, groups) if "releases differ" in finding.what]
+    assert f"(cluster level {checkup['nodes'][1]['level']}) on node2" in text

@@ -95,7 +95,9 @@ function showBusiest(parent, devices) {
       make(
         "li",
         {},
-        make("a", { href: `#explore?${new URLSearchParams({ s: `${device}.*` })}` }, device),
+        device.startsWith("root.")
+          ? make("a", { href: `#explore?${new URLSearchParams({ s: `${device}.*` })}` }, device)
+          : make("span", {}, device),
         make("span", { class: "soft" }, `${short(rate)}/s`),
       ),
     );

@@ -1,0 +1,40 @@
+"""Renders the hidden storage paths of tables with the names that users know."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from urllib.parse import unquote
+
+from iotdb_cluster.common.table_paths import is_table_path
+from iotdb_cluster.tables.catalog import Table
+from iotdb_cluster.tables.layout import STORAGE_NODES, measurement_name
+
+
+class DisplayNames:
+    """Names the storage groups, devices and series of the given tables."""
+
+    def __init__(self, tables: Iterable[Table]) -> None:
+        self._tables = {table.storage_path: table for table in tables}
+
+    def of(self, path: str) -> str:
+        """Return a name such as `db.cpu`, `db.cpu (host='a')` or `db.cpu.load (host='a')`. Tree paths are unchanged."""
+        if not is_table_path(path):
+            return path
+        nodes = path.split(".")
+        table = self._tables.get(".".join(nodes[:STORAGE_NODES]))
+        if table is None:
+            return "(dropped table)"
+        name = ".".join(
+            [table.full_name, *(field.name for field in table.fields if measurement_name(field) == nodes[-1])]
+        )
+        tags = [
+            "{}='{}'".format(tag.name, _printable(unquote(node[1:])).replace("'", "''"))
+            for tag, node in zip(table.tags, nodes[STORAGE_NODES:], strict=False)
+            if node.startswith("v")
+        ]
+        return f"{name} ({', '.join(tags)})" if tags else name
+
+
+def _printable(value: str) -> str:
+    """Escape control characters, because the names appear in terminals and logs."""
+    return value if value.isprintable() else value.encode("unicode_escape").decode()
