@@ -9,8 +9,10 @@ Without an account (tests, tools) nothing is limited.
 
 from __future__ import annotations
 
+import inspect
 import traceback
 from collections.abc import Callable
+from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any, Protocol, TypeVar
 
@@ -79,7 +81,7 @@ class Account:
             return work(*args)
         except (CallerError, Abandoned) as error:
             # The error may wait in a reference cycle for the garbage collector; its frames must not keep the buffers.
-            traceback.clear_frames(error.__traceback__)
+            _clear_frames(error)
             raise
         finally:
             _current.reset(token)
@@ -140,6 +142,15 @@ class Account:
             self._node.add(-self.reserved_bytes)
             self.reserved_bytes = 0
         self._node.report_drop()
+
+
+def _clear_frames(error: BaseException) -> None:
+    """Drop the local variables of the steps that the error has ended."""
+    for frame, _ in traceback.walk_tb(error.__traceback__):
+        if frame.f_code.co_flags & inspect.CO_COROUTINE:
+            return  # it threw the error into the steps and awaits the outcome; clearing its frame would close it
+        with suppress(RuntimeError):  # the frame is still executing
+            frame.clear()
 
 
 _current: ContextVar[Account | None] = ContextVar("query account", default=None)
