@@ -182,6 +182,37 @@ def test_a_query_is_corrected_run_and_cancelled(page: Any, port: int) -> None:
     wait_until(lambda: LONG not in running(port))
 
 
+def test_showing_more_rows_repeats_only_the_displayed_query(page: Any, port: int) -> None:
+    page.get_by_role("link", name="Query").click()
+    field = page.get_by_label("SQL")
+    field.fill("INSERT INTO root.x.d(v) VALUES (1); SELECT t FROM root.plant.boiler1")
+    field.press("Control+Enter")
+    page.get_by_text("iotdb export --dialect current").wait_for()
+    field.fill("DELETE FROM root.x.d.v")
+    page.get_by_label("Database of tables").fill("other")
+    page.get_by_role("button", name="show 20,000").click()
+    page.get_by_text(f"{POINTS:,} rows").wait_for()
+    caller = Caller(port)
+    assert caller.query("SELECT count(v) FROM root.x.d")["values"] == [[1]]
+    caller.close()
+
+
+def test_passwords_reach_neither_the_url_nor_the_history(page: Any) -> None:
+    page.get_by_role("link", name="Query").click()
+    field = page.get_by_label("SQL")
+    for text in (
+        "CREATE USER reader1 'secret-1843'",
+        "ALTER /* */ USER reader1 SET -- new\n PASSWORD 'secret-1844'",
+        "CREAT USER reader2 'secret-1845'",
+        "SHOW VERSION -- CREATE USER reader3 'secret-1846'",
+    ):
+        field.fill(text)
+        field.press("Control+Enter")
+        page.locator(".answer:not(.busy)").wait_for()
+        assert "secret-18" not in page.evaluate("location.href + JSON.stringify(localStorage)")
+    assert "SHOW VERSION" in page.evaluate("JSON.stringify(localStorage)")
+
+
 def running(port: int) -> list[str]:
     caller = Caller(port)
     found = caller.query("SHOW QUERY PROCESSLIST")["values"][3]

@@ -74,8 +74,8 @@ function pictureOf({ names, types, columns }, times) {
   return { from: times[0] - room, to: times.at(-1) + room, step: 0, raw: true, times, lines: lines.slice(0, 20) };
 }
 
-/** `again(limit)` asks for more rows. Returns what ends the chart. */
-export async function showAnswer(parent, found, { took, again }) {
+/** Shows a result. `again(limit)`, if given, repeats its query. Returns a function that closes the chart. */
+export async function showAnswer(parent, found, { took, again, database }) {
   const per = await perMs();
   const times = found.times?.map((time) => toMs(time, per)) ?? null;
   const rows = times?.length ?? found.columns[0]?.length ?? 0;
@@ -99,9 +99,9 @@ export async function showAnswer(parent, found, { took, again }) {
       "span",
       { class: "soft" },
       "more rows are available: ",
-      button("show 20,000", () => again(20_000), { class: "link" }),
-      "or export all with ",
-      make("code", {}, "iotdb export"),
+      again && button("show 20,000", () => again(20_000), { class: "link" }),
+      again ? "or export all with " : "export all with ",
+      make("code", {}, `iotdb export ${database ? `--database ${database}` : "--dialect current"}`),
     );
   const wide =
     found.names.length > COLUMNS_MAX &&

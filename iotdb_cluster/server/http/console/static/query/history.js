@@ -1,16 +1,16 @@
 // Statements of this browser, by user; those that hold a password are not kept.
 
 import { user } from "../server.js";
+import { hasPassword } from "./statements.js";
 
 const KEPT_MAX = 100;
-const SECRET = /\b(create\s+user|set\s+password)\b/i;
 const key = () => `iotdb.history.${user()}`;
 
 /** Newest first. */
 export const past = () => JSON.parse(localStorage.getItem(key()) ?? "[]");
 
 export function keep(sql) {
-  if (SECRET.test(sql)) return;
+  if (hasPassword(sql)) return;
   const all = [sql, ...past().filter((one) => one !== sql)].slice(0, KEPT_MAX);
   localStorage.setItem(key(), JSON.stringify(all));
 }

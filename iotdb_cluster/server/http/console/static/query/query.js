@@ -7,7 +7,7 @@ import { showAnswer } from "./answer.js";
 import { Completion } from "./completion.js";
 import { Editor } from "./editor.js";
 import { forget, keep, past } from "./history.js";
-import { placeOf, split } from "./statements.js";
+import { hasPassword, isRepeatable, placeOf, split } from "./statements.js";
 
 const ROWS = 1000;
 const NO_QUERY = 301; // the code of "Statement is not a query statement."
@@ -103,7 +103,7 @@ export function showQuery(view, words, remember) {
     );
   }
 
-  async function run(_, limit = ROWS) {
+  function run() {
     if (running) return;
     completion?.close();
     const { selectionStart: from, selectionEnd: to } = editor.field;
@@ -111,7 +111,14 @@ export function showQuery(view, words, remember) {
     const statements = split(from < to ? editor.text.slice(from, to) : editor.text);
     if (!statements.length) return editor.field.focus();
     const database = model.value.trim() || undefined;
-    remember(new URLSearchParams({ sql: editor.text, ...(database && { database }) }), false);
+    const shared = !hasPassword(editor.text) && { sql: editor.text };
+    remember(new URLSearchParams({ ...shared, ...(database && { database }) }), false);
+    return execute(statements, database, ROWS, offset);
+  }
+
+  /** Runs statements and shows the last result. `offset` is their position in the editor, or null if they left it. */
+  async function execute(statements, database, limit, offset) {
+    if (running) return;
     running = new AbortController();
     [runs.disabled, cancels.hidden] = [true, false];
     answer.classList.add("busy");
@@ -128,7 +135,9 @@ export function showQuery(view, words, remember) {
       }
       leaveAnswer();
       leaveAnswer = () => {};
-      if (found) leaveAnswer = await showAnswer(answer, found, { took: took(), again: (more) => run(null, more) });
+      const last = statements.at(-1);
+      const again = limit === ROWS && isRepeatable(last.sql) && ((more) => execute([last], database, more, null));
+      if (found) leaveAnswer = await showAnswer(answer, found, { took: took(), again, database });
       else
         fill(
           answer,
@@ -168,7 +177,7 @@ export function showQuery(view, words, remember) {
         before,
       ),
     );
-    if (!wrong) return;
+    if (!wrong || offset === null) return;
     const start = offset + begin;
     editor.mark({ from: start + wrong.from, to: start + wrong.to });
     editor.field.focus();

@@ -30,6 +30,16 @@ const withoutComments = (text) =>
     .map((one) => (one.kind === "comment" ? one.text.replace(/[^\n]/g, " ") : one.text))
     .join("");
 
+// Also matches mistyped statements, whose passwords are just as real.
+const PASSWORD = /\b(?:(?:create|alter)\s+user\b|password\b|user\s+(?!like\b)[\w`"]\S*\s+['"])/i;
+
+/** Returns whether the text may contain a password, even in a comment. */
+export const hasPassword = (text) => PASSWORD.test(text) || PASSWORD.test(withoutComments(text));
+
+/** Returns whether a statement that returned rows can run again without changing data. */
+export const isRepeatable = (sql) =>
+  !tokens(sql).some(({ kind, text }) => kind === "word" && /^(?:into|delete|update)$/i.test(text));
+
 /** [{ sql, at }]: the statements between semicolons, without comments and those that are empty. */
 export function split(written) {
   const text = withoutComments(written);
