@@ -82,7 +82,6 @@ def _execute_wide(connection: Connection, fallback: DialectFallback, query: str)
 @click.option(
     "--dialect",
     type=click.Choice(list(DIALECTS_BY_NAME)),
-    default="0.12",
     help="SQL dialect (default: 0.12, and the current one for statements that 0.12 cannot parse).",
 )
 @click.option("--database", help="Query the tables of this database. QUERY can then be the name of a table.")
@@ -95,7 +94,7 @@ def export_command(
     zone: str | None,
     numbers: bool,
     formula_escape: bool,
-    dialect: str,
+    dialect: str | None,
     database: str | None,
     host: str,
     port: int,
@@ -104,6 +103,7 @@ def export_command(
     compact: bool,
 ) -> None:
     """Write the result of QUERY as CSV, JSON lines or Parquet. A path such as root.plant means all series below it."""
+    from iotdb_cluster.cli.import_export.export_dialects import dialect_note
     from iotdb_cluster.cli.import_export.export_types import current_pages
     from iotdb_cluster.cli.import_export.exporter import form_of, write_pages
     from iotdb_cluster.cli.import_export.files import Style, Unclear  # its libraries take a while to load
@@ -113,7 +113,7 @@ def export_command(
         shown_in = zone_of(zone_name)
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="--zone") from None
-    session_dialect = CURRENT_DIALECT if database else DIALECTS_BY_NAME[dialect]
+    session_dialect = CURRENT_DIALECT if database else DIALECTS_BY_NAME[dialect or "0.12"]
     connect = connector(host, port, user, password, compact, zone_name, session_dialect)
     try:
         with closing(connect()) as connection, ExitStack() as sessions:
@@ -123,6 +123,8 @@ def export_command(
             statement, results = _execute(connection, sessions, query)
             if isinstance(results, str):
                 raise click.UsageError(f"{query} does not return rows")
+            if not (dialect or database) and statement == query and (note := dialect_note(connection, query)):
+                _warn(note)
             style = Style(connection.properties.timestampPrecision, shown_in, numbers, types, formula_escape)
             pages = current_pages(connection, statement, results, _warn) if isinstance(results, Results) else results
             with closing(pages):

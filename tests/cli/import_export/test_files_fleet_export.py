@@ -130,3 +130,19 @@ def test_mixed_types_in_a_large_fleet_get_one_column_per_type(
     said: list[str] = []
     assert import_files(lambda: connect(port), [file], Options(), Screen(lambda *lines: said.extend(lines))), said
     assert [points(connection, device) for device in devices] == before
+
+
+def test_export_notes_when_its_default_dialect_selects_deeper_series(connection: Connection, port: str) -> None:
+    for device in ("root.y.a", "root.y.a.b"):
+        connection.execute(f"INSERT INTO {device}(time, v) VALUES (1, 1.5)")
+    for query in ("* from root.y.a", "v from root.y.a", "v from root.y.a align by device", "last * from root.y.a"):
+        default, current, explicit = (
+            CliRunner().invoke(export_command, [f"select {query}", "-p", port, *options])
+            for options in ([], ["--dialect", "current"], ["--dialect", "0.12"])
+        )
+        assert (default.exit_code, current.stderr, explicit.stderr) == (0, "", "")
+        assert default.stdout == explicit.stdout
+        assert "root.y.a.b" not in current.stdout
+        assert (
+            ("--dialect current" in default.stderr) == ("root.y.a.b" in default.stdout) == (query != "v from root.y.a")
+        )
