@@ -8,11 +8,13 @@ from functools import cache as once
 
 from lark import Lark
 
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.dialects import CURRENT_DIALECT, DEFAULT_DIALECT, Dialect
 from iotdb_cluster.sql.ast.expressions import Expression
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.statements import Statement
 from iotdb_cluster.sql.cache import StatementCache
+from iotdb_cluster.sql.hints import with_hint
 from iotdb_cluster.sql.inserts import scan_insert
 from iotdb_cluster.sql.lalr import Builder, grammar_of, run_parser
 from iotdb_cluster.sql.lexer import GRAMMAR, TERMINALS, ContextualLexer, has_word
@@ -98,7 +100,10 @@ def _is_legacy(text: str) -> bool:
 def _parse(source: Source) -> Statement:
     grammar = source.grammar
     legacy = grammar.legacy_parser or (grammar.legacy_keywords and _is_legacy(source.text))
-    return run_parser(legacy_parser() if legacy else current_parser(), source, Statement)
+    try:
+        return run_parser(legacy_parser() if legacy else current_parser(), source, Statement)
+    except CallerError as error:
+        raise with_hint(error, source.text) from None
 
 
 def parse_expression(text: str) -> Expression:

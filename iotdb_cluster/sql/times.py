@@ -32,11 +32,12 @@ _DURATION = re.compile(f"(?:{_GROUP.pattern})+", re.IGNORECASE)
 # What is shaped like a date literal; `time_of` checks the rest.
 DATE = (
     r"[0-9]++(?:-[0-9]++-|/[0-9]++/|\.[0-9]++\.)[0-9]++"
-    r"(?:(?:[tT]|[ \t\r\n]++)[0-9]++:[0-9]++:[0-9]++(?:\.[0-9]++)?(?:[+-][0-9]++:[0-9]++)?)?"
+    r"(?:(?:[tT]|[ \t\r\n]++)[0-9]++:[0-9]++:[0-9]++(?:\.[0-9]++)?(?:[+-][0-9]++:[0-9]++(?::[0-9]++)?|[zZ]\b)?)?"
 )
 _DATETIME = re.compile(
     r"([0-9]{4})([-/.])([0-9]{1,2})\2([0-9]{1,2})"
-    r"(?:([tT\s]++)([0-9]{2}):([0-9]{2}):([0-9]{2})(?:\.([0-9]{1,9}))?(?:([+-])([0-9]{1,2}):([0-9]{1,2}))?)?"
+    r"(?:([tT\s]++)([0-9]{2}):([0-9]{2}):([0-9]{2})(?:\.([0-9]{1,9}))?"
+    r"([zZ]|[+-][0-9]{1,2}:[0-5]?[0-9](?::[0-5][0-9])?)?)?"
 )
 # Messages repeat what the caller wrote, which may be megabytes.
 _MESSAGE_CHARS_MAX = 800
@@ -112,17 +113,17 @@ def time_of(text: str, context: ParseContext, *, lenient: bool = False) -> int:
     match = _DATETIME.fullmatch(text)
     if match is None:
         raise _format_error(text)
-    year, dash, month, day, gap, hour, minute, second, fraction, sign, offset_hours, offset_minutes = match.groups()
+    year, dash, month, day, gap, hour, minute, second, fraction, zone = match.groups()
     if not lenient and (dash == "." or gap not in (None, "t", "T", " ") or len(fraction or "") % 3):
         raise _format_error(text)
     if lenient and day in ("29", "30", "31") and 1 <= int(month) <= 12:
         day = min(int(day), monthrange(int(year), int(month))[1])
     offset = timedelta()
-    if sign is not None:
-        offset = timedelta(hours=int(offset_hours), minutes=int(offset_minutes))
-        if offset > _OFFSET_MAX or int(offset_minutes) > 59:
+    if zone not in (None, "z", "Z"):
+        offset = timedelta(**dict(zip(("hours", "minutes", "seconds"), map(int, zone[1:].split(":")), strict=False)))
+        if offset > _OFFSET_MAX:
             raise _format_error(text)
-        if sign == "-":
+        if zone[0] == "-":
             offset = -offset
     try:
         local = datetime(
@@ -130,7 +131,7 @@ def time_of(text: str, context: ParseContext, *, lenient: bool = False) -> int:
         )
     except ValueError:
         raise _format_error(text) from None
-    if sign is None:
+    if zone is None:
         # A time that the clocks skipped counts from before the change; of one that they showed twice it is the first.
         offset = local.replace(tzinfo=context.zone).utcoffset() or timedelta()
     passed = local - _EPOCH - offset

@@ -48,7 +48,7 @@ from iotdb_cluster.query.functions.definitions import (
     SeriesFunction,
     default_label,
 )
-from iotdb_cluster.query.functions.registry import FUNCTIONS, UNSUPPORTED, aggregate_of, function_of
+from iotdb_cluster.query.functions.registry import FUNCTIONS, UNSUPPORTED, aggregate_of, function_of, unknown_function
 from iotdb_cluster.query.functions.series import SeriesCall
 from iotdb_cluster.query.patterns import compile_regex, like_pattern
 from iotdb_cluster.query.requests import SeriesInfo
@@ -69,6 +69,7 @@ from iotdb_cluster.sql.ast.expressions import (
     Unary,
     children_of,
 )
+from iotdb_cluster.sql.hints import QUOTED_DATE
 
 Named: TypeAlias = tuple[SeriesInfo, str]
 Find: TypeAlias = Callable[[str], Sequence[Named]]
@@ -270,7 +271,10 @@ class Compiler:
         elif left.kind == DATE and right.constant is not None and right.kind == TEXT:
             right = date_of(right)
         elif left.kind.is_text != right.kind.is_text:
-            raise wrong_type(right if left.kind.is_text else left, "TEXT", "STRING")
+            string, other = (left, right) if left.kind.is_text else (right, left)
+            if string.constant is not None and (other.reads_time or other.kind.name == "TIMESTAMP"):
+                raise refuse(f"{other.name} cannot be compared with the string {string.name}. {QUOTED_DATE}")
+            raise wrong_type(other, "TEXT", "STRING")
         elif not _alike(left.kind, right.kind):
             raise wrong_type(right, left.kind.name)
         elif self._filtering and left.kind.name == "FLOAT" and right.constant is not None:
@@ -325,7 +329,7 @@ class Compiler:
 
     def _call(self, function: Function | None, node: Call, arguments: Sequence[Value]) -> Value:
         if not isinstance(function, ScalarFunction | SeriesFunction | LambdaFunction):
-            raise refuse(f"Failed to reflect UDF instance, because UDF {node.name.upper()} has not been registered.")
+            raise unknown_function(node.name)
         node = function.without_mistakes(node) if self._stored else node
         kind, options = function.bind(node, arguments)
         names = [argument.name for argument in arguments]

@@ -2,6 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
+from difflib import get_close_matches
+
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.query.expressions.values import refuse
 from iotdb_cluster.query.functions import aggregates, row_aggregates, sampling, scalar, series, strings
 from iotdb_cluster.query.functions.definitions import AggregateFunction, Function
 from iotdb_cluster.sql.ast.expressions import Call, Expression
@@ -21,6 +26,16 @@ LEGACY_FUNCTIONS: dict[str, Function] = {
 }
 """The functions of the oldest dialect."""
 UNSUPPORTED = ("MASTER_REPAIR",)  # built into Apache IoTDB
+_STANDARD_NAMES = {"MAX": "MAX_VALUE", "MIN": "MIN_VALUE", "FIRST": "FIRST_VALUE", "LAST": "LAST_VALUE", "MEAN": "AVG"}
+_COMPARED_CHARS_MAX = 64
+
+
+def unknown_function(name: str, available: Collection[str] = FUNCTIONS) -> CallerError:
+    """Return the error for a call of an unknown function, which suggests the most similar one."""
+    name = name.upper()
+    similar = get_close_matches(_STANDARD_NAMES.get(name, name[:_COMPARED_CHARS_MAX]), available, 1, 0.75)
+    advice = f"Did you mean {similar[0].lower()}?" if similar else "SHOW FUNCTIONS lists the available functions."
+    return refuse(f"Failed to reflect UDF instance, because UDF {name} has not been registered. {advice}")
 
 
 def function_of(node: Expression) -> Function | None:

@@ -6,7 +6,7 @@ from iotdb_cluster.dialects.queries import QueryOptions
 from iotdb_cluster.query.errors import refuse_statement
 from iotdb_cluster.query.expressions.compiler import aggregates_in, is_aggregate
 from iotdb_cluster.query.expressions.values import refuse
-from iotdb_cluster.query.functions.registry import LEGACY_FUNCTIONS, aggregate_of
+from iotdb_cluster.query.functions.registry import LEGACY_FUNCTIONS, aggregate_of, function_of, unknown_function
 from iotdb_cluster.query.planner.plain import END_TIME, is_aggregation, is_usual, plain_of
 from iotdb_cluster.query.planner.series import descending_by_time, is_order_word
 from iotdb_cluster.sql.ast.expressions import Call, Constant, ConstantKind, Expression, Path, children_of, has_paths
@@ -24,6 +24,9 @@ def check_query(query: Query, options: QueryOptions) -> None:
     _check_items(query, options)
     aggregation = is_aggregation(query)
     raw = any(_reads_rows(item.expression) or computes_on_time(item.expression) for item in query.items)
+    if raw and (aggregation or query.grouping is not None or query.levels or query.tags):
+        for item in query.items:
+            _check_function_names(item.expression)  # a misspelled aggregation counts as raw data
     if aggregation and raw:
         if any(aggregates_in(item.expression) and _reads_rows(item.expression) for item in query.items):
             raise refuse("Raw data and aggregation result hybrid calculation is not supported.")
@@ -70,6 +73,13 @@ def check_query(query: Query, options: QueryOptions) -> None:
         raise refuse("Group by month doesn't support order by time desc now.")
 
 
+def _check_function_names(node: Expression) -> None:
+    if isinstance(node, Call) and function_of(node) is None:
+        raise unknown_function(node.name)
+    for child in children_of(node):
+        _check_function_names(child)
+
+
 def _check_items(query: Query, options: QueryOptions) -> None:
     aliases = [item.alias for item in query.items if item.alias is not None]
     if len(set(aliases)) < len(aliases) and not options.columns_by_name:
@@ -104,7 +114,7 @@ def _check_legacy_clauses(query: Query, options: QueryOptions) -> None:
         raise refuse_statement("FILL without data types requires GROUP BY")
     for name in (node.name.upper() for node in nodes if isinstance(node, Call) and options.legacy_functions_only):
         if name not in LEGACY_FUNCTIONS:
-            raise refuse(f"Failed to reflect UDF instance, because UDF {name} has not been registered.")
+            raise unknown_function(name, LEGACY_FUNCTIONS)
 
 
 def operation_of(query: Query) -> str:

@@ -13,6 +13,7 @@ from iotdb_cluster.schema import Cell
 from iotdb_cluster.sql.ast.expressions import Binary, Constant, ConstantKind, Expression, Path, TimeOperand, Unary
 from iotdb_cluster.sql.ast.nesting import check_nesting
 from iotdb_cluster.sql.ast.statements import Delete, Insert
+from iotdb_cluster.sql.hints import QUOTED_DATE
 from iotdb_cluster.sql.names import first_duplicate, node_of, unquoted
 from iotdb_cluster.sql.rules.common import check_names, no_syntax, require_root
 from iotdb_cluster.sql.rules.select import timestamp_of
@@ -86,7 +87,8 @@ class DataRules:
     def _time(cell: Constant) -> int:
         if cell.kind is ConstantKind.TIME or (cell.kind is ConstantKind.NUMBER and _WHOLE.fullmatch(cell.text)):
             return int64_of(cell.text)
-        raise semantic_error(f"Can not parse {cell.text} to time")
+        advice = f". {QUOTED_DATE}" if cell.kind is ConstantKind.STRING else ""
+        raise semantic_error(f"Can not parse {cell.text} to time{advice}")
 
     def delete(self, *parts: Any) -> Delete:
         paths = tuple(part for part in parts if isinstance(part, str))

@@ -59,7 +59,9 @@ _TOKEN = re.compile(
 )
 _DATE = re.compile(
     r"[0-9]+[-/][0-9]+[-/][0-9]+"
-    r"(?:(?:[tT]|[ \t\r\n]+)[0-9]+:[0-9]+:[0-9]+(?:\.[0-9]+)?(?:[+-][0-9]+:[0-9]+)?)?"
+    r"(?:(?:[tT]|[ \t\r\n]+)[0-9]+:[0-9]+:[0-9]+"
+    # Without a fraction, a time with Z or with seconds in its offset is a valid name in this dialect.
+    r"(?:\.(?:[0-9]{3}){1,3}(?:[zZ]\b|[+-][0-9]+:[0-9]+:[0-9]+)|(?:\.[0-9]+)?(?:[+-][0-9]+:[0-9]+)?))?"
 )
 _DATE_LIKE = re.compile(r"[0-9]++[-/][0-9]")
 _DURATION = re.compile(r"(?>[0-9]++(?:mo|ms|us|ns|[ywdhms]))++", re.IGNORECASE)
