@@ -1,4 +1,4 @@
-"""A session in the current dialect that reconnects, and retries until the server gives a final response."""
+"""Sessions of import and migrate, which reconnect and retry until the server gives a final response."""
 
 from __future__ import annotations
 
@@ -26,8 +26,27 @@ class Unconfirmed(Exception):
     """The server neither accepted nor permanently rejected a request within the retry time."""
 
 
-class _Transient(Exception):
-    """A response that is not final."""
+class Unavailable(Exception):
+    """A request failed for a reason that may be temporary."""
+
+
+def retrying(action: Callable[[], _Result], retry_s: float) -> _Result:
+    """Repeat an action while it raises Unavailable. Raise Unconfirmed `retry_s` seconds after the first failure."""
+    deadline, pause = None, _FIRST_PAUSE_S
+    while True:
+        try:
+            return action()
+        except Unavailable as error:
+            deadline = deadline or time.monotonic() + retry_s
+            if (left := deadline - time.monotonic()) <= 0:
+                raise Unconfirmed(f"{error} (retried for {retry_s:g} s)") from error
+        time.sleep(min(pause, left))
+        pause = min(2 * pause, _PAUSE_S_MAX)
+
+
+def quoted(name: str) -> str:
+    """Quote the name of a database, table or column for table SQL."""
+    return '"' + name.replace('"', '""') + '"'
 
 
 def is_refusal(code: int, dialect: Dialect, message: str | None) -> bool:
@@ -36,24 +55,17 @@ def is_refusal(code: int, dialect: Dialect, message: str | None) -> bool:
     return outcome.is_final or (outcome is Outcome.UNKNOWN and code in _REFUSALS)
 
 
-class ImportSession:
-    """Every request must be safe to repeat. `retry_s` applies to each request separately."""
+class Session:
+    """A connection that is opened on demand, and again after `disconnect`."""
 
-    def __init__(self, connect: Callable[[], Connection], retry_s: float) -> None:
-        self._connect = connect
-        self._retry_s = retry_s
+    def __init__(self, open_connection: Callable[[], Connection]) -> None:
+        self._open_connection = open_connection
         self._connection: Connection | None = None
 
     @property
     def connection(self) -> Connection:
-        """The current connection, which is opened on demand."""
         if self._connection is None:
-            connection = self._connect()
-            if not connection.dialect.extended_types:
-                with closing(connection) as older:
-                    connection = older.open_another(CURRENT_DIALECT)
-            connection.socket.settimeout(RESPONSE_S_MAX)
-            self._connection = connection
+            self._connection = self._open_connection()
         return self._connection
 
     def disconnect(self) -> None:
@@ -61,6 +73,42 @@ class ImportSession:
         if self._connection is not None:
             self._connection.abandon()
             self._connection = None
+
+
+class ImportSession(Session):
+    """A session in the current dialect. Every request must be safe to repeat, and is retried for `retry_s`."""
+
+    def __init__(self, connect: Callable[[], Connection], retry_s: float, *, tables: bool = False) -> None:
+        super().__init__(self._open)
+        self._connect = connect
+        self._retry_s = retry_s
+        self.database: str | None = "" if tables else None  # None selects the tree model
+
+    def _open(self) -> Connection:
+        connection, tables = self._connect(), self.database is not None
+        if tables or not connection.dialect.extended_types:
+            with closing(connection) as first:
+                connection = first.open_another(CURRENT_DIALECT, tables=tables)
+        connection.socket.settimeout(RESPONSE_S_MAX)
+        try:
+            if self.database:
+                connection.execute(f"USE {quoted(self.database)}")
+        except BaseException:
+            connection.abandon()
+            raise
+        return connection
+
+    def use(self, database: str | None) -> str | None:
+        """Switch to a database of tables, creating it if necessary, or to the tree. Return the reason for a failure."""
+        if (database is None) != (self.database is None):
+            self.disconnect()
+        self.database = None if database is None else ""
+        if database is not None:
+            refused = self.execute(f"CREATE DATABASE IF NOT EXISTS {quoted(database)}")
+            if reason := self.execute(f"USE {quoted(database)}"):
+                return refused or reason
+            self.database = database
+        return None
 
     def write(self, method: str, request_for: Callable[[int], Any]) -> Any:
         """Send a write, built for a session id. Return None if it is stored, or the status that rejects it."""
@@ -70,9 +118,11 @@ class ImportSession:
             if (
                 status is None
                 or outcome_of_code(status.code, CURRENT_DIALECT, status.message, status.needRetry).is_final
+                # A write to a table can also change its definition.
+                or (self.database and not status.needRetry and is_refusal(status.code, CURRENT_DIALECT, status.message))
             ):
                 return status
-            raise _Transient(f"{status.code}: {status.message}")
+            raise Unavailable(f"{status.code}: {status.message}")
 
         return self._persist(attempt)
 
@@ -99,7 +149,7 @@ class ImportSession:
             if status is None:
                 return None
             if status.needRetry or not is_refusal(status.code, CURRENT_DIALECT, status.message):
-                raise _Transient(f"{status.code}: {status.message}")
+                raise Unavailable(f"{status.code}: {status.message}")
             return f"{status.code}: {status.message}"
 
         return self._persist(attempt)
@@ -110,14 +160,11 @@ class ImportSession:
         return self.change("executeBatchStatement", lambda session: request(session, [statement]))
 
     def _persist(self, attempt: Callable[[Connection], _Result]) -> _Result:
-        deadline, pause = time.monotonic() + self._retry_s, _FIRST_PAUSE_S
-        while True:
+        def action() -> _Result:
             try:
                 return attempt(self.connection)
-            except (*CONNECTION_ERRORS, Refused, _Transient) as error:
+            except (*CONNECTION_ERRORS, Refused, Unavailable) as error:
                 self.disconnect()  # the session may have expired, and a new one always works
-                left = deadline - time.monotonic()
-                if left <= 0:
-                    raise Unconfirmed(f"{error} (retried for {self._retry_s:g} s)") from error
-            time.sleep(min(pause, left))
-            pause = min(2 * pause, _PAUSE_S_MAX)
+                raise Unavailable(str(error)) from error
+
+        return retrying(action, self._retry_s)
