@@ -39,6 +39,10 @@ class Kind(IntEnum):
     EXPIRE_PATHS = 20
     ENSURE_SETS = 21
     SET_ATTRIBUTES = 30
+    BEGIN_STATEMENT = 36
+    STAGE_STEPS = 37
+    ABORT_STATEMENT = 38
+    RUN_STEP = 39
 
 
 class Body(msgspec.Struct, frozen=True):

@@ -305,6 +305,36 @@ class DeleteRetire(Body, frozen=True, omit_defaults=True):
     high: str | None = None
 
 
+class BeginStatement(Body, frozen=True):
+    """Append a statement to the queue of a table. This and the next three kinds exist since the lifecycle level."""
+
+    kind: ClassVar = Kind.BEGIN_STATEMENT
+
+
+class StageSteps(Body, frozen=True):
+    """Renew the lease of a statement and append encoded steps to it. After `commit`, all its steps will run."""
+
+    kind: ClassVar = Kind.STAGE_STEPS
+    number: Count
+    steps: tuple[str, ...] = ()
+    commit: bool = False
+
+
+class AbortStatement(Body, frozen=True):
+    """Remove a statement from the queue, unless it is committed."""
+
+    kind: ClassVar = Kind.ABORT_STATEMENT
+    number: Count
+
+
+class RunStep(Body, frozen=True):
+    """Run the next step of a committed statement if it has `remaining` steps, and end it if nothing is left to do."""
+
+    kind: ClassVar = Kind.RUN_STEP
+    number: Count
+    remaining: Count
+
+
 class DropStorageGroup(Body, frozen=True):
     """Delete the schema and units of the header's storage group, which meta has dropped, and refuse its id for ever."""
 
@@ -342,6 +372,7 @@ _BODIES: Final[dict[Kind, type[Body]]] = {
     for body in (
         *(EnsureSeries, EnsureSets, CreateSeries, AlterSeries, SetAttributes, ListPartition, OpenUnit),
         *(DeleteIntent, DeleteUnit, DeleteRetire),
+        *(BeginStatement, StageSteps, AbortStatement, RunStep),
         *(DropStorageGroup, Expire, ExpirePaths, Own, Fence, Import, Ready, DropSlots, Discard, Dissolve),
     )
 }

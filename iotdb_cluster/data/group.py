@@ -31,7 +31,9 @@ from iotdb_cluster.data.cutting import points_in
 from iotdb_cluster.data.digests import Digest
 from iotdb_cluster.data.entries import (
     INSERTS,
+    AbortStatement,
     AlterSeries,
+    BeginStatement,
     CreateSeries,
     DeleteIntent,
     DeleteRetire,
@@ -45,7 +47,9 @@ from iotdb_cluster.data.entries import (
     IntentKind,
     ListPartition,
     OpenUnit,
+    RunStep,
     SetAttributes,
+    StageSteps,
     decode_body,
     decode_header,
     decode_points,
@@ -68,6 +72,7 @@ from iotdb_cluster.data.schema_slot import (
 )
 from iotdb_cluster.data.set_lookups import check_sets_not_retiring, ensure_sets
 from iotdb_cluster.data.state import GroupState, StorageGroupState, UnitState
+from iotdb_cluster.data.statements import abort_statement, begin_statement, run_step, stage_steps
 from iotdb_cluster.data.view import GroupView, check_floor
 from iotdb_cluster.runtime.world import FileSystem
 from iotdb_cluster.schema import SchemaTree, split_path
@@ -76,6 +81,7 @@ from iotdb_cluster.storage import Store, StoreOptions, UnitId
 _Creating = EnsureSeries | EnsureSets | CreateSeries
 _LIVES = count(1)
 _MOVING = (Kind.OWN, Kind.FENCE, Kind.IMPORT, Kind.READY, Kind.DROP_SLOTS, Kind.DISCARD, Kind.DISSOLVE)
+_STATEMENTS = (Kind.BEGIN_STATEMENT, Kind.STAGE_STEPS, Kind.ABORT_STATEMENT, Kind.RUN_STEP)
 _NEEDS_REQUEST = frozenset(
     {
         *INSERTS,
@@ -85,6 +91,8 @@ _NEEDS_REQUEST = frozenset(
         Kind.ALTER_SERIES,
         Kind.SET_ATTRIBUTES,
         Kind.DELETE_INTENT,
+        Kind.BEGIN_STATEMENT,
+        Kind.STAGE_STEPS,
         Kind.EXPIRE,
         Kind.EXPIRE_PATHS,
     }
@@ -138,6 +146,7 @@ class DataGroup(GroupView):
             Kind.DROP_STORAGE_GROUP: self._drop_storage_group,
             Kind.EXPIRE: self._expire,
             Kind.EXPIRE_PATHS: self._expire_paths,
+            **dict.fromkeys(_STATEMENTS, self._statement),
             **dict.fromkeys(_MOVING, self._move),
         }
 
@@ -306,6 +315,18 @@ class DataGroup(GroupView):
     def _delete_retire(self, index: int, header: Header, body: DeleteRetire, repeat: bool) -> Any:
         del repeat
         return retire(self._schema(header), body, index)
+
+    def _statement(self, index: int, header: Header, body: Body, repeat: bool) -> Any:
+        match body:
+            case BeginStatement():
+                return begin_statement(self._schema(header), header, repeat)
+            case StageSteps() if not repeat:
+                stage_steps(self._schema(header), header, body, index)
+            case AbortStatement():
+                abort_statement(self._schema(header), body)
+            case RunStep():
+                run_step(self._schema(header), header, body, index)
+        return "done"
 
     def _drop_storage_group(self, index: int, header: Header, body: DropStorageGroup, repeat: bool) -> Any:
         del repeat

@@ -10,6 +10,8 @@ from dataclasses import dataclass, field
 from itertools import groupby, repeat
 from typing import Any
 
+import msgspec
+
 from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, Status
 from iotdb_cluster.common.packing import pack, typed, unpack
 from iotdb_cluster.common.request_ids import RequestWindow
@@ -18,6 +20,7 @@ from iotdb_cluster.data.intents import Intent
 from iotdb_cluster.data.moves import Runs, runs_of
 from iotdb_cluster.data.outcomes import NotReady, Retiring
 from iotdb_cluster.data.shards import Sharding
+from iotdb_cluster.data.statement_steps import OpenStatement
 from iotdb_cluster.schema import PathPattern, SchemaTree
 
 STATE_VERSION = 3
@@ -123,6 +126,7 @@ class StorageGroupState:
     directory: dict[int, Listed] = field(default_factory=dict)  # by shard key
     sharding: Sharding = field(default_factory=Sharding)
     retiring: list[tuple[PathPattern, int]] = field(default_factory=list)
+    statements: dict[int, OpenStatement] = field(default_factory=dict)  # oldest first; numbered like the intents
 
     def partitions(self) -> list[int]:
         """Return the listed time partitions, ascending."""
@@ -163,13 +167,18 @@ class StorageGroupState:
             for intent in self.intents.values()
         ]
         listed = [[p, one.slot, one.floor, one.last_intent, one.assigned] for p, one in self.directory.items()]
-        sharding = self.sharding.to_json()
-        return [storage_group, self.slot, self.epoch, self.last_intent, self.changed, intents, listed, *sharding]
+        # Fields of the lifecycle level are in a final object, which is omitted if empty, as older nodes expect.
+        named = {"statements": msgspec.to_builtins(list(self.statements.values()))}
+        named = {name: value for name, value in named.items() if value}
+        optional = [*self.sharding.to_json(), *([named] if named else [])]
+        return [storage_group, self.slot, self.epoch, self.last_intent, self.changed, intents, listed, *optional]
 
     @classmethod
     def from_json(cls, value: list[Any], tree: SchemaTree) -> tuple[int, StorageGroupState]:
-        storage_group, slot, epoch, last_intent, changed, intents, listed, *sharding = value
-        state = cls(slot, tree, epoch, last_intent, changed, sharding=Sharding.from_json(sharding))
+        storage_group, slot, epoch, last_intent, changed, intents, listed, *optional = value
+        named = optional.pop() if optional and isinstance(optional[-1], dict) else {}
+        state = cls(slot, tree, epoch, last_intent, changed, sharding=Sharding.from_json(optional))
+        state.statements = {item.number: item for item in typed(named.get("statements", []), list[OpenStatement])}
         for number, delete, partitions, (node, start, sequence) in intents:
             body = DeleteIntent.from_json(delete)
             state.add_intent(Intent(number, body, dict(partitions), (node, start, sequence)))

@@ -14,6 +14,7 @@ from iotdb_cluster.data.moves import Runs, runs_of
 from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.data.set_lookups import SetLookup, SetRequest, SetSchema, look_up_sets
 from iotdb_cluster.data.state import GroupState, ImportState, StorageGroupState, UnitState
+from iotdb_cluster.data.statement_steps import OpenStatement
 from iotdb_cluster.schema import Series, split_path
 from iotdb_cluster.storage import PinnedUnit, Stage, Store, UnitId, UnitReader
 
@@ -89,11 +90,22 @@ class GroupView:
         known = self._state.storage_groups.get(storage_group)
         return [] if known is None else list(known.intents.values())
 
+    def statements(self, storage_group: int) -> list[OpenStatement]:
+        """Return the statement queue of a table whose schema slot this group owns, oldest first. Read only."""
+        schema = self._state.storage_groups.get(storage_group)
+        return [] if schema is None else list(schema.statements.values())
+
+    def tables_with_statements(self) -> list[int]:
+        """Return the ids of the storage groups whose statement queue is not empty."""
+        return [number for number, schema in self._state.storage_groups.items() if schema.statements]
+
     def is_retired(self, storage_group: int, number: int) -> bool:
-        """Whether delete `number` has ended; CallerError 322 if the storage group was dropped."""
+        """Whether delete or statement `number` has ended; CallerError 322 if the storage group was dropped."""
         self._state.check_exists(storage_group)
         known = self._state.storage_groups.get(storage_group)
-        return known is not None and number <= known.last_intent and number not in known.intents
+        if known is None or number > known.last_intent:
+            return False
+        return number not in known.intents and number not in known.statements
 
     def schema_header(self, storage_group: int) -> Header:
         """The header, without request id, of an entry for the storage group's schema slot."""

@@ -113,6 +113,11 @@ class SchemaView:
                 numbered += map(numbers.__getitem__, page.labels)
         return devices, numbered, list(distinct)
 
+    def attributes_of(self, device: str, measurement: str) -> dict[str, str] | None:
+        """Return the attributes of a series, or None if it does not exist."""
+        measurements, labels = self._index.get(device)
+        return dict(labels.items.get(measurement, ((), ()))[1]) if measurement in measurements.items else None
+
     def changed_attributes(
         self, measurement: str, values: Mapping[str, Mapping[str, str | None]]
     ) -> tuple[dict[str, Pairs], list[str]]:

@@ -15,6 +15,7 @@ from typing import Any, TypeAlias
 
 from iotdb_cluster.cluster.membership.registration import Registration
 from iotdb_cluster.cluster.membership.slot_reconciliation import due_decisions
+from iotdb_cluster.cluster.membership.statement_driver import StatementDriver
 from iotdb_cluster.cluster.multiraft import Group
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
@@ -45,6 +46,7 @@ class Reconcilers:
         self._registration = registration
         self._changed = asyncio.Event()
         self._progress: dict[int, tuple[int, DeleteProgress]] = {}
+        self._statements: dict[int, StatementDriver] = {}  # by storage group
         self._running: dict[_Key, asyncio.Task[bool]] = {}
         self._again: set[_Key] = set()  # running steps that became due once more
         self._left: set[_Key] = set()  # steps that ended with work left
@@ -92,10 +94,14 @@ class Reconcilers:
                 databases = self._node.meta.state.storage_groups(dropping=True, hidden=True)
                 dropping = [one for one in databases if one.dropping]
                 steps += [(("drop", one.id), partial(self._drop, one)) for one in dropping]
+            drivers, self._statements = self._statements, {}
             for group in [group for group in self._node.driver.groups.values() if group.id and group.leads_applied]:
                 if self._node.machines[group.id].slots_synced != self._slot_version(group):
                     steps.append((("slots", group.id), partial(self._reconcile_slots, group)))
                 steps.append((("deletes", group.id), partial(self._drive_deletes, group)))
+                for table in self._node.machines[group.id].data.tables_with_statements():
+                    driver = self._statements[table] = drivers.get(table) or StatementDriver(self._node, table)
+                    steps.append((("statements", table), partial(driver.advance, group)))
         return steps
 
     def _ended(self, key: _Key, task: asyncio.Task[bool]) -> None:

@@ -242,7 +242,8 @@ class WriteServing:
         if not rolled_back and not unreported:
             return
         kind, header = decode_header(payload)
-        if kind in (Kind.LIST_PARTITION, Kind.DELETE_INTENT) and (unreported or header.slot in rolled_back):
+        uses_directory = kind in (Kind.LIST_PARTITION, Kind.DELETE_INTENT, Kind.RUN_STEP)
+        if uses_directory and (unreported or header.slot in rolled_back):
             body = decode_body(kind, payload)
             if not isinstance(body, ListPartition) or body.recovered is None:
                 raise NotReady(

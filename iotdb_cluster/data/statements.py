@@ -1,0 +1,90 @@
+"""Applies the entries of a table's statement queue; see docs/design/tables.md.
+
+A function that raises CallerError has changed nothing.
+"""
+
+from __future__ import annotations
+
+from iotdb_cluster.common.errors import CallerError, CorruptData, Status
+from iotdb_cluster.common.limits import OPEN_STATEMENTS_MAX
+from iotdb_cluster.data.entries import AbortStatement, Header, RunStep, StageSteps
+from iotdb_cluster.data.schema_slot import add_intent
+from iotdb_cluster.data.state import StorageGroupState
+from iotdb_cluster.data.statement_steps import AttributeChanges, OpenStatement, Step, decode_step
+
+
+def _aborted() -> CallerError:
+    text = "the statement was rolled back because its node lost contact with the table's data group: try again"
+    return CallerError(Status.STORAGE_GROUP_NOT_READY, text)
+
+
+def begin_statement(state: StorageGroupState, header: Header, repeat: bool) -> list[int]:
+    """Return the numbers of the statements in the queue, up to and including that of this request."""
+    if not repeat:
+        if len(state.statements) >= OPEN_STATEMENTS_MAX:
+            text = f"{OPEN_STATEMENTS_MAX} statements are waiting to change the table: try again later"
+            raise CallerError(Status.WRITE_PROCESS_REJECT, text)
+        state.last_intent += 1
+        state.statements[state.last_intent] = OpenStatement(state.last_intent, header.request[:3])
+    for statement in state.statements.values():
+        if statement.request == header.request[:3]:
+            return [number for number in state.statements if number <= statement.number]
+    raise _aborted()
+
+
+def stage_steps(state: StorageGroupState, header: Header, body: StageSteps, index: int) -> None:
+    statement = state.statements.get(body.number)
+    # After an accepted loss of data, another node's statement can have the same number.
+    if statement is None or statement.is_committed or statement.request[:2] != header.request[:2]:
+        raise _aborted()
+    try:
+        steps = list(map(decode_step, body.steps))
+    except CorruptData as error:
+        raise CallerError(Status.EXECUTE_STATEMENT_ERROR, str(error)) from None
+    statement.renewals += 1
+    statement.steps += body.steps
+    statement.is_committed = body.commit
+    if body.commit and len(steps) == len(statement.steps) == 1 and isinstance(steps[0], AttributeChanges):
+        run_step(state, header, RunStep(body.number, 1), index)  # saves a small UPDATE one round of replication
+
+
+def abort_statement(state: StorageGroupState, body: AbortStatement) -> None:
+    statement = state.statements.get(body.number)
+    if statement is not None and not statement.is_committed:
+        del state.statements[body.number]
+
+
+def run_step(state: StorageGroupState, header: Header, body: RunStep, index: int) -> None:
+    statement = state.statements.get(body.number)
+    if statement is None or not statement.is_committed or len(statement.steps) != body.remaining:
+        return
+    if statement.steps:
+        statement.intent = _run(state, header, decode_step(statement.steps[0]), index)
+        del statement.steps[0]
+    if not statement.steps and statement.intent not in state.intents:
+        del state.statements[body.number]
+
+
+def _run(state: StorageGroupState, header: Header, step: Step, index: int) -> int:
+    """Return the number of the delete intent that the step began, or 0."""
+    if isinstance(step, AttributeChanges):
+        _change_attributes(state, step, index)
+        return 0
+    try:
+        return add_intent(state, header, step)["intent"]
+    except CallerError as error:
+        if error.code != Status.TIMESERIES_NOT_EXIST:
+            raise
+        return 0
+
+
+def _change_attributes(state: StorageGroupState, step: AttributeChanges, index: int) -> None:
+    """Skip attributes that no longer have the old value: a write that is ordered after the statement has set them."""
+    changed = {}
+    for device, changes in step.devices.items():
+        if (stored := state.tree.attributes_of(device, step.measurement)) is not None:
+            merged = stored | {key: new for key, (old, new) in changes.items() if stored.get(key) == old}
+            changed[device] = tuple(sorted([(key, value) for key, value in merged.items() if value is not None]))
+    if changed:
+        state.tree.put_attributes(step.measurement, changed)
+        state.changed = index
