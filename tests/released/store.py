@@ -12,7 +12,8 @@ answer that was wrong is corrected by hand (d08a80a rounded 2.55 to 2.5 where th
 
 The directory of 51cbfc0 was made by another script, which also used the 2.0 client. Its `current.sql` has queries in
 the current dialect, with their results in `current.csv` and, for the user `viewer`, in `viewer.csv`. `backup.tar.xz` is
-a `nodetool backup` of the same cluster. A new release also needs a line in `READERS` of `test_released.py`.
+a `nodetool backup` of the same cluster. That of 742e3cc2 also has tables, with queries in `tables.sql` and results
+in `tables.csv`. A new release needs entries in `READERS` and `FILES` of `test_released.py`.
 
 `store.py /tmp/release us` (or ns) makes `us.tar.xz` and `us.csv` there: a node whose timestamps have that unit.
 

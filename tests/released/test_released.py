@@ -19,7 +19,9 @@ READERS = {
     "d08a80a": ("secret2", "SELECT * FROM root.rounded.d1"),
     "51cbfc0": ("secret1", "SELECT COUNT(d), MAX_VALUE(i) FROM root.alpha.d1 GROUP BY ([0, 2000000), 100s)"),
 }
-DATABASES = {"d08a80a": "root.plant", "51cbfc0": "root.alpha"}  # these have files in the first time partition
+READERS["742e3cc2"] = READERS["51cbfc0"]
+# By release: a database with files in the first time partition, and the newest version of its chunk files.
+FILES = {"d08a80a": ("root.plant", 2), "51cbfc0": ("root.alpha", 2), "742e3cc2": ("root.alpha", 3)}
 
 
 def extract(archive: Path, directory: Path) -> None:
@@ -56,6 +58,9 @@ def check_content(release: Path, questions: Path, cluster: Any, processes: Modul
             "-u", "viewer", "-pw", "secret22", "-e", "SELECT LAST * FROM root.now.** ORDER BY TIMESERIES"
         )
         assert last == (release / "viewer.csv").read_text()
+    if (release / "tables.sql").exists():
+        rows = current_dialect("--database", "works", "-f", release / "tables.sql")
+        assert rows == (release / "tables.csv").read_text()
     assert not cluster.complaints()
 
 
@@ -74,14 +79,16 @@ def compact_with_a_fleet(cluster: Any, database: str) -> None:
 @pytest.mark.parametrize("archive", sorted(HERE.glob("*/data.tar.xz")), ids=lambda path: path.parent.name)
 def test_data_of_a_release_open_whole(archive: Path, tmp_path: Path, processes: ModuleType) -> None:
     extract(archive, tmp_path)
-    assert max(chunk_versions(tmp_path)) < TABLES_VERSION  # before the nodes start, because they compact by themselves
+    database, chunk_version = FILES[archive.parent.name]
+    assert max(chunk_versions(tmp_path)) == chunk_version  # before the nodes start, because they compact by themselves
     with processes.Processes(tmp_path) as cluster:
         check_content(archive.parent, tmp_path / "questions.sql", cluster, processes)
-        compact_with_a_fleet(cluster, DATABASES[archive.parent.name])
+        compact_with_a_fleet(cluster, database)
         check_content(archive.parent, tmp_path / "questions.sql", cluster, processes)
         run = cluster.nodetool("digest")
         assert run.returncode == 0, run.stdout
-        assert [line.split()[2:4] for line in run.stdout.splitlines()[1:]] == [["3", "yes"]] * 3
+        groups = len(cluster.loopback.present)
+        assert [line.split()[2:4] for line in run.stdout.splitlines()[1:]] == [["3", "yes"]] * groups
         assert not cluster.complaints()
 
 

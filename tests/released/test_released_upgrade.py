@@ -1,4 +1,4 @@
-"""A rolling upgrade of three real nodes from the previous release, under multi-device writes and fleet queries."""
+"""A rolling upgrade of three real nodes from an earlier release, under writes and queries."""
 
 import io
 import subprocess
@@ -13,20 +13,21 @@ from typing import Any
 
 import pytest
 
+from iotdb_cluster.storage.chunk.layout import TABLES_VERSION
 from tests.released.fleet_load import FleetLoad, chunk_versions, compact
+from tests.released.table_load import TableLoad
 
 ROOT = Path(__file__).parents[2]
-PREVIOUS_RELEASE = "51cbfc0"
-OLD_CHUNK_VERSION = 2
+CHUNK_VERSIONS = {"51cbfc0": 2, "742e3cc2": 3}  # by release
 TIMEOUT_S = 90
 
 
 @pytest.fixture
-def previous_tree(tmp_path: Path) -> Path:
-    command = ["git", "archive", PREVIOUS_RELEASE, "iotdb_cluster"]
+def previous_tree(release: str, tmp_path: Path) -> Path:
+    command = ["git", "archive", release, "iotdb_cluster", "thrift"]
     archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
     if archive.returncode:
-        pytest.skip(f"this checkout does not have commit {PREVIOUS_RELEASE}")
+        pytest.skip(f"this checkout does not have commit {release}")
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as opened:
         opened.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.4 added filters
         opened.extractall(tmp_path / "previous")
@@ -61,11 +62,26 @@ class Traffic:
         self.fleet.check(reader)
 
 
+class TableTraffic(Traffic):
+    """Also writes and reads a table."""
+
+    def __init__(self, cluster: Any) -> None:
+        super().__init__(cluster.ports)
+        self._table = TableLoad()
+        self._web_ports = {member.client_port: member.web_port for member in cluster.members}
+
+    def step(self, writer: int, reader: int) -> None:
+        super().step(writer, reader)
+        self._table.write(self._web_ports[writer])
+        self._table.check(self._web_ports[reader])
+
+
+@pytest.mark.parametrize("release", CHUNK_VERSIONS)
 def test_a_rolling_upgrade_serves_all_requests_and_changes_formats_only_at_the_end(
-    new_cluster: Callable[..., Any], previous_tree: Path, monkeypatch: pytest.MonkeyPatch
+    new_cluster: Callable[..., Any], release: str, previous_tree: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster = new_cluster(nodes=3)
-    traffic = Traffic(cluster.ports)
+    traffic = Traffic(cluster.ports) if release == "51cbfc0" else TableTraffic(cluster)
 
     def start(tree: Path) -> None:
         monkeypatch.setattr("iotdb_cluster.cli.local_cluster.loopback.CHECKOUT", tree)
@@ -96,7 +112,7 @@ def test_a_rolling_upgrade_serves_all_requests_and_changes_formats_only_at_the_e
             for number, tree in ((1, ROOT), (1, previous_tree), (2, ROOT), (1, ROOT)):
                 restart(number, tree)
                 compact(cluster.ports)
-                assert chunk_versions(cluster.directory) == {OLD_CHUNK_VERSION}
+                assert chunk_versions(cluster.directory) == {CHUNK_VERSIONS[release]}
             restart(3, ROOT)
             compact(cluster.ports)
             wait_for_reads()
@@ -104,7 +120,7 @@ def test_a_rolling_upgrade_serves_all_requests_and_changes_formats_only_at_the_e
             traffic.stopped.set()
         client.result()
     for member in cluster.members:
-        assert max(chunk_versions(member.directory)) > OLD_CHUNK_VERSION
+        assert max(chunk_versions(member.directory)) == TABLES_VERSION
         traffic.fleet.check(member.client_port)
     digests = cluster.nodetool("digest")
     assert [line.split()[2:4] for line in digests.stdout.splitlines()[1:]] == [["3", "yes"]] * 3

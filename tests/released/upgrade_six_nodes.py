@@ -1,4 +1,4 @@
-"""`make upgrade`: a rolling upgrade of six real nodes from the previous release, under 0.12 and current clients."""
+"""`make upgrade`: a rolling upgrade of six real nodes from the last release without shards, under load."""
 
 import json
 import time
@@ -35,6 +35,7 @@ class MixedTraffic(Traffic):
         assert execute_as_0_12(reader, "SELECT t FROM root.fleet.*.*") == len({timestamp for _, timestamp in rows})
 
 
+@pytest.mark.parametrize("release", ["51cbfc0"])
 @pytest.mark.timeout(900)
 def test_no_request_fails_and_no_replica_moves_until_rebalance(
     new_cluster: Callable[..., Any],

@@ -10,6 +10,7 @@ import pytest
 from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.cluster.membership import registration
 from iotdb_cluster.meta import LEVEL, META_GROUP, META_VOTERS_MAX
+from iotdb_cluster.meta.cluster import DOMAINS_LEVEL
 from iotdb_cluster.server.findings import placement_findings
 from iotdb_cluster.simulation.client import Record
 from iotdb_cluster.simulation.nodes import node_name, until_serving
@@ -60,7 +61,7 @@ def test_an_upgrade_moves_nothing_until_rebalance(monkeypatch: pytest.MonkeyPatc
         return None
 
     with monkeypatch.context() as release:
-        release.setattr(registration, "LEVEL", LEVEL - 1)
+        release.setattr(registration, "LEVEL", DOMAINS_LEVEL - 1)
         release.setattr(registration.Registration, "_layout", ring_layout)
         trial = Machines("aaabc", 5)
     with trial:
