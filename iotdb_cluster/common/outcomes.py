@@ -58,11 +58,23 @@ _TRANSIENT = frozenset(
         Status.NO_CONNECTION,
     }
 )
+# Overload and permanent limits share a status code. Only the message reaches the clients and nodes of every release.
+_LIMIT_SUFFIX = " (a retry cannot succeed)"
+
+
+def limit_exceeded(message: str) -> CallerError:
+    """Return the final error for rows that exceed a permanent limit. Report it for those rows only."""
+    return CallerError(Status.WRITE_PROCESS_REJECT, message + _LIMIT_SUFFIX)
+
+
+def exceeds_limit(error: CallerError) -> bool:
+    """Return whether an error comes from `limit_exceeded`, on this node or another."""
+    return error.code is Status.WRITE_PROCESS_REJECT and _LIMIT_SUFFIX in error.message
 
 
 def is_transient(error: CallerError) -> bool:
     """Return whether retrying the call may help."""
-    return error.code in _TRANSIENT or isinstance(error, StaleSchema)
+    return (error.code in _TRANSIENT and not exceeds_limit(error)) or isinstance(error, StaleSchema)
 
 
 def outcome_of(error: CallerError | None) -> Outcome:
@@ -73,8 +85,10 @@ def outcome_of(error: CallerError | None) -> Outcome:
         return max(map(outcome_of, error.parts))
     if is_transient(error) or isinstance(error, CreationDenied) or error.message == READ_ONLY_MESSAGE:
         return Outcome.RETRYABLE
-    if error.code in _REJECTIONS or (
-        error.code is Status.EXECUTE_STATEMENT_ERROR and error.detailed_code in _CURRENT_REJECTIONS
+    if (
+        error.code in _REJECTIONS
+        or exceeds_limit(error)
+        or (error.code is Status.EXECUTE_STATEMENT_ERROR and error.detailed_code in _CURRENT_REJECTIONS)
     ):
         return Outcome.REJECTED
     return Outcome.UNKNOWN
@@ -83,12 +97,14 @@ def outcome_of(error: CallerError | None) -> Outcome:
 def outcome_of_code(code: int, dialect: Dialect, message: str | None = None, need_retry: bool | None = None) -> Outcome:
     """Classify a status that a client of `dialect` received. Pass its `message` and `needRetry` fields, too.
 
-    Read-only mode has no status code of its own, so only the message distinguishes it from a rejection.
+    Read-only mode and permanent limits have no status codes of their own, so only the message identifies them.
     """
     if code == Status.SUCCESS:
         return Outcome.STORED
     if need_retry or message == READ_ONLY_MESSAGE:
         return Outcome.RETRYABLE
+    if _LIMIT_SUFFIX in (message or "") and code == dialect.status.code(limit_exceeded("")):
+        return Outcome.REJECTED
     if dialect.status.reports_retry:
         return Outcome.REJECTED if code in _CURRENT_REJECTIONS else Outcome.UNKNOWN
     if code in _TRANSIENT:

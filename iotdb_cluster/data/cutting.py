@@ -285,6 +285,15 @@ def _masked(piece: Piece, tablet: Tablet, masks: list[BoolArray]) -> Piece | Non
 # --- by size ----------------------------------------------------------------------------------------------------------
 
 
+def oversized_rows(block: Block) -> list[tuple[int, int]]:
+    """Return the index and size of each row that does not fit in an entry."""
+    bytes_max = ENTRY_BYTES_MAX - _OVERHEAD - len(block.shape)  # removing duplicates can add a mask to each column
+    if encoded_bytes(block) <= bytes_max // 2:
+        return []
+    sizes = _row_bytes(block) + _name_bytes(block) + block_overhead(block)
+    return [(row, int(sizes[row])) for row in np.flatnonzero(sizes > bytes_max).tolist()]
+
+
 def cut(pieces: Sequence[Piece], bytes_max: int = ENTRY_BYTES_MAX) -> list[list[Piece]]:
     """Distribute the pieces of one (storage group, partition) over entries of at most `bytes_max`, cutting by rows.
 

@@ -5,12 +5,31 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
+import numpy as np
+
 from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
-from iotdb_cluster.common.columns import Block
+from iotdb_cluster.common.columns import Block, device_numbers
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.common.limits import ENTRY_BLOCKS_MAX, ENTRY_POINTS_BYTES_MAX, INT64_MAX, INT64_MIN, MIB
+from iotdb_cluster.common.limits import (
+    ENTRY_BLOCKS_MAX,
+    ENTRY_BYTES_MAX,
+    ENTRY_POINTS_BYTES_MAX,
+    INT64_MAX,
+    INT64_MIN,
+    MIB,
+)
+from iotdb_cluster.common.outcomes import limit_exceeded
+from iotdb_cluster.common.table_paths import TABLE_PATH_PREFIX
 from iotdb_cluster.data.blocks import encoded_bytes
-from iotdb_cluster.data.cutting import Piece, RowsOf, cut, split_by_device, split_by_partition
+from iotdb_cluster.data.cutting import (
+    Piece,
+    RowsOf,
+    cut,
+    oversized_rows,
+    split_by_device,
+    split_by_partition,
+    take_rows,
+)
 
 WAVE_BYTES = 8 * MIB  # a huge call is proposed in waves of this size, to leave room for others in the group's window
 
@@ -82,8 +101,8 @@ class Members:
         self.epochs.append(epoch)
         self.low, self.high = min(self.low, span[0]), max(self.high, span[1])
 
-    def cut(self, interval: int, per_device: bool) -> list[Part]:
-        """Return the parts, each small enough for an entry. May run on a worker.
+    def cut(self, interval: int, per_device: bool, failures: list[Failure]) -> list[Part]:
+        """Return the parts, each small enough for an entry, and add larger rows to `failures`. May run on a worker.
 
         `per_device`: some node may not know blocks of several devices yet.
         """
@@ -93,7 +112,26 @@ class Members:
             size = sum(map(encoded_bytes, blocks))
             if size <= ENTRY_POINTS_BYTES_MAX:
                 return [Part(self.group, partition, min(self.epochs), members.batch, size)]
-        return members._cut_finely(interval)
+        return members._without_oversized_rows(failures)._cut_finely(interval)
+
+    def _without_oversized_rows(self, failures: list[Failure]) -> Members:
+        members, batch, span = Members(self.group), self.batch, (self.low, self.high)
+        for origin, block, rows, epoch in zip(batch.origins, batch.blocks, batch.rows, self.epochs, strict=True):
+            if not (oversized := oversized_rows(block)):
+                members.add(origin, block, rows, epoch, span)
+                continue
+            devices, numbers = device_numbers(block)
+            for row, size in oversized:
+                device = devices[numbers[row]]
+                owner = "the table" if device.startswith(TABLE_PATH_PREFIX) else device
+                error = limit_exceeded(
+                    f"a row of {owner} has {size} bytes; the limit is about {ENTRY_BYTES_MAX // MIB} MiB"
+                )
+                failed = rows if len(oversized) == len(block) else within(rows, np.array([row]))
+                failures.append(Failure(origin, failed, error))
+            if len(kept := np.delete(np.arange(len(block)), [row for row, _ in oversized])):
+                members.add(origin, take_rows(block, kept), within(rows, kept), epoch, span)
+        return members
 
     def _split_by_device(self) -> Members:
         members, batch = Members(self.group), self.batch

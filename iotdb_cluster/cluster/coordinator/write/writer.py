@@ -198,9 +198,11 @@ class Writer:
         interval, per_device = self._node.partition_interval, self._node.meta.state.level < FLEET_LEVEL
         if total > CUT_INLINE_ROWS or (total if per_device else len(batch.blocks)) > CUT_INLINE_BLOCKS:
             run = self._node.world.workers.run
-            cut = [await run(members.cut, interval, per_device, pool=Pool.SHORT) for members in by_group.values()]
+            cut = [
+                await run(members.cut, interval, per_device, failures, pool=Pool.SHORT) for members in by_group.values()
+            ]
             return [part for parts in cut for part in parts], failures
-        return [part for members in by_group.values() for part in members.cut(interval, per_device)], failures
+        return [part for members in by_group.values() for part in members.cut(interval, per_device, failures)], failures
 
     def _collect(
         self,

@@ -10,7 +10,12 @@ from typing import Any
 import numpy as np
 import pytest
 
+from iotdb_cluster.cluster.transport.failures import error_of, failure_of
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import ENTRY_BYTES_MAX, MIB
+from iotdb_cluster.common.outcomes import Outcome, limit_exceeded, outcome_of, outcome_of_code
+from iotdb_cluster.dialects import CURRENT_DIALECT, DEFAULT_DIALECT, Dialect
+from iotdb_cluster.rpc.replies import status_of
 
 DOUBLE, TEXT = 4, 5
 CELLS = ENTRY_BYTES_MAX // 16  # a time and a DOUBLE each
@@ -63,3 +68,21 @@ def test_a_row_that_no_entry_can_hold_is_refused_and_nothing_of_it_is_there(peer
     assert status.code == 413
     assert f"a row of {device} has" in status.message
     assert len(peer.answer(f"SELECT * FROM {device}")) <= 1
+
+
+def test_an_oversized_row_does_not_affect_the_other_rows(peer: Any) -> None:
+    values = b"".join(struct.pack(">i", len(text)) + text for text in (b"a", b"x" * 5 * MIB, b"b"))
+    status = insert(peer, "root.limit.mixed", [TEXT], np.array([1, 1, 2], ">i8").tobytes(), values, 3)
+    outcomes = [outcome_of_code(part.code, DEFAULT_DIALECT, part.message) for part in status.subStatus]
+    assert outcomes == [Outcome.STORED, Outcome.REJECTED, Outcome.STORED]
+    assert peer.answer("SELECT s0 FROM root.limit.mixed")[1:] == ['1 | "a"', '2 | "b"']
+
+
+@pytest.mark.parametrize(("dialect", "code"), [(DEFAULT_DIALECT, 413), (CURRENT_DIALECT, 606)])
+def test_limits_are_final_and_overload_is_retryable(dialect: Dialect, code: int) -> None:
+    overload = CallerError(Status.WRITE_PROCESS_REJECT, "busy")
+    for error, outcome in (limit_exceeded("too large"), Outcome.REJECTED), (overload, Outcome.RETRYABLE):
+        forwarded = error_of(failure_of(error))
+        status = status_of(forwarded, dialect)
+        assert (status.code, outcome_of(forwarded)) == (code, outcome)
+        assert outcome_of_code(status.code, dialect, status.message, status.needRetry) is outcome
