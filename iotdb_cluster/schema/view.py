@@ -113,6 +113,25 @@ class SchemaView:
                 numbered += map(numbers.__getitem__, page.labels)
         return devices, numbered, list(distinct)
 
+    def measurement_names(self) -> set[str]:
+        """Return the names of the measurements of all devices."""
+        distinct = {measurements for page in self._index.pages() for measurements in set(page.sets)}
+        return {name for measurements in distinct for name in measurements.items}
+
+    def devices_with_attributes(self, measurement: str, keys: set[str]) -> dict[str, list[str]]:
+        """Return by key the devices that have one of these attributes."""
+        devices: dict[str, list[str]] = {}
+        for page in self._index.pages():
+            matching = {
+                labels: [key for key, _ in labels.items.get(measurement, ((), ()))[1] if key in keys]
+                for labels in set(page.labels)
+            }
+            if any(matching.values()):
+                for device, labels in zip(page.paths, page.labels, strict=True):
+                    for key in matching[labels]:
+                        devices.setdefault(key, []).append(device)
+        return devices
+
     def attributes_of(self, device: str, measurement: str) -> dict[str, str] | None:
         """Return the attributes of a series, or None if it does not exist."""
         measurements, labels = self._index.get(device)

@@ -9,9 +9,9 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.schema import PathPattern, split_path
 from iotdb_cluster.sql.intervals import EVER, Intervals, complement, intersect
 from iotdb_cluster.sql.times import ParseContext
-from iotdb_cluster.tables.catalog import Category, Table, TableColumn
+from iotdb_cluster.tables.catalog import Category, Table
 from iotdb_cluster.tables.errors import semantic_error, unknown_column
-from iotdb_cluster.tables.layout import NULL_NODE, measurement_name, tag_node
+from iotdb_cluster.tables.layout import NULL_NODE, tag_node
 from iotdb_cluster.tables.parsing.values import date_time
 from iotdb_cluster.tables.statements import Comparison, Condition
 
@@ -92,6 +92,6 @@ def device_pattern(device: str) -> PathPattern:
     return PathPattern((*split_path(device), "*"), below=False)
 
 
-def field_patterns(table: Table, field: TableColumn) -> list[PathPattern]:
-    root, name = split_path(table.storage_path), measurement_name(field)
+def field_patterns(table: Table, name: str) -> list[PathPattern]:
+    root = split_path(table.storage_path)
     return [PathPattern((*root, *["*"] * depth, name), below=False) for depth in range(len(table.tags) + 1)]

@@ -45,6 +45,11 @@ def measurement_name(field: TableColumn) -> str:
     return f"f{field.id}" if field.source is None else field.source
 
 
+def field_id(measurement: str) -> int | None:
+    """Return the column id of a table's series, or None if it is not that of a field."""
+    return int(measurement[1:]) if measurement.startswith("f") else None
+
+
 def attribute_key(attribute: TableColumn) -> str:
     return str(attribute.id)
 

@@ -84,4 +84,4 @@ class Coordinator:
             node, writer, writes, Metadata(services), changes, queries, statements, tables, privileges, self.logins
         )
         self.port = ClientPort(node, calls, audit)
-        self.loops = [continuous.run]
+        self.loops = [continuous.run, tables.dropped_columns.run]

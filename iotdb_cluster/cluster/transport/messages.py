@@ -16,7 +16,7 @@ import msgspec
 from iotdb_cluster.cluster.transport.methods import Message, Method, WithBuffers
 from iotdb_cluster.data.set_lookups import SetLookup
 from iotdb_cluster.data.shards import ShardMap
-from iotdb_cluster.meta import FLEET_LEVEL, NodeAddress
+from iotdb_cluster.meta import FLEET_LEVEL, LIFECYCLE_LEVEL, NodeAddress
 from iotdb_cluster.partition.domains import Domain
 from iotdb_cluster.schema import EVERYTHING, Choice
 
@@ -89,6 +89,14 @@ class LookUpSets(Message, frozen=True):
     requests: Sequence[tuple[Sequence[str], Sequence[str]]]
 
 
+class PurgeColumns(Message, frozen=True):
+    """Deletes the values of the dropped columns of the table with this id."""
+
+    group: int
+    database: str
+    table: int
+
+
 class Retired(Message, frozen=True):
     """Waits for a delete: answered once it has been carried out in all groups."""
 
@@ -133,6 +141,7 @@ PROPOSE: Method[memoryview, Any] = Method("propose", memoryview, object)
 PROPOSE_TOGETHER = Method("propose together", memoryview, list[tuple[Any, Failure | None]])
 RESOLVE = Method("resolve", Resolve, Resolved)
 LOOK_UP_SETS = Method("look up sets", LookUpSets, SetLookup, level=lambda _: FLEET_LEVEL)
+PURGE_COLUMNS = Method("purge columns", PurgeColumns, NoneType, level=lambda _: LIFECYCLE_LEVEL)
 RETIRED = Method("retired", Retired, NoneType)
 SCHEMA = Method("schema", SchemaQuestion, list[SchemaAnswer], read=True, level=SchemaQuestion.needed_level)
 

@@ -116,6 +116,10 @@ class StatementReads:
         self._scans: dict[int, Scan] = {}
         self._streams = 0
 
+    def require_latest(self) -> None:
+        """Read at strong consistency, whatever the configured level is, because a change depends on the result."""
+        self._owners.consistency = "strong"
+
     @property
     def auth(self) -> AuthState:
         """Users and their privileges."""

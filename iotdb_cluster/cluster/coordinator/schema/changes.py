@@ -445,11 +445,11 @@ class SchemaChanges:
                 return False
             raise
         if value["intent"]:
-            await self._wait_until_retired(group, int(value["intent"]), deadline)
+            await self.wait_until_retired(group, int(value["intent"]), deadline)
         return True
 
-    async def _wait_until_retired(self, group: StorageGroupRef, number: int, deadline: Deadline) -> None:
-        """Wait for the leader of the schema slot to report that the delete has been carried out."""
+    async def wait_until_retired(self, group: StorageGroupRef, number: int, deadline: Deadline) -> None:
+        """Wait for the leader of the schema slot to report that a delete or a table statement has ended."""
 
         async def ask() -> None:
             place = self._catalog.schema_place(group)

@@ -54,7 +54,7 @@ def _decoded(values: Mapping[str, Mapping[str, bytes]]) -> Values:
     return {key: dict(zip(own, map(bytes.decode, own.values()), strict=True)) for key, own in values.items()}
 
 
-def _too_large() -> Exception:
+def attributes_too_large() -> Exception:
     return semantic_error(
         f"the attributes of a device would exceed {TABLE_ATTRIBUTE_BYTES_MAX} bytes: store long strings in a field"
     )
@@ -113,4 +113,4 @@ class AttributeWriter:
         for piece in filter(None, _pieces(values, ENTRY_BYTES)):
             oversized |= bool(await self._catalog.at_schema_slot(group, SetAttributes(ROW_MARKER, piece), deadline))
         if oversized:
-            raise _too_large()
+            raise attributes_too_large()

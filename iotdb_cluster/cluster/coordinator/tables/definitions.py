@@ -10,6 +10,7 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.meta import FLEET_LEVEL, commands
 from iotdb_cluster.tables import changes
+from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.errors import TableStatus, table_error
 
 
@@ -19,6 +20,20 @@ async def change_catalog(node: NodeContext, change: changes.AnyChange, deadline:
     if "refused" in value:
         code, message = value["refused"]
         raise table_error(TableStatus(code), message)
+
+
+def table_by_id(node: NodeContext, database: str, table_id: int) -> Table | None:
+    return next((table for table in node.meta.state.tables.tables(database) if table.id == table_id), None)
+
+
+def current_definition(node: NodeContext, table: Table) -> Table:
+    """Return the newest version of a table on this node, under any name. Raises CallerError if it was dropped."""
+    current = node.meta.state.tables.get(table.database, table.name)
+    if current is None or current.id != table.id:
+        current = table_by_id(node, table.database, table.id)
+    if current is None:
+        raise table_error(TableStatus.TABLE_NOT_EXIST, f"table '{table.full_name}' was dropped during the statement")
+    return current
 
 
 def needed_privileges(change: changes.AnyChange, access: TableAccess) -> list[tuple[TablePrivilege, Scope]]:

@@ -2,31 +2,40 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Iterable
+from contextlib import asynccontextmanager
+from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, TypeVar
+
+from msgspec import structs
 
 from iotdb_cluster.auth.table_privileges import TablePrivilege
 from iotdb_cluster.cluster.coordinator.read.buffered_result import BufferedResult
 from iotdb_cluster.cluster.coordinator.read.queries import StatementCall, advance
 from iotdb_cluster.cluster.coordinator.read.reads import ReadServices, StatementReads
-from iotdb_cluster.cluster.coordinator.schema.changes import PATTERNS_PER_DELETE, SchemaChanges
+from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
 from iotdb_cluster.cluster.coordinator.tables.access import TableAccess
-from iotdb_cluster.cluster.coordinator.tables.attributes import AttributeWriter, Values
+from iotdb_cluster.cluster.coordinator.tables.definitions import current_definition
 from iotdb_cluster.cluster.coordinator.tables.queries import TableQueries
 from iotdb_cluster.cluster.coordinator.tables.results import columns_result, rows_result
+from iotdb_cluster.cluster.coordinator.tables.statement_queue import StatementQueue
+from iotdb_cluster.cluster.coordinator.tables.steps import delete_steps, range_steps, update_steps
+from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.common.columns import ClientType, Column, DataType, Int64Array, pick
+from iotdb_cluster.common.columns import ClientType, Column
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.data.entries import DeleteIntent, IntentKind
+from iotdb_cluster.common.outcomes import outcome_of
+from iotdb_cluster.data.entries import IntentKind
+from iotdb_cluster.data.statement_steps import Step
 from iotdb_cluster.query import Steps
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.schema import PathPattern
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.tables import statements as st
-from iotdb_cluster.tables.catalog import Category, Table, TableColumn
-from iotdb_cluster.tables.deletes import deleted_ranges, device_pattern, field_patterns
+from iotdb_cluster.tables.catalog import Category, Table
+from iotdb_cluster.tables.deletes import deleted_ranges, device_pattern
 from iotdb_cluster.tables.errors import semantic_error, unknown_column
 from iotdb_cluster.tables.layout import attribute_key
 from iotdb_cluster.tables.parsing.parser import parse_condition
@@ -35,6 +44,7 @@ if TYPE_CHECKING:
     from iotdb_cluster.tables.scans import DeviceList
 
 T = TypeVar("T")
+DROP_CHECK_MS = 1_000  # to find out whether a statement failed because its table was dropped
 _ALL_TIMES = (INT64_MIN, INT64_MAX)
 _READER = "iotdb_cluster.cluster.coordinator.tables.reader"
 
@@ -45,42 +55,57 @@ def _strings(array: Any) -> Column:
     return from_arrow(array, ClientType.STRING)
 
 
+def _check_assignments(table: Table, statement: st.Update) -> None:
+    for name, _ in statement.assignments:
+        if name not in table.by_name:
+            raise unknown_column(name)
+        if table.by_name[name].category is not Category.ATTRIBUTE:
+            raise semantic_error(f"UPDATE can only set attributes, and '{name}' is not one: use INSERT")
+
+
 class TableDevices:
     """The caller has brought this node's replica of meta up to date."""
 
-    def __init__(
-        self, services: ReadServices, changes: SchemaChanges, attributes: AttributeWriter, queries: TableQueries
-    ) -> None:
+    def __init__(self, services: ReadServices, changes: SchemaChanges, queries: TableQueries) -> None:
         self._services = services
         self._node = services.node
         self._changes = changes
-        self._attributes = attributes
+        self._queue = StatementQueue(services.node, services.catalog, changes)
         self._queries = queries
 
     def _deadline(self) -> Deadline:
         return self._node.deadline(self._node.settings.write_timeout_ms)
 
-    async def read_schema(self, call: StatementCall, steps: Steps[T]) -> T:
+    async def read_schema(self, call: StatementCall, steps: Steps[T], *, latest: bool = False) -> T:
         """Run a computation that requests only the schema, as the statement's user."""
         node, session = self._node, call.session
         deadline = node.deadline(call.timeout_ms or node.settings.query_timeout_ms)
         reads = StatementReads(self._services, deadline, node.world.clock.wall_ms(), session.client, session.user)
+        if latest:
+            reads.require_latest()
         ended, value = await node.world.workers.run(advance, steps, None, pool=Pool.SHORT)
         while not ended:
             ended, value = await node.world.workers.run(advance, steps, await reads.answer(value), pool=Pool.LONG)
         result: T = value
         return result
 
-    async def _listed(self, call: StatementCall, table: Table) -> DeviceList:
+    async def _listed(self, call: StatementCall, table: Table, *, latest: bool) -> DeviceList:
         if table.is_system:
             raise semantic_error(f"'{table.full_name}' has no devices: use SELECT")
         module = await self._node.world.workers.run(import_module, _READER, pool=Pool.LONG)  # loads Arrow
         reader = module.table_reader(self._node, call.session, self._node.world.clock.wall_ms())
-        devices: DeviceList = await self.read_schema(call, reader.devices(table, {}))
+        devices: DeviceList = await self.read_schema(call, reader.devices(table, {}), latest=latest)
+        if latest and table.attributes:
+            # An attribute that was dropped meanwhile reads as null, so a condition would select the wrong devices.
+            await self._node.meta.barrier(self._deadline())
+            ids = {column.id for column in current_definition(self._node, table).columns}
+            if any(column.id not in ids for column in table.attributes):
+                remaining = tuple(column for column in table.columns if column.id in ids)
+                return await self._listed(call, structs.replace(table, columns=remaining), latest=True)
         return devices
 
-    async def _selected(self, call: StatementCall, table: Table, where: str | None) -> DeviceList:
-        devices = await self._listed(call, table)
+    async def _selected(self, call: StatementCall, table: Table, where: str | None, *, latest: bool) -> DeviceList:
+        devices = await self._listed(call, table, latest=latest)
         if where is None:
             return devices
         positions, _ = await self._queries.evaluate(call, devices, where, ())
@@ -88,57 +113,60 @@ class TableDevices:
 
     async def show(self, call: StatementCall, statement: st.ShowDevices | st.CountDevices) -> BufferedResult:
         table = TableAccess(self._node, call.session.user).table(statement.table, TablePrivilege.SELECT)
-        devices = await self._selected(call, table, statement.where)
+        devices = await self._selected(call, table, statement.where, latest=False)
         if isinstance(statement, st.CountDevices):
             return rows_result("count(devices):INT64", [(len(devices),)])
         rows = slice(statement.offset, None if statement.limit is None else statement.offset + statement.limit)
         columns = [(name, ClientType.STRING, _strings(values)[rows]) for name, values in devices.labels.items()]
         return columns_result(columns, len(range(len(devices))[rows]) if columns else 0)
 
+    @asynccontextmanager
+    async def _storage(self, table: Table) -> AsyncIterator[StorageGroupRef]:
+        """Yield the storage group of a table. If the table is dropped meanwhile, an error becomes final."""
+        try:
+            yield self._services.catalog.table_storage(table.storage_path)
+        except CallerError as error:
+            if not outcome_of(error).is_final:
+                try:
+                    await self._node.meta.barrier(self._deadline().within(DROP_CHECK_MS))
+                except CallerError:
+                    raise error from None
+            current_definition(self._node, table)
+            raise
+
     async def update(self, call: StatementCall, statement: st.Update) -> None:
         table = TableAccess(self._node, call.session.user).stored_table(statement.table, TablePrivilege.INSERT)
+        _check_assignments(table, statement)
+        async with self._storage(table) as group:
+            await self._queue.execute(group, partial(self._plan_update, call, table, statement))
+
+    async def _plan_update(self, call: StatementCall, table: Table, statement: st.Update) -> Iterable[Step]:
         names, expressions = zip(*statement.assignments, strict=True)
-        for name in names:
-            if name not in table.by_name:
-                raise unknown_column(name)
-            if table.by_name[name].category is not Category.ATTRIBUTE:
-                raise semantic_error(f"UPDATE can only set attributes, and '{name}' is not one: use INSERT")
-        devices = await self._listed(call, table)
+        devices = await self._listed(call, table, latest=True)
+        table = devices.table
+        _check_assignments(table, statement)
         positions, results = await self._queries.evaluate(call, devices, statement.where, expressions)
         for name, (kind, _) in zip(names, results, strict=True):
             if kind not in (None, ClientType.STRING, ClientType.TEXT):
                 raise semantic_error(f"the new value of '{name}' must be a string: use CAST(... AS STRING)")
-        columns = {
-            table.by_name[name]: Column.nulls(DataType.TEXT, len(positions)) if kind is None else _strings(array)
-            for name, (kind, array) in zip(names, results, strict=True)
-        }
-        await self._set_attributes(devices, positions, columns)
-
-    async def _set_attributes(
-        self, devices: DeviceList, positions: Int64Array, columns: dict[TableColumn, Column]
-    ) -> None:
-        def changed() -> Values:
-            paths, values = pick(devices.fleet.devices, positions), Values()
-            for attribute, column in columns.items():
-                before = _strings(devices.labels[attribute.name])[positions].tolist()
-                values[attribute_key(attribute)] = {
-                    path: None if new is None else new.decode()
-                    for path, old, new in zip(paths, before, column.tolist(), strict=True)
-                    if new != old
-                }
-            return values
-
-        values = await self._node.world.workers.run(changed, pool=Pool.LONG)
-        group = self._services.catalog.table_storage(devices.table.storage_path)
-        await self._attributes.store(group, values, self._deadline())
+        selected = await self._node.world.workers.run(devices.take, positions, pool=Pool.SHORT)
+        old = {attribute_key(column): selected.labels[column.name] for column in table.attributes}
+        new = {attribute_key(table.by_name[name]): array for name, (_, array) in zip(names, results, strict=True)}
+        return update_steps(selected.fleet.devices, old, new)
 
     async def delete(self, call: StatementCall, statement: st.Delete, context: ParseContext) -> None:
         table = TableAccess(self._node, call.session.user).stored_table(statement.table, TablePrivilege.DELETE)
         ranges = await self._ranges(table, statement.where, context)
-        interval = self._node.partition_interval
-        for (low, high), patterns in ranges.items():
-            first, last = low if low == INT64_MIN else low // interval, high if high == INT64_MAX else high // interval
-            await self._delete(table, IntentKind.RANGE, patterns, (low, high, first, last))
+        steps = list(range_steps(ranges, self._node.partition_interval))
+
+        async def plan() -> Iterable[Step]:
+            return steps
+
+        async with self._storage(table) as group:
+            if len(steps) == 1:  # the schema slot completes a single intent by itself
+                await self._changes.delete_in(group, steps[0], self._deadline())
+            elif steps:
+                await self._queue.execute(group, plan)
 
     async def _ranges(
         self, table: Table, where: str | None, context: ParseContext
@@ -152,31 +180,18 @@ class TableDevices:
         self, call: StatementCall, statement: st.DeleteDevices, context: ParseContext
     ) -> BufferedResult:
         table = TableAccess(self._node, call.session.user).stored_table(statement.table, TablePrivilege.DELETE)
-        devices = await self._selected(call, table, statement.where)
-        try:  # a few patterns are much cheaper to apply than one for each device
-            patterns = (await self._ranges(table, statement.where, context)).get(_ALL_TIMES, [])
-        except CallerError:  # the condition is valid, but patterns cannot express it
-            patterns = await self._node.world.workers.run(list, map(device_pattern, devices.fleet.devices))
-        await self._delete(table, IntentKind.TIMESERIES, patterns)
-        return rows_result("num_of_deleted_devices", [(str(len(devices)),)])
+        count = 0
 
-    async def free_column(self, call: StatementCall, table: Table, column: TableColumn) -> None:
-        """Delete the values of a dropped column; `table` is the definition that still has it."""
-        await self._node.meta.barrier(self._deadline())
-        current = next((item for item in self._node.meta.state.tables.all_tables() if item.id == table.id), None)
-        if current is None or any(item.id == column.id for item in current.columns):
-            return  # after a concurrent rename, the statement dropped nothing or another column
-        if column.category is Category.FIELD:
-            await self._delete(table, IntentKind.TIMESERIES, field_patterns(table, column))
-            return
-        devices = await self._listed(call, table)
-        positions = _strings(devices.labels[column.name]).mask().nonzero()[0]
-        await self._set_attributes(devices, positions, {column: Column.nulls(DataType.TEXT, len(positions))})
+        async def plan() -> Iterable[Step]:
+            nonlocal count
+            devices = await self._selected(call, table, statement.where, latest=True)
+            count = len(devices)
+            try:  # a few patterns are much cheaper to apply than one for each device
+                ranges = await self._ranges(table, statement.where, context)
+            except CallerError:  # the condition is valid, but patterns cannot express it
+                return delete_steps(IntentKind.TIMESERIES, map(device_pattern, devices.fleet.devices))
+            return delete_steps(IntentKind.TIMESERIES, ranges.get(_ALL_TIMES, []) if count else [])
 
-    async def _delete(
-        self, table: Table, kind: IntentKind, patterns: Sequence[PathPattern], times: tuple[Any, ...] = ()
-    ) -> None:
-        group = self._services.catalog.table_storage(table.storage_path)
-        for start in range(0, len(patterns), PATTERNS_PER_DELETE):
-            intent = DeleteIntent(kind, tuple(patterns[start : start + PATTERNS_PER_DELETE]), *times)
-            await self._changes.delete_in(group, intent, self._deadline())
+        async with self._storage(table) as group:
+            await self._queue.execute(group, plan)
+        return rows_result("num_of_deleted_devices", [(str(count),)])

@@ -12,11 +12,13 @@ from iotdb_cluster.cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.cluster.coordinator.tables.queries import TableQueries
 from iotdb_cluster.cluster.coordinator.tables.writer import Creates, TableWriter
+from iotdb_cluster.cluster.coordinator.write.parts import Failure
 from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.columns import ClientType, Column, RowBatch, as_type
-from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.errors import CallerError, OutcomeUnknown
 from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
-from iotdb_cluster.common.outcomes import most_severe
+from iotdb_cluster.common.outcomes import most_severe, outcome_of
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.schema import takes
@@ -43,7 +45,7 @@ class TableInserts:
         node = self._node
         known = node.meta.state.tables.get(*statement.table)
         if known is None or not known.by_name.keys() >= set(statement.columns or ()):
-            await node.meta.barrier(node.deadline(node.settings.write_timeout_ms))
+            await node.meta.barrier(self._deadline())
         table = TableAccess(node, call.session.user).stored_table(statement.table, TablePrivilege.INSERT)
         columns = inserted_columns(table, statement.columns)
         if statement.query is not None:
@@ -54,13 +56,10 @@ class TableInserts:
             rows, invalid = literal_rows(*arguments)
         else:
             rows, invalid = await node.world.workers.run(literal_rows, *arguments, pool=Pool.SHORT)
-        await self._write(call, rows, invalid)
+        _raise_failure(await self._writer.write(call.session.user, rows, Creates.NOTHING, self._deadline()), invalid)
 
-    async def _write(self, call: StatementCall, rows: TableRows, invalid: CallerError | None = None) -> None:
-        deadline = self._node.deadline(self._node.settings.write_timeout_ms)
-        failures = await self._writer.write(call.session.user, rows, Creates.NOTHING, deadline)
-        if (error := most_severe([invalid, *(failure.error for failure in failures)])) is not None:
-            raise error
+    def _deadline(self) -> Deadline:
+        return self._node.deadline(self._node.settings.write_timeout_ms)
 
     async def _evaluated(self, call: StatementCall, expressions: Sequence[str]) -> dict[Cell, Cell]:
         """Return the literal that each expression evaluates to."""
@@ -84,14 +83,31 @@ class TableInserts:
         if table.time not in columns:
             raise semantic_error(f"INSERT ... SELECT must have the column '{table.time.name}'")
         result = await self._queries.execute(query, target_id=table.id)
+        written, has_begun = 0, False
         try:
             kinds = [ClientType[name] for name in result.header.type_names or ()]
             if len(kinds) != len(columns):
                 raise semantic_error(f"the query returns {len(kinds)} columns for {len(columns)} columns of the table")
             while (batch := await result.fetch(query.fetch_rows)) is not None:
-                await self._write(query, _selected_rows(table, columns, kinds, batch))
+                rows = _selected_rows(table, columns, kinds, batch)
+                failures = await self._writer.write_to(query.session.user, table, rows, self._deadline())
+                has_begun = True
+                _raise_failure(failures)
+                written += len(batch)
+        except CallerError as error:
+            if not has_begun:
+                raise
+            text = f"{error.message} (INSERT ... SELECT stopped after at least {written} rows)"
+            if outcome_of(error).is_final:
+                raise CallerError(error.code, text, detailed_code=error.detailed_code) from None
+            raise OutcomeUnknown(text) from None  # an automatic retry would read the rows that are already written
         finally:
             await result.close()
+
+
+def _raise_failure(failures: Sequence[Failure], invalid: CallerError | None = None) -> None:
+    if (error := most_severe([invalid, *(failure.error for failure in failures)])) is not None:
+        raise error
 
 
 def _selected_rows(

@@ -23,6 +23,7 @@ from iotdb_cluster.cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.cluster.coordinator.tables.attributes import AttributeWriter
 from iotdb_cluster.cluster.coordinator.tables.definitions import change_catalog, needed_privileges
 from iotdb_cluster.cluster.coordinator.tables.devices import TableDevices
+from iotdb_cluster.cluster.coordinator.tables.dropped_columns import DroppedColumns
 from iotdb_cluster.cluster.coordinator.tables.inserts import TableInserts
 from iotdb_cluster.cluster.coordinator.tables.queries import TableQueries
 from iotdb_cluster.cluster.coordinator.tables.writer import Creates, TableWriter
@@ -42,7 +43,7 @@ from iotdb_cluster.sql.ast import statements as tree
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables import statements as st
 from iotdb_cluster.tables.catalog import Category, TableColumn
-from iotdb_cluster.tables.errors import no_database_selected, semantic_error
+from iotdb_cluster.tables.errors import no_database_selected, semantic_error, unknown_database, unknown_table
 from iotdb_cluster.tables.parsing.parser import is_query, needs_warm_up, parse_statement
 from iotdb_cluster.tables.rows import TableRows
 from iotdb_cluster.tables.views import view_columns
@@ -72,7 +73,8 @@ class TableStatements:
         self.writer = TableWriter(services, privileges, writes, attributes)
         self._queries = TableQueries(services, queries)
         self._inserts = TableInserts(node, self.writer, self._queries)
-        self._devices = TableDevices(services, schema, attributes, self._queries)
+        self._devices = TableDevices(services, schema, self._queries)
+        self.dropped_columns = DroppedColumns(node, services.catalog, schema, attributes)
 
     def _deadline(self) -> Deadline:
         return self._node.deadline(self._node.settings.write_timeout_ms)
@@ -180,8 +182,8 @@ class TableStatements:
         deadline = self._deadline()
         await change_catalog(node, change, deadline)
         await node.meta.settle(deadline)  # writes use their node's catalog without a barrier
-        if isinstance(change, changes.DropColumn) and before and not before.view and change.column in before.by_name:
-            await self._devices.free_column(call, before, before.by_name[change.column])
+        if isinstance(change, changes.DropColumn) and before and not before.view:
+            await self.dropped_columns.purge(before, deadline)
 
     async def _columns(
         self, call: StatementCall, change: changes.CreateTable | changes.AddColumns, statement: st.Define
@@ -191,7 +193,11 @@ class TableStatements:
         if isinstance(change, changes.CreateTable):
             source, all_fields = change.view, all(spec.category is not Category.FIELD for spec in specs)
         elif (table := self._node.meta.state.tables.get(change.database, change.table)) is None:
-            return ()  # the catalog reports that the table is missing
+            if change.if_exists:
+                return ()
+            if self._node.meta.state.tables.database(change.database) is None:
+                raise unknown_database(change.database)
+            raise unknown_table(change.database, change.table)
         else:
             source, all_fields, tags = table.view, False, tags + len(table.tags)
         if source is None:

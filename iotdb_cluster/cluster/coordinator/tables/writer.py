@@ -5,19 +5,21 @@ from __future__ import annotations
 from enum import IntEnum
 
 import numpy as np
+from msgspec import structs
 
 from iotdb_cluster.auth.table_privileges import Scope, TablePrivilege
 from iotdb_cluster.cluster.coordinator.access.privileges import Privileges
 from iotdb_cluster.cluster.coordinator.read.reads import ReadServices
 from iotdb_cluster.cluster.coordinator.tables.access import TableAccess, denial
 from iotdb_cluster.cluster.coordinator.tables.attributes import AttributeWriter
-from iotdb_cluster.cluster.coordinator.tables.definitions import change_catalog
+from iotdb_cluster.cluster.coordinator.tables.definitions import change_catalog, current_definition
 from iotdb_cluster.cluster.coordinator.write.parts import Failure
 from iotdb_cluster.cluster.coordinator.write.service import WriteService
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.columns import Shape
-from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
+from iotdb_cluster.common.errors import CallerError, CreationDenied, OutcomeUnknown, Status
+from iotdb_cluster.common.outcomes import is_transient
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import Category, Table
@@ -26,7 +28,7 @@ from iotdb_cluster.tables.rows import TableRows, WritePlan, declared_columns, wi
 
 PLANS_MAX = 4_096
 INLINE_ROWS_MAX = 12_000  # the devices of more rows are computed on a worker thread
-ATTEMPTS_MAX = 3  # of a write during which its table or columns are dropped
+ATTEMPTS_MAX = 5  # of a write whose database, table or columns disappear meanwhile
 
 
 class Creates(IntEnum):
@@ -60,13 +62,34 @@ class TableWriter:
             return []
         for _ in range(ATTEMPTS_MAX):
             plan = self._current_plan(rows) or await self._prepared(access, rows, creates, deadline)
+            try:
+                return await self._write_by_id(plan, rows, deadline)
+            except CallerError as error:
+                if error.detailed_code != TableStatus.TABLE_NOT_EXIST:  # otherwise the rows went with the table
+                    raise
+        raise _keeps_changing(rows.table)
+
+    async def write_to(self, user: str, table: Table, rows: TableRows, deadline: Deadline) -> list[Failure]:
+        """Write to this table and its columns, even if they have been renamed; otherwise like `write`.
+
+        Creates nothing. Raises TABLE_NOT_EXIST if the table has been dropped.
+        """
+        TableAccess(self._node, user).require(TablePrivilege.INSERT, rows.table)
+        self._privileges.require_writable()
+        plan = self._plan(table, rows)
+        if plan.missing:
+            raise unknown_column(plan.missing[0].name)
+        return await self._write_by_id(plan, rows, deadline) if len(rows.times) else []
+
+    async def _write_by_id(self, plan: WritePlan, rows: TableRows, deadline: Deadline) -> list[Failure]:
+        """Write the rows, and again if a column was recreated: this node may have learned of that late."""
+        for _ in range(ATTEMPTS_MAX):
             failures = await self._write(plan, rows, deadline)
-            current = self._node.meta.state.tables.get(*rows.table)
-            if current is plan.table or (current is not None and _has_columns_of(current, plan.table)):
+            current = current_definition(self._node, plan.table)
+            if current is plan.table or (successor := _with_recreated_columns(plan.table, current, rows)) is None:
                 return failures
-        raise CallerError(
-            Status.STORAGE_GROUP_NOT_READY, f"the table {rows.table} was altered repeatedly during the write: try again"
-        )
+            plan = write_plan(successor, rows.shape, rows.categories)
+        raise _keeps_changing(rows.table)
 
     async def record_source(
         self, user: str, rows: TableRows, source: changes.RecordLineSource, deadline: Deadline
@@ -97,20 +120,24 @@ class TableWriter:
         """Plan the write with the newest catalog, after creating what is missing."""
         node, scope = self._node, rows.table
         creates = creates if node.settings.auto_create_schema else Creates.NOTHING
-        await node.meta.barrier(deadline)
-        if node.meta.state.tables.get(*scope) is None:
-            await self._create_table(access, rows, creates, deadline)
-        plan = self._plan(access.stored_table(scope, TablePrivilege.INSERT), rows)
-        if plan.missing and creates:
-            if not access.permits(TablePrivilege.ALTER, scope):
-                _require_creation(access, scope)
-            columns = tuple(plan.missing)
-            added = changes.AddColumns(scope.database, table=scope.table, columns=columns, if_column_not_exists=True)
-            await self._change(added, deadline)
-            plan = self._plan(access.stored_table(scope, TablePrivilege.INSERT), rows)
-        if plan.missing:
-            raise unknown_column(plan.missing[0].name)
-        return plan
+        for _ in range(ATTEMPTS_MAX):
+            await node.meta.barrier(deadline)
+            if node.meta.state.tables.get(*scope) is None:
+                await self._create_table(access, rows, creates, deadline)
+            elif missing := self._plan(access.stored_table(scope, TablePrivilege.INSERT), rows).missing:
+                if not creates:
+                    raise unknown_column(missing[0].name)
+                if not access.permits(TablePrivilege.ALTER, scope):
+                    _require_creation(access, scope)
+                added = changes.AddColumns(
+                    scope.database, table=scope.table, if_exists=True, columns=tuple(missing), if_column_not_exists=True
+                )
+                await self._change(added, deadline)
+            if node.meta.state.tables.get(*scope) is not None:
+                plan = self._plan(access.stored_table(scope, TablePrivilege.INSERT), rows)
+                if not plan.missing:
+                    return plan
+        raise _keeps_changing(scope)
 
     async def _create_table(self, access: TableAccess, rows: TableRows, creates: Creates, deadline: Deadline) -> None:
         scope, columns = rows.table, tuple(declared_columns(rows.shape, rows.categories))
@@ -130,7 +157,8 @@ class TableWriter:
         except CallerError as error:
             if error.detailed_code == TableStatus.COLUMN_ALREADY_EXISTS:  # only the time column is added implicitly
                 raise CallerError(error.code, error.message, detailed_code=TableStatus.CATEGORY_MISMATCH) from None
-            raise
+            if error.detailed_code != TableStatus.DATABASE_NOT_EXIST:  # dropped meanwhile: the caller starts again
+                raise
         await self._node.meta.barrier(deadline)  # without it, a node that lags would report a final error
 
     async def _write(self, plan: WritePlan, rows: TableRows, deadline: Deadline) -> list[Failure]:
@@ -149,14 +177,28 @@ class TableWriter:
                 if any(values.values()):
                     await self._attributes.write(self._catalog.table_storage(plan.table.storage_path), values, deadline)
             except CallerError as error:
-                failures = [*failures, Failure(0, None, error)]
+                incomplete = f"the rows are stored, but not their attributes; send them again: {error.message}"
+                failures = [*failures, Failure(0, None, OutcomeUnknown(incomplete) if is_transient(error) else error)]
         return failures if plan.error is None else [*failures, Failure(0, None, plan.error)]
 
 
-def _has_columns_of(current: Table, earlier: Table) -> bool:
-    return current.id == earlier.id and {column.id for column in current.columns}.issuperset(
-        column.id for column in earlier.columns
-    )
+def _with_recreated_columns(earlier: Table, current: Table, rows: TableRows) -> Table | None:
+    """Return `earlier` with the new ids of the rows' columns that were dropped and added again; None if none was."""
+    remaining, recreated = {column.id for column in current.columns}, {}
+    for name in map(str.lower, rows.shape.measurements):
+        old, new = earlier.by_name[name], current.by_name.get(name)
+        if new is None or old.id in remaining or new.id < earlier.next_column_id:
+            continue
+        if (new.category, new.type) == (old.category, old.type):  # otherwise the write counts as before the drop
+            recreated[name] = new
+    if not recreated:
+        return None
+    return structs.replace(earlier, columns=tuple(recreated.get(column.name, column) for column in earlier.columns))
+
+
+def _keeps_changing(table: Scope) -> CallerError:
+    text = f"the table {table} was altered repeatedly during the write: try again"
+    return CallerError(Status.STORAGE_GROUP_NOT_READY, text)
 
 
 def _require_creation(access: TableAccess, scope: Scope) -> None:

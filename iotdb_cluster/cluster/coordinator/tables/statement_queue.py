@@ -1,0 +1,156 @@
+"""Executes UPDATE and deletes of several steps through the statement queue of their table; see design/tables.md."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Iterable
+from typing import TypeAlias
+from weakref import WeakValueDictionary
+
+from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog
+from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
+from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
+from iotdb_cluster.common.limits import ENTRY_BYTES_MAX, KIB, MIB, STATEMENT_LEASE_MS
+from iotdb_cluster.data.entries import AbortStatement, BeginStatement, DeleteIntent, SetAttributes, StageSteps
+from iotdb_cluster.data.statement_steps import Step, decode_step, encode_step
+from iotdb_cluster.meta import LIFECYCLE_LEVEL
+from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.tables.errors import semantic_error
+
+logger = logging.getLogger(__name__)
+
+STAGED_BYTES_MAX = 64 * MIB  # of the compressed steps of one statement
+STEPS_PER_ENTRY = 4  # every replica decodes them on its event loop
+STEP_BYTES_MAX = ENTRY_BYTES_MAX // STEPS_PER_ENTRY - KIB
+RENEWAL_MS = STATEMENT_LEASE_MS / 5
+STEP_WAIT_MS = 100  # is added to the write timeout for each step
+
+Planner: TypeAlias = Callable[[], Awaitable[Iterable[Step]]]
+
+
+def _encoded(steps: Iterable[Step]) -> list[str]:
+    encoded, size = [], 0
+    for step in map(encode_step, steps):
+        encoded.append(step)
+        size += len(step)
+        if size > STAGED_BYTES_MAX or len(step) > STEP_BYTES_MAX:
+            raise semantic_error("the statement changes too much at once: divide it into several with WHERE conditions")
+    return encoded
+
+
+def _not_executed(reason: str) -> CallerError:
+    return CallerError(Status.STORAGE_GROUP_NOT_READY, f"the statement changed nothing, try again: {reason}")
+
+
+class StatementQueue:
+    """A node has at most one statement in each table's queue, so the nodes take turns."""
+
+    def __init__(self, node: NodeContext, catalog: Catalog, changes: SchemaChanges) -> None:
+        self._node = node
+        self._catalog = catalog
+        self._changes = changes
+        self._locks = WeakValueDictionary[int, asyncio.Lock]()  # by storage group
+
+    def _deadline(self, steps: int = 0) -> Deadline:
+        return self._node.deadline(self._node.settings.write_timeout_ms + steps * STEP_WAIT_MS)
+
+    async def execute(self, group: StorageGroupRef, plan: Planner) -> None:
+        """Call `plan` when all earlier statements have ended, and run all or none of the steps that it returns.
+
+        The steps are iterated on a worker thread. After any CallerError but OutcomeUnknown, nothing has changed.
+        """
+        lock, deadline = self._locks.setdefault(group.id, asyncio.Lock()), self._deadline()
+        try:
+            async with deadline.timeout():
+                await lock.acquire()
+        except TimeoutError:
+            raise _not_executed("an earlier statement is still changing the table") from None
+        try:
+            if self._node.meta.state.level < LIFECYCLE_LEVEL:
+                await self._run_unqueued(group, await self._planned(plan))
+            else:
+                await self._run_queued(group, plan, deadline)
+        finally:
+            lock.release()
+
+    async def _planned(self, plan: Planner) -> list[str]:
+        return await self._node.world.workers.run(_encoded, await plan(), pool=Pool.SHORT)
+
+    async def _run_queued(self, group: StorageGroupRef, plan: Planner, deadline: Deadline) -> None:
+        try:
+            *earlier, number = await self._catalog.at_schema_slot(group, BeginStatement(), deadline)
+        except CallerError as error:
+            if error.code != Status.TIMESERIES_NOT_EXIST:
+                raise _not_executed(error.message) from None
+            await self._planned(plan)  # the table has never had a row, but an invalid statement must still fail
+            return
+        renewal = asyncio.create_task(self._renew(group, number))
+        try:
+            await self._wait_for_turn(group, earlier, deadline)
+            steps = await self._planned(plan)
+            await self._commit(group, number, steps)
+        except CallerError:
+            await self._abort(group, number)
+            raise
+        finally:
+            renewal.cancel()
+        if not steps:
+            await self._abort(group, number)
+            return
+        try:
+            await self._changes.wait_until_retired(group, number, self._deadline(len(steps)))
+        except CallerError:
+            raise OutcomeUnknown("the statement is committed and will complete: do not repeat it") from None
+
+    async def _wait_for_turn(self, group: StorageGroupRef, earlier: list[int], deadline: Deadline) -> None:
+        try:
+            for number in earlier:
+                await self._changes.wait_until_retired(group, number, deadline)
+        except CallerError:
+            raise _not_executed("an earlier statement is still changing the table") from None
+
+    async def _commit(self, group: StorageGroupRef, number: int, steps: list[str]) -> None:
+        for start in range(0, len(steps), STEPS_PER_ENTRY):
+            stop = start + STEPS_PER_ENTRY
+            body = StageSteps(number, tuple(steps[start:stop]), commit=stop >= len(steps))
+            try:
+                await self._catalog.at_schema_slot(group, body, self._deadline())
+            except CallerError as error:
+                if body.commit:
+                    raise
+                raise _not_executed(error.message) from None
+
+    async def _renew(self, group: StorageGroupRef, number: int) -> None:
+        while True:
+            await asyncio.sleep(RENEWAL_MS / 1000)
+            try:
+                await self._catalog.at_schema_slot(group, StageSteps(number), self._node.deadline(2 * RENEWAL_MS))
+            except CallerError as error:  # if the lease has ended, the commit reports it
+                logger.debug("statement %d of %s was not renewed: %s", number, group.path, error.message)
+
+    async def _abort(self, group: StorageGroupRef, number: int) -> None:
+        try:
+            await self._catalog.at_schema_slot(group, AbortStatement(number), self._node.deadline(RENEWAL_MS))
+        except CallerError as error:
+            logger.debug("statement %d of %s will end with its lease: %s", number, group.path, error.message)
+
+    async def _run_unqueued(self, group: StorageGroupRef, steps: list[str]) -> None:
+        """Run the steps from this node, while some nodes of the cluster do not know the queue."""
+        for position, step in enumerate(map(decode_step, steps)):
+            try:
+                if isinstance(step, DeleteIntent):
+                    await self._changes.delete_in(group, step, self._deadline())
+                    continue
+                values: dict[str, dict[str, str | None]] = {}
+                for device, changes in step.devices.items():
+                    for key, (_, new) in changes.items():
+                        values.setdefault(key, {})[device] = new
+                await self._catalog.at_schema_slot(group, SetAttributes(step.measurement, values), self._deadline())
+            except CallerError as error:
+                if not position:
+                    raise
+                raise OutcomeUnknown(f"only a part of the statement was executed: {error.message}") from None
