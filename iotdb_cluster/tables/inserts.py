@@ -14,9 +14,10 @@ from iotdb_cluster.common.columns import ClientType, Column, client_shape
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.sql.source import shown
 from iotdb_cluster.sql.times import ParseContext, integer_of
+from iotdb_cluster.tables.ambiguous_dates import COMPACT_DATE, MISWRITTEN_DATE, ambiguous_date, is_arithmetic
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.errors import TableStatus, semantic_error, table_error, unknown_column
-from iotdb_cluster.tables.parsing.lexer import NUMBER
+from iotdb_cluster.tables.parsing.lexer import DATE, NUMBER
 from iotdb_cluster.tables.parsing.values import date_time
 from iotdb_cluster.tables.rows import TableRows
 from iotdb_cluster.tables.statements import Cell, Literal
@@ -34,7 +35,11 @@ def _integer(cell: Cell, kind: ClientType, context: ParseContext) -> int:
     literal, text = cell
     number = context.now if literal is Literal.NOW else integer_of(text)
     if number is None and kind is ClientType.TIMESTAMP:
+        if literal is Literal.DATE and is_arithmetic(text, 0, len(text)):
+            raise ValueError(text)
         number = date_time(text, context)
+    elif literal is Literal.STRING and kind is ClientType.TIMESTAMP and re.fullmatch(COMPACT_DATE, text):
+        raise ValueError(text)
     limit = 1 << (8 * kind.kept.width - 1)
     if number is None or not -limit <= number < limit:
         raise ValueError(text)
@@ -123,6 +128,16 @@ def _converted(column: TableColumn, cells: Sequence[Cell], context: ParseContext
     return values, invalid
 
 
+def _check_computed_times(columns: Sequence[TableColumn], rows: Sequence[Sequence[Cell]]) -> None:
+    """Refuse an expression such as 2099-04 for a TIMESTAMP column."""
+    positions = [index for index, column in enumerate(columns) if column.type is ClientType.TIMESTAMP]
+    for literal, text in (row[index] for row in rows for index in positions):
+        expression = text.lstrip("( ")
+        match = MISWRITTEN_DATE.match(expression) if literal is Literal.EXPRESSION else None
+        if match and not re.match(rf"{DATE}(?![0-9])", expression):
+            raise ambiguous_date(match[0])
+
+
 def literal_rows(
     table: Table,
     columns: Sequence[TableColumn],
@@ -141,6 +156,7 @@ def literal_rows(
     if table.time not in columns and len(rows) > 1:
         raise semantic_error(f"an INSERT of several rows must have the column '{table.time.name}'")
     if evaluated:
+        _check_computed_times(columns, rows)
         rows = [[evaluated.get(cell, cell) for cell in row] for row in rows]
     times: list[Any] = [context.now]
     converted: dict[TableColumn, list[Any]] = {}

@@ -11,6 +11,7 @@ from iotdb_cluster.sql.names import unquoted
 from iotdb_cluster.sql.source import SOURCE, shown
 from iotdb_cluster.sql.times import duration_of, integer_of
 from iotdb_cluster.tables import statements as st
+from iotdb_cluster.tables.ambiguous_dates import MISWRITTEN_DATE, ambiguous_date, check_offset, is_arithmetic
 from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.parsing.common import current_database, folded, in_database
@@ -135,12 +136,24 @@ class RowRules:
         return st.ShowDevices(table, where, dict(clauses).get("offset") or 0, dict(clauses).get("limit"))
 
 
+def _check_time(first: Token) -> None:
+    """Refuse the time that starts with this token if it can be read both as a date and as arithmetic."""
+    text, start = SOURCE.get().text, first.start_pos or 0
+    if first.type == "DATE":
+        check_offset(text, start, start + len(first))
+        if is_arithmetic(text, start, start + len(first)):
+            raise ambiguous_date(first)
+    elif date := MISWRITTEN_DATE.match(text, start):
+        raise ambiguous_date(date[0])
+
+
 class ConditionRules:
     """The conditions that DELETE supports."""
 
     def value(self, *tokens: Token) -> int | str:
         if tokens[0].type == "STRING":
             return unquoted(tokens[0])
+        _check_time(tokens[0])
         context, total, sign = SOURCE.get().context, 0, 1
         for token in tokens:
             if token.type in ("PLUS", "MINUS"):

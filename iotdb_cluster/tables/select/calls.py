@@ -44,11 +44,13 @@ class Call:
     def sql(self) -> list[str]:
         return [value.sql for value in self.values]
 
-    def apply(self, function: str, *arguments: str, where: str = "") -> str:
+    def apply(self, function: str, *arguments: str, where: str = "", is_sorted: bool = False) -> str:
         """Return a call of one of DuckDB's aggregate or window functions with the modifiers of this call."""
+        if conditions := " AND ".join(filter(None, (self.filter, where))):
+            # Aggregates skip nulls. With FILTER, DuckDB needs memory quadratic in the number of aggregates.
+            arguments = (*arguments[:-1], f"CASE WHEN {conditions} THEN {arguments[-1]} END")
         inside = "DISTINCT " * self.distinct + ", ".join(arguments) + " IGNORE NULLS" * self.ignore_nulls
-        conditions = " AND ".join(filter(None, (self.filter, where)))
-        return f"{function}({inside})" + (f" FILTER (WHERE {conditions})" if conditions else "") + self.over
+        return f"{function}({inside}{f' ORDER BY {arguments[0]}' if is_sorted else ''}){self.over}"
 
 
 @dataclass(frozen=True, slots=True)

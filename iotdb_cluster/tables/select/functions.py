@@ -150,7 +150,7 @@ def _count_distinct(call: Call) -> str:
 
 def _mode(call: Call) -> str:
     # DuckDB returns the first of several modes, so the order makes the result repeatable.
-    return call.apply("mode", call.sql[0] if call.over else f"{call.sql[0]} ORDER BY {call.sql[0]}")
+    return call.apply("mode", call.sql[0], is_sorted=not call.over)
 
 
 def _offset(name: str) -> Callable[[Call], str]:
