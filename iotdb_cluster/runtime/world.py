@@ -169,6 +169,10 @@ class World:
     workers: Workers
     give_back: Callable[[], None] = lambda: None
     """Have the system take back memory that was freed; takes milliseconds, on any thread."""
+    resident_bytes: Callable[[], int] = lambda: 0
+    """Return the resident memory of the process, without pages of files; 0 if it is unknown."""
+    usable_bytes: int = 0
+    """The memory limit of the control group or the machine; 0 if it is unknown."""
 
 
 def disk_is_full(error: BaseException | None) -> bool:
@@ -463,6 +467,16 @@ def _give_back() -> None:
         ctypes.CDLL(None).malloc_trim(0)
 
 
-def real_world() -> World:
+def _resident_bytes() -> int:
+    try:
+        with open("/proc/self/statm", "rb", buffering=0) as file:
+            _, resident, shared, *_ = file.read(256).split()
+    except OSError:  # /proc is not mounted, or no descriptor is free
+        return 0
+    return (int(resident) - int(shared)) * resource.getpagesize()
+
+
+def real_world(usable_bytes: int = 0) -> World:
     """The world of this machine; nobody can predict its random numbers."""
-    return World(_RealClock(), random.SystemRandom(), RealFileSystem(), _RealNetwork(), RealWorkers(), _give_back)
+    parts = _RealClock(), random.SystemRandom(), RealFileSystem(), _RealNetwork(), RealWorkers()
+    return World(*parts, _give_back, _resident_bytes, usable_bytes)

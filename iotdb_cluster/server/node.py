@@ -28,6 +28,7 @@ from iotdb_cluster.server.http.listener import start_influx, start_web
 from iotdb_cluster.server.http.machine_metrics import MachineMetrics
 from iotdb_cluster.server.launch import run_in_home
 from iotdb_cluster.server.machine import machine_figures, process_usage
+from iotdb_cluster.server.memory import usable_bytes
 from iotdb_cluster.server.port_threads import PortThread
 from iotdb_cluster.server.ports import HeldPorts
 from iotdb_cluster.server.processes.inventory import Inventory, StrandedData
@@ -127,7 +128,7 @@ def _run(configuration: _Configuration) -> int:
 
 async def _serve(configuration: _Configuration) -> str:
     """Until somebody asks the node to stop: who."""
-    world, settings, link = real_world(), configuration.loaded.settings, configuration.link
+    world, settings, link = real_world(usable_bytes()), configuration.loaded.settings, configuration.link
     facts = {"pid": os.getpid(), "version": iotdb_cluster.__version__}
     own = [(host, port) for _, host, port in own_ports(settings)]
     places = list(dict.fromkeys([*own, *shared_ports(configuration.machine).values()]))

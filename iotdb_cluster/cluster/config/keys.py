@@ -35,6 +35,7 @@ RELOADED = frozenset(
         "memtable_flush_age_ms",
         "memtable_flush_bytes",
         "migration_bytes_per_s",
+        "node_memory_bytes",
         "node_query_memory_bytes",
         "query_memory_bytes",
         "query_series_max",
@@ -435,6 +436,8 @@ _ENGINE: list[Key] = [
        "needs more is refused: docs/limits.md"),
     _e("node_query_memory_mb", "384", "node_query_memory_bytes", "megabytes", "memory limit of all queries on this "
        "node together, in MiB; the default suits a node with 1 GiB"),
+    _e("node_memory_mb", "0", "node_memory_bytes", "megabytes_or_zero", "memory of the whole node in MiB; queries are "
+       "cancelled before the process reaches it. 0: the limit of its container or service, or the machine's memory"),
     _e("table_query_pushdown", "true", "table_query_pushdown", "bool", "if false, table queries read all rows of their "
        "tables and do all filtering and aggregation on the coordinator; for diagnosis: docs/table-queries.md"),
     _e("slow_query_threshold", "5000", "slow_query_threshold_ms", "positive", "queries that take longer (ms) are "

@@ -311,6 +311,7 @@ _KINDS: dict[str, Callable[[str], Any]] = {
     "shards": _integer(0, BUCKETS_MAX, f"an integer from 0 to {BUCKETS_MAX}"),
     "seconds": lambda text: _POSITIVE(text) * 1000,
     "megabytes": lambda text: _POSITIVE(text) * MIB,
+    "megabytes_or_zero": lambda text: 0 if text == "0" else _POSITIVE(text) * MIB,
     "proportion": _proportion,
     "processes": lambda text: AUTO_PROCESSES if text.lower() == "auto" else _PROCESSES(text),
     "segment": lambda text: min(max(_POSITIVE(text), SEGMENT_BYTES_MIN), SEGMENT_BYTES_MAX),

@@ -105,6 +105,7 @@ class Settings:
     query_series_max: int = limits.QUERY_SERIES_MAX
     query_memory_bytes: int = limits.QUERY_MEMORY_BYTES
     node_query_memory_bytes: int = limits.NODE_QUERY_MEMORY_BYTES
+    node_memory_bytes: int = 0  # 0: the limit of the control group or the machine
     table_query_pushdown: bool = True
     float_precision: int = 2
     memtable_bytes_max: int = limits.MEMTABLE_BYTES_MAX

@@ -12,7 +12,7 @@ from pathlib import PurePosixPath
 from iotdb_cluster.cluster.config import BadConfiguration, NodeAddress, Settings
 from iotdb_cluster.cluster.config.property_files import DEFAULT_SEEDS
 from iotdb_cluster.common.limits import GIB, MIB
-from iotdb_cluster.server.memory import MEMTABLE_MB_MIN
+from iotdb_cluster.server.memory import MEMTABLE_MB_MIN, usable_bytes
 
 AUTO_PROCESSES_MAX = 32
 PROCESS_MEMORY_BYTES = GIB  # the default limits of a node assume this much
@@ -72,6 +72,7 @@ def process_settings(machine: Settings, number: int, count: int) -> Settings:
         data_directories=tuple(directory_of(machine, path, number) for path in machine.data_paths),
         memtable_bytes_max=share(machine.memtable_bytes_max, MEMTABLE_MB_MIN * MIB),
         node_query_memory_bytes=share(machine.node_query_memory_bytes, query_floor),
+        node_memory_bytes=(machine.node_memory_bytes or usable_bytes()) // count,
         log_memory_bytes=share(machine.log_memory_bytes, Settings.log_memory_bytes),
     )
 
