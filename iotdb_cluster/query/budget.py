@@ -10,6 +10,7 @@ Without an account (tests, tools) nothing is limited.
 from __future__ import annotations
 
 import inspect
+import math
 import traceback
 from collections.abc import Callable
 from contextlib import suppress
@@ -23,7 +24,8 @@ from iotdb_cluster.runtime.cancellation import Abandoned, counter_lock, is_inlin
 
 T = TypeVar("T")
 
-QUERY_KEY, NODE_KEY = "query_memory_mb", "node_query_memory_mb"
+QUERY_KEY, NODE_KEY, PROCESS_KEY = "query_memory_mb", "node_query_memory_mb", "node_memory_mb"
+TENTATIVE_BYTES = 16 * MIB  # on a busy node, a query needs a grant to reserve more
 UNCHARGED_BYTES = 4 * KIB  # smaller reservations are not counted, which keeps tiny queries fast
 DROP_BYTES = 64 * MIB
 COLUMN_OVERHEAD_BYTES = 300  # the Python objects of one column
@@ -36,16 +38,27 @@ class Limits(Protocol):
     node_query_memory_bytes: int
 
 
-class NodeBudget:
-    """The memory reserved by all queries of a node. `refusals` counts by the key whose limit was reached.
+class Shortage(CallerError):
+    """The node lacks memory at the moment. A query that can restart then queues for at least `needed_bytes`."""
 
+    def __init__(self, text: str, key: str, needed_bytes: int) -> None:
+        super().__init__(Status.WRITE_PROCESS_REJECT, f"{text}, or raise {key}")
+        self.needed_bytes = needed_bytes
+
+
+class NodeBudget:
+    """The memory reserved by all queries of a node. `refusals` counts failed queries by the key of the limit.
+
+    `shortages` counts reservations that did not fit for now. `headroom` returns how much the process may still grow.
     `on_drop` is called when a query ends and `DROP_BYTES` or more have been released since the previous call.
     """
 
     def __init__(self) -> None:
         self.reserved_bytes = 0
         self.peak_bytes = 0
-        self.refusals = {QUERY_KEY: 0, NODE_KEY: 0}
+        self.refusals = {QUERY_KEY: 0, NODE_KEY: 0, PROCESS_KEY: 0}
+        self.shortages = 0
+        self.headroom: Callable[[], float] = lambda: math.inf
         self.lock = counter_lock()
         self.on_drop: Callable[[], None] = lambda: None
         self._high_bytes = 0  # since the last `on_drop`
@@ -64,15 +77,26 @@ class NodeBudget:
 
 
 class Account:
-    """The memory reserved by one query on one node."""
+    """The memory reserved by one query on one node. It `is_tentative` while it has no grant and can restart."""
 
-    __slots__ = ("_closed", "_node", "limits", "reserved_bytes")
+    __slots__ = ("_closed", "_engine_bytes", "_node", "is_tentative", "limits", "reserved_bytes")
 
     def __init__(self, node: NodeBudget, limits: Limits) -> None:
         self._node = node
         self.limits = limits
-        self.reserved_bytes = 0
-        self._closed = False
+        self.reserved_bytes = self._engine_bytes = 0
+        self.is_tentative = self._closed = False
+
+    @property
+    def used_bytes(self) -> int:
+        return self.reserved_bytes + self._engine_bytes
+
+    def set_engine_bytes(self, size: int) -> None:
+        """Record the query's memory in DuckDB. It has its own limit, so it counts only towards the node's."""
+        with self._node.lock:
+            if not self._closed:
+                self._node.add(size - self._engine_bytes)
+                self._engine_bytes = size
 
     def run(self, work: Callable[..., T], *args: Any) -> T:
         """Call `work` on this thread and charge its reservations to this account."""
@@ -86,40 +110,55 @@ class Account:
         finally:
             _current.reset(token)
 
-    def change(self, size: int, purpose: str) -> None:
-        """Reserve `size` more bytes, or release them if it is negative. Raises CallerError if they do not fit."""
+    def change(self, size: int, purpose: str, *, is_allocated: bool = False) -> None:
+        """Reserve `size` more bytes, or release them if it is negative. Raises CallerError if they do not fit.
+
+        Memory that `is_allocated` already is checked only against the query's own limit.
+        """
         node = self._node
+        is_large = size >= MIB and self.reserved_bytes + size > TENTATIVE_BYTES
+        headroom = node.headroom() if is_large else math.inf  # a system call, so not under the lock
         with node.lock:
             if self._closed:
                 return
             if size > 0:
-                self._check(size, purpose)
+                self._check_query(size, purpose)
+                if not is_allocated:
+                    self._check_node(size, purpose, headroom)
             self.reserved_bytes += size
             node.add(size)
 
-    def _check(self, size: int, purpose: str) -> None:
-        needed, query_limit = self.reserved_bytes + size, self.limits.query_memory_bytes
-        available = node_limit = self.limits.node_query_memory_bytes
-        if needed > SMALL_QUERY_BYTES:  # large queries must not lock out small ones
-            available -= node_limit // SMALL_QUERY_PART
-        if needed > query_limit:
-            key, status = QUERY_KEY, Status.QUERY_PROCESS_ERROR
-            text = (
-                f"the query needs more than {query_limit // MIB} MiB of memory for {purpose}: select fewer series or "
-                f"a shorter time range, add a LIMIT, or raise {QUERY_KEY}"
-            )
-        elif self._node.reserved_bytes + size > available:
-            key, status = NODE_KEY, Status.WRITE_PROCESS_REJECT  # the retryable status for a node short of memory
-            text = (
-                f"the node's queries together need more than {node_limit // MIB} MiB of memory, and this one needs "
-                f"more for {purpose}: retry later, close unused result sets, or raise {NODE_KEY}"
-            )
-        else:
+    def _check_query(self, size: int, purpose: str) -> None:
+        limit = self.limits.query_memory_bytes
+        if self.reserved_bytes + size <= limit:
             return
         if is_inline():
             raise Abandoned  # the distributed path repeats the query, and counts the refusal
-        self._node.refusals[key] += 1
-        raise CallerError(status, text)
+        self._node.refusals[QUERY_KEY] += 1
+        raise CallerError(
+            Status.QUERY_PROCESS_ERROR,
+            f"the query needs more than {limit // MIB} MiB of memory for {purpose}: select fewer series or "
+            f"a shorter time range, add a LIMIT, or raise {QUERY_KEY}",
+        )
+
+    def _check_node(self, size: int, purpose: str, headroom: float) -> None:
+        needed, others = self.reserved_bytes + size, self._node.reserved_bytes - self.used_bytes
+        available = limit = self.limits.node_query_memory_bytes
+        if self.is_tentative and needed > TENTATIVE_BYTES and others > limit // 4:
+            available //= 2
+        elif needed > SMALL_QUERY_BYTES:  # large queries must not lock out small ones
+            available -= limit // SMALL_QUERY_PART
+        if self._node.reserved_bytes + size > available:
+            key, text = NODE_KEY, f"the node's queries together need more than {limit // MIB} MiB of memory"
+        elif size > headroom:
+            key, text = PROCESS_KEY, "the node is near its memory limit"
+        else:
+            return
+        if is_inline():
+            raise Abandoned
+        self._node.shortages += 1
+        text += f", and this query needs more for {purpose}: retry later, close unused result sets"
+        raise Shortage(text, key, needed)
 
     @property
     def available_bytes(self) -> int:
@@ -139,8 +178,8 @@ class Account:
         """Release all reservations; later changes are ignored."""
         with self._node.lock:
             self._closed = True
-            self._node.add(-self.reserved_bytes)
-            self.reserved_bytes = 0
+            self._node.add(-self.used_bytes)
+            self.reserved_bytes = self._engine_bytes = 0
         self._node.report_drop()
 
 
@@ -229,3 +268,9 @@ def repeated(column: Column, index: Array, purpose: str) -> Column:
 def is_over_budget(error: CallerError) -> bool:
     """Return whether a query was refused for its size. Only the message tells, since any node may have refused it."""
     return error.message.endswith(f"or raise {QUERY_KEY}")
+
+
+def shortage_key(error: CallerError) -> str | None:
+    """Return the key that a `Shortage` names, or None for other errors. That of another node keeps only its message."""
+    key = error.message.rpartition(", or raise ")[2]
+    return key if error.code is Status.WRITE_PROCESS_REJECT and key in (NODE_KEY, PROCESS_KEY) else None

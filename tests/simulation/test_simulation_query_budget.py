@@ -132,12 +132,10 @@ def test_the_data_group_refuses_strings_that_do_not_fit(nodes: Cluster) -> None:
 def test_the_node_budget_is_shared_and_released(nodes: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("iotdb_cluster.cluster.coordinator.read.queries.CURSOR_IDLE_MS_MAX", 5_000)
     monkeypatch.setattr("iotdb_cluster.cluster.coordinator.read.queries.SMALL_QUERY_BYTES", MIB)
-    nodes.set(node_query_memory_bytes=12 * MIB)
+    nodes.set(node_query_memory_bytes=16 * MIB)
     clients = [nodes.client() for _ in range(4)]
     ids = [nodes.open(client, SORTED).queryId for client in clients]
     other = nodes.client()
-    statuses = [nodes.open(other, SORTED).status for _ in range(3)]
-    assert "node_query_memory_mb" in statuses[-1].message
     assert nodes.run(other.query("SELECT count(v) FROM root.a.d")) == [(0, (ROWS,))]
     other.drop()
     held = [nodes.reserved()]
@@ -151,6 +149,45 @@ def test_the_node_budget_is_shared_and_released(nodes: Cluster, monkeypatch: pyt
     assert [size // (2 * MIB) for size in held] == [4, 3, 2, 1]
     assert nodes.reserved() == 0
     assert "without a fetch" in nodes.fetch(clients[3], ids[3]).status.message
+
+
+def test_concurrent_queries_queue_instead_of_failing(nodes: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    nodes.set(node_query_memory_bytes=8 * MIB)
+    answer = StatementReads.answer
+
+    async def slow(reads: StatementReads, request: Any) -> Any:
+        await asyncio.sleep(0.1)
+        return await answer(reads, request)
+
+    monkeypatch.setattr(StatementReads, "answer", slow)
+    monkeypatch.setattr(LocalQueries, "answer", lambda *_: asyncio.sleep(0))
+
+    async def concurrently() -> list[Any]:
+        return await asyncio.gather(*(nodes.client().query(f"{SORTED} OFFSET {ROWS - 2}") for _ in range(8)))
+
+    assert [[values for _, values in rows] for rows in nodes.run(concurrently())] == [[(1,), (0,)]] * 8
+    assert sum(node.query_budget.shortages for node in nodes.contexts) > 0
+    assert max(node.query_budget.peak_bytes for node in nodes.contexts) <= 8 * MIB
+    assert nodes.reserved() == 0
+
+
+def test_unread_results_make_room_starting_with_the_session_that_holds_most(nodes: Cluster) -> None:
+    nodes.set(node_query_memory_bytes=24 * MIB)
+    careless, modest = nodes.client(), nodes.client()
+    unread = [nodes.open(careless, SORTED) for _ in range(6)]
+    kept = nodes.open(modest, SORTED)
+    unread += [nodes.open(careless, SORTED) for _ in range(6)]
+    assert [opened.status.code for opened in unread] == [200] * 12
+    assert nodes.all_rows(SORTED) == ROWS
+    assert "closed to free its memory" in nodes.fetch(careless, unread[0].queryId).status.message
+    assert nodes.fetch(modest, kept.queryId).status.code == 200
+
+
+def test_a_query_that_exceeds_the_node_budget_alone_is_refused(nodes: Cluster) -> None:
+    nodes.set(node_query_memory_bytes=3 * MIB)
+    assert "node_query_memory_mb" in nodes.open(nodes.client(), SORTED).status.message
+    assert sum(node.query_budget.refusals["node_query_memory_mb"] for node in nodes.contexts) == 1
+    assert nodes.reserved() == 0
 
 
 def test_one_deadline_covers_a_call_but_not_the_time_between_fetches(

@@ -57,6 +57,8 @@ class Coordinator:
             writes.write_query_result,
         )
         self.queries = queries = Queries(node.world, services)
+        queries.watch.memtable_bytes = checkpointer.memory_bytes
+        node.query_budget.headroom = queries.watch.headroom_bytes
         activity = Activity(node, queries.running, queries.kill, checkpointer.flush_tasks)
 
         def changed() -> None:

@@ -144,6 +144,12 @@ class Metrics:
         refusals: list[Sample] = [((setting,), count) for setting, count in budget.refusals.items()]
         text = "Queries rejected by a memory limit, by configuration key"
         yield Metric("query_memory_refusals_total", text, refusals, ("setting",))
+        watch = queries.watch
+        yield _one("memory_limit_bytes", "Memory limit of the process", watch.limit_bytes)
+        yield _one("queries_queued", "Queries that wait for memory or a worker", len(queries.queue.waiting))
+        text = "Queries cancelled or restarted because of the resident memory"
+        yield _one("query_memory_cancellations_total", text, watch.cancellations)
+        yield _one("idle_results_closed_total", "Idle results closed to make room for queries", watch.closed_results)
         yield _one(
             "queries_running",
             "Queries that are running or have unread results",

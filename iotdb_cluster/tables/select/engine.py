@@ -6,17 +6,22 @@ DuckDB has no threads of its own here: a query runs, and pulls its input, on the
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any
 
 import duckdb
 import pyarrow as pa
+import pyarrow.compute as pc
+from duckdb.func import PythonUDFType
+from duckdb.sqltypes import BIGINT, BOOLEAN
 
+from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.limits import MIB
-from iotdb_cluster.query.budget import QUERY_KEY
+from iotdb_cluster.common.limits import KIB, MIB
+from iotdb_cluster.query.budget import QUERY_KEY, Reservation
 from iotdb_cluster.runtime.cancellation import counter_lock
 from iotdb_cluster.tables.errors import TableStatus, semantic_error, table_error
 from iotdb_cluster.tables.select.errors import shortened, too_complex
@@ -36,13 +41,23 @@ _SETTINGS: dict[str, Any] = {
     "nested_loop_join_threshold": 0,
     "merge_join_threshold": 0,
 }
+_ADJUSTABLE = [
+    "max_memory",
+    "max_temp_directory_size",
+    "disabled_optimizers",
+    "max_streaming_buffer_size",
+]
+VECTOR_ROWS = 2_048
+LONG_STRING_BYTES = 4 * KIB  # a result row with more is reserved before DuckDB copies it
+WIDE_COLUMNS = 64
+COLUMN_BLOCK_BYTES = 256 * KIB  # that an operator may allocate per column; a few rows leave most of it untouched
 LARGE_INPUT_ROWS = 10_000_000  # the estimate that DuckDB gets for an input of unknown size
 _ERROR = re.compile(r"(?:([A-Za-z ]+) Error: )?(.*?)(?:\n\n.*)?", re.DOTALL)
 
 
 @dataclass(frozen=True, slots=True)
 class EngineLimits:
-    """What all queries of one engine share. Beyond `memory_bytes` they spill to `spill_path`, unless that is empty."""
+    """The limits of one engine. Beyond `memory_bytes` it spills to `spill_path`, unless that is empty."""
 
     memory_bytes: int
     spill_path: str = ""
@@ -58,28 +73,124 @@ class Input:
     is_large: bool = False
 
 
+@dataclass(frozen=True, slots=True)
+class Shape:
+    """How to run a query. `width` is the most columns of any operator, and `types` are those of the result.
+
+    In a query that `is_small`, no operator can get more than a few MiB.
+    """
+
+    batch_rows: int
+    width: int
+    types: Sequence[ClientType]
+    is_small: bool
+
+
 class Engine:
-    """An empty in-memory database without access to files, the network or extensions."""
+    """An empty in-memory database without access to files, the network or extensions. It runs one query at a time.
+
+    `limits` may be replaced on any thread, and takes effect at the query's next call or at `apply_limits`.
+    """
 
     def __init__(self, limits: EngineLimits) -> None:
         self.limits = limits
+        self.shape: Shape | None = None  # of the current query
         self.is_broken = False  # after an internal error DuckDB refuses all further queries
-        settings = {"memory_limit": f"{limits.memory_bytes}B", "temp_directory": limits.spill_path}
-        if limits.spill_path:
-            settings["max_temp_directory_size"] = f"{limits.spill_bytes}B"
-        self._database = duckdb.connect(":memory:", config=_SETTINGS | settings)
+        self._lock = counter_lock()  # of `_control`
+        self._applied = self._settings()
+        config = _SETTINGS | self._applied | {"temp_directory": limits.spill_path}
+        self._database = duckdb.connect(":memory:", config=config)
+        self._database.create_function(
+            "reserve_strings", _reserve_strings, [BIGINT], BOOLEAN, type=PythonUDFType.ARROW, side_effects=True
+        )
         # These cannot be given together with the spill directory.
-        self._database.execute("SET enable_external_access = false; SET lock_configuration = true")
+        self._database.execute(
+            f"SET allowed_configs = {_ADJUSTABLE}; SET enable_external_access = false; SET lock_configuration = true"
+        )
+        self._control = self._database.cursor()
 
     def connect(self) -> Connection:
+        self.shape = None
         return Connection(self, self._database.cursor())
 
-    def used_bytes(self) -> int:
-        """Return the memory that all queries hold in DuckDB."""
-        if self.is_broken:
-            return 0
-        with self._database.cursor() as cursor:
-            return int(cursor.execute("SELECT sum(memory_usage_bytes) FROM duckdb_memory()").fetchall()[0][0])
+    def _settings(self) -> dict[str, str]:
+        limits, shape = self.limits, self.shape
+        memory_bytes, optimizers = limits.memory_bytes, ""
+        if shape is not None and shape.width > WIDE_COLUMNS:
+            block_bytes = shape.width * COLUMN_BLOCK_BYTES
+            if block_bytes > memory_bytes // 2:
+                optimizers = "top_n"  # unlike a sort, it cannot spill
+            if shape.is_small:
+                memory_bytes += block_bytes
+        return {
+            "max_memory": f"{memory_bytes}B",
+            "max_temp_directory_size": f"{limits.spill_bytes}B",
+            "disabled_optimizers": optimizers,
+        }
+
+    def apply_limits(self) -> None:
+        with self._lock:
+            for name, value in self._settings().items():
+                if value != self._applied[name]:
+                    self._set(name, value)
+
+    def return_freed_memory(self) -> None:
+        """Return the free pages of all engines to the system, which DuckDB does whenever a memory limit is set."""
+        with self._lock:
+            self._set("max_memory", self._applied["max_memory"])
+
+    def _set(self, name: str, value: str) -> None:
+        with suppress(duckdb.OutOfMemoryException):  # the query has passed the new limit, so the previous one stays
+            self._execute(f"SET {name} = '{value}'")
+            self._applied[name] = value
+
+    def usage(self) -> tuple[int, int]:
+        """Return the bytes in memory and in spill files."""
+        # Aggregating in SQL would need memory, of which the query may have left none.
+        memory = self._execute("SELECT memory_usage_bytes FROM duckdb_memory()")
+        files = self._execute("SELECT size FROM duckdb_temporary_files()")
+        return sum(size for (size,) in memory), sum(size for (size,) in files)
+
+    def _execute(self, sql: str) -> list[Any]:
+        with self._lock:
+            return [] if self.is_broken else self._control.execute(sql).fetchall()
+
+    def close(self) -> None:
+        """Free the instance and remove its spill directory."""
+        with self._lock:
+            self.is_broken = True
+            self._database.close()
+
+
+def out_of_disk() -> CallerError:
+    return semantic_error(
+        "the query needs more temporary disk space than the node has above disk_free_min_bytes: select fewer rows, "
+        "or free disk space"
+    )
+
+
+_calling: ContextVar[Connection] = ContextVar("calling connection")
+
+
+def _reserve_strings(lengths: pa.ChunkedArray) -> pa.ChunkedArray:
+    """Implement the SQL function through which a query announces the long strings of one result vector."""
+    _calling.get().reserve_strings(pc.sum(lengths).as_py())
+    return pc.is_valid(lengths)
+
+
+def _announcing_strings(sql: str, types: Sequence[ClientType]) -> str:
+    """Return the same rows, but call `reserve_strings` before long strings are copied into the result."""
+    strings = [index for index, kind in enumerate(types) if not kind.kept.width]
+    if not strings:
+        return sql
+    names = [f"r{index}" for index in range(len(types))]
+    columns, short = names.copy(), LONG_STRING_BYTES // len(strings)
+    for index in strings:
+        name = names[index]
+        length = f"{'octet_length' if types[index] is ClientType.BLOB else 'strlen'}({name})"
+        test = f"CASE WHEN {length} > {short} THEN reserve_strings({length}) ELSE true END"
+        columns[index] = f"CASE WHEN {test} THEN {name} END AS {name}"
+    return f"SELECT {', '.join(columns)} FROM ({sql}) AS result({', '.join(names)})"
 
 
 class _Stream:
@@ -113,23 +224,41 @@ class Connection:
         self._reader: pa.RecordBatchReader | None = None
         self._failures: list[BaseException] = []
         self._closing = counter_lock()
+        self._strings = Reservation("the strings of its result")
+        self._unread_bytes = 0  # of those strings
+        self.is_exhausted = False  # the query failed for lack of memory or of space to spill
 
     @property
     def is_closed(self) -> bool:
         return self._cursor is None
 
-    def start(self, sql: str, inputs: Mapping[str, Input], batch_rows: int) -> None:
-        with self._errors():
-            self._reader = self._relation(sql, inputs).to_arrow_reader(batch_rows)
+    def start(self, sql: str, inputs: Mapping[str, Input], shape: Shape) -> None:
+        self._engine.shape = shape
+        with self._call():
+            if not shape.is_small and self._cursor is not None:
+                self._cursor.execute(f"SET max_streaming_buffer_size = '{MIB}B'")
+                sql = _announcing_strings(sql, shape.types)
+            self._reader = self._relation(sql, inputs).to_arrow_reader(shape.batch_rows)
+
+    def reserve_strings(self, size: int) -> None:
+        self._unread_bytes += size
+        try:
+            self._strings.resize(max(self._strings.size, self._unread_bytes))
+        except CallerError as failure:
+            self._failures.append(failure)
+            raise
 
     def next(self) -> pa.RecordBatch | None:
         """Return the next batch of the query that was started, or None at its end."""
-        with self._errors():
-            return None if self._reader is None else next(self._reader, None)
+        with self._call():
+            batch = None if self._reader is None else next(self._reader, None)
+        if batch is not None and self._unread_bytes:
+            self._unread_bytes = max(0, self._unread_bytes - batch.get_total_buffer_size())
+        return batch
 
     def table(self, sql: str, inputs: Mapping[str, Input]) -> pa.Table:
         """Return the whole result of a small query."""
-        with self._errors():
+        with self._call():
             return self._relation(sql, inputs).to_arrow_table()
 
     def interrupt(self) -> None:
@@ -147,6 +276,7 @@ class Connection:
             reader.close()
         if cursor is not None:
             cursor.close()
+        self._failures.clear()
 
     def _relation(self, sql: str, inputs: Mapping[str, Input]) -> duckdb.DuckDBPyRelation:
         if self._cursor is None:
@@ -162,13 +292,17 @@ class Connection:
         return self._cursor.sql(sql)
 
     @contextmanager
-    def _errors(self) -> Iterator[None]:
+    def _call(self) -> Iterator[None]:
+        token = _calling.set(self)
         try:
+            self._engine.apply_limits()
             yield
         except (duckdb.Error, OSError, pa.ArrowException) as error:  # the latter two while a result is streamed
             if self._failures:
                 raise self._failures.pop() from None
             raise self._explained(str(error)) from None
+        finally:
+            _calling.reset(token)
 
     def _explained(self, text: str) -> CallerError:
         """Return the client's error for a message of DuckDB, without the generated SQL."""
@@ -185,12 +319,13 @@ class Connection:
             return table_error(TableStatus.NUMERIC_OVERFLOW, f"numeric overflow: {shortened(message)}")
         if message.startswith("More than one row returned"):
             return semantic_error("a subquery that is used as a value returned more than one row")
+        self.is_exhausted = kind in ("IO", "Out of Memory")
         if "max_temp_directory_size" in text or kind == "IO":
-            return semantic_error("the query needs more temporary disk space than the node has: select fewer rows")
+            return out_of_disk()
         if kind == "Out of Memory":
             return semantic_error(
-                f"table queries need more than {self._engine.limits.memory_bytes // MIB} MiB of memory on this node, "
-                f"even with spilling: select fewer rows or columns, run fewer queries at once, or raise {QUERY_KEY}"
+                f"the query needs more than {self._engine.limits.memory_bytes // MIB} MiB of memory, even with "
+                f"spilling: select fewer rows or columns, or raise {QUERY_KEY}"
             )
         if "expression depth" in message.lower():
             return too_complex()

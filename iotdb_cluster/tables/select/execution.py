@@ -20,10 +20,11 @@ from iotdb_cluster.tables.arrays import ARROW_TYPES, from_arrow, to_arrow
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.scans import DeviceList, TableReader
 from iotdb_cluster.tables.select.dialect import parse
-from iotdb_cluster.tables.select.engine import Connection
+from iotdb_cluster.tables.select.engine import Connection, Input
 from iotdb_cluster.tables.select.errors import shortened, too_complex
 from iotdb_cluster.tables.select.explain import explanation
 from iotdb_cluster.tables.select.expressions import Compiler
+from iotdb_cluster.tables.select.footprint import BATCH_BYTES, Footprint, fitting_rows
 from iotdb_cluster.tables.select.inputs import (
     READ_AHEAD_BYTES,
     ClusterRead,
@@ -45,8 +46,6 @@ from iotdb_cluster.tables.select.window_rows import window_rows
 
 TRANSLATION_CACHE_BYTES = 8 * MIB
 SCAN_BYTES = 2 * KIB  # estimated size of a cached scan
-BATCH_BYTES = 4 * MIB  # of the result; a fetch returns fewer rows rather than more bytes
-BATCH_ROWS_MAX = 16_384
 
 _translations: Cache[Hashable, Translation] = Cache("table_query_plans", bytes_max=TRANSLATION_CACHE_BYTES)
 
@@ -95,16 +94,25 @@ class Execution:
             sources = {name: opened.as_input(self._read) for name, opened in inputs.items()}
             direct, first = query.direct, next(iter(inputs.values()), None)
             if any(item.plan.table.id == self._options.target_id and not item.is_complete for item in inputs.values()):
-                self._connection.start(_materialized(query.sql), sources, _batch_rows(query, inputs))
+                self._run(_materialized(query.sql), sources, Footprint(query, inputs))
             elif isinstance(direct, DirectRead) and first and (first.devices <= 1 or not direct.by_time):
                 self._batches = (batch.select(direct.columns) for batch in sources[first.plan.name].batches())
+                self._connection.close()
             elif isinstance(direct, WindowRead) and first and (windows := window_rows(direct, first)) is not None:
                 self._batches = iter((windows,))
+                self._connection.close()
             else:
-                self._connection.start(query.sql, sources, _batch_rows(query, inputs))
+                self._run(query.sql, sources, Footprint(query, inputs))
         if statement.explain:
             self._explain(query, inputs)
         return self.fetch(rows)
+
+    def _run(self, sql: str, sources: Mapping[str, Input], footprint: Footprint) -> None:
+        self._connection.start(sql, footprint.watched(sources), footprint.shape())
+
+    def has_buffered(self, rows: int) -> bool:
+        """Return whether a fetch of that many rows needs neither DuckDB nor the cluster."""
+        return self._is_drained or (self._pending is not None and self._pending.num_rows > rows)
 
     def fetch(self, rows: int) -> RowBatch:
         """Return at most that many rows, and none only at the end. Raises CallerError."""
@@ -121,6 +129,7 @@ class Execution:
         if not count:
             return RowBatch(np.zeros(0, np.int64), [Column.of(kind.kept, []) for _, kind in self.columns])
         table = pa.concat_tables(parts)
+        rows = fitting_rows(table, rows)
         self._pending, table = table.slice(rows) if count > rows else None, table.slice(0, rows)
         columns = [from_arrow(column, kind) for column, (_, kind) in zip(table.columns, self.columns, strict=True)]
         return RowBatch(np.zeros(table.num_rows, np.int64), columns)
@@ -165,20 +174,6 @@ def _materialized(sql: str) -> str:
 def _read_ahead(inputs: Mapping[str, OpenInput], bytes_max: float) -> Steps[None]:
     for opened in inputs.values():
         yield from opened.read_ahead(bytes_max)
-
-
-def _batch_rows(query: Translation, inputs: Mapping[str, OpenInput]) -> int:
-    """Return the rows per result batch. DuckDB's limit does not cover a batch, so long strings get short ones."""
-    strings = sum(not kind.kept.width for _, kind in query.columns)
-    lengths = [len(literal.text) for literal in query.statement.literals]
-    lengths += [
-        batch.get_total_buffer_size() // len(batch)
-        for opened in inputs.values()
-        for batch in opened.ahead
-        if len(batch)
-    ]
-    row_bytes = 8 * len(query.columns) + strings * max(lengths, default=0)
-    return max(1, min(BATCH_ROWS_MAX, BATCH_BYTES // row_bytes))
 
 
 def evaluate_devices(

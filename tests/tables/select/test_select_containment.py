@@ -58,7 +58,7 @@ def test_the_engine_itself_refuses_files_extensions_and_settings(tmp_path, csv):
         f"LOAD '{tmp_path}/absent.duckdb_extension'",
         f"INSTALL '{tmp_path}/absent.duckdb_extension'",
         "SET enable_external_access = true",
-        "SET memory_limit = '1GB'",
+        "SET threads = 2",
     ):
         with pytest.raises(CallerError, match=r"disabled|locked"):
             connection.table(sql, {})
@@ -104,7 +104,7 @@ def test_a_large_join_spills_or_fails_with_advice(tmp_path):
     connection = engine.connect()
     assert connection.table(sql, inputs)[0].to_pylist() == [count]
     connection.close()
-    assert engine.used_bytes() < MIB
+    assert engine.usage()[0] < MIB
     assert sum(path.stat().st_size for path in (tmp_path / "spill").iterdir()) < 1_000
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import TypeVar
@@ -11,6 +12,7 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Answer, Deadline, Method, messages, packed
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.query import codec
+from iotdb_cluster.query.budget import shortage_key
 from iotdb_cluster.query.requests import Request
 from iotdb_cluster.runtime.world import Pool
 
@@ -18,6 +20,7 @@ T = TypeVar("T")
 
 SERIES_INLINE_MAX = 500  # series that are processed on the event loop, which takes about 2 ms
 MID_TIMEOUT_MS = 1_000  # at consistency `mid`, other members are read if no leader is found within this time
+SHORTAGE_PAUSES_MS = (20, 50, 100, 200, 400, 800, 1_600)  # between the attempts of a read whose node lacks memory
 LOST_CODES = (Status.NO_CONNECTION, Status.NO_LEADER, Status.QUERY_ID_NOT_EXIST)
 
 
@@ -76,6 +79,13 @@ class Owners:
                 body = self._packed(share, part, consistency)
             return node, await self._node.calls.call(node, method, body, within)
 
+        for pause_ms in SHORTAGE_PAUSES_MS:
+            try:
+                return await self.at_leader(share.owner, attempt)
+            except CallerError as error:
+                if not shortage_key(error):
+                    raise
+            await asyncio.sleep(pause_ms / 1000)
         return await self.at_leader(share.owner, attempt)
 
     def _packed(self, share: Share, part: Callable[[], Request], consistency: str) -> bytes:

@@ -11,9 +11,12 @@ from typing import Any, Protocol, TypeAlias, TypeVar
 
 from iotdb_cluster.cluster.config import NodeAddress
 from iotdb_cluster.cluster.coordinator.access.query_privileges import QueryPrivileges
+from iotdb_cluster.cluster.coordinator.read.active_query import ActiveQuery, Requeue
 from iotdb_cluster.cluster.coordinator.read.buffered_result import present, result_header
 from iotdb_cluster.cluster.coordinator.read.dependencies import DependencyRecorder
 from iotdb_cluster.cluster.coordinator.read.local_queries import LocalQueries, only_reads_points
+from iotdb_cluster.cluster.coordinator.read.memory_watch import MemoryWatch
+from iotdb_cluster.cluster.coordinator.read.query_queue import QueryQueue
 from iotdb_cluster.cluster.coordinator.read.reads import ReadServices, StatementReads
 from iotdb_cluster.cluster.coordinator.read.scans import Interrupted
 from iotdb_cluster.cluster.coordinator.read.series_listing import SeriesListing
@@ -26,7 +29,7 @@ from iotdb_cluster.common.histogram import Durations
 from iotdb_cluster.common.limits import CURSOR_IDLE_MS_MAX, KIB, SMALL_QUERY_BYTES, STATEMENT_SHOWN_CHARS_MAX
 from iotdb_cluster.meta import FLEET_LEVEL
 from iotdb_cluster.query import Plan, QueryContext, Steps, prepare
-from iotdb_cluster.query.budget import Account
+from iotdb_cluster.query.budget import Account, Shortage, shortage_key
 from iotdb_cluster.query.requests import (
     Aggregate,
     AggregateDevices,
@@ -37,6 +40,7 @@ from iotdb_cluster.query.requests import (
     Request,
     RunningQuery,
     ScanDevices,
+    Write,
 )
 from iotdb_cluster.rpc.handler import ResultHeader, ResultSet, Session
 from iotdb_cluster.runtime.world import Pool, World
@@ -48,6 +52,9 @@ T = TypeVar("T")
 _Submit = Callable[[Callable[[], Any]], Awaitable[tuple[bool, Any]]]
 
 REPLANS_MAX = 5  # attempts to plan a statement while slots are moving or series are being deleted
+SHORTAGES_MAX = 4  # attempts that lack memory despite the largest grant
+SHORTAGE_PAUSE_MS = 50  # before the next attempt; it doubles with each of those
+LARGE_RESPONSES_MAX = 3  # results of more than SMALL_QUERY_BYTES that are being collected for a single response
 # Processing the answers to these requests may take long: it runs on a worker thread, ...
 HEAVY = (Pull, Aggregate, MatchSets, ListTableDevices, ScanDevices, AggregateDevices)
 ITEMS_INLINE_MAX = 500  # ... like processing an answer with more series, devices or points than this
@@ -101,41 +108,6 @@ class _PlanRows:
         return await self.runner.run_unbounded(self.plan.fetch(rows), inline=False)
 
 
-@dataclass(slots=True)
-class _Running:
-    """A query in the process list. `scope` is the timeout of its current step, `result` its open result set.
-
-    `worked_ms`: how long the cluster has worked for it, and `rows` what it gave.
-    """
-
-    info: RunningQuery
-    session: Session
-    timeout_ms: int = 0  # of each execute or fetch call
-    worked_ms: float = 0.0
-    rows: int = 0
-    killed: bool = False
-    expired: bool = False  # closed because it held memory while idle
-    scope: asyncio.Timeout | None = None
-    result: QueryResult | None = None
-    trace: Trace | None = None
-
-    def kill(self) -> None:
-        """Cancel the current step, if there is one, and make all later ones fail."""
-        self.killed = True
-        if self.scope is not None and not self.scope.expired():
-            self.scope.reschedule(asyncio.get_running_loop().time())
-
-    def check(self) -> None:
-        if self.killed:
-            raise CallerError(Status.QUERY_PROCESS_ERROR, f"query {self.info.id} was killed")
-        if self.expired:
-            raise CallerError(
-                Status.QUERY_PROCESS_ERROR,
-                f"query {self.info.id} was closed to free its memory after {CURSOR_IDLE_MS_MAX // 1000} s without a "
-                "fetch: run it again",
-            )
-
-
 class Queries:
     """Runs statements with a result set."""
 
@@ -143,8 +115,11 @@ class Queries:
         self._world = world
         self._services = services
         self._local = LocalQueries(services.node, services.catalog)
-        self._running: dict[int, _Running] = {}
+        self._running: dict[int, ActiveQuery] = {}
         self._ending: set[asyncio.Task[None]] = set()
+        self.queue = QueryQueue(services.node)
+        self.watch = MemoryWatch(services.node, self.queue, self._running.values())
+        self.large_responses = asyncio.Semaphore(LARGE_RESPONSES_MAX)
         self.tracing = False  # set by TRACING ON
         self.took = Durations()  # each query up to its first rows
         self.slow = SlowQueries(services.node.settings)
@@ -160,8 +135,6 @@ class Queries:
         ended = [entry for number, entry in self._running.items() if query_id is None or number == query_id]
         for entry in ended:
             entry.kill()
-            if entry.result is not None and entry.scope is None:  # idle between two fetches
-                self.close_later(entry.result)
         return len(ended)
 
     def close_later(self, result: QueryResult) -> None:
@@ -210,7 +183,28 @@ class Queries:
         finally:
             self.took.add(deadline.elapsed_ms)
 
+    async def compute(self, call: StatementCall, work: Callable[[Runner], Awaitable[T]]) -> T:
+        """Run a part of another statement as a query: it is listed, can be killed, and may be restarted."""
+        timeout_ms = call.timeout_ms or self._services.node.settings.query_timeout_ms
+        entry, deadline = self._register(call, timeout_ms), Deadline(self._world, timeout_ms)
+        try:
+            runner, result = await self._planned(
+                Statement(), entry, deadline, lambda runner: runner.bounded(partial(work, runner))
+            )
+            await runner.close()
+            return result
+        finally:
+            self.finished(call.query_id)
+
+    def _register(self, call: StatementCall, timeout_ms: int) -> ActiveQuery:
+        info = RunningQuery(self._world.clock.wall_ms(), call.query_id, call.text[:STATEMENT_SHOWN_CHARS_MAX])
+        entry = self._running[call.query_id] = ActiveQuery(info, call.session, timeout_ms)
+        self.watch.start()
+        return entry
+
     async def _start(self, call: StatementCall, statement: Statement, runner: Runner) -> tuple[RowSource, RowBatch]:
+        if needed := runner.query.needed_bytes:
+            await runner.bounded(partial(self.queue.acquire, runner.query, needed, needed))
         context = self._context(call, runner.start_ms)
         if only_reads_points(statement):
             runner.recorder = DependencyRecorder(self._services.node, self._services.catalog)
@@ -237,19 +231,19 @@ class Queries:
         self, call: StatementCall, statement: Statement, deadline: Deadline, timeout_ms: int, start: Start
     ) -> QueryResult:
         """The distributed path: a process that can be listed and killed. Up to its first rows it can be restarted."""
-        shown = call.text[:STATEMENT_SHOWN_CHARS_MAX]
-        entry = _Running(RunningQuery(self._world.clock.wall_ms(), call.query_id, shown), call.session, timeout_ms)
-        self._running[call.query_id] = entry
+        entry = self._register(call, timeout_ms)
         if self.tracing:
             entry.trace = Trace(self._world.clock, call.query_id, call.session.user, call.text, deadline.waits)
         try:
-            result = await self._planned(call, statement, entry, deadline, start)
+            runner, (source, first) = await self._planned(statement, entry, deadline, start)
+            result = QueryResult(self, source, runner, entry, first)
         except BaseException as error:
             entry.worked_ms = deadline.elapsed_ms
+            self.count_refusal(error)
             self.finished(call.query_id, f"failed ({error})")
             raise
         else:
-            entry.result = result
+            entry.close_result = partial(self.close_later, result)
             entry.worked_ms = deadline.elapsed_ms
             if entry.trace is not None:
                 entry.trace.planned(len(result.header.columns))
@@ -258,40 +252,70 @@ class Queries:
             deadline.log_if_slow(f"query {call.query_id} until its first rows")
 
     async def _planned(
-        self, call: StatementCall, statement: Statement, entry: _Running, deadline: Deadline, start: Start
-    ) -> QueryResult:
-        """The result of a query, which is planned again if its data are moved or deleted concurrently."""
-        session = call.session
-        reader = session.user if session.dialect.exact_patterns else ""
-        node = self._services.node
-        for attempt in range(REPLANS_MAX):
-            reads = StatementReads(self._services, deadline, entry.info.start_ms, session.client, reader)
-            account = Account(node.query_budget, node.settings)
-            runner = Runner(self._world, reads, entry, statement, deadline, account)
+        self, statement: Statement, entry: ActiveQuery, deadline: Deadline, start: Callable[[Runner], Awaitable[T]]
+    ) -> tuple[Runner, T]:
+        """Start a query. It restarts if it must queue for memory, or if its data is moved or deleted."""
+        replans = shortages = 0
+        while True:
             try:
-                await runner.bounded(reads.begin)
-                source, first = await start(runner)
+                return await self._attempt(statement, entry, deadline, start)
             except (Moved, StaleSchema, Interrupted) as refusal:
-                await runner.close()
-                if attempt == REPLANS_MAX - 1 or deadline.passed:
+                replans += 1
+                if replans == REPLANS_MAX or deadline.passed:
                     if isinstance(refusal, Interrupted):
                         raise
                     raise Interrupted(
                         f"data is being moved or deleted, run the query again: {refusal.message}"
                     ) from None
-                await asyncio.sleep(0.02 * (attempt + 1))
-                continue
-            except BaseException:
-                await runner.close()
-                raise
-            return QueryResult(self, source, runner, entry, first)
-        raise CallerError(Status.QUERY_PROCESS_ERROR, "the query could not be planned")
+                pause_ms = 20 * replans
+            except Requeue as requeue:
+                if not entry.is_restartable:
+                    raise
+                entry.needed_bytes, pause_ms = requeue.needed_bytes, 0
+            except CallerError as error:
+                shortages += entry.needed_bytes >= self.queue.grant_bytes_max
+                if not shortage_key(error) or not entry.is_restartable or shortages == SHORTAGES_MAX:
+                    raise
+                needed = error.needed_bytes if isinstance(error, Shortage) else SMALL_QUERY_BYTES
+                entry.needed_bytes = min(2 * max(needed, entry.needed_bytes), self.queue.grant_bytes_max)
+                pause_ms = SHORTAGE_PAUSE_MS << shortages
+            await asyncio.sleep(pause_ms / 1000)
+            entry.resume()
+
+    async def _attempt(
+        self, statement: Statement, entry: ActiveQuery, deadline: Deadline, start: Callable[[Runner], Awaitable[T]]
+    ) -> tuple[Runner, T]:
+        session, node = entry.session, self._services.node
+        reader = session.user if session.dialect.exact_patterns else ""
+        reads = StatementReads(self._services, deadline, entry.info.start_ms, session.client, reader)
+        account = entry.account = Account(node.query_budget, node.settings)
+        account.is_tentative = entry.is_restartable
+        runner = Runner(self._world, reads, entry, statement, deadline, account)
+        try:
+            await runner.bounded(reads.begin)
+            result = await start(runner)
+        except BaseException:
+            await runner.close()
+            raise
+        finally:
+            self.queue.release(entry)
+        entry.resume()  # a preemption may have come too late
+        entry.forbid_restart()
+        return runner, result
+
+    def count_refusal(self, error: BaseException) -> None:
+        if isinstance(error, CallerError) and (key := shortage_key(error)):
+            self._services.node.query_budget.refusals[key] += 1
+
+    def now_ms(self) -> float:
+        return self._world.clock.monotonic_ms()
 
     def finished(self, query_id: int, how: str = "closed") -> None:
         """Remove a query from the process list."""
         entry = self._running.pop(query_id, None)
         if entry is None:
             return
+        entry.close_result = None
         how = "killed" if entry.killed else how
         self.slow.ended(entry.session, entry.info.statement, entry.worked_ms, entry.rows, how)
         if entry.trace is not None:
@@ -305,30 +329,23 @@ class Runner:
         self,
         world: World,
         reads: StatementReads,
-        entry: _Running,
+        entry: ActiveQuery,
         statement: Statement,
         deadline: Deadline,
         account: Account,
     ) -> None:
         self._world = world
         self._reads = reads
-        self._entry = entry
+        self.query = entry
         self._deadline = deadline
-        self._account = account
+        self.account = account
         self._privileges = QueryPrivileges(reads.auth, entry.session.user, entry.session.dialect, statement)
         self.recorder: DependencyRecorder | None = None  # while the result may still be cached
         self.release: Callable[[], Awaitable[None]] | None = None  # frees memory that the account does not count
 
     @property
     def start_ms(self) -> int:
-        return self._entry.info.start_ms
-
-    @property
-    def reserved_bytes(self) -> int:
-        return self._account.reserved_bytes
-
-    def retain(self, size: int) -> None:
-        self._account.change(size, "the rows of its response")
+        return self.query.info.start_ms
 
     async def run(self, steps: Steps[T], *, inline: bool = True) -> T:
         """Return the generator's result; 701 at the deadline. `inline`: its first step may run on the event loop."""
@@ -351,11 +368,11 @@ class Runner:
         try:
             return await self.bounded(work)
         finally:
-            self._entry.worked_ms += self._deadline.elapsed_ms
+            self.query.worked_ms += self._deadline.elapsed_ms
 
     async def close(self) -> None:
         """Release the query's memory, and close its cursors on all nodes."""
-        self._account.close()
+        self.account.close()
         release, self.release = self.release, None
         try:
             if release is not None:
@@ -366,39 +383,41 @@ class Runner:
     async def bounded(self, work: Callable[[], Awaitable[T]]) -> T:
         """The result of `work`; 701 after the timeout, 411 if the query is killed."""
         try:
-            async with self._deadline.timeout() as self._entry.scope:
-                self._entry.check()
+            async with self._deadline.timeout() as self.query.scope:
+                self.query.check()
                 return await work()
         except TimeoutError:
-            self._entry.check()
+            self.query.check()
             raise CallerError(
                 Status.TIME_OUT,
                 "Current query is time out, please check your statement or modify timeout parameter.",
             ) from None
         finally:
-            self._entry.scope = None
+            self.query.scope = None
 
     async def _run(self, steps: Steps[T], inline: bool, submit: _Submit | None = None) -> T:
-        long_text = len(self._entry.info.statement) > STATEMENT_INLINE_CHARS
+        long_text = len(self.query.info.statement) > STATEMENT_INLINE_CHARS
         ended, found = await self._advance(steps, None, long_text or not inline, submit)
         while not ended:
-            self._entry.check()
+            self.query.check()
             request: Request = found
             await self._check(self._privileges.asked(request))
+            if isinstance(request, Write):
+                self.query.forbid_restart()
             if self.recorder is not None:
                 self.recorder.record(request)
             began_ms = self._world.clock.monotonic_ms()
             try:
                 answer = await self._privileges.answer(self._reads, request)
             except CallerError as error:
-                throw = partial(self._account.run, _throw, steps, error)
+                throw = partial(self.account.run, _throw, steps, error)
                 ended, found = throw() if submit is None else await submit(throw)
                 continue
-            if self._entry.trace is not None:
-                self._entry.trace.asked(request, answer, self._world.clock.monotonic_ms() - began_ms)
+            if self.query.trace is not None:
+                self.query.trace.asked(request, answer, self._world.clock.monotonic_ms() - began_ms)
             await self._check(self._privileges.answered(request, answer))
             if isinstance(request, ListQueries) and not self._reads.has_exact_patterns:  # these list themselves, too
-                answer = [query for query in answer if query.id != self._entry.info.id]
+                answer = [query for query in answer if query.id != self.query.info.id]
             heavy = long_text or isinstance(request, HEAVY) or _items(answer) > ITEMS_INLINE_MAX
             ended, found = await self._advance(steps, answer, heavy, submit)
         result: T = found
@@ -407,10 +426,10 @@ class Runner:
     async def _advance(self, steps: Steps[T], answer: Any, heavy: bool, submit: _Submit | None) -> tuple[bool, Any]:
         """Run one step: on a worker if it is `heavy`, or if the query holds enough rows to make any step long."""
         if submit is not None:
-            return await submit(partial(self._account.run, advance, steps, answer))
-        if heavy or self._account.reserved_bytes > RESERVED_INLINE_BYTES:
-            return await self._world.workers.run(self._account.run, advance, steps, answer, pool=Pool.LONG)
-        return self._account.run(advance, steps, answer)
+            return await submit(partial(self.account.run, advance, steps, answer))
+        if heavy or self.account.reserved_bytes > RESERVED_INLINE_BYTES:
+            return await self._world.workers.run(self.account.run, advance, steps, answer, pool=Pool.LONG)
+        return self.account.run(advance, steps, answer)
 
     async def _check(self, paths: Iterable[str]) -> None:
         for at, path in enumerate(paths):
@@ -457,7 +476,7 @@ class QueryResult:
         queries: Queries,
         source: RowSource,
         runner: Runner,
-        entry: _Running,
+        entry: ActiveQuery,
         first: RowBatch,
     ) -> None:
         self._queries = queries
@@ -467,10 +486,13 @@ class QueryResult:
         self._first = first if len(first) else None
         self._header = source.header
         self._idle_timer: asyncio.TimerHandle | None = None
+        self._retained_bytes = 0
+        self._is_large_response = False
         self._watch_idle()
 
     def _watch_idle(self) -> None:
-        if self._source is not None and (self._runner.reserved_bytes or self._runner.release):
+        self._entry.idle_since_ms = self._queries.now_ms()
+        if self._source is not None and self._entry.used_bytes:
             self._idle_timer = asyncio.get_running_loop().call_later(CURSOR_IDLE_MS_MAX / 1000, self._on_idle)
 
     def _stop_idle_timer(self) -> None:
@@ -480,10 +502,9 @@ class QueryResult:
 
     def _on_idle(self) -> None:
         """Close an idle result, unless it holds little memory and the node has enough."""
-        is_large = self._runner.release is not None or self._runner.reserved_bytes > SMALL_QUERY_BYTES
+        is_large = self._runner.release is not None or self._entry.used_bytes > SMALL_QUERY_BYTES
         if is_large or self._queries.is_short_of_memory:
-            self._entry.expired = True
-            self._queries.close_later(self)
+            self._entry.expire(CURSOR_IDLE_MS_MAX)
         else:
             self._watch_idle()
 
@@ -493,6 +514,8 @@ class QueryResult:
 
     @property
     def done(self) -> bool:
+        if self._entry.failure is not None:  # the next fetch reports it
+            return False
         return self._source is None or (self._source.ended and self._first is None)
 
     async def fetch(self, rows: int) -> RowBatch | None:
@@ -512,16 +535,29 @@ class QueryResult:
 
     async def _next(self, source: RowSource, rows: int) -> RowBatch:
         self._stop_idle_timer()
+        self._entry.idle_since_ms = None
+        self._entry.fetches += 1
         try:
-            batch = await self._runner.fetch(partial(source.fetch, rows), self._entry.timeout_ms)
+            batch = await self._runner.fetch(partial(self._read, source, rows), self._entry.timeout_ms)
         except (Moved, StaleSchema) as refusal:
             await self.close()
             raise Interrupted(f"the data was moved or deleted, run the query again ({refusal.message})") from None
-        except BaseException:
+        except BaseException as error:
+            self._queries.count_refusal(error)
             await self.close()
             raise
+        finally:
+            self._queries.queue.release(self._entry)
         self._watch_idle()
+        if self._entry.failure is not None:  # it was cancelled just as the fetch ended
+            await self.close()
+            self._entry.check()
         return batch
+
+    async def _read(self, source: RowSource, rows: int) -> RowBatch:
+        if self._retained_bytes > SMALL_QUERY_BYTES and not self._is_large_response and not source.ended:
+            self._is_large_response = await self._queries.large_responses.acquire()
+        return await source.fetch(rows)
 
     async def fetch_columns(self, rows: int) -> list[tuple[Int64Array, Column]] | None:
         """The next points of each series, None at the end."""
@@ -531,9 +567,13 @@ class QueryResult:
         return [present(batch.times, column) for column in batch.columns]
 
     def retain(self, size: int) -> None:
-        self._runner.retain(size)
+        self._runner.account.change(size, "the rows of its response", is_allocated=True)
+        self._retained_bytes += size
 
     async def close(self) -> None:
+        if self._is_large_response:
+            self._is_large_response = False
+            self._queries.large_responses.release()
         if self._source is None:
             return
         self._source = self._first = None

@@ -19,6 +19,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import SCAN_FAILURES_MAX
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.query import codec
+from iotdb_cluster.query.budget import shortage_key
 from iotdb_cluster.query.requests import OpenScan, Pull
 from iotdb_cluster.runtime.world import Pool
 
@@ -78,7 +79,10 @@ class Scan:
             try:
                 rows = await self._pull_once()
             except CallerError as error:
-                if type(error) is CallerError and error.code not in LOST_CODES:
+                if shortage_key(error):
+                    if failures == SCAN_FAILURES_MAX:
+                        raise
+                elif type(error) is CallerError and error.code not in LOST_CODES:
                     raise
                 if failures == SCAN_FAILURES_MAX:
                     raise Interrupted(

@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from iotdb_cluster.auth.table_privileges import Scope, TablePrivilege
+from iotdb_cluster.cluster.coordinator.read.active_query import Requeue
 from iotdb_cluster.cluster.coordinator.read.queries import Queries, RowSource, Runner, StatementCall
+from iotdb_cluster.cluster.coordinator.read.query_queue import RESERVE_GRANT_BYTES
 from iotdb_cluster.cluster.coordinator.read.reads import ReadServices
 from iotdb_cluster.cluster.coordinator.tables.access import TableAccess, denial
-from iotdb_cluster.cluster.coordinator.tables.queries_engine import QueryEngine
+from iotdb_cluster.cluster.coordinator.tables.queries_engine import EnginePool, Lease
 from iotdb_cluster.common.columns import ClientType, Int64Array, RowBatch
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.limits import MIB, SMALL_QUERY_PART
+from iotdb_cluster.query.budget import NODE_KEY, Shortage
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.rpc.handler import ResultHeader, ResultSet
 from iotdb_cluster.runtime.native_calls import NativeCalls
@@ -28,6 +32,7 @@ if TYPE_CHECKING:
     from iotdb_cluster.tables.select.inputs import ClusterRead, Reads
 
 RESULT_BUFFER_BYTES = MIB  # charged for what DuckDB has computed ahead of the client's fetches
+STATEMENT_BYTES_PER_CHAR = 400  # of the syntax trees and plans
 
 
 class TableQueries:
@@ -36,7 +41,7 @@ class TableQueries:
     def __init__(self, services: ReadServices, queries: Queries) -> None:
         self._node = services.node
         self._queries = queries
-        self._engine = QueryEngine(services.node)
+        self._engines = EnginePool(services.node)
         self._submit = partial(services.node.world.workers.run, pool=Pool.ENGINE)
 
     async def execute(self, call: StatementCall, target_id: int | None = None) -> ResultSet:
@@ -53,24 +58,44 @@ class TableQueries:
         scope = Scope(devices.table.database, devices.table.name)
         may_read = TableAccess(node, call.session.user).permits(TablePrivilege.SELECT, scope)
         unreadable = None if may_read else CallerError(Status.NO_PERMISSION, denial(TablePrivilege.SELECT, scope))
-        connection = await self._engine.connect()
-        try:
+
+        async def compute(runner: Runner) -> tuple[Int64Array, list[tuple[ClientType | None, pa.Array]]]:
+            lease = await self._lease(call, runner)
             from iotdb_cluster.tables.select.execution import evaluate_devices
 
-            calls: NativeCalls[None] = NativeCalls(self._submit, _no_reads, connection.interrupt)
-            async with node.deadline(call.timeout_ms or node.settings.query_timeout_ms).timeout():
-                return await calls.run(
-                    partial(evaluate_devices, connection, times, devices, where, expressions, unreadable)
-                )
-        except TimeoutError:
-            raise CallerError(Status.TIME_OUT, "timed out while evaluating the statement's expressions") from None
-        finally:
-            await self._engine.release(connection)
+            calls: NativeCalls[None] = NativeCalls(self._submit, _no_reads, lease.connection.interrupt)
+            arguments = lease.connection, times, devices, where, expressions, unreadable
+            with self._requeuing(lease):
+                return await calls.run(partial(runner.account.run, evaluate_devices, *arguments))
+
+        return await self._queries.compute(call, compute)
+
+    async def _lease(self, call: StatementCall, runner: Runner) -> Lease:
+        """Wait in the queue, and return an engine that closing the runner releases."""
+        engines, query = self._engines, runner.query
+        await engines.load()
+        maximum = engines.memory_bytes_max
+        minimum = max(query.needed_bytes, min(maximum, STATEMENT_BYTES_PER_CHAR * len(call.text)))
+        grant = await self._queries.queue.acquire(query, minimum, maximum)
+        lease = await engines.lease(query, runner.account, min(grant.size, maximum))
+        runner.release = partial(engines.release, lease)
+        return lease
+
+    @contextmanager
+    def _requeuing(self, lease: Lease) -> Iterator[None]:
+        """Ask for more memory if the engine fails with less than the maximum."""
+        try:
+            yield
+        except CallerError:
+            granted, maximum = lease.engine.limits.memory_bytes, self._engines.memory_bytes_max
+            if lease.connection.is_exhausted and granted < maximum:
+                raise Requeue(min(2 * granted, maximum)) from None
+            raise
 
     async def _start(self, call: StatementCall, target_id: int | None, runner: Runner) -> tuple[RowSource, RowBatch]:
         node = self._node
-        connection = await self._engine.connect()
-        runner.release = partial(self._engine.release, connection)
+        lease = await self._lease(call, runner)
+        connection = lease.connection
         from iotdb_cluster.cluster.coordinator.tables.reader import table_reader
         from iotdb_cluster.tables.select.execution import Execution, QueryOptions
 
@@ -86,12 +111,43 @@ class TableQueries:
             calls.ask if node.world.workers.has_threads else None,
         )
         reads = execution.start(call.text, call.fetch_rows)
-        step = await runner.run_unbounded(_advance(reads, None), submit=calls.run)
-        while not isinstance(step, RowBatch):
-            step = await runner.run_unbounded(_advance(reads, await answer(step)), submit=calls.run)
+        with self._requeuing(lease):
+            step = await runner.run_unbounded(_advance(reads, None), submit=calls.run)
+            while not isinstance(step, RowBatch):
+                step = await runner.run_unbounded(_advance(reads, await answer(step)), submit=calls.run)
+        if connection.is_closed:
+            await self._engines.release(lease)
+        else:
+            await self._engines.measure(lease)
         if not execution.ended:
-            runner.retain(RESULT_BUFFER_BYTES)
-        return _TableRows(execution, calls), step
+            self._keep_open(runner)
+        return _TableRows(execution, partial(self._fetch, execution, calls, lease)), step
+
+    def _keep_open(self, runner: Runner) -> None:
+        """Charge an open result. Raises Shortage rather than let unread ones fill the memory kept for small queries."""
+        budget, limit = self._node.query_budget, self._node.settings.node_query_memory_bytes
+        runner.account.change(RESULT_BUFFER_BYTES, "the rows of its response", is_allocated=True)
+        if (
+            self._queries.queue.is_in_reserve(runner.query)
+            and budget.reserved_bytes > limit - limit // SMALL_QUERY_PART
+        ):
+            raise Shortage("open results use the node's query memory: close them", NODE_KEY, runner.query.used_bytes)
+
+    async def _fetch(self, execution: Execution, calls: NativeCalls[ClusterRead], lease: Lease, rows: int) -> RowBatch:
+        fetch = partial(lease.account.run, execution.fetch, rows)
+        if execution.has_buffered(rows):
+            return await self._node.world.workers.run(fetch, pool=Pool.SHORT)
+        # What the query holds is in the budget already, so the grant is mainly for a worker.
+        await self._queries.queue.acquire(lease.query, 0, RESERVE_GRANT_BYTES)
+        if not lease.connection.is_closed:  # it cannot restart any more, so it may grow into memory that is free
+            unused = self._queries.queue.pool_bytes - self._node.query_budget.reserved_bytes
+            limit = min(self._engines.memory_bytes_max, lease.query.used_bytes + unused)
+            self._engines.set_limits(lease, max(limit, lease.engine.limits.memory_bytes))
+        with self._requeuing(lease):
+            batch = await calls.run(fetch)
+        if lease.connection.is_closed:
+            await self._engines.release(lease)
+        return batch
 
 
 async def _no_reads(_question: None) -> None:
@@ -117,8 +173,8 @@ def _advance(reads: Reads[RowBatch], answer: Any) -> Steps[ClusterRead | RowBatc
 class _TableRows:
     """The `RowSource` of a table query."""
 
-    def __init__(self, execution: Execution, calls: NativeCalls[ClusterRead]) -> None:
-        self._execution, self._calls = execution, calls
+    def __init__(self, execution: Execution, fetch: Callable[[int], Awaitable[RowBatch]]) -> None:
+        self._execution, self._fetch = execution, fetch
         names, kinds = zip(*execution.columns, strict=True)
         self.header = ResultHeader(
             names,
@@ -134,4 +190,4 @@ class _TableRows:
         return self._execution.ended
 
     async def fetch(self, rows: int) -> RowBatch:
-        return await self._calls.run(partial(self._execution.fetch, rows))
+        return await self._fetch(rows)

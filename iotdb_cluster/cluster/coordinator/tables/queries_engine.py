@@ -1,13 +1,18 @@
-"""The node's DuckDB instance: started at first use, and counted in the node's query memory."""
+"""The node's DuckDB instances. Each is leased to one query at a time, with its own limits for memory and spills."""
 
 from __future__ import annotations
 
 import asyncio
 import importlib
 import logging
+import math
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
+from iotdb_cluster.cluster.coordinator.read.active_query import ActiveQuery
 from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.limits import GIB, MIB
+from iotdb_cluster.query.budget import Account
 from iotdb_cluster.runtime.native_calls import preload
 from iotdb_cluster.runtime.tasks import Tasks, shielded
 from iotdb_cluster.runtime.world import Pool
@@ -20,89 +25,152 @@ logger = logging.getLogger(__name__)
 LIBRARIES = ("pyarrow.lib", "pyarrow._compute", "_duckdb")
 MODULES = ("iotdb_cluster.tables.select.execution", "iotdb_cluster.cluster.coordinator.tables.reader")
 SPILL_PREFIX = "query-spill-"
-SPILL_PART = 2  # spill files may take this fraction of the free disk space
-MEMORY_SAMPLE_S = 0.25
+SPILL_MARGIN_BYTES = 128 * MIB  # left free above the disk reserve, for the writes that arrive meanwhile
+SPILL_STEP_BYTES_MAX = 4 * GIB  # that one query may spill between two samples
+SAMPLE_MS = 100
+SPARE_ENGINES_MAX = 8  # starting one takes 25 ms
+ENGINE_BYTES = 4 * MIB  # of an empty instance
 
 
-class QueryEngine:
-    """All table queries of a node share one instance and its memory limit, so DuckDB divides the memory among them."""
+@dataclass(eq=False, slots=True)
+class Lease:
+    """An instance that one query uses."""
+
+    engine: Engine
+    connection: Connection
+    query: ActiveQuery
+    account: Account
+    spilled_bytes: int = 0
+    measured_fetches: int = -1  # `query.fetches` when it was last measured while idle
+
+
+class EnginePool:
+    """Leases instances, and samples their memory into the query budget."""
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
-        self._engine: Engine | None = None
-        self._starts = 0
-        self._starting = asyncio.Lock()
         self._tasks = Tasks(lambda error: logger.error("the table query engine failed", exc_info=error))
-        self._open = 0  # connections
-        self._sampler: asyncio.TimerHandle | None = None
-        self._counted_bytes = 0
+        self._loading = asyncio.Lock()
+        self._is_loaded = self._is_sampling = self._has_freed = False
+        self._starts = 0
+        self._spare: list[Engine] = []
+        self._leases: list[Lease] = []
+        self._free_bytes, self._free_at_ms = 0, -math.inf  # of the disk
 
     @property
-    def _memory_bytes(self) -> int:
-        """The rest of both budgets is for scans and for queries of the tree."""
+    def memory_bytes_max(self) -> int:
+        """The highest limit of an instance. The rest of both budgets is for scans and for other queries."""
         settings = self._node.settings
         return min(settings.query_memory_bytes * 3 // 4, settings.node_query_memory_bytes // 2)
 
-    async def connect(self) -> Connection:
-        """Return a connection, which must be given to `release`. Afterwards `MODULES` can be imported at no cost."""
-        async with self._starting:
-            engine = self._engine
-            # DuckDB's settings are locked, so a new limit needs a new instance. Open queries keep the old one.
-            if engine is None or engine.is_broken or engine.limits.memory_bytes != self._memory_bytes:
-                engine = self._engine = await self._node.world.workers.run(self._start, pool=Pool.ENGINE)
-        connection = engine.connect()
-        self._open += 1
-        self._sample_later()
-        return connection
+    async def load(self) -> None:
+        """Load the libraries. Afterwards `MODULES` can be imported at no cost."""
+        async with self._loading:
+            if not self._is_loaded:
+                await self._node.world.workers.run(self._load, pool=Pool.ENGINE)
+                self._is_loaded = True
 
-    async def release(self, connection: Connection) -> None:
-        try:
-            if not connection.is_closed:
-                await shielded(self._tasks.start(self._node.world.workers.run(connection.close, pool=Pool.SHORT)))
-        finally:
-            self._open -= 1
-            if not self._open:
-                self._count(0)
-                if self._sampler is not None:
-                    self._sampler.cancel()
-                    self._sampler = None
+    async def lease(self, query: ActiveQuery, account: Account, memory_bytes: int) -> Lease:
+        """Return an instance, which must be given to `release`."""
+        await self._measure_disk()
+        if self._spare:  # changing a limit takes time
+            engine = min(reversed(self._spare), key=lambda engine: engine.limits.memory_bytes != memory_bytes)
+            self._spare.remove(engine)
+        else:
+            self._starts += 1
+            engine = await self._node.world.workers.run(self._start, self._starts, memory_bytes, pool=Pool.ENGINE)
+        lease = Lease(engine, engine.connect(), query, account)
+        self._leases.append(lease)
+        self.set_limits(lease, memory_bytes)
+        if not self._is_sampling and self._node.world.workers.has_threads:
+            self._is_sampling = True
+            self._tasks.start(self._sample_while_used())
+        return lease
 
-    def _start(self) -> Engine:
+    def set_limits(self, lease: Lease, memory_bytes: int) -> None:
+        """Set the memory limit, and let the spill files grow by a share of the space above the reserve."""
+        running = sum(other.query.idle_since_ms is None for other in self._leases)
+        step = min(max(0, self._spillable_bytes) // (running + 1), SPILL_STEP_BYTES_MAX)
+        engine = lease.engine
+        engine.limits = replace(engine.limits, memory_bytes=memory_bytes, spill_bytes=lease.spilled_bytes + step)
+
+    async def measure(self, lease: Lease) -> None:
+        """Charge the instance's memory to its query. It is never refused here: DuckDB has its own limit."""
+        used, lease.spilled_bytes = await self._node.world.workers.run(lease.engine.usage, pool=Pool.SHORT)
+        if lease in self._leases:
+            lease.account.set_engine_bytes(ENGINE_BYTES + used)
+
+    async def release(self, lease: Lease) -> None:
+        if lease not in self._leases:
+            return
+        self._leases.remove(lease)
+        if not lease.connection.is_closed:
+            await shielded(self._tasks.start(self._node.world.workers.run(lease.connection.close, pool=Pool.SHORT)))
+        lease.account.set_engine_bytes(0)
+        self._has_freed = True
+        if lease.engine.is_broken or lease.spilled_bytes or len(self._spare) >= SPARE_ENGINES_MAX:
+            self._tasks.start(self._node.world.workers.run(lease.engine.close, pool=Pool.SHORT))
+        else:
+            self._spare.append(lease.engine)
+
+    def _load(self) -> None:
         for library in LIBRARIES:
             preload(library)
         for module in MODULES:
             importlib.import_module(module)
+        import pyarrow as pa
+
+        pa.set_memory_pool(pa.system_memory_pool())  # the default pool keeps freed memory for each thread
+        files, directory = self._node.world.files, self._node.settings.system_path
+        for name in files.list(directory):
+            if name.startswith(SPILL_PREFIX):  # left by a crash
+                files.remove_tree(f"{directory}/{name}")
+
+    def _start(self, number: int, memory_bytes: int) -> Engine:
         from iotdb_cluster.tables.select.engine import Engine, EngineLimits
 
-        world, directory = self._node.world, self._node.settings.system_path
-        if not world.workers.has_threads:  # simulated disks do not exist for DuckDB
-            return Engine(EngineLimits(self._memory_bytes))
-        for name in world.files.list(directory) if not self._starts else ():
-            if name.startswith(SPILL_PREFIX):  # left by a crash
-                world.files.remove_tree(f"{directory}/{name}")
-        self._starts += 1
-        spill_bytes = world.files.free_bytes(directory) // SPILL_PART
-        return Engine(EngineLimits(self._memory_bytes, f"{directory}/{SPILL_PREFIX}{self._starts}", spill_bytes))
+        if not self._node.world.workers.has_threads:  # simulated disks do not exist for DuckDB
+            return Engine(EngineLimits(memory_bytes))
+        return Engine(EngineLimits(memory_bytes, f"{self._node.settings.system_path}/{SPILL_PREFIX}{number}"))
 
-    def _sample_later(self) -> None:
-        if self._open and self._sampler is None and self._node.world.workers.has_threads:
-            loop = asyncio.get_running_loop()
-            self._sampler = loop.call_later(MEMORY_SAMPLE_S, lambda: self._tasks.start(self._sample()))
+    @property
+    def _spillable_bytes(self) -> int:
+        return self._free_bytes - self._node.settings.disk_free_min_bytes - SPILL_MARGIN_BYTES
+
+    async def _measure_disk(self, age_ms_max: float = 2 * SAMPLE_MS) -> None:
+        world, path = self._node.world, self._node.settings.system_path
+        if world.clock.monotonic_ms() - self._free_at_ms >= age_ms_max:
+            self._free_bytes = await world.workers.run(world.files.free_bytes, path, pool=Pool.SHORT)
+            self._free_at_ms = world.clock.monotonic_ms()
+
+    async def _sample_while_used(self) -> None:
+        try:
+            while True:
+                was_used = bool(self._leases)
+                await asyncio.sleep(SAMPLE_MS / 1000)
+                await self._sample()
+                if not was_used and not self._leases and not self._has_freed:
+                    return
+        finally:
+            self._is_sampling = False
 
     async def _sample(self) -> None:
-        sampler, engine = self._sampler, self._engine
-        try:
-            used = 0 if engine is None else await self._node.world.workers.run(engine.used_bytes, pool=Pool.SHORT)
-            self._count(used if self._open else 0)
-        finally:
-            if self._sampler is sampler:
-                self._sampler = None
-                self._sample_later()
+        from iotdb_cluster.tables.select.engine import out_of_disk
 
-    def _count(self, used_bytes: int) -> None:
-        """Show DuckDB's memory to the node's budget. It is never refused here: DuckDB has its own limit."""
-        budget = self._node.query_budget
-        with budget.lock:
-            budget.add(used_bytes - self._counted_bytes)
-        self._counted_bytes = used_bytes
-        budget.report_drop()
+        workers = self._node.world.workers
+        changed = [lease for lease in self._leases if lease.measured_fetches != lease.query.fetches]
+        for lease in changed:
+            if lease.query.idle_since_ms is not None:
+                lease.measured_fetches = lease.query.fetches
+            await self.measure(lease)
+        await self._measure_disk(0)
+        for lease in changed:
+            if lease in self._leases:
+                self.set_limits(lease, lease.engine.limits.memory_bytes)
+                await workers.run(lease.engine.apply_limits, pool=Pool.SHORT)
+        largest = max(self._leases, key=lambda lease: lease.spilled_bytes, default=None)
+        if largest is not None and largest.spilled_bytes and self._spillable_bytes < -SPILL_MARGIN_BYTES // 2:
+            largest.query.cancel(out_of_disk())
+        has_freed, self._has_freed = self._has_freed, False
+        if has_freed and (engines := self._spare or [lease.engine for lease in self._leases]):
+            await workers.run(engines[0].return_freed_memory, pool=Pool.SHORT)

@@ -12,7 +12,8 @@ import numpy as np
 import pytest
 
 from iotdb_cluster.auth import AuthState, Privilege
-from iotdb_cluster.cluster.coordinator.read.queries import Queries, Runner, _Running
+from iotdb_cluster.cluster.coordinator.read.active_query import ActiveQuery
+from iotdb_cluster.cluster.coordinator.read.queries import Queries, Runner
 from iotdb_cluster.cluster.serving import PointServing
 from iotdb_cluster.cluster.transport import Answer, Deadline, Method, Question, messages
 from iotdb_cluster.common.columns import Column, DataType, RowBatch
@@ -249,7 +250,7 @@ class FakeReads:
 def runner(world: Any, reads: FakeReads, text: str = "select s1 from root.sg.d1", user: str = "root") -> Runner:
     reads.node = SimpleNamespace(world=world)
     statement = parse(text, ParseContext())
-    entry = _Running(RunningQuery(0, 1, text), Session(1, user, "UTC", "client", V0_12))
+    entry = ActiveQuery(RunningQuery(0, 1, text), Session(1, user, "UTC", "client", V0_12))
     return Runner(world, reads, entry, statement, Deadline(world, 500), Account(NodeBudget(), LIMITS))  # type: ignore[arg-type]
 
 
@@ -341,7 +342,7 @@ def test_a_killed_query_ends_at_its_next_step() -> None:
     async def main() -> None:
         world, _ = slow_world(0.001)
         queries = Queries(world, SimpleNamespace(node=SimpleNamespace(settings=None), catalog=None))  # type: ignore[arg-type]
-        entry = _Running(RunningQuery(0, 7, "q"), Session(1, "root", "UTC", "client", V0_12))
+        entry = ActiveQuery(RunningQuery(0, 7, "q"), Session(1, "root", "UTC", "client", V0_12))
         queries._running[7] = entry
         assert queries.kill(8) == 0
         assert queries.kill(None) == 1

@@ -1,0 +1,86 @@
+"""The state of a query in the process list."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from iotdb_cluster.cluster.coordinator.read.tracing import Trace
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.query.budget import NODE_KEY, Account
+from iotdb_cluster.query.requests import RunningQuery
+from iotdb_cluster.rpc.handler import Session
+
+
+class Requeue(CallerError):
+    """A query must release its memory and queue for `needed_bytes`. Its client sees this only if it cannot restart."""
+
+    def __init__(self, needed_bytes: int) -> None:
+        super().__init__(
+            Status.WRITE_PROCESS_REJECT,
+            f"other queries use the memory that this one needs: retry later, or raise {NODE_KEY}",
+        )
+        self.needed_bytes = needed_bytes
+
+
+@dataclass(eq=False, slots=True)
+class ActiveQuery:
+    """A query that is queued, is running or has an open result."""
+
+    info: RunningQuery
+    session: Session
+    timeout_ms: int = 0  # of each execute or fetch call
+    worked_ms: float = 0.0
+    rows: int = 0
+    fetches: int = 0  # calls after the first rows
+    killed: bool = False
+    failure: CallerError | None = None  # raised by its next step
+    scope: asyncio.Timeout | None = None  # of its current step
+    close_result: Callable[[], None] | None = None
+    trace: Trace | None = None
+    account: Account | None = None
+    is_restartable: bool = True  # it has neither returned nor written rows
+    needed_bytes: int = 0  # what it queues for, as learned from earlier attempts
+    preemptions: int = 0
+    idle_since_ms: float | None = None  # None during a call
+
+    @property
+    def client(self) -> tuple[str, str]:
+        """The user and the host, which together have one share of the query memory."""
+        return self.session.user, self.session.client.rpartition(":")[0]
+
+    @property
+    def used_bytes(self) -> int:
+        return 0 if self.account is None else self.account.used_bytes
+
+    def forbid_restart(self) -> None:
+        self.is_restartable = False
+        if self.account is not None:
+            self.account.is_tentative = False
+
+    def cancel(self, failure: CallerError) -> None:
+        """Make the current step and all later ones fail, or close the result if it is idle."""
+        self.failure = self.failure or failure
+        if self.scope is None:
+            if self.close_result is not None:
+                self.close_result()
+        elif not self.scope.expired():
+            self.scope.reschedule(asyncio.get_running_loop().time())
+
+    def kill(self) -> None:
+        self.killed, self.failure = True, None
+        self.cancel(CallerError(Status.QUERY_PROCESS_ERROR, f"query {self.info.id} was killed"))
+
+    def expire(self, idle_ms: float) -> None:
+        text = f"was closed to free its memory after {idle_ms / 1000:.0f} s without a fetch: run it again"
+        self.cancel(CallerError(Status.QUERY_PROCESS_ERROR, f"query {self.info.id} {text}"))
+
+    def resume(self) -> None:
+        """Withdraw a cancellation, unless it was a KILL QUERY."""
+        if not self.killed:
+            self.failure = None
+
+    def check(self) -> None:
+        if self.failure is not None:
+            raise self.failure

@@ -1,0 +1,83 @@
+"""Estimates the strings that a query's expressions build for one vector of rows, from the lengths of its input."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from sqlglot import exp
+
+from iotdb_cluster.tables.select.calls import Kind
+from iotdb_cluster.tables.select.dialect import Conversion, parse
+from iotdb_cluster.tables.select.functions import STRING_GROWTH_BYTES_MAX, function_named
+from iotdb_cluster.tables.select.literals import Statement
+
+FORMATTED_BYTES = 32  # of a number or a timestamp that is cast to a string
+# Any other function is assumed to copy its longest argument.
+_RETURN_NO_STRING = frozenset(
+    ("count", "approx_count_distinct", "length", "strpos", "starts_with", "ends_with", "regexp_like")
+)
+_SOURCES = ("with_", "from_", "joins")
+
+
+class StringSizes:
+    """The expressions of a statement. `constant_rows` is the factor by which VALUES and unions can multiply rows."""
+
+    def __init__(self, statement: Statement) -> None:
+        self._literals = statement.literals
+        self._nodes: list[exp.Expr] = []  # operands come before their users, and subqueries before their readers
+        self._has_positional_names = False
+        self.constant_rows = 1
+        self.has_subquery = False
+        pending = [parse(statement)]
+        while pending:
+            node = pending.pop()
+            self.has_subquery |= bool(self._nodes) and isinstance(node, exp.Query)
+            self._nodes.append(node)
+            if not isinstance(node, exp.Column | exp.Literal):
+                pending += sorted(node.iter_expressions(), key=lambda child: child.arg_key not in _SOURCES)
+            if isinstance(node, exp.Values | exp.SetOperation):
+                self.constant_rows *= len(node.expressions) or 2
+            if isinstance(node, exp.SetOperation) or (isinstance(node, exp.TableAlias) and node.columns):
+                self._has_positional_names = True
+        self._nodes.reverse()
+
+    def per_row(self, column_bytes: Mapping[str, int]) -> tuple[int, int]:
+        """Return the bytes built for one row, and its longest string, given the lengths of the columns by name."""
+        named, lengths = dict(column_bytes), dict[int, int]()
+        built, longest = 0, max(named.values(), default=0)
+        for node in self._nodes:
+            if isinstance(node, exp.Column):
+                length = longest if self._has_positional_names else named.get(node.name.lower(), 0)
+            elif isinstance(node, exp.Literal):
+                literal = self._literals[int(node.this)]
+                length = len(literal.text.encode(errors="replace")) - 2 if literal.kind in ("string", "blob") else 0
+            elif isinstance(node, exp.Star):
+                length = longest
+            elif isinstance(node, exp.Predicate | exp.StrPosition | exp.From | exp.Join | exp.With | exp.Order):
+                length = 0
+            else:
+                length, is_built = _result_length(node, [lengths[id(child)] for child in node.iter_expressions()])
+                built += length if is_built else 0
+            if isinstance(node, exp.Alias):
+                named[node.alias.lower()] = max(length, named.get(node.alias.lower(), 0))
+            lengths[id(node)], longest = length, max(longest, length)
+        return built, longest
+
+
+def _result_length(node: exp.Expr, operands: Sequence[int]) -> tuple[int, bool]:
+    """Return the longest possible result of a node, and whether it is a new string for each row."""
+    longest = max(operands, default=0)
+    if isinstance(node, Conversion):
+        return max(longest, FORMATTED_BYTES), True
+    if isinstance(node, exp.Window):
+        return operands[0], True
+    name = "concat" if isinstance(node, exp.DPipe) else node.name if isinstance(node, exp.Anonymous) else ""
+    if (function := function_named(name)) is None:
+        return longest, False
+    if function.name in _RETURN_NO_STRING:
+        return 0, False
+    if function.name == "concat":
+        return min(sum(operands), longest + STRING_GROWTH_BYTES_MAX), True
+    if function.name == "replace" and len(operands) == 3:
+        return min(operands[0] * max(1, operands[2]), operands[0] + STRING_GROWTH_BYTES_MAX), True
+    return longest, function.kind is Kind.SCALAR
