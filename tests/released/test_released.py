@@ -1,5 +1,7 @@
 """Data and backups of earlier releases open in full; `store.py` describes the files."""
 
+import csv
+import io
 import subprocess
 import sys
 import tarfile
@@ -30,6 +32,11 @@ def extract(archive: Path, directory: Path) -> None:
         opened.extractall(directory)
 
 
+def cells(output: str) -> list[list[str]]:
+    """Parse the shell's output. Releases differ in which strings they quote."""
+    return list(csv.reader(io.StringIO(output)))
+
+
 def check_content(release: Path, questions: Path, cluster: Any, processes: ModuleType) -> None:
     """Compare the cluster's results with those that the release gave."""
     port = cluster.loopback.present[-1].client_port
@@ -47,7 +54,7 @@ def check_content(release: Path, questions: Path, cluster: Any, processes: Modul
         return output("sql", "--format", "csv", "--numbers", "--zone", "UTC", *words)
 
     expected = (release / "answers.csv").read_text()
-    assert old_dialect("-f", questions) == expected
+    assert cells(old_dialect("-f", questions)) == cells(expected)
     password, query = READERS[release.name]
     rows = old_dialect("-u", "reader", "-pw", password, "-e", query)
     assert rows.count("\n") > 1
@@ -60,7 +67,7 @@ def check_content(release: Path, questions: Path, cluster: Any, processes: Modul
         assert last == (release / "viewer.csv").read_text()
     if (release / "tables.sql").exists():
         rows = current_dialect("--database", "works", "-f", release / "tables.sql")
-        assert rows == (release / "tables.csv").read_text()
+        assert cells(rows) == cells((release / "tables.csv").read_text())
     assert not cluster.complaints()
 
 

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import csv
 import json
 from collections.abc import Callable, Iterator, Sequence
 from math import isfinite
-from types import SimpleNamespace
 from typing import Any
 
 from rich.cells import cell_len
 
 from iotdb_cluster.cli.client.connection import PageColumn, ResultPage
+from iotdb_cluster.cli.shell.csv_output import csv_lines
 from iotdb_cluster.cli.shell.times import TimeFormat
 from iotdb_cluster.common.columns import ClientType, DataType, concat_columns
 from iotdb_cluster.schema.javatext import java_texts
@@ -82,18 +81,14 @@ def _json_number(text: str | None) -> float | str | None:
     return text if text is None or not isfinite(float(text)) else float(text)
 
 
-def lines_of(page: ResultPage, style: str, times: TimeFormat, first: bool) -> list[str]:
+def lines_of(page: ResultPage, style: str, times: TimeFormat, first: bool, *, quote_empty: bool = True) -> list[str]:
     """A page as lines; `first`: what stands once at the top is written."""
     names = [column.name for column in page.columns]
     cells = [_cells(column, times) for column in page.columns]
     if style == "table":
         return _table(names, cells, page.rows)
-    rows = list(zip(*cells, strict=True)) if cells else []
     if style == "csv":
-        written: list[str] = []
-        writer = csv.writer(SimpleNamespace(write=written.append), lineterminator="\r\n")  # quotes texts with either
-        writer.writerows([*([names] if first else []), *rows])
-        return [line for row in written for line in row.removesuffix("\r\n").split("\n")]
+        return csv_lines(page.columns, cells, header=first, quote_empty=quote_empty)
     if style == "json":
         values = zip(
             *(_json_values(column, texts) for column, texts in zip(page.columns, cells, strict=True)), strict=True
@@ -102,7 +97,7 @@ def lines_of(page: ResultPage, style: str, times: TimeFormat, first: bool) -> li
     width = max(map(cell_len, names), default=0)
     return [
         line
-        for row in rows
+        for row in zip(*cells, strict=True)
         for line in (
             "-" * (width + 2),
             *(f"{name:>{width}}: {_shown(cell)}" for name, cell in zip(names, row, strict=True)),

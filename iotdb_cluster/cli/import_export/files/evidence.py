@@ -10,17 +10,30 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from iotdb_cluster.cli.import_export.files.records import MARK
-from iotdb_cluster.cli.import_export.files.values import NO_VALUE, Reading, bare, cast, plain_numbers, trimmed, without
+from iotdb_cluster.cli.import_export.files.values import (
+    GROUP_SEPARATORS,
+    NO_VALUE,
+    Reading,
+    bare,
+    cast,
+    plain_numbers,
+    signed_digits,
+    trimmed,
+    without,
+)
 from iotdb_cluster.schema.inference import ValueClass
 
 ODD_WORDS_MAX = 50  # different ones that are remembered of a column
 _CERTAIN_POINT = (
     r"^[+-]?(?:\d+\.(?:\d{1,2}|\d{4,})|0?\.\d+|\d{4,}\.\d+)(?:[eE].*)?$|,\d{3}\.\d+$|^[+-]?\d{1,3}(?:,\d{3}){2,}$"
 )
-_CERTAIN_COMMA = r"^[+-]?(?:\d+,(?:\d{1,2}|\d{4,})|0?,\d+|\d{4,},\d+)$|\.\d{3},\d+$|^[+-]?\d{1,3}(?:\.\d{3}){2,}$"
+_CERTAIN_COMMA = (
+    r"^[+-]?(?:\d+,(?:\d{1,2}|\d{4,})|0?,\d+|\d{4,},\d+)(?:[eE][+-]?\d+)?$|\.\d{3},\d+$|^[+-]?\d{1,3}(?:\.\d{3}){2,}$"
+)
 _OPEN_COMMA = r"^[+-]?[1-9]\d{0,2},\d{3}$"
 _OPEN_POINT = r"^[+-]?[1-9]\d{0,2}\.\d{3}$"
-_WITH_UNIT = r"^[+-]?[\d.,]*\d\s?(?P<u>[^\d\s.,:/+-][^\d\s]{0,7})$"
+_GROUPED = rf"\d{{1,3}}(?:[{GROUP_SEPARATORS}]\d{{3}})+"
+_WITH_UNIT = rf"^[+-]?(?:[\d.,]*\d|{_GROUPED}(?:[.,]\d+)?)\s?(?P<u>[^\d\s.,:/+-][^\d\s]{{0,7}})$"
 CODE = r"^[+-]?0[\dxX]"  # 007 and 0x1f are identifiers: as numbers they would lose their form
 # How exports write the types that are not numbers or quoted strings.
 _EXPORTED_FORMS = {
@@ -44,6 +57,7 @@ class ColumnEvidence:
     is_single: bool = False  # FLOAT, as a typed file says
     in_quotes: int = 0
     needless_quotes: int = 0
+    has_unquoted: bool = False  # beside quoted cells
     point: bool = False  # certainly a decimal point
     comma: bool = False
     open_comma: str = ""  # 1,234: which may be either
@@ -67,6 +81,7 @@ class ColumnEvidence:
         in_quotes = pc.fill_null(pc.starts_with(column, MARK), False)
         if pc.any(in_quotes).as_py():
             self.in_quotes += int(pc.sum(in_quotes).as_py())
+            self.has_unquoted |= pc.sum(in_quotes).as_py() < len(column) - column.null_count
             if not self.needless_quotes:
                 held = pc.filter(column, in_quotes)
                 needed = pc.match_substring_regex(held, rf'[\r\n"]|{"[|]" if separator == "|" else separator}')
@@ -126,8 +141,10 @@ class ColumnEvidence:
         self.numbers += numbers
         with_signs = pc.filter(known, pc.fill_null(pc.match_substring_regex(known, r"^[^a-zA-Z]*\d[.,]\d"), False))
         if len(with_signs):
-            self.comma = self.comma or bool(pc.any(pc.match_substring_regex(with_signs, _CERTAIN_COMMA)).as_py())
-            self.point = self.point or bool(pc.any(pc.match_substring_regex(with_signs, _CERTAIN_POINT)).as_py())
+            # After groups such as 1 234, a comma or a point can only be the decimal sign, as it is after 1000.
+            ungrouped = pc.replace_substring_regex(signed_digits(with_signs, reading), rf"^[+-]?{_GROUPED}", "1000")
+            self.comma = self.comma or bool(pc.any(pc.match_substring_regex(ungrouped, _CERTAIN_COMMA)).as_py())
+            self.point = self.point or bool(pc.any(pc.match_substring_regex(ungrouped, _CERTAIN_POINT)).as_py())
             self.open_comma = self.open_comma or _first(with_signs, _OPEN_COMMA)
             self.open_point = self.open_point or _first(with_signs, _OPEN_POINT)
         if numbers:
@@ -161,6 +178,8 @@ class ColumnEvidence:
     @property
     def is_mostly_numbers(self) -> bool:
         """Numbers but for a few cells: nobody can say whether these are texts, or missing values."""
+        if self.needless_quotes and self.numbers <= self.in_quotes and self.has_unquoted:
+            return False  # the numbers were quoted to mark them as strings
         return bool(self.odd) and self.cells >= 5 and self.odd * 5 <= self.cells and not self.has_zeros
 
     def classes(self) -> set[ValueClass]:

@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterable
 
 _ESCAPED = rb'(?>[^,\\\r\n]|\\[,\\rn"])'
-_FIELD = rb'(?:"' + _ESCAPED + rb'++(?<=")|root\.' + _ESCAPED + rb'*+|(?!")(?>[^,\\\r\n]|\\,)*+)'
+_FIELD = rb'(?:"' + _ESCAPED + rb'++(?<=")|root\.' + _ESCAPED + rb'*+|(?![ \t]*+")(?>[^,\\\r\n]|\\,)*+)'
 _LINES = re.compile(rb'(?>(?!"-?\d[\d:.TZ+-]*",)' + _FIELD + rb"(?>," + _FIELD + rb")*+\r?\n)*+")
 _LONE_QUOTE = re.compile(rb'"(?<=[^,"\\\r\n]")[^,"\r\n]')  # standard CSV would double it
 _LEADING_QUOTE = re.compile(rb',""[^,"\r\n]')

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from iotdb_cluster.cli.import_export.files.options import NoRecords, Options, Unclear
-from iotdb_cluster.cli.import_export.files.records import Block, Dialect
+from iotdb_cluster.cli.import_export.files.records import Block, Dialect, without_quote_padding
 
 SAMPLE_ROWS = 500
 _SEPARATORS = ("\t", ";", "|", ",")  # of equals the first: a comma may be the decimal sign of every value
@@ -19,6 +19,7 @@ _DATE = re.compile(r"\d{1,4}([-/.])\d{1,2}\1\d{1,4}\b|(?:19|20)\d{6,12}\Z")
 _FIELD_WIDTH = re.compile(r"\d+[sdn]")  # below the names in tables of the USGS
 _HINT = re.compile(r"sep=(.)\r?\n?", re.IGNORECASE)
 _EXPORT_HEADER = re.compile(r'Time,"?(?:Device[,(]|root\.)')
+_TABLE_EXPORT = re.compile(r"time,[^;\t|\n]+\n\d[\d:.TZ+-]*,")
 _UNIT = re.compile(
     r"[(\[].*[)\]]|[^/]{0,4}/[^/]{1,4}|[°%].?|deg[CFT]?|[khmM]?(?:Pa|Wh?|Hz|bar)|k?[VAm]|mm|cm|sec|ft|n?mi|yr|hr|mn"
 )
@@ -71,7 +72,7 @@ def layout_of(text: str, options: Options) -> Layout:
     csv.field_size_limit(sys.maxsize)
     hint = _HINT.match(text)
     given = separator_of(options.separator) if options.separator else hint[1] if hint else None
-    if given is None and _EXPORT_HEADER.match(text):
+    if given is None and (_EXPORT_HEADER.match(text) or _TABLE_EXPORT.match(text)):
         given = ","  # strings with line breaks can make another separator look more regular
     offset = len(hint[0].encode()) if hint else 0
     best: tuple[tuple[float, int, int], Dialect, list[Row]] | None = None
@@ -100,6 +101,7 @@ def _rows(text: str, dialect: Dialect, offset: int) -> list[Row]:
         if dialect.separator == " ":
             cells = record.split()
         else:
+            record = without_quote_padding(record, dialect.separator)
             cells = next(csv.reader([record], delimiter=dialect.separator, skipinitialspace=True), [])
         if any(cell.strip() for cell in cells):
             found.append(Row(line, offset + low, offset + high, cells))

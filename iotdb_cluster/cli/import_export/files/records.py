@@ -44,14 +44,13 @@ class _Patterns(NamedTuple):
 @lru_cache(maxsize=64)
 def _patterns(separator: str) -> _Patterns:
     sep = re.escape(separator.encode())
-    field = rb"(?:[ ]*+" + _QUOTED + rb"[^" + sep + rb"\r\n]*+|(?![ ]*+\")[^" + sep + rb"\r\n]*+)"
+    blanks = rb"[ ]*+" if separator == "\t" else rb"[ \t]*+"
+    field = rb"(?:" + blanks + _QUOTED + rb"[^" + sep + rb"\r\n]*+|(?!" + blanks + rb"\")[^" + sep + rb"\r\n]*+)"
     record = rb"(?>" + field + sep + rb")*+" + field + rb"(?:\r\n|\r(?!\Z)|\n)"
     return _Patterns(
         re.compile(rb"(?>" + record + rb")*+"),
         re.compile(record + rb"|[^\r\n]+\r?\Z"),
-        re.compile(
-            rb"(?:(?<=[" + sep + rb"\r\n])|\A)[ ]*+\"([^\"]*+(?>\"\"[^\"]*+)*+)\"[ ]*+(?=[" + sep + rb"\r\n]|\Z)"
-        ),
+        re.compile(rb'(?:(?<=[%b\r\n])|\A)%b"([^"]*+(?>""[^"]*+)*+)"%b(?=[%b\r\n]|\Z)' % (sep, blanks, blanks, sep)),
         re.compile(rb"(?<=[^ \r\n]) +(?=[^ \r\n])"),
     )
 
@@ -122,6 +121,11 @@ def _end_of_records(data: bytes, separator: str) -> int:
     return found.end() if found else 0
 
 
+def without_quote_padding(record: str, separator: str) -> str:
+    """Remove the blanks around the quoted fields of a record."""
+    return _patterns(separator).quoted.sub(rb'"\1"', record.encode()).decode() if '"' in record else record
+
+
 def _marked(data: bytes, separator: str) -> bytes:
     """The same records with the mark at the beginning of each field in quotes."""
     text = np.frombuffer(data, np.uint8)
@@ -129,8 +133,10 @@ def _marked(data: bytes, separator: str) -> bytes:
     opening = quotes[::2]
     opening = opening[np.concatenate(([True], opening[1:] != quotes[1:-1:2] + 1))]  # not the second half of a `""`
     before = text[opening[opening > 0] - 1]
-    if len(quotes) % 2 or not np.isin(before, np.frombuffer(separator.encode() + b"\r\n", np.uint8)).all():
-        # a quote within a text that is not in quotes, or blanks before one: field by field
+    closing = quotes[1::2]
+    neighbors = np.concatenate((before, text[closing[closing < len(text) - 1] + 1]))
+    if len(quotes) % 2 or not np.isin(neighbors, np.frombuffer(separator.encode() + b'"\r\n', np.uint8)).all():
+        # a quote within a text that is not in quotes, or blanks around a quoted field: field by field
         return _patterns(separator).quoted.sub(b'"' + MARK.encode() + rb'\1"', data)
     found = np.full(len(text) + len(opening), ord(MARK), np.uint8)
     kept = np.ones(len(found), np.bool_)

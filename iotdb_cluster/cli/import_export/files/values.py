@@ -11,7 +11,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from iotdb_cluster.cli.import_export.files.formulas import unescape_formulas
-from iotdb_cluster.cli.import_export.files.records import quoted, unmarked
+from iotdb_cluster.cli.import_export.files.records import MARK, quoted, unmarked
 from iotdb_cluster.common.columns import BoolArray, Column, DataType, TextColumn
 
 # No value in any column, unless it stands in quotes in one of texts.
@@ -38,7 +38,7 @@ NO_NUMBER = (
 )
 TRUE, FALSE = ("true", "1", "yes", "on", "t", "y"), ("false", "0", "no", "off", "f", "n")
 _BLANKS = " \t\u00a0\u2007\u202f\u3000"
-_GROUPS = "'’ \\x{a0}\\x{2009}\\x{202f}"
+GROUP_SEPARATORS = "'’ \\x{a0}\\x{2009}\\x{202f}"
 _INT64_MAX = str((1 << 63) - 1)
 _SIGNED = r"^[+-]?"
 _EXPONENT = r"(?:[eE][+-]?\d+)?$"
@@ -49,7 +49,7 @@ INFINITE = r"^[+-]?(?:inf|Infinity|INF|∞)$"
 def _number_pattern(decimal: str) -> str:
     """Numbers with this decimal sign, in groups of three or not."""
     point, group = (r"\.", ",") if decimal == "." else (",", r"\.")
-    whole = rf"(?:\d{{1,3}}(?:[{group}{_GROUPS}]\d{{3}})+|\d+)"
+    whole = rf"(?:\d{{1,3}}(?:[{group}{GROUP_SEPARATORS}]\d{{3}})+|\d+)"
     return rf"{_SIGNED}(?:{whole}(?:{point}\d*)?|{point}\d+){_EXPONENT}"
 
 
@@ -99,19 +99,23 @@ def bare(column: Any, reading: Reading) -> Any:
     return without(trimmed(column), (*usual, *NO_NUMBER, *reading.nulls))
 
 
-def plain_numbers(cells: Any, reading: Reading) -> tuple[Any, Any]:
-    """(the numbers as programs write them, null where a cell holds none; which cells are numbers, or null)"""
+def signed_digits(cells: Any, reading: Reading) -> Any:
+    """Remove the unit, and write digits, blanks and negative signs in their ASCII forms."""
     if reading.unit:
         cells = pc.utf8_trim(pc.replace_substring(cells, reading.unit, ""), characters=_BLANKS)
-    cells = pc.utf8_normalize(cells, form="NFKC")
-    cells = pc.replace_substring(cells, "−", "-")
-    cells = pc.replace_substring_regex(cells, r"^\((.*\d.*)\)$|^([^-].*)-$", r"-\1\2")
+    cells = pc.replace_substring(pc.utf8_normalize(cells, form="NFKC"), "−", "-")
+    return pc.replace_substring_regex(cells, r"^\((.*\d.*)\)$|^([^-].*)-$", r"-\1\2")
+
+
+def plain_numbers(cells: Any, reading: Reading) -> tuple[Any, Any]:
+    """(the numbers as programs write them, null where a cell holds none; which cells are numbers, or null)"""
+    cells = signed_digits(cells, reading)
     infinite = pc.match_substring_regex(cells, INFINITE)
     is_number = pc.or_(pc.match_substring_regex(cells, NUMBERS[reading.decimal]), infinite)
     if reading.nan:
         is_number = pc.or_(is_number, pc.equal(cells, "NaN"))
     kept = pc.if_else(is_number, cells, pa.scalar(None, pa.string()))
-    kept = pc.replace_substring_regex(kept, rf"^\+|[{_GROUPS}{',' if reading.decimal == '.' else '.'}]", "")
+    kept = pc.replace_substring_regex(kept, rf"^\+|[{GROUP_SEPARATORS}{',' if reading.decimal == '.' else '.'}]", "")
     kept = pc.replace_substring(kept, ",", ".") if reading.decimal == "," else kept
     return pc.replace_substring(kept, "∞", "inf"), is_number
 
@@ -154,6 +158,9 @@ def column_of(cells: Any, kind: DataType, reading: Reading) -> tuple[Column, Boo
         if is_whole:
             texts, fits = _whole(texts)
             is_number = pc.and_(is_number, fits)
+        elif reading.quotes_tell and "NaN" not in reading.nulls:
+            # Quotes distinguish the value NaN from the word for a missing value.
+            texts = pc.if_else(pc.equal(cells, MARK + "NaN"), "NaN", texts)
         wrong = ~np.asarray(pc.fill_null(is_number, True).to_numpy(zero_copy_only=False), np.bool_)
         found = pc.cast(texts, target)
     values = _filled(found, np.int64 if is_whole else kind.dtype)

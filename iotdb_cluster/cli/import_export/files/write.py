@@ -198,6 +198,8 @@ class _Csv:
             if field.holds_strings:
                 has_backslash = pc.or_(has_backslash, pc.fill_null(pc.match_substring(texts, "\\"), False))
                 texts = _quoted(pc.replace_substring(self._escape(texts), '"', '""'))
+            elif not self._marks_rows and field.type in (ClientType.FLOAT, ClientType.DOUBLE):
+                texts = pc.replace_substring(texts, "NaN", '"NaN"')  # in a table, import reads a bare NaN as null
             cells.append(pc.fill_null(texts, _text("")))
         if self._marks_rows and pc.any(has_backslash).as_py():  # tells import that these are not IoTDB's escapes
             cells[0] = pc.if_else(has_backslash, _quoted(cells[0]), cells[0])

@@ -18,12 +18,15 @@ from typing import IO, Any
 
 from iotdb_cluster.cli.import_export.files.formats.base import Format, InputFile, Stage
 from iotdb_cluster.cli.import_export.files.formats.delimited import converted_table
+from iotdb_cluster.cli.import_export.files.formats.sheet_cells import MergedRange, SheetColumn, fill_merged
 from iotdb_cluster.cli.import_export.files.options import NoRecords, Unclear
 from iotdb_cluster.cli.import_export.files.sources import TemporaryCopy
 from iotdb_cluster.cli.import_export.files.tables import Table
 
 _CHUNK_BYTES = 1 << 20
 _FORMULA_ELEMENT = re.compile(rb"<(?:\w+:)?f[ >/]")
+_MERGE_ELEMENT = re.compile(rb"""<(?:\w+:)?mergeCell\s+ref=["']([A-Z]{1,3})(\d+):[A-Z]+(\d+)["']""")
+_ELEMENT_BYTES_MAX = 256
 # openpyxl has no exception class for a corrupt file. XML parse errors are SyntaxErrors.
 _CORRUPT = (zipfile.BadZipFile, zlib.error, EOFError, KeyError, IndexError, SyntaxError, TypeError, ValueError)
 
@@ -65,11 +68,15 @@ def sheet_names(path: Path) -> list[str]:
 def _write_sheet(path: Path, sheet: str, decimal: str, output: IO[str]) -> bool:
     """Write a sheet as CSV with one record per row, all of the same width. Return whether it has decimal numbers."""
     has_decimals = False
+    columns: list[SheetColumn] = []
     with tempfile.TemporaryFile("w+", encoding="utf-8", newline="") as ragged:
         width, writer = 0, csv.writer(ragged)
         for row in _rows(path, sheet):
             fields = [_field(cell, decimal) for cell in row]
             has_decimals = has_decimals or any(isinstance(cell.value, float) for cell in row)
+            columns += [SheetColumn() for _ in range(len(row) - len(columns))]
+            for column, cell in zip(columns, row, strict=False):
+                column.add(cell.value)
             while fields and not fields[-1]:
                 fields.pop()
             width = max(width, len(fields))
@@ -77,8 +84,28 @@ def _write_sheet(path: Path, sheet: str, decimal: str, output: IO[str]) -> bool:
         if width < 2:
             raise NoRecords("the sheet has only one column")
         ragged.seek(0)
-        csv.writer(output).writerows(row + [""] * (width - len(row)) if row else row for row in csv.reader(ragged))
+        ranges = [merged for merged in _merged_ranges(path, sheet) if merged.column < width]
+        for fields in fill_merged(csv.reader(ragged), ranges):
+            padding = "," * (width - len(fields)) if fields else ""
+            output.write(",".join(map(SheetColumn.field, columns, fields)) + padding + "\r\n")
     return has_decimals
+
+
+def _merged_ranges(path: Path, sheet: str) -> set[MergedRange]:
+    """Return the merged ranges that span several rows. The streaming reader of openpyxl does not provide them."""
+    from openpyxl.reader.workbook import WorkbookParser
+    from openpyxl.utils import column_index_from_string
+
+    with zipfile.ZipFile(path) as archive:
+        parser = WorkbookParser(archive, "xl/workbook.xml", keep_links=False)
+        parser.parse()
+        member = next(relation.target for entry, relation in parser.find_sheets() if entry.name == sheet)
+        return {
+            MergedRange(int(top) - 1, int(bottom) - 1, column_index_from_string(column.decode()) - 1)
+            for chunk in _overlapping_chunks(archive, member)
+            for column, top, bottom in _MERGE_ELEMENT.findall(chunk)
+            if top != bottom
+        }
 
 
 def _rows(path: Path, sheet: str) -> Iterator[tuple[Any, ...]]:
@@ -100,15 +127,16 @@ def _rows(path: Path, sheet: str) -> Iterator[tuple[Any, ...]]:
 
 def _has_formulas(path: Path) -> bool:
     with zipfile.ZipFile(path) as archive:
-        for name in archive.namelist():
-            if name.startswith("xl/worksheets/"):
-                with archive.open(name) as xml:
-                    tail = b""
-                    while chunk := xml.read(_CHUNK_BYTES):
-                        if _FORMULA_ELEMENT.search(tail + chunk):
-                            return True
-                        tail = chunk[-16:]
-    return False
+        sheets = [name for name in archive.namelist() if name.startswith("xl/worksheets/")]
+        return any(_FORMULA_ELEMENT.search(chunk) for name in sheets for chunk in _overlapping_chunks(archive, name))
+
+
+def _overlapping_chunks(archive: zipfile.ZipFile, member: str) -> Iterator[bytes]:
+    with archive.open(member) as xml:
+        tail = b""
+        while chunk := xml.read(_CHUNK_BYTES):
+            yield tail + chunk
+            tail = chunk[-_ELEMENT_BYTES_MAX:]
 
 
 def _field(cell: Any, decimal: str) -> str:
