@@ -1,4 +1,4 @@
-"""A miswritten date is refused by DELETE and INSERT, while numbers remain valid timestamps."""
+"""A miswritten date is refused by DELETE, SELECT and INSERT, while numbers remain valid timestamps."""
 
 import pytest
 
@@ -50,6 +50,10 @@ def test_a_miswritten_date_is_refused(db, time):
     for condition in (f"time > {time}", f"{time} < time", f"time BETWEEN {time} AND now()", f"time IN (1, {time})"):
         with pytest.raises(CallerError):
             deleted(db, condition)
+        with pytest.raises(CallerError):
+            db.query(f"SELECT * FROM t WHERE {condition}")
+    with pytest.raises(CallerError):
+        inserted(db, time)
 
 
 @pytest.mark.parametrize("time", VALID)

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum
 
 from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.select.picks import Pick, Ranking
 from iotdb_cluster.tables.select.times import Calendar
-from iotdb_cluster.tables.select.values import Type, Value, common_type, computed, type_name, widened
+from iotdb_cluster.tables.select.types import Type, common_type, type_name
+from iotdb_cluster.tables.select.values import Value, computed, once, widened
 
 
 class Kind(Enum):
@@ -23,7 +25,7 @@ class Parameter:
     """`accepts` is empty for any type. An argument is converted to `converted`; `shared` ones to their common type."""
 
     name: str
-    accepts: tuple[ClientType, ...] = ()
+    accepts: tuple[Type, ...] = ()
     converted: ClientType | None = None
     shared: bool = False
     optional: bool = False
@@ -44,13 +46,16 @@ class Call:
     def sql(self) -> list[str]:
         return [value.sql for value in self.values]
 
-    def apply(self, function: str, *arguments: str, where: str = "", is_sorted: bool = False) -> str:
+    def apply(self, function: str, *arguments: str, is_sorted: bool = False) -> str:
         """Return a call of one of DuckDB's aggregate or window functions with the modifiers of this call."""
-        if conditions := " AND ".join(filter(None, (self.filter, where))):
+        if self.filter:
             # Aggregates skip nulls. With FILTER, DuckDB needs memory quadratic in the number of aggregates.
-            arguments = (*arguments[:-1], f"CASE WHEN {conditions} THEN {arguments[-1]} END")
+            arguments = (*arguments[:-1], f"CASE WHEN {self.filter} THEN {arguments[-1]} END")
         inside = "DISTINCT " * self.distinct + ", ".join(arguments) + " IGNORE NULLS" * self.ignore_nulls
         return f"{function}({inside}{f' ORDER BY {arguments[0]}' if is_sorted else ''}){self.over}"
+
+    def pick(self, side: str, value: str, *keys: str) -> Pick:
+        return Pick(Ranking(side, tuple(dict.fromkeys(keys)), self.filter, self.over), value)
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +65,8 @@ class Function:
     `returns` None means the type of x. `build` returns DuckDB's SQL; a string is the name of a DuckDB
     function with the same arguments, or a template if it has braces; None marks a function that the expression
     compiler translates. `example` is "call -> results" over the sample table of the reference. With `variadic`, the
-    last parameter repeats. A `fallible` function can fail for some values.
+    last parameter repeats. A `fallible` function can fail for some values. If `build` writes an argument of a scalar
+    function twice, the entry must set `repeats`. An aggregate that returns a value of one row has `pick` instead.
     """
 
     name: str
@@ -72,6 +78,8 @@ class Function:
     kind: Kind = Kind.SCALAR
     variadic: bool = False
     fallible: bool = False
+    repeats: bool = False
+    pick: Callable[[Call], Pick] | None = None
 
     @property
     def signature(self) -> str:
@@ -87,7 +95,7 @@ class Function:
         pairs = [(self.parameters[min(index, len(self.parameters) - 1)], value) for index, value in enumerate(values)]
         for parameter, value in pairs:
             if parameter.accepts and value.type is not None and value.type not in parameter.accepts:
-                accepted = ", ".join(kind.name for kind in parameter.accepts)
+                accepted = ", ".join(map(type_name, parameter.accepts))
                 raise semantic_error(
                     f"{parameter.name} in {self.signature} cannot be {type_name(value.type)}: it accepts {accepted}"
                 )
@@ -95,16 +103,22 @@ class Function:
         return [widened(value, _target(parameter, value, shared)) for parameter, value in pairs]
 
     def translate(self, call: Call) -> Value:
-        build = self.build or self.name
-        if not isinstance(build, str):
-            sql = build(call)
-        elif "{" in build:
-            sql = build.format(*call.sql)
+        if self.repeats:
+            sql = once(call.values, lambda *values: self._sql(replace(call, values=values)))
         else:
-            sql = call.apply(build, *call.sql)
+            sql = self._sql(call)
         if self.returns is not None:
             return computed(sql, self.returns)
         return computed(sql, call.values[[parameter.name for parameter in self.parameters].index("x")].type)
+
+    def _sql(self, call: Call) -> str:
+        if self.pick is not None:
+            ranking, value = self.pick(call)
+            return ranking.sql([value])
+        build = self.build or self.name
+        if not isinstance(build, str):
+            return build(call)
+        return build.format(*call.sql) if "{" in build else call.apply(build, *call.sql)
 
 
 def _target(parameter: Parameter, value: Value, shared: Type) -> Type:

@@ -7,10 +7,12 @@ from datetime import date
 
 from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.sql.times import integer_of
+from iotdb_cluster.tables.ambiguous_dates import COMPACT_DATE, COMPACT_PERIOD, ambiguous_date
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.errors import shortened, unsupported
 from iotdb_cluster.tables.select.times import Calendar
-from iotdb_cluster.tables.select.values import (
+from iotdb_cluster.tables.select.types import (
     BLOB,
     BOOLEAN,
     DATE,
@@ -19,18 +21,15 @@ from iotdb_cluster.tables.select.values import (
     FLOATS,
     INT32,
     INT64,
-    NULL,
+    INTEGERS,
     SQL_TYPES,
     STRING,
     TEXTS,
     TIMESTAMP,
-    Value,
-    computed,
-    constant,
-    failure,
     fits,
-    widened,
+    type_name,
 )
+from iotdb_cluster.tables.select.values import NULL, Value, bind, computed, constant, failure, widened
 
 _TYPES = {
     **ClientType.__members__,
@@ -44,7 +43,13 @@ _TYPES = {
 INTEGER_TEXT = "[-+]?[0-9]+"
 DECIMAL_TEXT = r" *[-+]?(([0-9]+\.?[0-9]*|\.[0-9]+)([eE][-+]?[0-9]+)?|NaN|Infinity) *"
 _DATE_TEXT = "[0-9]{4}-[0-9]{1,2}-[0-9]{1,2}"
-_TIME_TEXT = "[T ][0-9]{2}:[0-9]{2}(:[0-9]{2}([.][0-9]+)?)?"
+# What `Calendar.parse` accepts, except that the day may not exist.
+_TIME_TEXT = (
+    "([0-9]{4}(?:-[0-9]{1,2}-|/[0-9]{1,2}/|[.][0-9]{1,2}[.])[0-9]{1,2})"
+    r"(?:[Tt\s]+((?:[01][0-9]|2[0-3]):[0-5][0-9](?::[0-5][0-9](?:[.]([0-9]{1,9}))?)?)"
+    "([Zz]|([-+])([0-9]{1,2}):([0-5]?[0-9]))?)?"
+)
+_TIME_PARTS = ["day", "clock", "fraction", "zone", "sign", "hours", "minutes"]
 
 
 def type_named(name: str) -> ClientType:
@@ -64,37 +69,58 @@ def parse_date(text: str) -> date:
 
 def cast(value: Value, target: ClientType, calendar: Calendar, *, safe: bool = False) -> Value:
     """Convert a value. If that fails for a row, `safe` gives null, and otherwise the query fails."""
-    source, sql = value.type, value.sql
+    source = value.type
     if source is None or SQL_TYPES[source] == SQL_TYPES[target]:
         return widened(value, target)
-    if source in TEXTS and value.constant is not None and target in (DATE, TIMESTAMP):
-        try:
-            return _time_constant(value.constant, target, calendar)
-        except CallerError:
-            if not safe:
-                raise
-            return widened(NULL, target)
-    if source in (INT32, INT64) and value.constant is not None and target in (INT64, TIMESTAMP):
+    if source in TEXTS:
+        return _parsed(value, target, calendar, COMPACT_DATE, safe=safe)
+    if source is INT32 and target in (INT64, TIMESTAMP):
         return widened(value, target)
+    if source is DATE and target is TIMESTAMP and value.constant is not None:
+        return constant(calendar.parse(value.constant.isoformat()), TIMESTAMP)
     if target in TEXTS:
         return computed(_as_text(value, calendar), target)
-    if source in TEXTS:
-        attempt = _from_text(sql, target, calendar)
-    elif target is DATE and source in (INT32, INT64):
-        attempt = f"CAST(try_strptime(CAST({sql} AS VARCHAR), '%Y%m%d') AS DATE)"
-    else:
-        return computed(_between_numbers(value, target, calendar, "TRY_CAST" if safe else "CAST"), target)
-    if safe:
-        return computed(attempt, target)
-    refusal = failure(f"cannot cast this value to {target.name} (TRY_CAST gives null): ", f"CAST({sql} AS VARCHAR)")
-    return computed(f"coalesce({attempt}, CASE WHEN {sql} IS NOT NULL THEN {refusal} END)", target)
+    if target is DATE and source in INTEGERS:
+        text = "concat(v // 10000, '-', v // 100 % 100, '-', v % 100)"
+        attempt = f"CASE WHEN v BETWEEN 10000101 AND 99991231 THEN TRY_CAST({text} AS DATE) END"
+        return _attempted(attempt, value, target, safe=safe)
+    return computed(_between_numbers(value, target, calendar, "TRY_CAST" if safe else "CAST"), target)
 
 
-def _time_constant(text: str, target: ClientType, calendar: Calendar) -> Value:
+def coerced(value: Value, target: ClientType, calendar: Calendar) -> Value:
+    """Convert a string or date that is used as a date or time. Unlike CAST, this does not take '2025' for a number."""
+    if value.type in TEXTS:
+        return _parsed(value, target, calendar, COMPACT_PERIOD, safe=False)
+    return cast(value, target, calendar)
+
+
+def _attempted(attempt: str, value: Value, target: ClientType, *, safe: bool) -> Value:
+    """Apply SQL that converts `v` or gives null. Unless it is `safe`, a failed conversion fails the query."""
+    if not safe:
+        refusal = failure(f"cannot cast this value to {target.name} (TRY_CAST gives null): ", "CAST(v AS VARCHAR)")
+        attempt = f"coalesce({attempt}, CASE WHEN v IS NOT NULL THEN {refusal} END)"
+    return computed(bind(attempt, v=value.sql), target)
+
+
+def _parsed(value: Value, target: ClientType, calendar: Calendar, ambiguous: str, *, safe: bool) -> Value:
+    """Convert a string. Digits are a valid TIMESTAMP unless they match the pattern `ambiguous`."""
+    if value.constant is None or target not in (DATE, TIMESTAMP):
+        return _attempted(_from_text(target, calendar, ambiguous), value, target, safe=safe)
+    try:
+        return _time_constant(value.constant, target, calendar, ambiguous)
+    except CallerError:
+        if not safe:
+            raise
+        return widened(NULL, target)
+
+
+def _time_constant(text: str, target: ClientType, calendar: Calendar, ambiguous: str) -> Value:
     if target is DATE:
         return constant(parse_date(text), DATE)
-    if len(text) <= 20 and re.fullmatch(INTEGER_TEXT, text) and fits(int(text), INT64):
-        return constant(int(text), TIMESTAMP)
+    if re.fullmatch(ambiguous, text):
+        raise ambiguous_date(f"'{text}'")
+    if (number := integer_of(text)) is not None and fits(number, INT64):
+        return constant(number, TIMESTAMP)
     return constant(calendar.parse(text), TIMESTAMP)
 
 
@@ -105,9 +131,9 @@ def _between_numbers(value: Value, target: ClientType, calendar: Calendar, opera
     if source is DATE and target is TIMESTAMP:
         return calendar.instant(f"CAST({sql} AS TIMESTAMP)")
     if BLOB in (source, target) or target is DATE:
-        raise semantic_error(f"cannot cast {source.name if source is not None else 'NULL'} to {target.name}")
+        raise semantic_error(f"cannot cast {type_name(source)} to {target.name}")
     if source is DATE:
-        sql = f"(year({sql}) * 10000 + month({sql}) * 100 + day({sql}))"
+        sql = bind("year(d) * 10000 + month(d) * 100 + day(d)", d=sql)
     if target is BOOLEAN:
         return f"{sql} <> 0"
     if source in FLOATS and target not in FLOATS:
@@ -115,23 +141,35 @@ def _between_numbers(value: Value, target: ClientType, calendar: Calendar, opera
     return f"{operator}({sql} AS {SQL_TYPES[target]})"
 
 
-def _from_text(sql: str, target: ClientType, calendar: Calendar) -> str:
-    """Return SQL that is null for invalid text. The patterns exclude spellings that only DuckDB accepts."""
+def _from_text(target: ClientType, calendar: Calendar, ambiguous: str) -> str:
+    """Return SQL that converts the string `v` or gives null. The patterns exclude what only DuckDB accepts."""
 
     def when(pattern: str, converted: str) -> str:
-        return f"WHEN regexp_full_match({sql}, '{pattern}') THEN {converted}"
+        return f"WHEN regexp_full_match(v, '{pattern}') THEN {converted}"
 
     if target is BLOB:
-        return f"encode({sql})"
+        return "encode(v)"
     if target is BOOLEAN:
-        return f"CASE lower({sql}) WHEN 'true' THEN true WHEN 'false' THEN false END"
+        return "CASE lower(v) WHEN 'true' THEN true WHEN 'false' THEN false END"
     pattern = {DATE: _DATE_TEXT, FLOAT: DECIMAL_TEXT, DOUBLE: DECIMAL_TEXT}.get(target, INTEGER_TEXT)
-    cases = [when(pattern, f"TRY_CAST({sql} AS {SQL_TYPES[target]})")]
+    cases = [when(pattern, f"TRY_CAST(v AS {SQL_TYPES[target]})")]
     if target is TIMESTAMP:
-        zoned = calendar.from_micros(f"epoch_us(TRY_CAST({sql} AS TIMESTAMPTZ))")
-        cases.append(when(f"{_DATE_TEXT}({_TIME_TEXT})?", calendar.instant(f"TRY_CAST({sql} AS TIMESTAMP)")))
-        cases.append(when(f"{_DATE_TEXT}{_TIME_TEXT}(Z|[-+][0-9]{{2}}:[0-9]{{2}})", zoned))
+        cases = [when(ambiguous, "NULL"), *cases, when(_TIME_TEXT, _time_from_text(calendar))]
+    if target in (DATE, TIMESTAMP):
+        cases.insert(0, when("0000[-/.].*", "NULL"))
     return f"CASE {' '.join(cases)} END"
+
+
+def _time_from_text(calendar: Calendar) -> str:
+    """Return SQL for the timestamp of the string `v`, which matches `_TIME_TEXT`."""
+    local = "TRY_CAST(rtrim(translate(g['day'], '/.', '--') || ' ' || left(g['clock'], 8)) AS TIMESTAMP)"
+    hours, minutes = (f"CAST(g['sign'] || '0' || g['{part}'] AS BIGINT)" for part in ("hours", "minutes"))
+    offset = f"({hours} * 60 + {minutes})"
+    zoned = calendar.from_micros(f"(epoch_us({local}) - {offset} * 60000000)")
+    seconds = f"CASE WHEN g['zone'] = '' THEN {calendar.instant(local)} WHEN abs({offset}) <= 18 * 60 THEN {zoned} END"
+    fraction = f"CAST(rpad(g['fraction'], 9, '0') AS BIGINT) // {10**9 // calendar.per_second}"
+    # Nanoseconds overflow after the year 2262.
+    return bind(f"TRY({seconds} + {fraction})", g=f"regexp_extract(v, '^{_TIME_TEXT}$', {_TIME_PARTS})")
 
 
 def _as_text(value: Value, calendar: Calendar) -> str:
@@ -139,11 +177,11 @@ def _as_text(value: Value, calendar: Calendar) -> str:
     if value.type is BLOB:
         return f"'0x' || lower(hex({sql}))"
     if value.type in FLOATS:
-        return _float_text(sql)
+        return bind(_float_text("v"), v=sql)
     if value.type is TIMESTAMP:
-        fraction = f"regexp_replace(lpad(CAST({calendar.nanos(sql)} AS VARCHAR), 9, '0'), '(000)+$', '')"
-        full = f"strftime({calendar.local(sql)}, '%Y-%m-%dT%H:%M:%S.') || {fraction}"
-        return f"regexp_replace({full}, '(:00)?[.]$', '')"
+        fraction = f"regexp_replace(lpad(CAST({calendar.nanos('v')} AS VARCHAR), 9, '0'), '(000)+$', '')"
+        full = f"strftime({calendar.local('v')}, '%Y-%m-%dT%H:%M:%S.') || {fraction}"
+        return bind(f"regexp_replace({full}, '(:00)?[.]$', '')", v=sql)
     return f"CAST({sql} AS VARCHAR)"
 
 

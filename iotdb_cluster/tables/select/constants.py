@@ -9,23 +9,14 @@ from sqlglot import exp
 
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.sql.times import duration_of, integer_of
+from iotdb_cluster.tables.ambiguous_dates import may_be_arithmetic
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
-from iotdb_cluster.tables.select.casts import cast
+from iotdb_cluster.tables.select.casts import coerced
 from iotdb_cluster.tables.select.errors import shortened
 from iotdb_cluster.tables.select.literals import Literal
 from iotdb_cluster.tables.select.scopes import Workspace
-from iotdb_cluster.tables.select.values import (
-    BLOB,
-    DATE,
-    DOUBLE,
-    INT32,
-    INT64,
-    STRING,
-    TIMESTAMP,
-    Value,
-    constant,
-    fits,
-)
+from iotdb_cluster.tables.select.types import BLOB, DATE, DOUBLE, DURATION, INT32, INT64, STRING, TIMESTAMP, fits
+from iotdb_cluster.tables.select.values import Value, constant
 
 LITERAL_CHARS_MAX = 64 * KIB
 
@@ -35,7 +26,7 @@ def literal_of(node: exp.Expr, workspace: Workspace) -> Literal | None:
 
 
 def literal_value(literal: Literal, workspace: Workspace, sign: str = "") -> Value:
-    kind, text = literal
+    kind, text, _ = literal
     if len(text) > LITERAL_CHARS_MAX:
         raise semantic_error(f"a literal in a query may have at most {LITERAL_CHARS_MAX} characters")
     if kind == "integer":
@@ -46,10 +37,11 @@ def literal_value(literal: Literal, workspace: Workspace, sign: str = "") -> Val
     if kind == "decimal":
         return constant(float(text), DOUBLE)
     if kind == "time":
-        return constant(workspace.calendar.parse(text), TIMESTAMP)
+        time = constant(workspace.calendar.parse(text), TIMESTAMP)
+        return replace(time, ambiguous_text=text) if may_be_arithmetic(text) else time
     if kind == "duration":
         duration = duration_of(text, workspace.calendar.precision, calendar_years=True)
-        return replace(constant(duration.fixed, INT64), months=duration.months)
+        return replace(constant(duration.fixed, DURATION), months=duration.months)
     content = text[text.index("'") + 1 : -1].replace("''", "'")
     if kind == "blob":
         digits = "".join(content.split())
@@ -57,7 +49,7 @@ def literal_value(literal: Literal, workspace: Workspace, sign: str = "") -> Val
             raise syntax_error(f"{shortened(text)} is not a BLOB: write two hexadecimal digits for each byte")
         return constant(bytes.fromhex(digits), BLOB)
     value = constant(content, STRING)
-    return value if kind == "string" else cast(value, DATE if text[0] in "dD" else TIMESTAMP, workspace.calendar)
+    return value if kind == "string" else coerced(value, DATE if text[0] in "dD" else TIMESTAMP, workspace.calendar)
 
 
 def integer_literal(node: exp.Expr, workspace: Workspace) -> int | None:

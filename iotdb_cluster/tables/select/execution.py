@@ -41,7 +41,8 @@ from iotdb_cluster.tables.select.plans import DirectRead, WindowRead
 from iotdb_cluster.tables.select.scopes import Field, Scope, Workspace
 from iotdb_cluster.tables.select.times import Calendar
 from iotdb_cluster.tables.select.translator import Translation, translate
-from iotdb_cluster.tables.select.values import TEXT, Value, condition, names_in
+from iotdb_cluster.tables.select.types import TEXT, client_type
+from iotdb_cluster.tables.select.values import Value, condition, names_in
 from iotdb_cluster.tables.select.window_rows import window_rows
 
 TRANSLATION_CACHE_BYTES = 8 * MIB
@@ -220,6 +221,9 @@ def evaluate_devices(
     sql = f"SELECT device{columns} FROM devices WHERE {test} ORDER BY device"
     positions, *results = connection.table(sql, {"devices": device_input(devices, labels)}).columns
     return integers(positions), [
-        (value.type, result.combine_chunks().cast(ARROW_TYPES[TEXT if value.type is None else value.type]))
+        (
+            None if value.type is None else client_type(value.type),
+            result.combine_chunks().cast(ARROW_TYPES[client_type(value.type)]),
+        )
         for value, result in zip(values, results, strict=True)
     ]

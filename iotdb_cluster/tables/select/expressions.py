@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -11,29 +11,29 @@ from sqlglot import exp
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.select import operators
+from iotdb_cluster.tables.select.arithmetic import arithmetic, negative
 from iotdb_cluster.tables.select.calls import Call, Function, Kind
 from iotdb_cluster.tables.select.casts import cast, type_named
 from iotdb_cluster.tables.select.constants import literal_of, literal_value
 from iotdb_cluster.tables.select.dialect import Conversion, allow_only, operands, refuse
 from iotdb_cluster.tables.select.errors import shortened, unsupported
 from iotdb_cluster.tables.select.functions import FUNCTIONS, function_named
+from iotdb_cluster.tables.select.picks import Pick
 from iotdb_cluster.tables.select.scopes import Ordering, Relation, Scope, Workspace, only_field, order_by
 from iotdb_cluster.tables.select.times import Bins
-from iotdb_cluster.tables.select.values import (
+from iotdb_cluster.tables.select.types import (
+    AS_TIME,
     BOOLEAN,
     DATE,
     DOUBLE,
+    DURATION,
     INT32,
     INT64,
-    NULL,
+    INTEGERS,
     TIMESTAMP,
-    Value,
-    computed,
-    condition,
-    constant,
     type_name,
-    unified,
 )
+from iotdb_cluster.tables.select.values import NULL, Value, bind, computed, condition, constant, once, unified
 from iotdb_cluster.tables.select.windows import over_clause
 
 COMPARISONS: dict[type, str] = {exp.EQ: "=", exp.NEQ: "<>", exp.LT: "<", exp.LTE: "<=", exp.GT: ">", exp.GTE: ">="}
@@ -63,20 +63,24 @@ class Aggregate:
     call: Call
     sql: str
     column: Value
+    pick: Pick | None
 
 
 @dataclass(slots=True)
 class Findings:
     """What the expressions of one SELECT need from it.
 
-    `aggregates` and `bins` are by their SQL. `differences` are columns to add to the input rows, in this order.
+    `aggregates` and `bins` are by their SQL. `row_columns` are to be added to the input rows, and `group_columns` to
+    the groups, in this order. `window_picks` are added after both.
     """
 
     aggregates: dict[str, Aggregate] = field(default_factory=dict)
     bins: dict[str, Bins] = field(default_factory=dict)
     gap_filled: set[str] = field(default_factory=set)
-    differences: dict[str, str] = field(default_factory=dict)
-    subqueries: dict[int, Relation] = field(default_factory=dict)  # by node, so that GROUP BY 1 matches its item
+    row_columns: dict[str, Value] = field(default_factory=dict)
+    group_columns: dict[str, Value] = field(default_factory=dict)
+    window_picks: dict[Pick, Value] = field(default_factory=dict)
+    subqueries: dict[Hashable, Relation] = field(default_factory=dict)  # so that equal subqueries get equal SQL
     has_window: bool = False
 
 
@@ -113,13 +117,26 @@ class Compiler:
     def condition(self, node: exp.Expr) -> Value:
         return condition(self.value(node), self.clause)
 
+    def as_column(self, value: Value) -> Value:
+        """Return a column that holds the value for each input row, or for each group."""
+        columns = self.findings.row_columns if self.rows is None else self.findings.group_columns
+        if value.sql not in columns:
+            columns[value.sql] = self.workspace.new_column(value.type)
+        return columns[value.sql]
+
+    def row_operand(self, node: exp.Expr) -> Value:
+        """Translate an operand that an aggregate or window may repeat. Those nest only through subqueries."""
+        value = self.value(node)
+        return self.as_column(value) if not value.is_repeatable and node.find(exp.Query, exp.Values) else value
+
     def relation(self, node: exp.Expr) -> Relation:
         if self.subquery is None:
             raise unsupported(f"a subquery in {self.clause}")
-        if id(node) not in self.findings.subqueries:
+        key = id(self.scope), _structure(node, self.workspace)
+        if key not in self.findings.subqueries:
             self.workspace.note("subquery")
-            self.findings.subqueries[id(node)] = self.subquery(node, self.scope)
-        return self.findings.subqueries[id(node)]
+            self.findings.subqueries[key] = self.subquery(node, self.scope)
+        return self.findings.subqueries[key]
 
     def single_column(self, node: exp.Expr) -> tuple[Value, str]:
         """Return the only column of a subquery, and the subquery."""
@@ -127,6 +144,15 @@ class Compiler:
         if len(relation.fields) != 1:
             raise semantic_error(f"this subquery must return one column, not {len(relation.fields)}")
         return relation.fields[0].value, relation.sql
+
+
+def _structure(part: Any, workspace: Workspace) -> Hashable:
+    """Return a key that is equal for syntax trees with the same nodes and literals."""
+    if isinstance(part, list):
+        return tuple(_structure(item, workspace) for item in part)
+    if not isinstance(part, exp.Expr):
+        return str(part)
+    return literal_of(part, workspace) or (part.key, *part.args, _structure(list(part.args.values()), workspace))
 
 
 def calls_in(node: exp.Expr) -> Iterator[tuple[Function, exp.Expr]]:
@@ -163,44 +189,45 @@ def _negative(compiler: Compiler, node: exp.Neg) -> Value:
     literal = literal_of(node.this, compiler.workspace)
     if literal is not None and literal.kind == "integer":  # the least INT32 and INT64 have no positive counterpart
         return literal_value(literal, compiler.workspace, "-")
-    return operators.negative(compiler.value(node.this))
+    return negative(compiler.value(node.this))
 
 
 def _arithmetic(compiler: Compiler, node: exp.Binary) -> Value:
     left, right = compiler.value_or_months(node.this), compiler.value_or_months(node.expression)
-    return operators.arithmetic(_ARITHMETIC[type(node)], left, right, compiler.workspace.calendar)
+    value = arithmetic(_ARITHMETIC[type(node)], left, right, compiler.workspace.calendar)
+    literal = literal_of(node.expression, compiler.workspace)
+    date = literal.miswritten_date if literal is not None and isinstance(node.this, exp.Literal) else ""
+    date = date or left.ambiguous_text
+    return replace(value, ambiguous_text=date) if date and left.type in INTEGERS and value.type in INTEGERS else value
 
 
 def _comparison(compiler: Compiler, node: exp.Binary) -> Value:
     symbol, left, right = COMPARISONS[type(node)], compiler.value(node.this), node.expression
     if isinstance(right, exp.All | exp.Any):
-        return _quantified(compiler, left, f"{symbol} {'ALL' if isinstance(right, exp.All) else 'ANY'}", right.this)
+        return _quantified(compiler, left, symbol, right.this, is_all=isinstance(right, exp.All))
     return operators.compare(symbol, left, compiler.value(right), compiler.workspace.calendar)
 
 
-def _quantified(compiler: Compiler, value: Value, operator: str, query: exp.Expr) -> Value:
-    column, relation = compiler.single_column(query)
-    value, column = operators.comparable((value, column), compiler.workspace.calendar, "a comparison with a subquery")
-    return computed(f"{value.sql} {operator} (SELECT {column.sql} FROM {relation})", BOOLEAN)
+def _quantified(compiler: Compiler, value: Value, symbol: str, query: exp.Expr, *, is_all: bool) -> Value:
+    return operators.quantified(symbol, is_all, value, *compiler.single_column(query), compiler.workspace.calendar)
 
 
 def _distinct_from(compiler: Compiler, node: exp.Binary) -> Value:
     sides = compiler.value(node.this), compiler.value(node.expression)
-    left, right = operators.comparable(sides, compiler.workspace.calendar, "IS DISTINCT FROM")
+    left, right = operators.comparable(*sides, compiler.workspace.calendar, "IS DISTINCT FROM")
     return computed(f"{left.sql} IS {'NOT ' * isinstance(node, exp.NullSafeEQ)}DISTINCT FROM {right.sql}", BOOLEAN)
 
 
 def _between(compiler: Compiler, node: exp.Between) -> Value:
     allow_only(node, "this", "low", "high")
-    value, calendar = compiler.value(node.this), compiler.workspace.calendar
-    bounds = (">=", node.args["low"]), ("<=", node.args["high"])
-    return operators.all_of([operators.compare(symbol, value, compiler.value(end), calendar) for symbol, end in bounds])
+    value, low, high = (compiler.value(node.args[part]) for part in ("this", "low", "high"))
+    return operators.between(value, low, high, compiler.workspace.calendar)
 
 
 def _in(compiler: Compiler, node: exp.In) -> Value:
     value = compiler.value(node.this)
     if node.args.get("query"):
-        return _quantified(compiler, value, "IN", node.args["query"])
+        return _quantified(compiler, value, "=", node.args["query"], is_all=False)
     if not node.expressions:
         raise syntax_error("IN needs values or a subquery in parentheses")
     return operators.is_in(value, [compiler.value(item) for item in node.expressions], compiler.workspace.calendar)
@@ -232,15 +259,31 @@ def _like(compiler: Compiler, node: exp.Binary) -> Value:
 
 def _case(compiler: Compiler, node: exp.Case) -> Value:
     branches, calendar = node.args["ifs"], compiler.workspace.calendar
-    tests = [compiler.value(branch.this) for branch in branches]
-    if node.this is not None:
-        subject = compiler.value(node.this)
-        tests = [operators.compare("=", subject, test, calendar) for test in tests]
     outcomes = [*(branch.args["true"] for branch in branches), node.args.get("default") or exp.Null()]
-    *results, default = unified([compiler.value(outcome) for outcome in outcomes], "CASE")
-    pairs = zip(tests, results, strict=True)
-    whens = " ".join(f"WHEN {condition(test, 'WHEN').sql} THEN {result.sql}" for test, result in pairs)
-    return computed(f"CASE {whens} ELSE {default.sql} END", default.type)
+    values = [compiler.value(branch.this) for branch in branches]
+    values += unified([compiler.value(outcome) for outcome in outcomes], "CASE")
+
+    def template(subject: Value | None, *parts: Value) -> str:
+        whens = []
+        for when, then in zip(parts, parts[len(branches) : -1], strict=False):
+            test = condition(when, "WHEN") if subject is None else operators.compare("=", subject, when, calendar)
+            whens.append(f"WHEN {test.sql} THEN {then.sql}")
+        return f"CASE {' '.join(whens)} ELSE {parts[-1].sql} END"
+
+    subject = None if node.this is None else compiler.value(node.this)
+    if subject is None or subject.is_column or len(branches) == 1:
+        sql = template(subject, *values)
+    elif not any(_has_simple_case(part) or part.find(exp.Query, exp.Values) for part in (*branches, outcomes[-1])):
+        sql = bind(template(Value("subject", subject.type, is_repeatable=True), *values), subject=subject.sql)
+    elif not _has_simple_case(node.this):  # the branches do not fit into `bind`, but this repetition cannot nest
+        sql = template(subject, *values)
+    else:  # the last resort, because it also evaluates the branches that are not taken
+        sql = once((subject, *values), template)
+    return computed(sql, values[-1].type)
+
+
+def _has_simple_case(node: exp.Expr) -> bool:
+    return any(case.this is not None for case in node.find_all(exp.Case))
 
 
 def _conversion(compiler: Compiler, node: Conversion) -> Value:
@@ -256,7 +299,9 @@ def _extract(compiler: Compiler, node: exp.Extract) -> Value:
     )
     if part is None or not isinstance(node.this, exp.Var):
         raise unsupported(f"EXTRACT of {node.name}")
-    if value.type not in (TIMESTAMP, DATE, INT32, INT64, None):
+    if value.type is DURATION:
+        raise semantic_error("EXTRACT does not take a duration: divide it by a unit, as in (t2 - t1) / 1h")
+    if value.type not in (*AS_TIME, DATE, None):
         raise semantic_error(f"EXTRACT needs a TIMESTAMP or DATE, not {type_name(value.type)}")
     time = cast(value, TIMESTAMP, calendar).sql
     sql = f"{calendar.nanos(time)} // {part} % 1000" if isinstance(part, int) else f"{part}({calendar.local(time)})"
@@ -282,7 +327,7 @@ def _call(compiler: Compiler, node: exp.Expr) -> Value:
     name, arguments = node.name.lower(), list(node.expressions)
     if name == "mod" and len(arguments) == 2 and not modifiers:
         left, right = map(compiler.value, arguments)
-        return operators.arithmetic("%", left, right, compiler.workspace.calendar)
+        return arithmetic("%", left, right, compiler.workspace.calendar)
     function = function_named(name)
     if function is None:
         raise semantic_error(f"unknown function '{shortened(node.name)}'; see docs/table-functions.md")
@@ -300,6 +345,8 @@ def _call(compiler: Compiler, node: exp.Expr) -> Value:
         return _over_rows(compiler, function, arguments, modifiers, distinct)
     if modifiers:
         raise semantic_error(f"{name} is not an aggregate or window function, so it does not take OVER")
+    if name == "diff":
+        return _diff(compiler, function, arguments)
     is_bin = name.startswith("date_bin")
     values = [
         compiler.value_or_months(argument) if is_bin and index == 0 else compiler.value(argument)
@@ -313,8 +360,6 @@ def _call_with(compiler: Compiler, function: Function, arguments: Sequence[Value
     if function.name == "now":
         workspace.uses_now = True
         return constant(workspace.now, TIMESTAMP)
-    if function.name == "diff":
-        return _diff(compiler, *values)
     if function.build is None:
         return _date_bin(compiler, function.name, *values)
     return function.translate(Call(values, workspace.calendar))
@@ -329,7 +374,7 @@ def _over_rows(
         if compiler.windows is None:
             raise semantic_error(f"the window function {name} is not allowed in {compiler.clause}")
         inner = replace(compiler, windows=None, clause="a window function")
-        over = over_clause(window, compiler.windows, inner.value)
+        over = over_clause(window, compiler.windows, inner.row_operand)
         compiler.findings.has_window = True
         compiler.workspace.note("window")
     elif function.kind is Kind.WINDOW:
@@ -346,21 +391,24 @@ def _over_rows(
     ):
         values = [constant(1, INT32)]
     else:
-        values = [inner.value(argument) for argument in arguments]
+        values = [inner.row_operand(argument) for argument in arguments]
     if name in _BY_TIME and len(values) == len(function.parameters) - 1:
         values.append(inner.scope.time(name))
-    where = inner.condition(modifiers[exp.Filter].expression.this).sql if exp.Filter in modifiers else ""
+    clause = modifiers.get(exp.Filter)
+    where = "" if clause is None else condition(inner.row_operand(clause.expression.this), "FILTER").sql
     call = Call(
         function.checked(values), compiler.workspace.calendar, distinct, where, exp.IgnoreNulls in modifiers, over
     )
-    value = function.translate(call)
+    value, pick = function.translate(call), function.pick(call) if function.pick else None
+    if window is not None and pick is not None:
+        return compiler.findings.window_picks.setdefault(pick, compiler.workspace.new_column(value.type))
     if window is not None:
         return value
     aggregates = compiler.findings.aggregates
     if value.sql not in aggregates:
         # Pushdown looks for columns among the arguments, so it gets them before their conversion.
         call = replace(call, values=values)
-        aggregates[value.sql] = Aggregate(name, call, value.sql, compiler.workspace.new_column(value.type))
+        aggregates[value.sql] = Aggregate(name, call, value.sql, compiler.workspace.new_column(value.type), pick)
     return aggregates[value.sql].column
 
 
@@ -377,7 +425,7 @@ def _date_bin(compiler: Compiler, name: str, width: Value, time: Value, origin: 
     bins = Bins(compiler.workspace.calendar, time.sql, width.months, width.constant, origin.constant if origin else 0)
     if time.constant is not None and not bins.months and not fills_gaps:
         return constant(bins.first_start(time.constant), TIMESTAMP)
-    value = computed(bins.sql, TIMESTAMP)
+    value = computed(once([time], lambda source: bins.start_of(source.sql)), TIMESTAMP)
     compiler.findings.bins[value.sql] = bins
     if fills_gaps:
         if compiler.order is None:
@@ -386,23 +434,19 @@ def _date_bin(compiler: Compiler, name: str, width: Value, time: Value, origin: 
     return value
 
 
-def _diff(compiler: Compiler, value: Value, skip_nulls: Value | None = None) -> Value:
-    if compiler.order is None:
+def _diff(compiler: Compiler, function: Function, arguments: Sequence[exp.Expr]) -> Value:
+    if compiler.order is None or (compiler.rows is not None and compiler.windows is None):
         raise semantic_error(f"diff is not allowed in {compiler.clause}")
-    if skip_nulls is not None and skip_nulls.constant is None:
+    if any(_has_over(call) for argument in arguments for _, call in calls_in(argument)):
+        raise semantic_error("a window function is not allowed in diff")
+    value, *skip_nulls = function.checked([compiler.row_operand(argument) for argument in arguments])
+    if skip_nulls and skip_nulls[0].constant is None:
         raise semantic_error("the second argument of diff must be true or false")
-    nulls = " IGNORE NULLS" if skip_nulls is None or skip_nulls.constant else ""
-    difference = computed(f"{value.sql} - lag({value.sql}{nulls}) OVER ({order_by(compiler.order)})", DOUBLE)
-    findings = compiler.findings
-    findings.has_window = True
+    nulls = " IGNORE NULLS" if not skip_nulls or skip_nulls[0].constant else ""
+    compiler.findings.has_window = True
     compiler.workspace.note("diff")
-    if compiler.rows is not None:  # over groups
-        if compiler.windows is None:
-            raise semantic_error(f"diff is not allowed in {compiler.clause}")
-        return difference
-    if difference.sql not in findings.differences:
-        findings.differences[difference.sql] = compiler.workspace.new_column(DOUBLE).sql
-    return Value(findings.differences[difference.sql], DOUBLE)
+    previous = f"lag({value.sql}{nulls}) OVER ({order_by(compiler.order)})"
+    return compiler.as_column(computed(f"{value.sql} - {previous}", DOUBLE))
 
 
 def _each(compiler: Compiler, node: exp.Expr) -> list[Value]:

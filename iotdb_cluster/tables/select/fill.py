@@ -5,20 +5,22 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Sequence
+from itertools import takewhile
 
 from sqlglot import exp
 
 from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
+from iotdb_cluster.tables.select.arithmetic import arithmetic
 from iotdb_cluster.tables.select.casts import DECIMAL_TEXT, INTEGER_TEXT, cast
 from iotdb_cluster.tables.select.constants import integer_literal, position
 from iotdb_cluster.tables.select.dialect import Fill
 from iotdb_cluster.tables.select.expressions import Compiler
-from iotdb_cluster.tables.select.operators import arithmetic
-from iotdb_cluster.tables.select.scopes import Ordering, Workspace, order_by
+from iotdb_cluster.tables.select.scopes import Ordering, Workspace, ascending, order_by
 from iotdb_cluster.tables.select.times import Calendar
-from iotdb_cluster.tables.select.values import (
+from iotdb_cluster.tables.select.types import (
+    AS_DURATION,
     BLOB,
     BOOLEAN,
     DATE,
@@ -30,10 +32,10 @@ from iotdb_cluster.tables.select.values import (
     STRING,
     TEXTS,
     TIMESTAMP,
-    Value,
-    constant,
+    client_type,
     fits,
 )
+from iotdb_cluster.tables.select.values import Value, constant
 
 
 def filled(
@@ -49,30 +51,43 @@ def filled(
         if value.constant is None and value.type is not None:
             raise semantic_error("FILL METHOD CONSTANT needs a literal")
         return [_with_constant(column, value, workspace.calendar) for column in columns], list(order)
-    groups = [_column_at(group, columns, "FILL_GROUP", workspace).sql for group in node.args.get("groups") or ()]
+    groups = [_column_at(group, columns, "FILL_GROUP", workspace) for group in node.args.get("groups") or ()]
     bound = compiler.value_or_months(node.args["bound"]) if node.args.get("bound") else None
-    if bound is not None and bound.type not in INTEGERS:
+    if bound is not None and bound.type not in AS_DURATION:
         raise semantic_error("TIME_BOUND needs a duration, such as 90m")
     if method == "PREVIOUS" and not groups and bound is None and not node.args.get("time"):
         return [_previous(column.sql, f"{order_by(order)} ROWS UNBOUNDED PRECEDING") for column in columns], list(order)
     time = _time_column(node, columns, workspace)
-    keys = [Ordering(time.sql), *order] if groups or not order else list(order)
-    window = (f"PARTITION BY {', '.join(groups)}" if groups else "") + order_by(keys)
+    keys = [ascending(time), *order] if groups or not order else list(order)
+    window = f"PARTITION BY {', '.join(group.sql for group in groups)}" if groups else ""
+    window += order_by(_in_time_order(keys, time) if method == "LINEAR" else keys)
+    is_backwards = next((key.descending for key in keys if key.type is TIMESTAMP), False)
     before = f"{window} ROWS UNBOUNDED PRECEDING"
 
     def fill(column: Value) -> str:
-        if column.sql in groups or (column.sql == time.sql and (bound is not None or method == "LINEAR")):
+        if column in groups or (column.sql == time.sql and (bound is not None or method == "LINEAR")):
             return column.sql
         if method == "LINEAR":
             return _linear(column, time.sql, window)
         if bound is None:
             return _previous(column.sql, before)
         known = Value(f"({_previous(_time_of(column.sql, time.sql), before)})", TIMESTAMP)
-        limit = arithmetic("+", known, bound, workspace.calendar).sql
-        previous = _previous(column.sql, before)
-        return f"coalesce({column.sql}, CASE WHEN {time.sql} BETWEEN {known.sql} AND {limit} THEN {previous} END)"
+        limit = arithmetic("-" if is_backwards else "+", known, bound, workspace.calendar).sql
+        low, high = (limit, known.sql) if is_backwards else (known.sql, limit)
+        previous = _previous(f"CASE WHEN {time.sql} IS NOT NULL THEN {column.sql} END", before)
+        return f"coalesce({column.sql}, CASE WHEN {time.sql} BETWEEN {low} AND {high} THEN {previous} END)"
 
-    return [fill(column) for column in columns], [*map(Ordering, groups), *keys]
+    return [fill(column) for column in columns], [*map(ascending, groups), *keys]
+
+
+def _in_time_order(keys: Sequence[Ordering], time: Value) -> list[Ordering]:
+    """Return an order in which time ascends within each series.
+
+    The keys before the first TIMESTAMP identify a series. If there is no TIMESTAMP, the leading strings do.
+    """
+    has_time = any(key.type is TIMESTAMP for key in keys)
+    series = list(takewhile(lambda key: key.type is not TIMESTAMP if has_time else key.type in TEXTS, keys))
+    return [*series, ascending(time), *keys[len(series) :]]
 
 
 def _column_at(node: exp.Expr, columns: Sequence[Value], clause: str, workspace: Workspace) -> Value:
@@ -100,7 +115,7 @@ def _time_of(column: str, time: str) -> str:
 
 
 def _linear(column: Value, time: str, window: str) -> str:
-    kind, sql = column.type, column.sql
+    kind, sql = client_type(column.type), column.sql
     if kind not in (*NUMBERS, TIMESTAMP, DATE):
         return sql
     number = f"CAST({sql} - DATE '1970-01-01' AS DOUBLE)" if kind is DATE else f"CAST({sql} AS DOUBLE)"
@@ -117,7 +132,9 @@ def _linear(column: Value, time: str, window: str) -> str:
 
 
 def _with_constant(column: Value, value: Value, calendar: Calendar) -> str:
-    converted = None if column.type is None or value.type is None else _converted(value, column.type, calendar)
+    converted = (
+        None if column.type is None or value.type is None else _converted(value, client_type(column.type), calendar)
+    )
     return column.sql if converted is None else f"coalesce({column.sql}, {converted.sql})"
 
 

@@ -7,9 +7,13 @@ from dataclasses import replace
 from functools import partial
 
 from iotdb_cluster.common.limits import KIB
-from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.calls import Call, Function, Kind, Parameter
-from iotdb_cluster.tables.select.values import (
+from iotdb_cluster.tables.select.operators import compare
+from iotdb_cluster.tables.select.picks import Pick
+from iotdb_cluster.tables.select.types import (
+    AS_DURATION,
+    AS_NUMBER,
+    AS_TIME,
     BLOB,
     BOOLEAN,
     DOUBLE,
@@ -17,23 +21,22 @@ from iotdb_cluster.tables.select.values import (
     INT32,
     INT64,
     INTEGERS,
-    NUMBERS,
     SQL_TYPES,
     STRING,
     TEXTS,
     TIMESTAMP,
-    failure,
 )
+from iotdb_cluster.tables.select.values import bind, failure
 
 # DuckDB's memory limit does not cover the strings that an expression builds, 2,048 rows at a time.
 STRING_GROWTH_BYTES_MAX = 16 * KIB
 
 X, Y = Parameter("x"), Parameter("y")
 SHARED = Parameter("x", shared=True)
-NUMBER = Parameter("x", NUMBERS)
-REAL = Parameter("x", NUMBERS, DOUBLE)
+NUMBER = Parameter("x", AS_NUMBER)
+REAL = Parameter("x", AS_NUMBER, DOUBLE)
 TEST = Parameter("condition", (BOOLEAN,))
-WIDTH = Parameter("width", INTEGERS)
+WIDTH = Parameter("width", AS_DURATION)
 
 
 def _text(name: str, *, optional: bool = False) -> Parameter:
@@ -45,7 +48,7 @@ def _integer(name: str, *, optional: bool = False) -> Parameter:
 
 
 def _time(name: str, *, optional: bool = False) -> Parameter:
-    return Parameter(name, (TIMESTAMP, *INTEGERS), TIMESTAMP, optional=optional)
+    return Parameter(name, AS_TIME, TIMESTAMP, optional=optional)
 
 
 S = _text("s")
@@ -69,23 +72,29 @@ def _bounded(name: str, growth: str, sql: str) -> str:
     return f"CASE WHEN {growth} > {STRING_GROWTH_BYTES_MAX} THEN {refusal} ELSE {sql} END"
 
 
+def _bytes(text: str) -> int:
+    return len(text.encode(errors="replace"))
+
+
 def _concat(call: Call) -> str:
     sql = f"concat({', '.join(call.sql)})"
     variable = [value.sql for value in call.values if value.constant is None]
-    fixed = sum(len(value.constant.encode(errors="replace")) for value in call.values if value.constant is not None)
+    sizes = [_bytes(value.constant) for value in call.values if value.constant is not None]
+    fixed = sum(sizes)
     if len(variable) == len(call.values):
         sql = f"CASE WHEN coalesce({', '.join(variable)}) IS NOT NULL THEN {sql} END"
     if len(variable) <= 1 and fixed <= STRING_GROWTH_BYTES_MAX:
         return sql
     lengths = [f"coalesce(strlen({text}), 0)" for text in variable] or ["0"]
-    return _bounded("concat", f"{fixed} + {' + '.join(lengths)} - greatest({', '.join(lengths)})", sql)
+    longest = f"greatest({max(sizes, default=0)}, {', '.join(lengths)})"
+    return _bounded("concat", f"{fixed} + {' + '.join(lengths)} - {longest}", sql)
 
 
 def _replace(call: Call) -> str:
     text, old, new = (*call.sql, "''")[:3]
     sql = f"replace({text}, {old}, {new})"
     constants = [*(value.constant for value in call.values[1:]), ""]
-    if len(call.values) == 2 or (None not in constants and len(constants[1]) <= len(constants[0])):
+    if len(call.values) == 2 or (None not in constants and _bytes(constants[1]) <= _bytes(constants[0])):
         return sql
     matches = f"(strlen({text}) - strlen(replace({text}, {old}, ''))) // greatest(strlen({old}), 1)"
     return _bounded("replace", f"{matches} * (strlen({new}) - strlen({old}))", sql)
@@ -126,22 +135,17 @@ def _extreme(call: Call) -> str:
     return extreme_of(call.apply("min", *call.sql), call.apply("max", *call.sql), call.values[0].type in FLOATS)
 
 
-def picked(call: Call, side: str, value: str, *keys: str) -> str:
-    """Return the value of the row with the least ("min") or greatest ("max") keys, among rows that have all keys.
-
-    Ties are broken by the value itself, so the result does not depend on the order in which rows arrive.
-    """
-    order = ", ".join(dict.fromkeys((*keys, value)))
-    present = " AND ".join(f"{key} IS NOT NULL" for key in dict.fromkeys(keys))
-    return call.apply(f"arg_{side}_null", value, f"row({order})", where=present)
+def _by_time(side: str) -> Callable[[Call], Pick]:
+    return lambda call: call.pick(side, call.sql[0], call.sql[-1], call.sql[-2])
 
 
-def _by_time(side: str) -> Callable[[Call], str]:
-    return lambda call: picked(call, side, call.sql[0], call.sql[-1], call.sql[-2])
+def _by_value(side: str) -> Callable[[Call], Pick]:
+    return lambda call: call.pick(side, *call.sql)
 
 
-def _by_value(side: str) -> Callable[[Call], str]:
-    return lambda call: picked(call, side, *call.sql)
+def _nullif(call: Call) -> str:
+    x, y = call.values
+    return f"CASE WHEN {compare('=', x, y, call.calendar).sql} THEN NULL ELSE {x.sql} END"
 
 
 def _count_distinct(call: Call) -> str:
@@ -155,9 +159,11 @@ def _mode(call: Call) -> str:
 
 def _offset(name: str) -> Callable[[Call], str]:
     def build(call: Call) -> str:
-        if len(call.values) > 1 and (call.values[1].constant or 0) < 0:
-            raise semantic_error(f"the offset of {name} must not be negative")
-        return call.apply(name, *call.sql)
+        arguments = call.sql
+        if len(arguments) > 1 and (call.values[1].constant is None or call.values[1].constant < 0):
+            refusal = failure(f"the offset of {name} must not be negative")
+            arguments[1] = bind(f"CASE WHEN n < 0 THEN {refusal} ELSE n END", n=arguments[1])
+        return call.apply(name, *arguments)
 
     return build
 
@@ -177,11 +183,11 @@ _PAIR = (replace(REAL, name="y"), REAL)
 # fmt: off
 _SCALAR = (
     Function("abs", (NUMBER,), None, "abs", "Absolute value.", "abs(x) -> 0.5, 0.0, 1.0", fallible=True),
-    Function("sign", (NUMBER,), None, _sign, "-1, 0 or 1.", "sign(x) -> -1.0, 0.0, 1.0"),
+    Function("sign", (NUMBER,), None, _sign, "-1, 0 or 1.", "sign(x) -> -1.0, 0.0, 1.0", repeats=True),
     _math("ceil", "Rounds up. Also `ceiling`.", "1.0, 1.0, 2.0", "x + 1"),
     _math("floor", "Rounds down.", "-1.0, 0.0, 1.0"),
     Function("round", (REAL, _integer("places", optional=True)), DOUBLE, _round, "Rounds half to even.",
-             "round(n / 4.0) -> 1.0, 1.0, 2.0"),
+             "round(n / 4.0) -> 1.0, 1.0, 2.0", repeats=True),
     _math("sqrt", "Square root.", "nan, 0.0, 1.0"),
     _math("ln", "Natural logarithm.", "nan, -inf, 0.0"),
     _math("log10", "Decimal logarithm.", "0.602, 0.602, 1.0", "n"),
@@ -214,16 +220,17 @@ _SCALAR = (
     Function("ltrim", (S, _CHARACTERS), STRING, "ltrim", "Trims the start.", "ltrim(s, 'p') -> 'ump', 'Fan', null"),
     Function("rtrim", (S, _CHARACTERS), STRING, "rtrim", "Trims the end.", "rtrim(s, 'p') -> 'pum', 'Fan', null"),
     Function("concat", (S,), STRING, _concat, "Joins the strings that are not null; null if all are.",
-             "concat(s, '!') -> 'pump!', 'Fan!', '!'", variadic=True, fallible=True),
+             "concat(s, '!') -> 'pump!', 'Fan!', '!'", variadic=True, fallible=True, repeats=True),
     Function("substring", (S, _integer("start"), _integer("length", optional=True)), STRING, _substring,
              "Counts from 1. Also `substr`, and `substring(s FROM start FOR length)`.",
-             "substring(s, 2, 2) -> 'um', 'an', null", fallible=True),
+             "substring(s, 2, 2) -> 'um', 'an', null", fallible=True, repeats=True),
     Function("replace", (S, _text("old"), _text("new", optional=True)), STRING, _replace,
-             "Replaces or removes every occurrence.", "replace(s, 'p', 'pp') -> 'ppumpp', 'Fan', null", fallible=True),
+             "Replaces or removes every occurrence.", "replace(s, 'p', 'pp') -> 'ppumpp', 'Fan', null", fallible=True,
+             repeats=True),
     Function("strpos", (S, _text("part")), INT32, "CAST(strpos({0}, {1}) AS INTEGER)",
              "Position of the first occurrence, or 0. Also `position(part IN s)`.", "strpos(s, 'm') -> 3, 0, null"),
     Function("strcmp", (S, _text("other")), INT32, "CAST({0} > {1} AS INTEGER) - CAST({0} < {1} AS INTEGER)",
-             "-1, 0 or 1, in the order of code points.", "strcmp(s, 'pump') -> 0, -1, null"),
+             "-1, 0 or 1, in the order of code points.", "strcmp(s, 'pump') -> 0, -1, null", repeats=True),
     Function("starts_with", (S, _text("prefix")), BOOLEAN, "starts_with", "Tests the start.",
              "starts_with(s, 'pu') -> true, false, null"),
     Function("ends_with", (S, _text("suffix")), BOOLEAN, "ends_with", "Tests the end.",
@@ -233,8 +240,8 @@ _SCALAR = (
              "regexp_like(s, '[a-z]+') -> true, false, null"),
     Function("coalesce", (SHARED,), None, "coalesce", "The first argument that is not null.",
              "coalesce(s, '-') -> 'pump', 'Fan', '-'", variadic=True),
-    Function("nullif", (SHARED, replace(SHARED, name="y")), None, "CASE WHEN {0} = {1} THEN NULL ELSE {0} END",
-             "Null if x equals y, otherwise x.", "nullif(n, 4) -> null, null, 10"),
+    Function("nullif", (X, Y), None, _nullif,
+             "Null if x equals y, otherwise x.", "nullif(n, 4) -> null, null, 10", repeats=True),
     Function("if", (TEST, SHARED, replace(SHARED, name="y", optional=True)), None, _if,
              "x if the condition is true, otherwise y or null.", "if(x > 0, n, 0) -> 0, 0, 10"),
     Function("greatest", (SHARED,), None, "greatest", "The greatest argument that is not null.",
@@ -242,7 +249,7 @@ _SCALAR = (
     Function("least", (SHARED,), None, "least", "The least argument that is not null.", "least(n, 5) -> 4, 4, 5",
              variadic=True),
     Function("now", (), TIMESTAMP, None, "The time at which the query started. Also `current_timestamp`.",
-             "least(now(), time) -> 1, 2, 4"),
+             "least(now(), time) -> 1, 2, 4", fallible=True),
     Function("date_bin", (WIDTH, _time("time"), _time("origin", optional=True)), TIMESTAMP, None,
              "The start of the [time window](table-queries.md#time-windows) that contains the time.",
              "date_bin(2ms, time) -> 0, 2, 4", fallible=True),
@@ -274,18 +281,24 @@ _AGGREGATE = (
     _aggregate("corr", _PAIR, DOUBLE, "corr", "Pearson correlation coefficient.", "corr(n, x) -> 0.945"),
     _aggregate("covar_pop", _PAIR, DOUBLE, "covar_pop", "Population covariance.", "covar_pop(n, x) -> 1.667"),
     _aggregate("covar_samp", _PAIR, DOUBLE, "covar_samp", "Sample covariance.", "covar_samp(n, x) -> 2.5"),
-    _aggregate("first", (X, _OPTIONAL_TIME), None, _by_time("min"),
-               "The earliest value that is not null; the least one if times are equal.", "first(s) -> 'pump'"),
-    _aggregate("last", (X, _OPTIONAL_TIME), None, _by_time("max"),
-               "The latest value that is not null; the greatest one if times are equal.", "last(s) -> 'Fan'"),
-    _aggregate("first_by", (X, Y, _OPTIONAL_TIME), None, _by_time("min"),
-               "x, even if null, in the row that `first(y)` takes.", "first_by(n, s) -> 4"),
-    _aggregate("last_by", (X, Y, _OPTIONAL_TIME), None, _by_time("max"),
-               "x, even if null, in the row that `last(y)` takes.", "last_by(s, time) -> null"),
-    _aggregate("min_by", (X, Y), None, _by_value("min"), "x, even if null, in the row with the least y.",
-               "min_by(s, x) -> 'pump'"),
-    _aggregate("max_by", (X, Y), None, _by_value("max"), "x, even if null, in the row with the greatest y.",
-               "max_by(time, x) -> 4"),
+    _aggregate("first", (X, _OPTIONAL_TIME), None, None,
+               "The earliest value that is not null; the least one if times are equal.", "first(s) -> 'pump'",
+               pick=_by_time("min")),
+    _aggregate("last", (X, _OPTIONAL_TIME), None, None,
+               "The latest value that is not null; the greatest one if times are equal.", "last(s) -> 'Fan'",
+               pick=_by_time("max")),
+    _aggregate("first_by", (X, Y, _OPTIONAL_TIME), None, None,
+               "x, even if null, in the row that `first(y)` takes.", "first_by(n, s) -> 4",
+               pick=_by_time("min")),
+    _aggregate("last_by", (X, Y, _OPTIONAL_TIME), None, None,
+               "x, even if null, in the row that `last(y)` takes.", "last_by(s, time) -> null",
+               pick=_by_time("max")),
+    _aggregate("min_by", (X, Y), None, None, "x, even if null, in the row with the least y.",
+               "min_by(s, x) -> 'pump'",
+               pick=_by_value("min")),
+    _aggregate("max_by", (X, Y), None, None, "x, even if null, in the row with the greatest y.",
+               "max_by(time, x) -> 4",
+               pick=_by_value("max")),
 )
 _WINDOW = (
     _window("row_number", (), INT64, "row_number", "Position in the partition, from 1.",

@@ -8,17 +8,19 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.expressions import Findings
 from iotdb_cluster.tables.select.operators import all_of
+from iotdb_cluster.tables.select.picks import select_with_picks
 from iotdb_cluster.tables.select.plans import WindowRead
 from iotdb_cluster.tables.select.pushdown import is_fully_pushed, push_aggregates, unmerged_columns
-from iotdb_cluster.tables.select.scopes import Ordering, Relation, Workspace
-from iotdb_cluster.tables.select.values import TIMESTAMP, Value, names_in, substituted
+from iotdb_cluster.tables.select.scopes import Ordering, Relation, Workspace, ascending
+from iotdb_cluster.tables.select.types import TIMESTAMP
+from iotdb_cluster.tables.select.values import Value, names_in, substituted
 
 GAP_FILL_WINDOWS_MAX = 10_000_000  # for each group
 
 
 def times_last(values: Sequence[Value]) -> list[Ordering]:
     """Return the order of groups for diff and FILL: by their other keys, then by time."""
-    return [Ordering(value.sql) for value in sorted(values, key=lambda value: value.type is TIMESTAMP)]
+    return [ascending(value) for value in sorted(values, key=lambda value: value.type is TIMESTAMP)]
 
 
 class Grouping:
@@ -44,21 +46,22 @@ class Grouping:
         """Return the FROM and WHERE clauses for the groups, given those for the input rows."""
         workspace, findings = self._workspace, self._findings
         pushed = None
-        if workspace.push_aggregates and not findings.differences and is_fully_pushed(self._source, conditions):
+        if workspace.push_aggregates and not findings.row_columns and is_fully_pushed(self._source, conditions):
             pushed = push_aggregates(workspace, self._source, self._keys, findings)
-        expressions, needs_grouping = pushed or (list(findings.aggregates), True)
-        columns = [f"{key} AS {name}" for key, name in self._names.items()]
-        columns += [
-            f"{sql} AS {aggregate.column.sql}"
-            for sql, aggregate in zip(expressions, findings.aggregates.values(), strict=True)
-        ]
-        sql = f"SELECT {', '.join(columns) or 'count(*)'} {body}"
+        aggregates = findings.aggregates.values()
+        expressions, needs_grouping = pushed or ([aggregate.pick or aggregate.sql for aggregate in aggregates], True)
+        columns = {aggregate.column.sql: sql for aggregate, sql in zip(aggregates, expressions, strict=True)}
         if self._keys and needs_grouping:
-            sql += f" GROUP BY {', '.join(str(index + 1) for index in range(len(self._keys)))}"
+            body += f" GROUP BY {', '.join(str(index + 1) for index in range(len(self._keys)))}"
+        sql = select_with_picks([f"{key} AS {name}" for key, name in self._names.items()], columns, body)
         if needs_grouping:
             workspace.note("merge partial aggregates" if pushed else "aggregate")
         body = f"FROM ({sql})" + ("" if having is None else f" WHERE {self.resolve(having.sql)}")
-        return self._gap_filled(body, conditions) if findings.gap_filled else body
+        if findings.gap_filled:
+            body = self._gap_filled(body, conditions)
+        for sql, column in findings.group_columns.items():
+            body = f"FROM (SELECT *, {self.resolve(sql)} AS {column.sql} {body})"
+        return body
 
     def window_read(self, values: Sequence[Value], order: Sequence[Ordering]) -> WindowRead | None:
         """Describe a query whose only clauses besides GROUP BY are this select list and order. Call it after `rows`."""
@@ -72,7 +75,11 @@ class Grouping:
             for aggregate in findings.aggregates.values()
         }
         selected = tuple(filter(None, [columns.get(value.sql) for value in values]))
-        if findings.gap_filled or len(selected) < len(values) or any(key != Ordering(window) for key in order):
+        if (
+            findings.gap_filled
+            or len(selected) < len(values)
+            or any(key != Ordering(window, TIMESTAMP) for key in order)
+        ):
             return None
         return WindowRead(selected, partials.time, partials.bins)
 

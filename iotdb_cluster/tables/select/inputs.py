@@ -18,7 +18,7 @@ from iotdb_cluster.tables.arrays import from_arrow, to_arrow
 from iotdb_cluster.tables.scans import AggregateScan, BatchCursor, DeviceList, LatestScan, RowScan, TableReader
 from iotdb_cluster.tables.select.engine import Connection, Input
 from iotdb_cluster.tables.select.plans import Partials, ScanPlan
-from iotdb_cluster.tables.select.values import BOOLEAN, INT64, STRING
+from iotdb_cluster.tables.select.types import BOOLEAN, INT64, STRING
 
 T = TypeVar("T")
 

@@ -15,7 +15,8 @@ from iotdb_cluster.tables.select.expressions import COMPARISONS, Compiler
 from iotdb_cluster.tables.select.operators import MIRRORED, all_of, comparable, compare
 from iotdb_cluster.tables.select.pushdown import push_condition
 from iotdb_cluster.tables.select.scopes import Field, Relation, Scope, only_field
-from iotdb_cluster.tables.select.values import INTEGERS, TIMESTAMP, Value, computed, names_in, unified
+from iotdb_cluster.tables.select.types import AS_DURATION, AS_TIME
+from iotdb_cluster.tables.select.values import Value, computed, names_in, unified
 
 _SIDES = {"": "INNER", "LEFT": "LEFT", "RIGHT": "RIGHT", "FULL": "FULL"}
 
@@ -62,7 +63,7 @@ def join(left: Relation, right: Relation, node: exp.Join, outer: Compiler) -> Re
     filtered = {"INNER": both.origins, "LEFT": right.origins, "RIGHT": left.origins, "FULL": {}}[side]
     preserved = {"INNER": both.origins, "LEFT": left.origins, "RIGHT": right.origins, "FULL": {}}[side]
     for test, value in tests if workspace.pushdown else ():
-        push_condition(test, value, filtered, both.origins)
+        push_condition(test, value, workspace, filtered, both.origins)
     sql = f"({left.sql} {side} JOIN {right.sql} ON {all_of([value for _, value in tests]).sql})"
     return Relation(sql, fields, both.order, preserved)
 
@@ -99,7 +100,7 @@ def _asof(left: Relation, right: Relation, node: exp.Join, side: str, compiler: 
         raise unsupported(f"ASOF {side} JOIN" if node.args.get("on") else "ASOF JOIN with USING")
     pairs = [_pair(test, left, right, compiler) for test in operands(node.args["on"], exp.And)]
     nearest = [pair for pair in pairs if pair.symbol != "="]
-    if len(nearest) != 1 or nearest[0].left.type not in (TIMESTAMP, *INTEGERS):
+    if len(nearest) != 1 or nearest[0].left.type not in AS_TIME:
         raise semantic_error("ASOF JOIN needs exactly one comparison of two times with <, <=, > or >=")
     tags = {name for name, origin in right.origins.items() if origin.column.category is Category.TAG}
     time = right.origins.get(nearest[0].right.sql)
@@ -109,14 +110,17 @@ def _asof(left: Relation, right: Relation, node: exp.Join, side: str, compiler: 
     else:
         # Several rows can share the nearest time. DuckDB would pick any one of them; IoTDB returns all.
         keys = [(compiler.workspace.new_column(None).sql, pair) for pair in pairs]
-        times = f"(SELECT DISTINCT {', '.join(f'{pair.right.sql} AS {key}' for key, pair in keys)} FROM {right.sql})"
+        rows = right.sql if right.scan is not None else f"{keys[0][0]}_rows"
+        times = f"(SELECT DISTINCT {', '.join(f'{pair.right.sql} AS {key}' for key, pair in keys)} FROM {rows})"
         conditions = " AND ".join(f"{pair.left.sql} {pair.symbol} {key}" for key, pair in keys)
         matches = " AND ".join(f"{key} = {pair.right.sql}" for key, pair in keys)
-        sql = f"(({left.sql} ASOF {side} JOIN {times} ON {conditions}) {side} JOIN {right.sql} ON {matches})"
+        sql = f"(({left.sql} ASOF {side} JOIN {times} ON {conditions}) {side} JOIN {rows} ON {matches})"
+        if right.scan is None:  # a table is read twice, but a subquery may contain further joins of this kind
+            sql = f"(WITH {rows} AS MATERIALIZED (SELECT * FROM {right.sql}) SELECT * FROM {sql})"
     if not node.args.get("tolerance"):
         return sql
     tolerance = compiler.value(node.args["tolerance"])
-    if side != "INNER" or tolerance.type not in INTEGERS:
+    if side != "INNER" or tolerance.type not in AS_DURATION:
         raise semantic_error("TOLERANCE needs an inner join and a duration")
     return f"(SELECT * FROM {sql} WHERE abs({nearest[0].left.sql} - {nearest[0].right.sql}) <= {tolerance.sql})"
 
@@ -129,7 +133,7 @@ def _pair(test: exp.Expr, left: Relation, right: Relation, compiler: Compiler) -
     symbol = COMPARISONS.get(type(test))
     if symbol is not None and symbol != "<>":
         sides = compiler.value(test.this), compiler.value(test.expression)
-        first, second = comparable(sides, compiler.workspace.calendar, "ASOF JOIN")
+        first, second = comparable(*sides, compiler.workspace.calendar, "ASOF JOIN")
         if is_of(first, left) and is_of(second, right):
             return _Pair(first, symbol, second)
         if is_of(second, left) and is_of(first, right):

@@ -7,11 +7,13 @@ durations.
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
 
 from iotdb_cluster.common.limits import STATEMENT_TOKENS_MAX
 from iotdb_cluster.runtime.cancellation import interruptible
+from iotdb_cluster.tables.ambiguous_dates import MISWRITTEN_DATE, check_offset, is_arithmetic
 from iotdb_cluster.tables.errors import syntax_error
 from iotdb_cluster.tables.select.errors import shortened, too_complex
 
@@ -31,6 +33,7 @@ _TOKEN = re.compile(
     |(?P<invalid>.)""",
     re.VERBOSE | re.IGNORECASE | re.DOTALL,
 )
+_INTEGER = re.compile("(?P<integer>[0-9]+)")
 _SLOT = re.compile(r""""(?>[^"]|"")*+"|'([0-9]+)'|\b([0-9]+)\b""")
 _EXPLAIN = re.compile(r"\s*EXPLAIN\b\s*(ANALYZE\b\s*(?:VERBOSE\b)?)?", re.IGNORECASE)
 _TABLE = re.compile(r"^\s*TABLE\b", re.IGNORECASE)
@@ -38,10 +41,14 @@ _UNCLOSED = {"'": "string", '"': "quoted name", "/": "comment"}
 
 
 class Literal(NamedTuple):
-    """`kind` is the name of a group of `_TOKEN`, and `text` is as written."""
+    """`kind` is the name of a group of `_TOKEN`, and `text` is as written.
+
+    If an integer continues arithmetic that looks like a date, `miswritten_date` is the text of that arithmetic.
+    """
 
     kind: str
     text: str
+    miswritten_date: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,12 +71,24 @@ class Statement:
         return shortened(_SLOT.sub(literal, shape))
 
 
+def _tokens(text: str) -> Iterator[re.Match[str]]:
+    position, previous = 0, ""
+    while token := _TOKEN.match(text, position):
+        if token.lastgroup == "time":
+            check_offset(text, *token.span())
+            if is_arithmetic(text, *token.span(), previous):
+                token = _INTEGER.match(text, position) or token
+        yield token
+        position, previous = token.end(), previous if token.lastgroup == "space" else token[0]
+
+
 def split_statement(text: str) -> Statement:
     """Raises CallerError for text that is not a sequence of tokens."""
     pieces: list[str] = []
     literals: list[Literal] = []
     pushdown = True
-    for token in interruptible(_TOKEN.finditer(text)):
+    date: re.Match[str] | None = None
+    for token in interruptible(_tokens(text)):
         kind = token.lastgroup or ""
         if kind in ("word", "symbol"):
             pieces.append(token[0])
@@ -81,7 +100,11 @@ def split_statement(text: str) -> Statement:
             raise syntax_error(f"{problem} at: {shortened(text[token.start() :])}")
         else:
             pieces.append(f" '{len(literals)}'" if kind == "string" else f" {len(literals)} ")
-            literals.append(Literal(kind, token[0]))
+            if date is not None and token.start() < date.end():
+                literals.append(Literal(kind, token[0], date[0]))
+            else:
+                literals.append(Literal(kind, token[0]))
+                date = MISWRITTEN_DATE.match(text, token.start()) if kind == "integer" else None
         if len(pieces) > 2 * STATEMENT_TOKENS_MAX:  # spaces count too
             raise too_complex()
     shape = "".join(pieces).rstrip("; ")

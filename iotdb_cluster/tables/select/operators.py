@@ -1,39 +1,44 @@
-"""Arithmetic, comparisons and logic: their types, their SQL, and the facts that conditions imply."""
+"""Comparisons and logic: their types, their SQL, and the facts that conditions imply."""
 
 from __future__ import annotations
 
 import math
-import operator
 import re
+import struct
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import TypeVar
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.tables.errors import TableStatus, semantic_error, table_error
-from iotdb_cluster.tables.select.casts import cast
-from iotdb_cluster.tables.select.times import Calendar, floor_mod
-from iotdb_cluster.tables.select.values import (
+from iotdb_cluster.tables.ambiguous_dates import ambiguous_date
+from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.select.casts import coerced
+from iotdb_cluster.tables.select.times import Calendar
+from iotdb_cluster.tables.select.types import (
     BOOLEAN,
     DATE,
+    DOUBLE,
+    FLOAT,
     FLOATS,
-    INT32,
     INT64,
-    INTEGERS,
-    NO_FACTS,
     NUMBERS,
     STRING,
     TEXTS,
     TIMESTAMP,
+    Type,
+    client_type,
+    type_name,
+)
+from iotdb_cluster.tables.select.values import (
+    NO_FACTS,
     Facts,
     Value,
-    common_type,
+    bind,
     computed,
     condition,
     constant,
-    fits,
+    once,
     text_sql,
-    type_name,
     unified,
     widened,
 )
@@ -41,77 +46,74 @@ from iotdb_cluster.tables.select.values import (
 Bound = TypeVar("Bound", int, float)
 MIRRORED = {"=": "=", "<>": "<>", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 BOUND_MAX = 1e30  # larger constants give no bounds, which must be finite as FLOAT
-_FOLDED = {"+": operator.add, "-": operator.sub, "*": operator.mul}
+LOOKUP_CANDIDATES_MIN = 10
+FLOAT_OVERFLOW = 2.0**128 - 2.0**103  # the least DOUBLE that rounds to an infinite FLOAT
 
 
-def arithmetic(symbol: str, left: Value, right: Value, calendar: Calendar) -> Value:
-    if symbol == "+" and (left.months or (right.type is DATE and left.type in INTEGERS)):
-        left, right = right, left
-    if left.months or right.months:
-        return _with_months(symbol, left, right, calendar)
-    if left.type is DATE and symbol in "+-" and right.type in INTEGERS:
-        return computed(f"{left.sql} {symbol} CAST({right.sql} AS INTEGER)", DATE)
-    if not {left.type, right.type} <= {*NUMBERS, TIMESTAMP, None}:
-        raise semantic_error(f"cannot apply {symbol} to {type_name(left.type)} and {type_name(right.type)}")
-    kind = common_type((left.type, right.type), symbol) or INT32
-    is_shift = symbol in "+-" and left.type is not right.type and (symbol == "+" or left.type is TIMESTAMP)
-    if kind is TIMESTAMP and not is_shift:
-        kind = INT64
-    if kind not in FLOATS and symbol in _FOLDED and None not in (left.constant, right.constant):
-        number = _FOLDED[symbol](left.constant, right.constant)
-        if not fits(number, kind):
-            message = f"{left.constant} {symbol} {right.constant} overflows {kind.name}"
-            raise table_error(TableStatus.NUMERIC_OVERFLOW, message)
-        return constant(number, kind)
-    symbol = "//" if symbol == "/" and kind not in FLOATS else symbol
-    return computed(f"{widened(left, kind).sql} {symbol} {widened(right, kind).sql}", kind)
+def comparable(left: Value, right: Value, calendar: Calendar, context: str) -> tuple[Value, Value]:
+    """Convert the sides of a comparison to one type. The conversions depend only on their types."""
+    first, second = unified((_adapted(left, right.type, calendar), _adapted(right, left.type, calendar)), context)
+    return first, second
 
 
-def _with_months(symbol: str, time: Value, duration: Value, calendar: Calendar) -> Value:
-    if symbol not in "+-" or time.months or time.type not in (TIMESTAMP, *INTEGERS):
-        raise semantic_error("a duration in months or years can only be added to or subtracted from a timestamp")
-    months = duration.months if symbol == "+" else -duration.months
-    time = widened(time, TIMESTAMP)
-    if time.constant is not None:
-        moved = constant(calendar.add_months(time.constant, months), TIMESTAMP)
-    else:
-        sql = calendar.instant(f"({calendar.local(time.sql)} + to_months({months}))")
-        moved = computed(f"{sql} + {floor_mod(time.sql, 1000)}" if calendar.precision == "ns" else sql, TIMESTAMP)
-    return arithmetic(symbol, moved, constant(duration.constant, INT64), calendar)
-
-
-def negative(value: Value) -> Value:
-    if value.type not in (*NUMBERS, TIMESTAMP, None):
-        raise semantic_error(f"cannot apply - to {type_name(value.type)}")
-    kind = value.type or INT32
-    if value.constant is not None and (kind in FLOATS or fits(-value.constant, kind)):
-        return constant(-value.constant, kind)
-    return computed(f"-{widened(value, kind).sql}", kind)
-
-
-def comparable(values: Sequence[Value], calendar: Calendar, context: str) -> list[Value]:
-    """Convert values to one type. A string literal stands for a date or time if it is compared with one."""
-    for kind in (TIMESTAMP, DATE):
-        if any(value.type is kind for value in values):
-            values = [
-                cast(value, kind, calendar) if value.constant is not None and value.type in (STRING, DATE) else value
-                for value in values
-            ]
-    return unified(values, context)
+def _adapted(value: Value, other: Type, calendar: Calendar) -> Value:
+    """Apply the conversions that only comparisons make."""
+    if value.ambiguous_text and value.type is TIMESTAMP and other in NUMBERS:
+        raise ambiguous_date(value.ambiguous_text)
+    if value.type in (*TEXTS, DATE) and other in (TIMESTAMP, DATE):
+        return coerced(value, client_type(other), calendar)
+    if value.type is not DOUBLE or other is not FLOAT:
+        return value
+    # The DOUBLE is rounded as INSERT would round it, so that a FLOAT equals the number that was stored in it.
+    if value.constant is not None and abs(value.constant) < FLOAT_OVERFLOW:
+        return constant(struct.unpack("f", struct.pack("f", value.constant))[0], FLOAT)
+    rounded = bind("coalesce(CAST(TRY_CAST(v AS FLOAT) AS DOUBLE), v)", v=value.sql)
+    return Value(f"({rounded})", DOUBLE, is_repeatable=value.is_repeatable)
 
 
 def compare(symbol: str, left: Value, right: Value, calendar: Calendar) -> Value:
     if left.constant is not None and right.constant is None:
         symbol, left, right = MIRRORED[symbol], right, left
     larger = left if symbol[0] == ">" else right
-    may_be_nan = larger.type in FLOATS and larger.constant is None and "SELECT" not in larger.sql
+    may_be_nan = symbol not in ("=", "<>") and larger.type in FLOATS and larger.constant is None
     bounds = _bounds(symbol, left, right)
-    left, right = comparable((left, right), calendar, f"the comparison {symbol}")
-    sql = f"{left.sql} {symbol} {right.sql}"
-    if may_be_nan and symbol not in ("=", "<>"):  # DuckDB orders NaN above all numbers
-        sql += f" AND NOT isnan({larger.sql})"
+    left, right = comparable(left, right, calendar, f"the comparison {symbol}")
+
+    def without_nan(first: Value, second: Value) -> str:  # DuckDB orders NaN above all numbers
+        high, low = (first, second) if symbol[0] == ">" else (second, first)
+        unknown = f" OR {low.sql} IS NULL" if low.constant is None else ""
+        return f"{first.sql} {symbol} {second.sql} AND (NOT isnan({high.sql}){unknown})"
+
+    sql = once((left, right), without_nan) if may_be_nan else f"{left.sql} {symbol} {right.sql}"
     facts = _comparison_facts(symbol, left, right)
     return computed(sql, BOOLEAN, replace(facts, bounds=bounds) if bounds else facts)
+
+
+def between(value: Value, low: Value, high: Value, calendar: Calendar) -> Value:
+    def both(subject: Value, start: Value, end: Value) -> Value:
+        return all_of((compare(">=", subject, start, calendar), compare("<=", subject, end, calendar)))
+
+    if value.is_repeatable:
+        return both(value, low, high)
+    if all(side.type is TIMESTAMP for side in (value, low, high)):  # DuckDB can use this form for a range join
+        return computed(f"{value.sql} BETWEEN {low.sql} AND {high.sql}", BOOLEAN)
+    return computed(once((value, low, high), lambda *sides: both(*sides).sql), BOOLEAN)
+
+
+def quantified(symbol: str, is_all: bool, value: Value, column: Value, relation: str, calendar: Calendar) -> Value:
+    """Compare a value with ALL or ANY of the rows of a subquery."""
+    value, column = comparable(value, column, calendar, "a comparison with a subquery")
+    if symbol in ("=", "<>") or value.type not in FLOATS:
+        quantifier = "ALL" if is_all else "ANY"
+        return computed(f"{value.sql} {symbol} {quantifier} (SELECT {column.sql} FROM {relation})", BOOLEAN)
+    # One row decides. NaN fails every comparison and sorts last, so max() finds it for ALL and min() avoids it for ANY.
+    sign = "-" * (symbol[0] == "<")
+    deciding = f"{sign}{'max' if is_all else 'min'}({sign}{column.sql})"
+    summary = f"(SELECT row(count(*), count({column.sql}), {deciding}) FROM {relation})"
+    left, right = (Value(sql, value.type, is_repeatable=True) for sql in ("v", "s[3]"))
+    test = f"{compare(symbol, left, right, calendar).sql} {'AND' if is_all else 'OR'}"
+    body = f"CASE WHEN s[1] = 0 THEN {is_all} ELSE {test} CASE WHEN s[1] = s[2] THEN {is_all} END END"
+    return computed(bind(body, v=value.sql, s=summary), BOOLEAN)
 
 
 def _bounds(symbol: str, column: Value, other: Value) -> dict[str, tuple[float, float]]:
@@ -146,7 +148,25 @@ def _comparison_facts(symbol: str, column: Value, other: Value) -> Facts:
 
 
 def is_in(value: Value, candidates: Sequence[Value], calendar: Calendar) -> Value:
-    value, *candidates = comparable((value, *candidates), calendar, "IN")
+    """Compare a value with each candidate as `=` does."""
+
+    def lists(subject: Value, *others: Value) -> list[Value]:
+        by_conversion: dict[str, tuple[Value, list[Value]]] = {}
+        for other in others:
+            converted, candidate = comparable(subject, other, calendar, "IN")
+            by_conversion.setdefault(converted.sql, (converted, []))[1].append(candidate)
+        return [_in_list(*pair) for pair in by_conversion.values()]
+
+    # DuckDB copies the value for each candidate, unless it can look the value up among many constants.
+    is_lookup = len(candidates) >= LOOKUP_CANDIDATES_MIN and all(each.constant is not None for each in candidates)
+    if value.is_repeatable or is_lookup:
+        tests = lists(value, *candidates)
+        if len(tests) == 1 or value.is_repeatable:
+            return tests[0] if len(tests) == 1 else any_of(tests)
+    return computed(once((value, *candidates), lambda *values: any_of(lists(*values)).sql), BOOLEAN)
+
+
+def _in_list(value: Value, candidates: Sequence[Value]) -> Value:
     constants, facts = [candidate.constant for candidate in candidates], NO_FACTS
     if value.is_column and None not in constants:
         if value.type in TEXTS:

@@ -13,12 +13,15 @@ from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.select.calls import Call
+from iotdb_cluster.tables.select.constants import literal_of
 from iotdb_cluster.tables.select.expressions import COMPARISONS, Aggregate, Findings
-from iotdb_cluster.tables.select.functions import extreme_of, function_named, picked
+from iotdb_cluster.tables.select.functions import extreme_of, function_named
 from iotdb_cluster.tables.select.operators import narrow_bounds
+from iotdb_cluster.tables.select.picks import Pick
 from iotdb_cluster.tables.select.plans import DeviceTest, Partials, ScanPlan
 from iotdb_cluster.tables.select.scopes import Ordering, Origin, Relation, Workspace
-from iotdb_cluster.tables.select.values import DATE, FLOATS, NUMBERS, SQL_TYPES, TIMESTAMP, Value, names_in
+from iotdb_cluster.tables.select.types import DATE, FLOATS, NUMBERS, SQL_TYPES, TIMESTAMP
+from iotdb_cluster.tables.select.values import Value, names_in
 
 ROWS_EACH_MAX = 100_000  # a larger LIMIT is not pushed down
 BOUNDED_FIELDS_MAX = 16  # of one scan
@@ -29,12 +32,15 @@ _INFALLIBLE = (
     *(exp.And, exp.Or, exp.Not, exp.Paren, exp.Column, exp.Identifier, exp.Literal, exp.Null, exp.Boolean),
     *(exp.In, exp.Is, exp.Between, exp.Like, exp.Escape, exp.NullSafeEQ, exp.NullSafeNEQ, exp.Case, exp.If),
 )
-_QUOTIENT = re.compile(r"(\w+)(?: / (\w+))?")
 _INPUT = re.compile(r"\binput[0-9]+\b")
 
 
 def push_condition(
-    node: exp.Expr | None, test: Value, origins: Mapping[str, Origin], others: Mapping[str, Origin] | None = None
+    node: exp.Expr | None,
+    test: Value,
+    workspace: Workspace,
+    origins: Mapping[str, Origin],
+    others: Mapping[str, Origin] | None = None,
 ) -> None:
     """Narrow the scans in `origins` to the rows that can satisfy a condition. `others` only supply time ranges."""
     facts = test.facts
@@ -56,12 +62,14 @@ def push_condition(
     names = names_in(test.sql)
     if node is not None and names and not facts.exact and is_per_device(test.sql, origins):
         scans = {origins[name].scan for name in names}
-        if len(scans) == 1 and all(map(_is_infallible, node.walk())):
+        if len(scans) == 1 and all(_is_infallible(part, workspace) for part in node.walk()):
             labels = {name: origins[name].column.name for name in names}
             scans.pop().device_tests.append(DeviceTest(test.sql, labels, node))
 
 
-def _is_infallible(node: exp.Expr) -> bool:
+def _is_infallible(node: exp.Expr, workspace: Workspace) -> bool:
+    if (literal := literal_of(node, workspace)) is not None:
+        return literal.kind not in ("time", "typed")  # a tag is parsed if it is compared with a time
     if isinstance(node, exp.Anonymous):
         function = function_named(node.name)
         return function is not None and not function.fallible
@@ -92,12 +100,12 @@ def push_limit(source: Relation, order: Sequence[Ordering], rows: int) -> None:
     key = next((key for key in order if not is_per_device(key.sql, source.origins)), None)
     origin = None if key is None else source.origins.get(key.sql)
     if source.scan is not None and rows <= ROWS_EACH_MAX and (key is None or (origin is not None and origin.is_time)):
-        source.scan.rows_each = max(rows, 1) * (-1 if key is not None and "DESC" in key.direction else 1)
+        source.scan.rows_each = max(rows, 1) * (-1 if key is not None and key.descending else 1)
 
 
 def push_aggregates(
     workspace: Workspace, source: Relation, keys: Sequence[Value], findings: Findings
-) -> tuple[list[str], bool] | None:
+) -> tuple[list[str | Pick], bool] | None:
     """Make the scan return partial aggregates, if they can answer the query.
 
     Return the SQL that merges them for each of `findings.aggregates`, and whether the rows must still be grouped.
@@ -114,7 +122,7 @@ def push_aggregates(
     needs_grouping = not keys or any(by_device) or not tags <= {key.sql for key in keys}
     merger = _Merger(workspace, origins, Partials(time, windows[0] if windows else None), needs_grouping)
     merged = [
-        aggregate.sql if unchanged else merger.merged(aggregate)
+        (aggregate.pick or aggregate.sql) if unchanged else merger.merged(aggregate)
         for aggregate, unchanged in zip(aggregates, by_device, strict=True)
     ]
     if None in merged:
@@ -122,16 +130,19 @@ def push_aggregates(
     partials = scan.partials = merger.partials
     only_last = all(column.startswith("last_") for column in partials.columns.values())
     partials.latest = only_last and not windows and scan.high == INT64_MAX
-    return [f"({sql})" for sql in merged], needs_grouping
+    return list(filter(None, merged)), needs_grouping
 
 
 def unmerged_columns(
     workspace: Workspace, source: Relation, partials: Partials, aggregate: Aggregate
 ) -> tuple[str, str | None] | None:
     """Return the scan's column, and any divisor, that give a pushed aggregate's value for a group of one row."""
-    sql = _Merger(workspace, source.origins, partials, grouped=False).merged(aggregate)
-    match = _QUOTIENT.fullmatch(sql or "")
-    return (match[1], match[2]) if match and match[1] in partials.columns else None
+    merger = _Merger(workspace, source.origins, partials, grouped=False)
+    if aggregate.name == "avg":
+        total, count = (str(merger.merged(replace(aggregate, name=name))) for name in ("sum", "count"))
+        return (total, count) if total in partials.columns else None
+    column = merger.merged(aggregate)
+    return (column, None) if isinstance(column, str) and column in partials.columns else None
 
 
 def _ignores_repeats(aggregate: Aggregate, origins: Mapping[str, Origin]) -> bool:
@@ -148,7 +159,7 @@ class _Merger:
         self._workspace, self._origins, self._grouped = workspace, origins, grouped
         self._names = {part: name for name, part in partials.columns.items()}
 
-    def merged(self, aggregate: Aggregate) -> str | None:
+    def merged(self, aggregate: Aggregate) -> str | Pick | None:
         name, call = aggregate.name, aggregate.call
         if call.distinct or call.filter:
             return None
@@ -186,7 +197,7 @@ class _Merger:
             return None
         return f"CAST(coalesce(sum({count}), 0) AS BIGINT)" if self._grouped else count
 
-    def _end(self, end: str, value: Value, by: Value, call: Call) -> str | None:
+    def _end(self, end: str, value: Value, by: Value, call: Call) -> str | Pick | None:
         """Return `value` in the first or last row in which `by` is not null."""
         if self._category(by) is Category.FIELD:
             time, key = self._column(f"{end}_time", by, Needs.ENDS), self._column(end, by, Needs.ENDS)
@@ -209,7 +220,7 @@ class _Merger:
         else:
             return None
         if self._grouped:
-            return picked(call, "min" if end == "first" else "max", result, time, key)
+            return call.pick("min" if end == "first" else "max", result, time, key)
         return result if result == key else f"CASE WHEN {key} IS NOT NULL THEN {result} END"
 
     def _category(self, value: Value) -> Category | None:

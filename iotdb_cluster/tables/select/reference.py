@@ -4,7 +4,15 @@ from __future__ import annotations
 
 from iotdb_cluster.tables.select.calls import Function, Kind, Parameter
 from iotdb_cluster.tables.select.functions import FUNCTIONS
-from iotdb_cluster.tables.select.values import INTEGERS, NUMBERS, TEXTS, TIMESTAMP
+from iotdb_cluster.tables.select.types import (
+    AS_DURATION,
+    AS_NUMBER,
+    AS_TIME,
+    INTEGERS,
+    TEXTS,
+    Type,
+    type_name,
+)
 
 _INTRODUCTION = """\
 # Functions in table queries
@@ -22,10 +30,18 @@ operators, `CAST` and `EXTRACT`. The examples use this table; their results are 
 _SECTIONS = {
     Kind.SCALAR: "Unless stated otherwise, the result is null if an argument is null.",
     Kind.AGGREGATE: "They skip nulls. Without any value, counts are 0 and all other results are null. All accept "
-    "`DISTINCT`, `FILTER (WHERE ...)` and `OVER`. The `time` argument defaults to the time column.",
+    "`DISTINCT`, `FILTER (WHERE ...)` and `OVER`. The `time` argument defaults to the time column. If "
+    "several rows tie, all `_by` functions of one SELECT that rank them in the same way take the same row.",
     Kind.WINDOW: "They need `OVER`. `lag`, `lead` and the three `_value` functions accept `IGNORE NULLS`.",
 }
-_TYPE_GROUPS = {(): "any", NUMBERS: "number", INTEGERS: "integer", TEXTS: "string", (TIMESTAMP, *INTEGERS): "TIMESTAMP"}
+_TYPE_GROUPS: dict[tuple[Type, ...], str] = {
+    (): "any",
+    AS_NUMBER: "number",
+    INTEGERS: "integer",
+    TEXTS: "string",
+    AS_TIME: "TIMESTAMP",
+    AS_DURATION: "duration",
+}
 
 
 def reference_page() -> str:
@@ -45,4 +61,4 @@ def _row(function: Function) -> str:
 
 
 def _types(parameter: Parameter) -> str:
-    return _TYPE_GROUPS.get(parameter.accepts) or ", ".join(kind.name for kind in parameter.accepts)
+    return _TYPE_GROUPS.get(parameter.accepts) or ", ".join(map(type_name, parameter.accepts))

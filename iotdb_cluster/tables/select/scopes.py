@@ -15,7 +15,8 @@ from iotdb_cluster.tables.select.errors import shortened
 from iotdb_cluster.tables.select.literals import Statement
 from iotdb_cluster.tables.select.plans import DirectRead, ScanPlan, WindowRead
 from iotdb_cluster.tables.select.times import Calendar
-from iotdb_cluster.tables.select.values import NULL, Type, Value
+from iotdb_cluster.tables.select.types import Type
+from iotdb_cluster.tables.select.values import Value, column_value
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,14 +37,21 @@ class Field:
 
 
 class Ordering(NamedTuple):
-    """A sort key. Nulls come last unless `direction` says otherwise."""
+    """A sort key."""
 
     sql: str
-    direction: str = ""
+    type: Type
+    descending: bool = False
+    nulls_first: bool = False
+
+
+def ascending(value: Value) -> Ordering:
+    return Ordering(value.sql, value.type)
 
 
 def order_by(keys: Sequence[Ordering]) -> str:
-    terms = [key.sql + key.direction for key in keys if key.sql != NULL.sql]  # DuckDB refuses a bare NULL
+    typed = [key for key in keys if key.type is not None]  # DuckDB refuses a bare NULL
+    terms = [key.sql + " DESC" * key.descending + " NULLS FIRST" * key.nulls_first for key in typed]
     return " ORDER BY " + ", ".join(terms) if terms else ""
 
 
@@ -138,11 +146,12 @@ class Workspace:
     scans: list[ScanPlan] = field(default_factory=list)
     definitions: dict[str, str] = field(default_factory=dict)
     operations: dict[str, None] = field(default_factory=dict)
+    computing_selects: int = 0  # those with an expression in their select list
     _columns: int = 0
 
     def new_column(self, kind: Type) -> Value:
         self._columns += 1
-        return Value(f"c{self._columns}", kind)
+        return column_value(f"c{self._columns}", kind)
 
     def note(self, operation: str) -> None:
         self.operations[operation] = None

@@ -16,11 +16,24 @@ from iotdb_cluster.tables.select.expressions import Compiler, Findings, calls_in
 from iotdb_cluster.tables.select.fill import filled
 from iotdb_cluster.tables.select.grouping import Grouping, times_last
 from iotdb_cluster.tables.select.operators import all_of
+from iotdb_cluster.tables.select.picks import Pick, Ranking, select_with_picks
 from iotdb_cluster.tables.select.plans import DirectRead, WindowRead
 from iotdb_cluster.tables.select.pushdown import is_enforced, is_fully_pushed, is_per_device, push_condition, push_limit
-from iotdb_cluster.tables.select.scopes import Field, Ordering, Relation, Scope, only_field, order_by, qualifier_of
+from iotdb_cluster.tables.select.scopes import (
+    Field,
+    Ordering,
+    Relation,
+    Scope,
+    only_field,
+    order_by,
+    qualifier_of,
+)
 from iotdb_cluster.tables.select.values import Value, names_in, substituted
-from iotdb_cluster.tables.select.windows import direction_of, named_windows
+from iotdb_cluster.tables.select.windows import named_windows, ordering
+
+# DuckDB moves a condition into a subquery by copying the expressions of its columns, which is exponential in a chain of
+# subqueries. Beyond this many, OFFSET 0 prevents that.
+INLINED_SELECTS_MAX = 2
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,8 +62,9 @@ class Select:
         self._rows = replace(outer, scope=scope, findings=self._findings, order=source.order)
         self._distinct = isinstance(node, exp.Select) and bool(node.args.get("distinct"))
         self._conditions: list[Value] = []
-        self._added: set[str] = set()  # the differences that the rows already have
-        self._is_unfiltered = False  # the scan applies all of WHERE, and there is no HAVING
+        self._added: set[str] = set()  # the computed columns that the rows already have
+        self._is_unfiltered = True  # the scan applies all of WHERE, and there is no HAVING
+        self._is_barrier = False
 
     def translate(self) -> Relation:
         node = self._node
@@ -65,17 +79,20 @@ class Select:
         order = self._order(fields, compiler)
         having = node.args.get("having")
         test = None if having is None else replace(compiler, clause="HAVING", windows=None).condition(having.this)
-        body = self._with_differences(body)
-        self._is_unfiltered = body == f"FROM {self._source.sql}" and test is None
+        body = self._with_row_columns(body)
+        self._is_unfiltered &= test is None and not self._added
+        if not all(field.value.is_column for field in fields):
+            self._workspace.computing_selects += 1
+            self._is_barrier = self._workspace.computing_selects > INLINED_SELECTS_MAX and self._source.scan is None
         if grouping is not None:
             body = grouping.rows(body, self._conditions, test)
             fields = [
                 Field(field.label, Value(grouping.resolve(field.value.sql), field.value.type)) for field in fields
             ]
-            order = [Ordering(grouping.resolve(key.sql), key.direction) for key in order]
+            order = [key._replace(sql=grouping.resolve(key.sql)) for key in order]
         elif self._findings.gap_filled:
             raise semantic_error("date_bin_gapfill must be a key of GROUP BY")
-        return self._result(body, fields, order, grouping)
+        return self._result(self._with_window_picks(body, grouping), fields, order, grouping)
 
     def _items(self) -> list[_Item]:
         nodes = self._node.expressions if isinstance(self._node, exp.Select) else [exp.Star()]
@@ -111,21 +128,30 @@ class Select:
         pushed = tests
         if any(function.name == "diff" for function, _ in calls_in(where)):  # it sees all rows of the selected devices
             pushed = [(node, test) for node, test in tests if is_per_device(test.sql, source.origins)]
-            body = self._with_differences(f"{body} WHERE {all_of([test for _, test in pushed]).sql}")
+            body = self._with_row_columns(f"{body} WHERE {all_of([test for _, test in pushed]).sql}")
         enforced = set()
         for node, test in pushed if self._workspace.pushdown else ():
-            push_condition(node, test, source.origins)
+            push_condition(node, test, self._workspace, source.origins)
             if is_enforced(test, source.origins):
                 enforced.add(test.sql)
         remaining = [test for test in self._conditions if test.sql not in enforced]
+        self._is_unfiltered = not remaining
         return f"{body} WHERE {all_of(remaining).sql}" if remaining else body
 
-    def _with_differences(self, body: str) -> str:
-        for sql, name in self._findings.differences.items():
-            if name not in self._added:
-                self._added.add(name)
-                body = f"FROM (SELECT *, {sql} AS {name} {body})"
+    def _with_row_columns(self, body: str) -> str:
+        for sql, column in self._findings.row_columns.items():
+            if column.sql not in self._added:
+                self._added.add(column.sql)
+                body = f"FROM (SELECT *, {sql} AS {column.sql} {body})"
         return body
+
+    def _with_window_picks(self, body: str, grouping: Grouping | None) -> str:
+        resolve = str if grouping is None else grouping.resolve
+        picks = {
+            column.sql: Pick(Ranking(side, tuple(map(resolve, keys)), resolve(where), resolve(over)), resolve(value))
+            for ((side, keys, where, over), value), column in self._findings.window_picks.items()
+        }
+        return f"FROM ({select_with_picks(['*'], picks, body)})" if picks else body
 
     def _grouping(self, items: Sequence[_Item]) -> Grouping | None:
         node, group = self._node, self._node.args.get("group")
@@ -175,7 +201,7 @@ class Select:
             value = (
                 compiler.value(key.this) if number is None else fields[position(number, len(fields), "ORDER BY")].value
             )
-            order.append(Ordering(value.sql, direction_of(key)))
+            order.append(ordering(key, value))
         return order
 
     def _count(self, clause: str) -> int | None:
@@ -214,18 +240,20 @@ class Select:
         names = {sql: name for name, sql in reversed(outputs.items())}
         if self._distinct:
             self._check_distinct(order, names)
-            row_order = [Ordering(outputs[key.sql]) for key in times_last(columns)]
+            row_order = [key._replace(sql=outputs[key.sql]) for key in times_last(columns)]
         kept_order = []
         for key in (order or row_order) if self._keeps_order else ():
             if key.sql not in names:
                 names[key.sql] = workspace.new_column(None).sql
                 outputs[names[key.sql]] = key.sql
-            kept_order.append(Ordering(names[key.sql], key.direction))
+            kept_order.append(key._replace(sql=names[key.sql]))
         if self._derived and not self._distinct:
             workspace.definitions.update(outputs)
         sql = f"SELECT {'DISTINCT ' * self._distinct}{', '.join(f'{sql} AS {name}' for name, sql in outputs.items())} "
-        sql += body + order_by([Ordering(names.get(key.sql, key.sql), key.direction) for key in order])
-        sql += ("" if limit is None else f" LIMIT {limit}") + (f" OFFSET {offset}" if offset else "")
+        sql += body + order_by([key._replace(sql=names.get(key.sql, key.sql)) for key in order])
+        sql += ("" if limit is None else f" LIMIT {limit}") + (
+            f" OFFSET {offset or 0}" if offset or self._is_barrier else ""
+        )
         is_transparent = is_plain and limit is None and not offset
         origins = {
             name: source.origins[sql] for name, sql in outputs.items() if is_transparent and sql in source.origins
@@ -247,7 +275,7 @@ class Select:
         if grouping is not None:
             return grouping.window_read(values, order)
         by_time = (
-            len(order) == 1 and not order[0].direction and order[0].sql in origins and origins[order[0].sql].is_time
+            len(order) == 1 and not order[0].descending and order[0].sql in origins and origins[order[0].sql].is_time
         )
         if (order and not by_time) or not all(value.sql in origins for value in values):
             return None
@@ -271,5 +299,5 @@ class Select:
         results = [new_column(value.type) for value in values]
         columns = ", ".join(f"{sql} AS {column.sql}" for sql, column in zip(expressions, results, strict=True))
         names = {value.sql: result.sql for value, result in zip(values, results, strict=True) if names_in(value.sql)}
-        order = [Ordering(substituted(key.sql, names), key.direction) for key in order]
+        order = [key._replace(sql=substituted(key.sql, names)) for key in order]
         return f"FROM (SELECT *, {columns} {body})", results, order, row_order

@@ -11,7 +11,7 @@ from zoneinfo import ZoneInfo
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.sql.times import ParseContext, time_of
 from iotdb_cluster.tables.errors import semantic_error
-from iotdb_cluster.tables.select.values import text_sql
+from iotdb_cluster.tables.select.values import bind, text_sql
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _NO_SECONDS = re.compile(r"(?<=[Tt ][0-9]{2}:[0-9]{2})(?!:)")
@@ -26,7 +26,7 @@ def floor_mod(sql: str, divisor: int) -> str:
 
 
 def floor_div(sql: str, divisor: int) -> str:
-    return sql if divisor == 1 else f"(({sql} - {floor_mod(sql, divisor)}) // {divisor})"
+    return bind(f"n // {divisor} - CAST(n % {divisor} < 0 AS BIGINT)", n=sql)
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,15 +49,23 @@ class Calendar:
             raise semantic_error(f"the date {text} does not exist")
         return timestamp
 
-    def add_months(self, timestamp: int, months: int) -> int:
+    def add_months(self, timestamp: int, months: int) -> int | None:
+        """Return the same local time some months later, or None outside the years 1 to 9999."""
         seconds, fraction = divmod(timestamp, self.per_second)
         try:
             local = (_EPOCH + timedelta(seconds=seconds)).astimezone(self.zone)
             year, month = divmod(local.year * 12 + local.month - 1 + months, 12)
             moved = local.replace(year=year, month=month + 1, day=min(local.day, monthrange(year, month + 1)[1]))
         except (OverflowError, ValueError):
-            raise semantic_error("months can only be added within the years 1 to 9999") from None
-        return (moved - _EPOCH) // timedelta(seconds=1) * self.per_second + fraction
+            return None
+        return (moved.replace(fold=0) - _EPOCH) // timedelta(seconds=1) * self.per_second + fraction
+
+    def months_later(self, timestamp: str, months: int) -> str:
+        """Return SQL for `add_months`."""
+        if self.precision != "ns":
+            return self.instant(f"{self.local(timestamp)} + to_months({months})")
+        moved = self.instant(f"{self.local('t')} + to_months({months})")
+        return bind(f"{moved} + {floor_mod('t', 1000)}", t=timestamp)
 
     def local(self, timestamp: str) -> str:
         """Return SQL for the wall-clock time of a timestamp, as DuckDB's TIMESTAMP in microseconds."""
@@ -67,10 +75,14 @@ class Calendar:
         return f"make_timestamp({micros} + {self._offset})"
 
     def instant(self, local: str) -> str:
-        """Return SQL for the inverse of `local`."""
-        if isinstance(self.zone, ZoneInfo):
-            return self.from_micros(f"epoch_us(timezone({text_sql(self.zone.key)}, {local}))")
-        return self.from_micros(f"(epoch_us({local}) - {self._offset})")
+        """Return SQL for the inverse of `local`. A time that occurs twice is the earlier one, as in `parse`."""
+        if not isinstance(self.zone, ZoneInfo):
+            return self.from_micros(f"(epoch_us({local}) - {self._offset})")
+        # DuckDB takes the later one, so the offset of the day before is tried first.
+        zone = text_sql(self.zone.key)
+        choice = f"CASE WHEN timezone({zone}, make_timestamptz(e)) = w THEN e ELSE epoch_us(timezone({zone}, w)) END"
+        earlier = f"epoch_us(timezone({zone}, w - to_days(1))) + {86_400 * 10**6}"
+        return self.from_micros(bind(bind(choice, e=earlier), w=local))
 
     def from_micros(self, micros: str) -> str:
         return {"ms": f"({micros} // 1000)", "us": micros, "ns": f"({micros} * 1000)"}[self.precision]
@@ -94,13 +106,12 @@ class Bins:
     width: int
     origin: int
 
-    @property
-    def sql(self) -> str:
-        """The start of the window that contains `source`."""
+    def start_of(self, time: str) -> str:
+        """Return SQL for the start of the window that contains a time, which it may repeat."""
         if self.months:
-            return self._start(self._index(self.source))
+            return self._start(self._index(time))
         shift = self.origin % self.width
-        return f"{self.source} - {floor_mod(f'({self.source} - {shift})' if shift else self.source, self.width)}"
+        return f"{time} - {floor_mod(f'({time} - {shift})' if shift else time, self.width)}"
 
     def count(self, low: int, high: int) -> int:
         """Return the number of windows that overlap a time range; for months, an upper bound."""
@@ -127,6 +138,6 @@ class Bins:
         return self.calendar.instant(self._local_start(index))
 
     def _index(self, timestamp: str) -> str:
-        local, origin = self.calendar.local(timestamp), self.calendar.local(bigint(self.origin))
-        index = f"CAST(floor(date_diff('month', {origin}, {local}) / {self.months}) AS BIGINT)"
-        return f"({index} - CAST({self._local_start(index)} > {local} AS BIGINT))"
+        origin = self.calendar.local(bigint(self.origin))
+        index = f"CAST(floor(date_diff('month', {origin}, w) / {self.months}) AS BIGINT)"
+        return bind(f"{index} - CAST({self._local_start(index)} > w AS BIGINT)", w=self.calendar.local(timestamp))

@@ -2,25 +2,26 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import cached_property
 
 from sqlglot import exp
 
 from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.tables.catalog import Category, Table
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
-from iotdb_cluster.tables.select.dialect import allow_only, parse, refuse
+from iotdb_cluster.tables.select.dialect import Fill, allow_only, parse, refuse
 from iotdb_cluster.tables.select.errors import shortened, too_complex, unsupported
 from iotdb_cluster.tables.select.expressions import Compiler
 from iotdb_cluster.tables.select.joins import cross_join, join
 from iotdb_cluster.tables.select.literals import Statement
 from iotdb_cluster.tables.select.plans import DirectRead, ScanPlan, WindowRead
 from iotdb_cluster.tables.select.pushdown import finish_scans
-from iotdb_cluster.tables.select.scopes import Field, Ordering, Origin, Relation, Scope, Workspace
+from iotdb_cluster.tables.select.scopes import Field, Ordering, Origin, Relation, Scope, Workspace, ascending
 from iotdb_cluster.tables.select.selects import Select
-from iotdb_cluster.tables.select.values import SQL_CHARS_MAX, STRING, unified
+from iotdb_cluster.tables.select.types import client_type
+from iotdb_cluster.tables.select.values import SQL_CHARS_MAX, unified
 
 SCANS_MAX = 100  # mentions of tables in one query, with its CTEs expanded
 QUERIES_MAX = 1_000  # ... and subqueries
@@ -28,7 +29,6 @@ QUERIES_MAX = 1_000  # ... and subqueries
 _MODIFIERS = ("fill", "order", "limit", "offset")
 _SELECT_PARTS = ("expressions", "distinct", "from_", "joins", "where", "group", "having", "windows")
 _SET_OPERATIONS: dict[type, str] = {exp.Union: "UNION", exp.Intersect: "INTERSECT", exp.Except: "EXCEPT"}
-_NEEDS_ROW_ORDER = re.compile(r"\b(?:diff|fill)\b", re.IGNORECASE)
 
 TableName = tuple[str | None, str]
 
@@ -66,17 +66,15 @@ class _Context:
 
 def translate(workspace: Workspace, lookup: Callable[[str | None, str], Table]) -> Translation:
     """Translate `workspace.statement`. Raises CallerError."""
-    translator = _Translator(workspace, lookup)
     try:
-        result = translator.query(parse(workspace.statement), _Context(Scope(()), {}), derived=False)
+        tree = parse(workspace.statement)
+        translator = _Translator(workspace, lookup, tree)
+        result = translator.query(tree, _Context(Scope(()), {}), derived=False)
     except RecursionError:
         raise too_complex() from None
     sql, scans = finish_scans(workspace, result.sql)
     columns = [
-        (
-            f"_col{index}" if field.label is None else field.label,
-            STRING if field.value.type is None else field.value.type,
-        )
+        (f"_col{index}" if field.label is None else field.label, client_type(field.value.type))
         for index, field in enumerate(result.fields)
     ]
     operations = tuple(workspace.operations)
@@ -86,11 +84,17 @@ def translate(workspace: Workspace, lookup: Callable[[str | None, str], Table]) 
 
 
 class _Translator:
-    def __init__(self, workspace: Workspace, lookup: Callable[[str | None, str], Table]) -> None:
+    def __init__(self, workspace: Workspace, lookup: Callable[[str | None, str], Table], tree: exp.Expr) -> None:
         self.tables: dict[TableName, Table] = {}
         self._workspace, self._lookup = workspace, lookup
-        self._needs_order = _NEEDS_ROW_ORDER.search(workspace.statement.shape) is not None
+        self._tree = tree
         self._queries = 0
+
+    @cached_property
+    def _needs_order(self) -> bool:
+        """Whether the statement has FILL or diff, which see the row order of subqueries."""
+        nodes = self._tree.find_all(Fill, exp.Anonymous)
+        return any(isinstance(node, Fill) or node.name.lower() == "diff" for node in nodes)
 
     def query(self, node: exp.Expr, context: _Context, *, derived: bool) -> Relation:
         self._queries += 1
@@ -201,7 +205,7 @@ class _Translator:
         if table.is_system:
             return Relation(scan.name, fields)
         order = [
-            Ordering(name)
+            Ordering(name, column.type)
             for category in (Category.TAG, Category.TIME)
             for name, column in columns.items()
             if column.category is category
@@ -237,7 +241,7 @@ class _Translator:
             ours.append(f"{values[0].sql} AS {fields[-1].value.sql}")
             theirs.append(values[1].sql)
         sql = f"(SELECT {', '.join(ours)} FROM {left.sql} {operation} SELECT {', '.join(theirs)} FROM {right.sql})"
-        return Relation(sql, fields, [Ordering(field.value.sql) for field in fields if field.is_time])
+        return Relation(sql, fields, [ascending(field.value) for field in fields if field.is_time])
 
 
 def _is_table(node: exp.Expr) -> bool:

@@ -2,38 +2,26 @@
 
 Generated SQL follows three rules on which the translator relies. Every column of a statement has a unique name `c<n>`.
 Every other expression is enclosed in parentheses. Strings are written in upper-case hexadecimal digits.
+
+A template that needs an operand twice must use `bind` or `once`; otherwise nesting it takes exponential space and time.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from datetime import date
-from typing import Any, TypeAlias
+from typing import Any
 
-from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.tables.ambiguous_dates import ambiguous_date
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.errors import too_complex
+from iotdb_cluster.tables.select.types import BOOLEAN, FLOATS, SQL_TYPES, TIMESTAMP, Type, common_type, type_name
 
-SQL_CHARS_MAX = 2 * MIB  # of generated SQL; some translations repeat their arguments, so nesting multiplies the size
+SQL_CHARS_MAX = 2 * MIB  # of generated SQL
 
-BOOLEAN, INT32, INT64, FLOAT, DOUBLE, TEXT, TIMESTAMP, DATE, BLOB, STRING = ClientType
-Type: TypeAlias = ClientType | None  # None is the type of the literal NULL
-INTEGERS = (INT32, INT64)
-FLOATS = (FLOAT, DOUBLE)
-NUMBERS = (*INTEGERS, *FLOATS)
-TEXTS = (TEXT, STRING)
-SQL_TYPES: dict[Type, str] = {
-    **{kind: kind.name for kind in (BOOLEAN, FLOAT, DOUBLE, DATE, BLOB)},
-    INT32: "INTEGER",
-    INT64: "BIGINT",
-    TIMESTAMP: "BIGINT",
-    TEXT: "VARCHAR",
-    STRING: "VARCHAR",
-    None: "VARCHAR",
-}
 _WORD_CHARACTER = re.compile(r"\w")
 _NAME = re.compile(r"\bc[0-9]+\b")
 
@@ -58,24 +46,51 @@ NO_FACTS = Facts()
 
 @dataclass(frozen=True, slots=True)
 class Value:
-    """An expression. `constant` is its value if known and not null; `months` is the calendar part of a duration."""
+    """An expression. `constant` is its value if known and not null; `months` is the calendar part of a duration.
+
+    Columns, constants and plain arithmetic on them are repeatable: a template may write them several times.
+    `ambiguous_text` is the source of a number that looks like a date, or of a date that looks like arithmetic.
+    """
 
     sql: str
     type: Type
     constant: Any = None
     facts: Facts = NO_FACTS
     months: int = 0
+    is_column: bool = False
+    is_repeatable: bool = False
+    ambiguous_text: str = ""
 
     def __post_init__(self) -> None:
         if len(self.sql) > SQL_CHARS_MAX:
             raise too_complex()
 
-    @property
-    def is_column(self) -> bool:
-        return self.sql[0] == "c"
+
+NULL = Value("(NULL)", None, is_repeatable=True)
 
 
-NULL = Value("(NULL)", None)
+def column_value(name: str, kind: Type) -> Value:
+    return Value(name, kind, is_column=True, is_repeatable=True)
+
+
+def bind(body: str, **operands: str) -> str:
+    """Return SQL that evaluates each operand once, and then `body`, which refers to them by name.
+
+    DuckDB allows no subquery in a body, and analyzes a body twice, so bodies must not nest to an unbounded depth.
+    """
+    return f"invoke(lambda {', '.join(operands)}: {body}, {', '.join(operands.values())})"
+
+
+def once(values: Sequence[Value], template: Callable[..., str]) -> str:
+    """Return `template(*values)` without repeating the SQL of any value that is not repeatable."""
+    if all(value.is_repeatable for value in values):
+        return template(*values)
+    parameters, operands = list(values), {}
+    for index, value in enumerate(values):
+        if value.constant is None:
+            parameters[index] = Value(f"p{index}", value.type, is_repeatable=True, ambiguous_text=value.ambiguous_text)
+            operands[f"p{index}"] = value.sql
+    return bind(template(*parameters), **operands)
 
 
 def computed(sql: str, kind: Type, facts: Facts = NO_FACTS) -> Value:
@@ -86,19 +101,14 @@ def text_sql(text: str) -> str:
     return f"decode(unhex('{text.encode(errors='replace').hex().upper()}'))"
 
 
-def constant(value: bool | int | float | str | bytes | date, kind: ClientType) -> Value:
+def constant(value: bool | int | float | str | bytes | date, kind: Type) -> Value:
     if isinstance(value, str):
         sql = text_sql(value)
     elif isinstance(value, bytes):
         sql = f"unhex('{value.hex().upper()}')"
     else:
         sql = f"CAST('{value}' AS {SQL_TYPES[kind]})"
-    return Value(f"({sql})", kind, value)
-
-
-def fits(number: int, kind: ClientType) -> bool:
-    limit = 1 << (31 if kind is INT32 else 63)
-    return -limit <= number < limit
+    return Value(f"({sql})", kind, value, is_repeatable=True)
 
 
 def failure(message: str, shown: str = "") -> str:
@@ -106,34 +116,18 @@ def failure(message: str, shown: str = "") -> str:
     return f"error({text_sql(f'iotdb: {message}')}" + (f" || left({shown}, 100))" if shown else ")")
 
 
-def type_name(kind: Type) -> str:
-    return "NULL" if kind is None else kind.name
-
-
-def common_type(kinds: Iterable[Type], context: str) -> Type:
-    """Return the type to which all these types convert implicitly. Raises CallerError if there is none."""
-    distinct = {kind for kind in kinds if kind is not None}
-    if len(distinct) <= 1:
-        return next(iter(distinct), None)
-    if distinct <= {*TEXTS}:
-        return STRING
-    if distinct <= {*INTEGERS, TIMESTAMP}:
-        return max(distinct)
-    if distinct <= {*NUMBERS, TIMESTAMP}:
-        return DOUBLE if TIMESTAMP in distinct else max(distinct)
-    raise semantic_error(f"{context} cannot combine {' and '.join(kind.name for kind in sorted(distinct))}: use CAST")
-
-
 def widened(value: Value, kind: Type) -> Value:
     """Convert a value to a type that `common_type` has returned for it."""
     if value.type is kind or kind is None:
         return value
+    if value.ambiguous_text and (kind is TIMESTAMP) != (value.type is TIMESTAMP):
+        raise ambiguous_date(value.ambiguous_text)
     if value.type is not None and SQL_TYPES[value.type] == SQL_TYPES[kind]:
-        return Value(value.sql, kind, value.constant)
+        return replace(value, type=kind)
     if isinstance(value.constant, int) and kind not in FLOATS:
         return constant(value.constant, kind)
     source = "NULL" if value.type is None else value.sql
-    return computed(f"CAST({source} AS {SQL_TYPES[kind]})", kind)
+    return Value(f"(CAST({source} AS {SQL_TYPES[kind]}))", kind, is_repeatable=value.is_repeatable)
 
 
 def unified(values: Sequence[Value], context: str) -> list[Value]:

@@ -11,16 +11,17 @@ from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.select.dialect import allow_only
 from iotdb_cluster.tables.select.errors import shortened
 from iotdb_cluster.tables.select.scopes import Ordering, order_by
-from iotdb_cluster.tables.select.values import INTEGERS, NUMBERS, TIMESTAMP, Value
+from iotdb_cluster.tables.select.types import AS_NUMBER, INTEGERS, TIMESTAMP
+from iotdb_cluster.tables.select.values import Value
 
 _PARTS = ("partition_by", "order", "spec")
 _UNITS = ("ROWS", "RANGE", "GROUPS")
 _SIDES = ("PRECEDING", "FOLLOWING")
 
 
-def direction_of(key: exp.Ordered) -> str:
+def ordering(key: exp.Ordered, value: Value) -> Ordering:
     allow_only(key, "this", "desc", "nulls_first")
-    return " DESC" * bool(key.args.get("desc")) + " NULLS FIRST" * bool(key.args.get("nulls_first"))
+    return Ordering(value.sql, value.type, bool(key.args.get("desc")), bool(key.args.get("nulls_first")))
 
 
 def named_windows(select: exp.Expr) -> dict[str, dict[str, Any]]:
@@ -49,15 +50,15 @@ def _parts(window: exp.Expr, named: Mapping[str, dict[str, Any]]) -> dict[str, A
 def over_clause(window: exp.Expr, named: Mapping[str, dict[str, Any]], value: Callable[[exp.Expr], Value]) -> str:
     parts = _parts(window, named)
     partition = ", ".join(value(node).sql for node in parts.get("partition_by", ()))
-    keys = [(value(key.this), direction_of(key)) for key in (parts["order"].expressions if "order" in parts else ())]
+    keys = [ordering(key, value(key.this)) for key in (parts["order"].expressions if "order" in parts else ())]
     sql = f"PARTITION BY {partition}" if partition else ""
-    sql += order_by([Ordering(key.sql, direction) for key, direction in keys])
+    sql += order_by(keys)
     if "spec" in parts:
-        sql += _frame(parts["spec"], [key for key, _ in keys], value)
+        sql += _frame(parts["spec"], keys, value)
     return f" OVER ({sql})"
 
 
-def _frame(frame: exp.Expr, keys: list[Value], value: Callable[[exp.Expr], Value]) -> str:
+def _frame(frame: exp.Expr, keys: list[Ordering], value: Callable[[exp.Expr], Value]) -> str:
     allow_only(frame, "kind", "start", "start_side", "end", "end_side")
     unit = _UNITS[_UNITS.index(frame.text("kind").upper())]
 
@@ -71,11 +72,11 @@ def _frame(frame: exp.Expr, keys: list[Value], value: Callable[[exp.Expr], Value
         if node == "UNBOUNDED":
             return f"UNBOUNDED {side}"
         offset = value(node)
-        if offset.type not in (NUMBERS if unit == "RANGE" else INTEGERS) or offset.constant is None:
-            raise semantic_error("the offset of a window frame must be a constant number or duration")
+        if offset.type not in (AS_NUMBER if unit == "RANGE" else INTEGERS) or offset.constant is None:
+            raise semantic_error("the offset of a window frame must be a constant number, or a duration with RANGE")
         if offset.constant < 0:
             raise semantic_error("the offset of a window frame must not be negative")
-        if unit == "RANGE" and (len(keys) != 1 or keys[0].type not in (*NUMBERS, TIMESTAMP)):
+        if unit == "RANGE" and (len(keys) != 1 or keys[0].type not in (*AS_NUMBER, TIMESTAMP)):
             raise semantic_error("RANGE with an offset needs exactly one ORDER BY key, a number or a TIMESTAMP")
         return f"{offset.sql} {side}"
 

@@ -1,5 +1,6 @@
 """A `TableReader` over rows in Python lists, written with plain loops, and a driver that runs queries on it."""
 
+import math
 from dataclasses import dataclass
 from datetime import UTC
 from functools import cache
@@ -159,7 +160,8 @@ def field_partials(rows, name):
     if not points:
         return {"count": 0}
     values = [value for _, value in points]
-    parts = {"count": len(values), "min": min(values), "max": max(values), "first": values[0], "last": values[-1]}
+    ranked = sorted(values, key=lambda value: (isinstance(value, float) and math.isnan(value), value))
+    parts = {"count": len(values), "min": ranked[0], "max": ranked[-1], "first": values[0], "last": values[-1]}
     parts |= {"first_time": points[0][0], "last_time": points[-1][0]}
     return parts | ({"sum": float(sum(values))} if isinstance(values[0], int | float) else {})
 

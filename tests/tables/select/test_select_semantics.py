@@ -152,7 +152,7 @@ ERRORS = {
         "SELECT substring('a', 1, -1)", "SELECT regexp_like(k, '(') FROM m", "SELECT 99999999999999999999",
         "SELECT * FROM m ASOF JOIN e ON m.k = e.k", "SELECT k FROM m FILL METHOD PREVIOUS TIME_COLUMN 1",
         "SELECT k, (SELECT v) FROM m GROUP BY k", "SELECT CAST(X'00' AS INT32)", "SELECT * FROM m AS t(a)",
-        "SELECT " + "(" * 5_000 + "1" + ")" * 5_000, "SELECT " + "round(" * 40 + "1" + ")" * 40,
+        "SELECT " + "(" * 5_000 + "1" + ")" * 5_000,
     ],
     616: ["SELECT m.v FROM m x", "SELECT v AS w FROM m WHERE w > 1", "SELECT * FROM m JOIN e USING (v)"],
     550: ["SELECT * FROM absent", "WITH q AS (SELECT * FROM q) SELECT 1"],

@@ -1,0 +1,53 @@
+"""Aggregates that return a value of one row, such as `last` and `max_by`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+
+class Ranking(NamedTuple):
+    """Chooses the row with the least ("min") or greatest ("max") keys, among those that have all keys."""
+
+    side: str
+    keys: tuple[str, ...]
+    filter: str = ""
+    over: str = ""
+
+    def sql(self, values: Sequence[str]) -> str:
+        """Return an aggregate for one value of that row, or for a struct of several.
+
+        The values break ties, so the result does not depend on the order in which rows arrive.
+        """
+        conditions = " AND ".join(filter(None, (self.filter, *(f"{key} IS NOT NULL" for key in self.keys))))
+        order = ", ".join(dict.fromkeys((*self.keys, *values)))
+        value = values[0] if len(values) == 1 else f"row({', '.join(values)})"
+        return f"arg_{self.side}_null({value}, CASE WHEN {conditions} THEN row({order}) END){self.over}"
+
+
+class Pick(NamedTuple):
+    """A value in the row that a ranking chooses."""
+
+    ranking: Ranking
+    value: str
+
+
+def select_with_picks(leading: Sequence[str], columns: Mapping[str, str | Pick], clauses: str) -> str:
+    """Return a query for the `leading` items and the named `columns`.
+
+    Picks with the same ranking share one aggregate, so they take the same row in a tie.
+    """
+    items, shared, extracted = list(leading), dict[Ranking, dict[str, str]](), list[str]()
+    for name, column in columns.items():
+        if isinstance(column, str):
+            items.append(f"{column} AS {name}")
+        else:
+            shared.setdefault(column.ranking, {})[name] = column.value
+    for ranking, values in shared.items():
+        name = next(iter(values))
+        if len(values) > 1:
+            name += "_row"
+            extracted += [f"struct_extract_at({name}, {index}) AS {part}" for index, part in enumerate(values, 1)]
+        items.append(f"{ranking.sql(list(values.values()))} AS {name}")
+    sql = f"SELECT {', '.join(items) or 'count(*)'} {clauses}"
+    return f"SELECT *, {', '.join(extracted)} FROM ({sql})" if extracted else sql
