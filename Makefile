@@ -139,6 +139,10 @@ agree: env       ## N random queries: a naive model, one node and two sharded cl
 	$(PY) tests/query/agree.py --queries $(N) --seed $(SEED) --precision $(PRECISION) $(if $(FLEETS),--fleets)
 	$(if $(FLEETS),,$(PY) tests/tables/select/agree.py --queries $$(($(N) / 10)) --seed $(SEED))
 
+.PHONY: agree-types
+agree-types: env ## CASES=50000 random typed expressions and aggregates of table SQL must agree with a Python model
+	$(PY) tests/tables/select/differential.py --cases $(or $(CASES),50000) --seed $(SEED)
+
 .PHONY: migration-check
 migration-check: env ## fill the empty IoTDB 2.0 at SOURCE=HOST:PORT with POINTS, migrate it, import its directory DATA, compare queries
 	$(PY) tests/cli/migrate/check_real.py --source $(SOURCE) --data $(DATA) --points $(or $(POINTS),20000000)

@@ -75,7 +75,7 @@ class Select:
         if grouping is not None:
             arguments = replace(self._rows, clause="an aggregate function")
             compiler = replace(compiler, order=grouping.order, rows=arguments)
-        fields = [Field(item.label, item.value(compiler)) for item in items]
+        fields = [self._field(item, compiler) for item in items]
         order = self._order(fields, compiler)
         having = node.args.get("having")
         test = None if having is None else replace(compiler, clause="HAVING", windows=None).condition(having.this)
@@ -115,6 +115,14 @@ class Select:
                 label = inner.name if isinstance(inner, exp.Column) else None
                 items.append(_Item(node.alias if isinstance(node, exp.Subquery) and node.alias else label, node))
         return items
+
+    def _field(self, item: _Item, compiler: Compiler) -> Field:
+        """Translate an entry of the select list. A subquery that ORDER BY might repeat is computed beforehand."""
+        value, order = item.value(compiler), self._node.args.get("order")
+        if order is None or value.is_repeatable or isinstance(item.source, Field) or self._findings.window_picks:
+            return Field(item.label, value)
+        has_expression = any(not isinstance(key.this, exp.Column | exp.Literal) for key in order.expressions)
+        return Field(item.label, compiler.as_column(value) if has_expression and item.source.find(exp.Query) else value)
 
     def _where(self) -> str:
         """Return the FROM and WHERE clauses."""
