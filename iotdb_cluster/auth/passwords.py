@@ -28,9 +28,18 @@ def check_password(password: str) -> None:
 
 
 def hash_password(password: str, salt: bytes) -> str:
-    """What is stored and travels: "scrypt$cost$block$salt$hash". `salt`: SALT_BYTES random bytes of this password."""
+    """Return the stored form, "scrypt$cost$block$salt$hash". `salt` must end with `SALT_BYTES` new random bytes."""
     digest = _digest(password, salt, COST, _BLOCK)
     return f"scrypt${COST}${_BLOCK}${salt.hex()}${digest.hex()}"
+
+
+def account_id(hashed: str) -> str:
+    """Return the identity of the account that has this password hash: the first `SALT_BYTES` of the salt, in hex.
+
+    CREATE USER draws these bytes and password changes keep them, so the accounts of every release have an identity.
+    """
+    parts = hashed.split("$")
+    return parts[3][: 2 * SALT_BYTES] if parts[0] == "scrypt" else ""
 
 
 def verify_password(password: str, hashed: str) -> bool:

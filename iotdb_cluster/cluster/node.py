@@ -30,6 +30,7 @@ from iotdb_cluster.cluster.multiraft import Driver, Group, PeerOutbox
 from iotdb_cluster.cluster.operations.admin import AdminPort
 from iotdb_cluster.cluster.operations.assembly import Operations
 from iotdb_cluster.cluster.operations.metrics import Metric, not_serving
+from iotdb_cluster.cluster.operations.readiness import unready_reason
 from iotdb_cluster.cluster.replicas import MetaAccess, MetaMachine, NodeContext, Replicas
 from iotdb_cluster.cluster.replicas.data_replica import Machines
 from iotdb_cluster.cluster.replicas.lifecycle import TICK_PART, promise_ms
@@ -94,9 +95,13 @@ class Node:
         return self.coordinator.port.service if self.serving else None
 
     @property
-    def web_plain_passwords(self) -> bool:
-        """Whether the web port takes passwords of other machines without TLS."""
-        return self._settings.web_plain_passwords
+    def settings(self) -> Settings:
+        """The current settings, which LOAD CONFIGURATION changes in place."""
+        return self._settings
+
+    async def unready_reason(self) -> str:
+        """Return why reads and writes would fail now, or an empty string."""
+        return await unready_reason(self.context) if self.serving else "the node is starting or stopping"
 
     async def overview(self, session: Session, commands: Sequence[str]) -> dict[str, Any]:
         """What the nodetool port answers to commands that only look; 602 for users who may not maintain the cluster."""
@@ -298,6 +303,9 @@ class Node:
     # --- changes of meta's state --------------------------------------------------------------------------------------
 
     def _meta_applied(self) -> None:
+        # Not deferred: no request may see the grants of a new user while sessions of the old one are open.
+        if self.built and self.coordinator.logins.refresh_accounts():
+            self.coordinator.port.service.end_dropped_sessions()
         asyncio.get_running_loop().call_soon(self._meta_changed)
 
     def _meta_changed(self) -> None:

@@ -354,8 +354,10 @@ def drop_user(request: RequestId, user: str) -> bytes:
     return _command("drop_user", request, user=user)
 
 
-def alter_password(request: RequestId, user: str, hashed: str) -> bytes:
-    return _command("alter_password", request, user=user, password=hashed)
+def alter_password(request: RequestId, user: str, hashed: str, account: str | None = None) -> bytes:
+    """With `account`, since level 6, the command fails if the name belongs to another account by now."""
+    condition = {} if account is None else {"account": account}
+    return _command("alter_password", request, user=user, password=hashed, **condition)
 
 
 def create_role(request: RequestId, role: str) -> bytes:

@@ -9,6 +9,8 @@ from typing import Any
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta.fields import Fields
 
+NO_OWNER = "-"  # too short to be a user name
+
 
 @dataclass(frozen=True, slots=True)
 class ContinuousQuery:
@@ -84,6 +86,12 @@ class ContinuousQueries:
         name = fields.text("name")
         if self._by_name.pop(name, None) is None:
             raise CallerError(Status.CONTINUOUS_QUERY_ERROR, f"CQ {name} doesn't exist.")
+
+    def disown(self, user: str) -> None:
+        """Detach the queries of a dropped user from that name. They stay listed, but never run again."""
+        for query in self.all():
+            if query.user == user:
+                self._by_name[query.name] = replace(query, user=NO_OWNER)
 
     def end_window(self, _: int, fields: Fields) -> None:
         """Does nothing where a later window is done, or the query is gone: another of that name has another id."""

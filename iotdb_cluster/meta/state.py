@@ -7,6 +7,7 @@ from types import MappingProxyType
 from typing import Any
 
 from iotdb_cluster.auth import AuthState
+from iotdb_cluster.auth.passwords import account_id
 from iotdb_cluster.auth.table_privileges import Scope, TablePrivilege
 from iotdb_cluster.common import packing
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status, check
@@ -511,6 +512,27 @@ def _of_auth(operation: Callable[..., None], *names: str) -> Callable[[MetaState
     return handle
 
 
+def _create_user(state: MetaState, _: int, fields: Fields) -> Any:
+    state.auth.create_user(fields.text("user"), fields.text("password"))
+    if state.level >= LIFECYCLE_LEVEL:  # an earlier release may have dropped a user of this name
+        state.continuous.disown(fields.text("user"))
+
+
+def _drop_user(state: MetaState, _: int, fields: Fields) -> Any:
+    state.auth.drop_user(fields.text("user"))
+    if state.level >= LIFECYCLE_LEVEL:
+        state.continuous.disown(fields.text("user"))
+
+
+def _alter_password(state: MetaState, _: int, fields: Fields) -> Any:
+    user = fields.text("user")
+    current = state.auth.password_of(user)
+    if current is not None and fields.has("account") and fields.text("account") != account_id(current):
+        text = f"user {user} was dropped and created again during this statement; the password was not changed"
+        raise CallerError(Status.QUERY_PROCESS_ERROR, text)
+    state.auth.set_password(user, fields.text("password"))
+
+
 def _create_template(state: MetaState, _: int, fields: Fields) -> Any:
     state.templates.create(fields.text("name"), bool(fields.number("aligned")), fields.items("columns"))
 
@@ -554,9 +576,9 @@ _HANDLERS |= {
     "place_template": _place_template,
     "grant_later": _grant_grouped,
     "revoke_later": _revoke_grouped,
-    "create_user": _of_auth(AuthState.create_user, "user", "password"),
-    "drop_user": _of_auth(AuthState.drop_user, "user"),
-    "alter_password": _of_auth(AuthState.set_password, "user", "password"),
+    "create_user": _create_user,
+    "drop_user": _drop_user,
+    "alter_password": _alter_password,
     "create_role": _of_auth(AuthState.create_role, "role"),
     "drop_role": _of_auth(AuthState.drop_role, "role"),
     "grant_role": _of_auth(AuthState.grant_role, "role", "user"),

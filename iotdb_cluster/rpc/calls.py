@@ -50,7 +50,7 @@ class Caller(Protocol):
     def logins(self) -> dict[int, Login]: ...
 
     refusal: CallerError | None
-    """Why the connection's last `openSession` failed."""
+    """Why the connection's last `openSession` failed, or why its session has ended."""
 
     def session(self, session_id: int) -> Session | None:
         """The session, whichever connection opened it."""
@@ -104,6 +104,7 @@ def login_of(caller: Caller, session_id: int) -> Login:
         login = only if only.session.dialect.swaps_session_id else None
     if login is None:
         raise caller.refusal or CallerError(Status.NOT_LOGIN, NOT_LOGGED_IN)
+    login.session.require_open()
     return login
 
 
@@ -142,7 +143,7 @@ async def open_session(caller: Caller, req: Any) -> Any:
 async def _opened(caller: Caller, req: Any) -> Session:
     if caller.limits.tls_only and not caller.is_encrypted:
         raise CallerError(Status.NOT_LOGIN, "This server accepts passwords only over TLS: connect with TLS (--ca FILE)")
-    await caller.handler.login(req.username or "", req.password or "", caller.address)
+    account = await caller.handler.login(req.username or "", req.password or "", caller.address)
     told = req.configuration or {}
     dialect = caller.handler.properties().dialect_for(told.get("version"))
     if req.client_protocol != PROTOCOL_V3:
@@ -160,10 +161,12 @@ async def _opened(caller: Caller, req: Any) -> Session:
     if model not in ("tree", "table"):
         raise CallerError(Status.UNSUPPORTED_SQL_DIALECT, f"sql_dialect={model} is not supported: use tree or table")
     session = Session(caller.next_session_id(), req.username, zone, caller.address, dialect, caller.now_ms())
+    session.account = account
     session.sent_version = bool(told.get("version"))
     session.database = told.get("db", "").lower() or None
     if model == "table":
         session.tables, session.dialect, session.sent_version = True, CURRENT_DIALECT, True
+    session.require_open()
     caller.logins[session.id] = Login(session)
     return session
 

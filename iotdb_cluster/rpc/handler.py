@@ -7,13 +7,14 @@ Requests take the session as first argument and fail with `CallerError`, whose c
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from enum import Enum
 from typing import Literal, Protocol, TypeAlias
 
 from iotdb_cluster.common.columns import Block, Column, DataType, Int64Array, RowBatch, Tablet
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect, dialect_of_login
+from iotdb_cluster.rpc.accounts import SessionEnded, UserAccount
 
 StatementKind: TypeAlias = Literal["any", "query", "update"]
 MetadataKind: TypeAlias = Literal["METADATA_IN_JSON", "COLUMN", "ALL_COLUMNS"]
@@ -32,6 +33,18 @@ class Session:
     sent_version: bool = True  # False for 0.12 clients and for Go 1.x clients, which cannot be told apart
     tables: bool = False  # statements are those of the table model
     database: str | None = None  # of tables that are named without one
+    account: UserAccount = field(default_factory=UserAccount)  # the default, for internal sessions, is never dropped
+    password_hash: str = field(default="", repr=False)  # if set, the session also ends when the password changes
+
+    @property
+    def has_ended(self) -> bool:
+        return self.account.is_dropped or self.password_hash not in ("", self.account.password_hash)
+
+    def require_open(self) -> None:
+        """Raise SessionEnded if the session has ended. Its user name may then belong to another account."""
+        if self.has_ended:
+            event = "was dropped" if self.account.is_dropped else "has a new password"
+            raise SessionEnded(f"user {self.user} {event}")
 
 
 class InsertKind(Enum):
@@ -216,7 +229,7 @@ class ClientHandler(Protocol):
         """Cancel a running or open query of this node: the current call on it fails."""
         ...
 
-    async def login(self, user: str, password: str, address: str) -> None:
+    async def login(self, user: str, password: str, address: str) -> UserAccount:
         """Check the password of a client at "host:port"; raises CallerError(WRONG_LOGIN_PASSWORD)."""
         ...
 

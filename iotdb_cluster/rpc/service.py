@@ -22,6 +22,7 @@ from iotdb_cluster.common.limits import (
     PIPELINED_CALLS_MAX,
 )
 from iotdb_cluster.dialects import Dialect
+from iotdb_cluster.rpc.accounts import SessionEnded
 from iotdb_cluster.rpc.calls import Limits
 from iotdb_cluster.rpc.checker import decode
 from iotdb_cluster.rpc.cursors import Login
@@ -73,6 +74,8 @@ class _Connection(Frames):
         self._task: asyncio.Task[None] | None = None
         self._in_query = False
         self._query_id = 0  # the query that the current call works on, or 0
+        self._ended_logins: list[Login] = []  # closed between two calls, because a call may be using their cursors
+        self._ended_dialects: dict[int, Dialect] = {}  # by session id, until the next login
 
     # Caller
 
@@ -89,14 +92,14 @@ class _Connection(Frames):
 
     def dialect(self, request: Any) -> Dialect:
         """Whose numbers a failure of this request is to have: the session's, or those that its login names."""
-        if isinstance(request, Insert):
-            login = self.logins.get(request.session_id)
-        else:
-            login = self.logins.get(getattr(request, "sessionId", 0))
+        session_id = request.session_id if isinstance(request, Insert) else getattr(request, "sessionId", 0)
+        login = self.logins.get(session_id)
         if login is None:
             login = next(iter(self.logins.values()), None)
         if login is not None:
             return login.session.dialect
+        if self._ended_dialects:
+            return self._ended_dialects.get(session_id) or next(iter(self._ended_dialects.values()))
         return self.handler.properties().dialect_for((getattr(request, "configuration", None) or {}).get("version"))
 
     def sessions(self) -> list[Session]:
@@ -106,6 +109,7 @@ class _Connection(Frames):
         return self._service.world.clock.wall_ms()
 
     def next_session_id(self) -> int:
+        self._ended_dialects.clear()
         return self._service.next_id("session")
 
     def next_statement_id(self) -> int:
@@ -168,6 +172,28 @@ class _Connection(Frames):
         if asked.sessionId in self.logins and asked.queryId in (0, self._query_id):
             self.handler.cancel(self._query_id)
 
+    def end_dropped_sessions(self) -> None:
+        for login in [login for login in self.logins.values() if login.session.has_ended]:
+            del self.logins[login.session.id]
+            self._ended_logins.append(login)
+            self._ended_dialects[login.session.id] = login.session.dialect
+            self.refusal = SessionEnded(f"user {login.session.user} was dropped")
+            for query_id in (self._query_id, *login.cursors):
+                self.handler.cancel(query_id)
+            self._wake()
+
+    async def close_logins(self) -> None:
+        self._ended_logins += self.logins.values()
+        self.logins.clear()
+        await self._close_ended_logins()
+
+    async def _close_ended_logins(self) -> None:
+        while self._ended_logins:
+            try:
+                await self._ended_logins.pop().close()
+            except Exception as error:
+                self._service.unexpected(error, "releasing a session")
+
     def _wake(self) -> None:
         if self._arrived is not None and not self._arrived.done():
             self._arrived.set_result(None)
@@ -175,6 +201,9 @@ class _Connection(Frames):
     async def _answer_all(self) -> None:
         try:
             while not self.closed:
+                if self._ended_logins:
+                    await self._close_ended_logins()
+                    continue
                 if not self._waiting:
                     self._arrived = asyncio.get_running_loop().create_future()
                     await self._arrived
@@ -273,6 +302,11 @@ class ClientService:
         """The number of connected clients."""
         return len(self._connections)
 
+    def end_dropped_sessions(self) -> None:
+        """End the sessions and queries of dropped accounts. Their connections stay open to report the reason."""
+        for connection in self._connections:
+            connection.end_dropped_sessions()
+
     def traffic(self) -> tuple[int, int]:
         """Bytes received from clients, and sent to them."""
         received, sent = self._past_traffic
@@ -315,11 +349,7 @@ class ClientService:
             self._past_traffic = received + connection.received_bytes, sent + connection.sent_bytes
         if not connection.closed:
             connection.transport.close()
-        for session_id in list(connection.logins):
-            try:
-                await connection.logins.pop(session_id).close()
-            except Exception as error:
-                self.unexpected(error, "releasing a session")
+        await connection.close_logins()
 
     def session(self, session_id: int) -> Session | None:
         """An open session, whichever connection opened it."""

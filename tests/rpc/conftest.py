@@ -19,6 +19,7 @@ from thriftpy2.transport.memory import TCyMemoryBuffer
 
 from iotdb_cluster.common.columns import Block, Column, DataType, RowBatch
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.rpc.accounts import UserAccount
 from iotdb_cluster.rpc.checker import encode
 from iotdb_cluster.rpc.handler import (
     InsertKind,
@@ -134,9 +135,10 @@ class FakeHandler:
         if self.fail is not None:
             raise self.fail
 
-    async def login(self, user: str, password: str, address: str) -> None:
+    async def login(self, user: str, password: str, address: str) -> UserAccount:
         if (user, password) != ("root", "root"):
             raise CallerError(Status.WRONG_LOGIN_PASSWORD, "Authentication failed.")
+        return UserAccount()
 
     async def execute(self, session: Session, statement: str, kind: str, **options: int) -> FakeResult | None:
         await self._note("execute", statement, kind, options)

@@ -97,7 +97,7 @@ def checked() -> Iterator[Logins]:
     async def barrier(_: object) -> None:
         pass
 
-    auth = SimpleNamespace(password_of={"root": hashed}.get)
+    auth = SimpleNamespace(password_of={"root": hashed}.get, administrator="root")
     meta = SimpleNamespace(barrier=barrier, state=SimpleNamespace(auth=auth))
     settings: Any = SimpleNamespace(read_timeout_ms=1, audit_log=True)
     node: Any = SimpleNamespace(world=world, meta=meta, deadline=lambda _: None, settings=settings)

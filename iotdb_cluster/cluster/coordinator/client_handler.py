@@ -25,6 +25,7 @@ from iotdb_cluster.common.columns import Block, Tablet
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.outcomes import outcome_of
 from iotdb_cluster.dialects import DIALECTS_BY_NAME
+from iotdb_cluster.rpc.accounts import UserAccount
 from iotdb_cluster.rpc.handler import (
     Done,
     InsertKind,
@@ -91,8 +92,8 @@ class ClientCalls:
     def cancel(self, query_id: int) -> None:
         self._queries.kill(query_id)
 
-    async def login(self, user: str, password: str, address: str) -> None:
-        await self._logins.check(user, password, address)
+    async def login(self, user: str, password: str, address: str) -> UserAccount:
+        return await self._logins.check(user, password, address)
 
     def _deadline(self) -> Deadline:
         return self._node.deadline(self._node.settings.write_timeout_ms)
@@ -110,9 +111,10 @@ class ClientCalls:
         query_id: int,
     ) -> ResultSet | Done | None:
         call = StatementCall(session, statement, zone_info(session.zone), fetch_rows, timeout_ms, query_id)
-        if session.tables or (session.dialect.ts_blocks and is_of_any_session(statement)):
-            return await self._tables.execute(call, kind)
-        return await self._statements.execute(call, kind)
+        of_tables = session.tables or (session.dialect.ts_blocks and is_of_any_session(statement))
+        session.require_open()
+        result = await (self._tables if of_tables else self._statements).execute(call, kind)
+        return result if result is None or isinstance(result, Done) else await _unless_ended(session, result)
 
     async def execute_batch(self, session: Session, statements: Sequence[str]) -> Sequence[CallerError | None]:
         return await (self._tables if session.tables else self._statements).batch(session, statements)
@@ -134,13 +136,15 @@ class ClientCalls:
         call = StatementCall(session, text, zone_info(session.zone), fetch_rows, timeout_ms, query_id)
         low = Binary(">=", TimeOperand(), Constant(ConstantKind.NUMBER, str(start)))
         high = Binary("<", TimeOperand(), Constant(ConstantKind.NUMBER, str(end_exclusive)))
-        return await self._queries.execute(call, Query(items=items, from_=("root",), where=Binary("&", low, high)))
+        query = Query(items=items, from_=("root",), where=Binary("&", low, high))
+        return await _unless_ended(session, await self._queries.execute(call, query))
 
     # --- inserts ------------------------------------------------------------------------------------------------------
 
     async def insert(
         self, session: Session, blocks: Sequence[Block], kind: InsertKind, *, aligned: bool = False
     ) -> Redirect | None:
+        session.require_open()
         batch = parse_blocks(blocks, current=session.dialect.backquoted_names)
         failures = await self._writes.write_blocks(session, batch, aligned, self._deadline())
         if failures:
@@ -148,9 +152,11 @@ class ClientCalls:
         return self._redirect(batch.blocks[0]) if kind.one_device else None
 
     async def insert_table(self, session: Session, tablet: Tablet, categories: bytes) -> None:
+        session.require_open()
         await self._tables.insert_tablet(session, tablet, categories)
 
     async def insert_lines(self, session: Session, database: str, body: bytes, unit_ns: int) -> None:
+        session.require_open()
         await self._lines.write(session.user, database, body, unit_ns)
 
     async def insert_text(
@@ -164,6 +170,7 @@ class ClientCalls:
         return None
 
     async def insert_published(self, session: Session, rows: Sequence[TextRow]) -> None:
+        session.require_open()
         errors = await self._writes.write_published(session, rows, self._deadline())
         if any(errors):
             raise CallerError(Status.MULTIPLE_ERROR, "some rows were not completely written", errors)
@@ -240,7 +247,9 @@ class ClientCalls:
         await self._statements.update(session, Delete(tuple(dict.fromkeys(readings)), start, end))
 
     async def metadata(self, session: Session, kind: MetadataKind, column_path: str) -> str | Sequence[str]:
-        return await self._metadata.fetch(session.user, kind, parse_path(column_path))
+        metadata = await self._metadata.fetch(session.user, kind, parse_path(column_path))
+        session.require_open()
+        return metadata
 
     async def create_template(self, session: Session, _: TemplateRequest) -> None:
         await self._refuse(session, "CREATE_TEMPLATE", "createSchemaTemplate")
@@ -252,6 +261,14 @@ class ClientCalls:
         await self._privileges.require(session, operation, deadline=self._deadline())
         self._privileges.require_writable()
         raise CallerError(Status.UNSUPPORTED_OPERATION, f"{call} is not supported")
+
+
+async def _unless_ended(session: Session, result: ResultSet) -> ResultSet:
+    """Discard a result if its session ended during planning, which may then have used another account's grants."""
+    if session.has_ended:
+        await result.close()
+        session.require_open()
+    return result
 
 
 def _items(paths: Sequence[str]) -> tuple[Item, ...]:

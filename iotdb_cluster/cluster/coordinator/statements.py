@@ -196,6 +196,7 @@ class Statements:
             chunk = places[begin : begin + BATCH_ROWS_MAX]
             errors: list[CallerError | None]
             try:
+                session.require_open()
                 errors = await self._writes.write_statements(
                     session, [inserts[place] for place in chunk], self._deadline()
                 )

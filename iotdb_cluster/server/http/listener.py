@@ -19,7 +19,7 @@ from weakref import WeakKeyDictionary
 from aiohttp import web
 
 import iotdb_cluster
-from iotdb_cluster.cluster.config import is_loopback
+from iotdb_cluster.cluster.config import Settings, is_loopback
 from iotdb_cluster.cluster.operations.metrics import Metric, not_serving
 from iotdb_cluster.common.addresses import place_text
 from iotdb_cluster.common.errors import CallerError, Status
@@ -32,6 +32,7 @@ from iotdb_cluster.common.limits import (
     WEB_IDLE_MS_MAX,
     WEB_SMALL_BODY_BYTES,
 )
+from iotdb_cluster.rpc.accounts import SessionEnded
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.tasks import shielded
 from iotdb_cluster.runtime.tls import Tls, is_encrypted
@@ -40,6 +41,7 @@ from iotdb_cluster.server.http.console_routes import Watched, add_console
 from iotdb_cluster.server.http.influx_routes import add_influx_api, add_influx_probes
 from iotdb_cluster.server.http.machine_metrics import MachineMetrics
 from iotdb_cluster.server.http.metrics import MetricsPage
+from iotdb_cluster.server.http.readiness import ReadinessProbe
 from iotdb_cluster.server.http.request_bodies import BodyReader
 from iotdb_cluster.server.http.rest import CALLS, LOGINS, PING, SUCCESS, Call, Clients, Refused, failure, login
 from iotdb_cluster.server.local_zone import machine_zone
@@ -54,7 +56,7 @@ _REALM = {"WWW-Authenticate": 'Basic realm="IoTDB"'}
 
 
 class Served(Watched, Protocol):
-    """The node behind the port. All but `metrics` may be asked by any thread."""
+    """The node behind the port. Any thread may read its properties; its methods run on its own loop."""
 
     def metrics(self) -> list[Metric]:
         """Only on the node's loop, which changes what they are taken from."""
@@ -69,9 +71,9 @@ class Served(Watched, Protocol):
         ...
 
     @property
-    def web_plain_passwords(self) -> bool:
-        """Whether other machines may send passwords without TLS."""
-        ...
+    def settings(self) -> Settings: ...
+
+    async def unready_reason(self) -> str: ...
 
 
 class _Site:
@@ -90,6 +92,7 @@ class _Site:
         self.application = web.Application(middlewares=[_plainly])
         self.application.on_response_prepare.append(_without_versions)
         router = self.application.router
+        router.add_get("/ready", ReadinessProbe(lambda: node_loop.run(node.unready_reason())).respond)
         add_influx_api(router, self)
         if is_influx:
             add_influx_probes(router, self)
@@ -149,9 +152,9 @@ class _Site:
             text = "open the console as http://127.0.0.1 with this port; a proxy must send that as Host"
             raise Refused(403, Status.NOT_LOGIN, text)
         known = self._sessions.get(request.transport)
-        if known is not None and known[0] == authorization:
+        if known is not None and known[0] == authorization and not known[1].has_ended:
             return known[1]
-        if not (is_loopback(host) or self._node.web_plain_passwords or is_encrypted(request.transport)):
+        if not (is_loopback(host) or self._node.settings.web_plain_passwords or is_encrypted(request.transport)):
             text = (
                 "this port accepts passwords from other machines only over TLS: use https (or set web_plain_passwords)"
             )
@@ -167,7 +170,10 @@ class _Site:
             yield body
 
     async def on_node(self, work: Coroutine[Any, Any, T]) -> T:
-        return await self._node_loop.run(work)
+        try:
+            return await self._node_loop.run(work)
+        except SessionEnded as error:
+            raise Refused(401, error.code, error.message) from None
 
     async def _answer_login(self, request: web.Request) -> web.Response:
         await self.session(request, request.headers.get("Authorization"))
@@ -202,8 +208,8 @@ class _Site:
             return await clients.counted(path, session, call.run(clients, session, asked))
 
         if not call.is_query:  # what has begun to be written is completed, also where the client goes
-            return call.write(await shielded(self._node_loop.run(run())))
-        result = await self._node_loop.run(run())
+            return call.write(await shielded(self.on_node(run())))
+        result = await self.on_node(run())
         return await self._converted(getattr(result, "nbytes", 0), call.write, result)
 
     async def _converted(self, size: int, convert: Callable[[Any], T], value: Any) -> T:

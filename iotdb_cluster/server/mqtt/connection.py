@@ -67,6 +67,7 @@ class Connection(asyncio.Protocol):
         self._finished = asyncio.Event()
         self._version = Version.V3_1_1
         self._reading = True
+        self._acknowledging = True  # until a message is skipped: acknowledgements must keep their order (MQTT-4.6.0-2)
         self._closing_reason: Reason | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -103,6 +104,11 @@ class Connection(asyncio.Protocol):
         self._closing_reason = self._closing_reason or reason
         self._arrived.set()
 
+    def _end_session(self) -> None:
+        """Disconnect the client of a dropped user, without storing its buffered messages."""
+        self._buffer.clear()
+        self._stop_reading(Reason.NOT_AUTHORIZED)
+
     def _send(self, data: bytes) -> None:
         if not data or self._transport.is_closing():
             return
@@ -116,7 +122,9 @@ class Connection(asyncio.Protocol):
         try:
             client = await self._connect()
             if client is not None:
-                await self._serve_client(client)
+                loop = asyncio.get_running_loop()
+                with client.session.account.watch(lambda: loop.call_soon_threadsafe(self._end_session)):
+                    await self._serve_client(client)
         except Exception:
             logger.exception("unexpected failure on the MQTT connection of %s", self._address)
         finally:
@@ -142,7 +150,7 @@ class Connection(asyncio.Protocol):
             return None
         assigned_id = "" if connect.client_id else f"iotdb-assigned-{session.id}"
         client_id = connect.client_id or assigned_id
-        state, resumed, replaced = self._server.sessions.attach(connect, client_id, self)
+        state, resumed, replaced = self._server.sessions.attach(connect, session.account.id, client_id, self)
         self._send(packets.accept(self._version, resumed, self._server.message_bytes_max, assigned_id))
         if replaced is not None:
             replaced._stop_reading(Reason.SESSION_TAKEN_OVER)
@@ -244,8 +252,13 @@ class Connection(asyncio.Protocol):
         for message, new in zip(messages, is_new, strict=True):
             error = next(results) if new else None
             if outcome_of(error).is_final:
-                responses.append(self._acknowledge(client, message, error))
-            elif not isinstance(error, CreationDenied):
+                response = self._acknowledge(client, message, error)
+                if self._acknowledging:
+                    responses.append(response)
+                continue
+            if message.qos:
+                self._acknowledging = False
+            if not isinstance(error, CreationDenied):
                 self._stop_reading(Reason.SERVER_BUSY)
                 available = False
             elif message.qos:

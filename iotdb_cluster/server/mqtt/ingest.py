@@ -72,8 +72,8 @@ class Ingest:
             raise CallerError(Status.NO_PERMISSION, "this server accepts passwords only over TLS")
 
         async def login() -> Session:
-            await clients.handler.login(user, password, address)
-            return Session(clients.next_id("session"), user, "Z", address, CURRENT_DIALECT)
+            account = await clients.handler.login(user, password, address)
+            return Session(clients.next_id("session"), user, "Z", address, CURRENT_DIALECT, account=account)
 
         session: Session = await self._on_node(login())
         return session

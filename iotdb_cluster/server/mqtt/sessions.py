@@ -38,15 +38,17 @@ class SessionState(Generic[T]):
 
 
 class Sessions(Generic[T]):
-    """Sessions by user and client identifier, so that one user cannot disconnect the clients of another."""
+    """Sessions by account and client identifier, so that one user cannot disconnect the clients of another."""
 
     def __init__(self) -> None:
         self._connected: dict[bytes, SessionState[T]] = {}
         self._idle: dict[bytes, SessionState[T]] = {}
 
-    def attach(self, connect: Connect, client_id: str, owner: T) -> tuple[SessionState[T], bool, T | None]:
+    def attach(
+        self, connect: Connect, account: str, client_id: str, owner: T
+    ) -> tuple[SessionState[T], bool, T | None]:
         """Return the session of a new connection, whether it is a resumed one, and the connection that it replaces."""
-        key = _digest(f"{connect.user}\0{client_id}".encode())
+        key = _digest(f"{account}\0{client_id}".encode())
         previous = self._connected.get(key) or self._idle.pop(key, None)
         state = self._connected[key] = SessionState(key, owner, connect.persists)
         if previous is None:

@@ -18,7 +18,9 @@ from urllib.error import HTTPError
 
 import pytest
 
+from iotdb_cluster.cluster.config import NodeAddress, Settings
 from iotdb_cluster.cluster.operations.metrics import Metric
+from iotdb_cluster.rpc.accounts import UserAccount
 from iotdb_cluster.runtime.tls import Tls
 from iotdb_cluster.runtime.world import real_world
 from iotdb_cluster.server.http.listener import start_web
@@ -29,20 +31,21 @@ class Node:
     """Behind the port; it knows one user, and counts the logins."""
 
     serving = True
-    web_plain_passwords = False
 
     def __init__(self, metrics: Callable[[], list[Metric]] = lambda: [Metric("up", "", [((), 1)])]) -> None:
         self.metrics = metrics
         self.logins = 0
+        self.settings = Settings(NodeAddress("node", 1, 2, 3), (), "")
         self.handler = SimpleNamespace(login=self._login)
         self.clients: Any = self
 
     def next_id(self, _: str) -> int:
         return 1
 
-    async def _login(self, user: str, password: str, _: str) -> None:
+    async def _login(self, user: str, password: str, _: str) -> UserAccount:
         assert (user, password) == ("root", "root")
         self.logins += 1
+        return UserAccount()
 
 
 def get(port: int, path: str, scheme: str = "http", **options: Any) -> bytes:
@@ -123,7 +126,7 @@ def test_passwords_of_other_machines(processes: ModuleType, monkeypatch: pytest.
         assert b"web_plain_passwords" in refused.value.read()
         assert b"iotdb_up 1.0" in get(port, "/metrics")
         assert b"SUCCESS" in get(port, "/grafana/v1/login", "https", context=trusting)
-        node.web_plain_passwords = True
+        node.settings.web_plain_passwords = True
         assert b"SUCCESS" in get(port, "/grafana/v1/login")
 
     serve(port, node, ask, lambda: None, Tls(called))

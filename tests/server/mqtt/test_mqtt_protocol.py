@@ -168,7 +168,7 @@ def test_a_message_that_waits_for_a_grant_does_not_hold_up_its_neighbours(target
         target.metric('iotdb_mqtt_messages_total{outcome="retryable"}'),
     )
     messages = message(device, 1), message(device, 2, name="fresh"), message(device, 3)
-    assert link(connect(user=user)).acknowledged(*messages) == [0, 2]
+    assert link(connect(user=user)).acknowledged(*messages) == [0]  # PUBACK 3 must not overtake PUBACK 2
     assert count(target, device) == 2
     assert target.metric('iotdb_mqtt_messages_total{outcome="retryable"}') == before + 1
     assert "not stored and not acknowledged" in target.cluster.log(1)

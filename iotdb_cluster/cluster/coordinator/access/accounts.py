@@ -10,13 +10,13 @@ from typing import Any
 
 from iotdb_cluster.auth import SALT_BYTES, hash_password
 from iotdb_cluster.auth.grouped_privileges import detailed_code, named_privileges
-from iotdb_cluster.auth.passwords import check_password
+from iotdb_cluster.auth.passwords import account_id, check_password
 from iotdb_cluster.auth.privileges import privilege_of
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.request_ids import RequestId
-from iotdb_cluster.meta import commands
+from iotdb_cluster.meta import LIFECYCLE_LEVEL, commands
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.sql.ast.statements import (
     AlterUser,
@@ -62,12 +62,18 @@ class Accounts:
             raise
         await self._node.meta.settle(deadline)
 
-    async def _hashed(self, password: str) -> str:
+    async def _hashed(self, password: str, account: str = "") -> str:
         check_password(password)
-        salt = self._node.world.random.randbytes(SALT_BYTES)
+        salt = bytes.fromhex(account) + self._node.world.random.randbytes(SALT_BYTES)
         return await self._node.world.workers.run(hash_password, password, salt, pool=Pool.PASSWORD)
 
     async def _create_user(self, statement: CreateUser, deadline: Deadline) -> None:
+        state = self._node.meta.state
+        if state.level < LIFECYCLE_LEVEL and state.auth.password_of(statement.user) is None:
+            for query in state.continuous.all():
+                if query.user == statement.user:
+                    text = f"the new user would inherit the continuous query {query.name}: drop that query first"
+                    raise CallerError(Status.QUERY_PROCESS_ERROR, text)
         hashed = await self._hashed(statement.password)
         await self._decide(lambda request: commands.create_user(request, statement.user, hashed), deadline)
 
@@ -75,8 +81,11 @@ class Accounts:
         await self._decide(lambda request: commands.drop_user(request, statement.user), deadline)
 
     async def _alter_user(self, statement: AlterUser, deadline: Deadline) -> None:
-        hashed = await self._hashed(statement.password)
-        await self._decide(lambda request: commands.alter_password(request, statement.user, hashed), deadline)
+        meta, user = self._node.meta, statement.user
+        account = account_id(meta.state.auth.password_of(user) or "")
+        hashed = await self._hashed(statement.password, account)
+        expected = account if meta.state.level >= LIFECYCLE_LEVEL else None
+        await self._decide(lambda request: commands.alter_password(request, user, hashed, expected), deadline)
 
     async def _create_role(self, statement: CreateRole, deadline: Deadline) -> None:
         await self._decide(lambda request: commands.create_role(request, statement.role), deadline)

@@ -12,7 +12,7 @@ import ipaddress
 import logging
 from typing import TypeAlias
 
-from iotdb_cluster.auth.passwords import VerifiedPasswords
+from iotdb_cluster.auth.passwords import VerifiedPasswords, account_id
 from iotdb_cluster.cluster.coordinator.access.audit import Audit
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status
@@ -24,7 +24,10 @@ from iotdb_cluster.common.limits import (
     LOGIN_PAUSE_MS_MAX,
     LOGIN_WAIT_MS_MAX,
     LOGINS_CHECKED_AT_ONCE,
+    PASSWORD_THREADS,
 )
+from iotdb_cluster.rpc.accounts import UserAccount
+from iotdb_cluster.runtime.fair_pool import FairPool
 from iotdb_cluster.runtime.world import Pool
 
 logger = logging.getLogger(__name__)
@@ -55,6 +58,8 @@ class Logins:
         self._audit = audit
         self._passwords = VerifiedPasswords(node.world.random.randbytes(32))
         self._attempts: dict[_Who, _Attempts] = {}  # the one that failed last stands last
+        self._accounts: dict[str, UserAccount] = {}  # of the existing users that have logged in, by name
+        self._hashing = FairPool(PASSWORD_THREADS, PASSWORD_THREADS)
         self.accepted = self.refused = 0
 
     @property
@@ -62,20 +67,41 @@ class Logins:
         """How many pairs of user and address take memory."""
         return len(self._attempts)
 
-    async def check(self, user: str, password: str, address: str) -> None:
-        """Raises CallerError(WRONG_LOGIN_PASSWORD); `address`: "host:port" of the client."""
+    def refresh_accounts(self) -> bool:
+        """Update the accounts from the meta state, which may have skipped entries. Return whether any was dropped."""
+        auth, count = self._node.meta.state.auth, len(self._accounts)
+        for user, account in list(self._accounts.items()):
+            hashed = auth.password_of(user)
+            if hashed == account.password_hash:
+                continue
+            # A restore replaces the administrator's hash, but that account cannot be dropped.
+            if hashed is not None and (account.is_administrator or account_id(hashed) == account.id):
+                account.password_hash = hashed
+            else:
+                self._accounts.pop(user).drop()
+        return len(self._accounts) < count
+
+    async def check(self, user: str, password: str, address: str) -> UserAccount:
+        """Return the user's account, or raise CallerError(WRONG_LOGIN_PASSWORD). `address` is "host:port"."""
+        meta = self._node.meta
         try:
-            await self._check(user, password, address)
+            await meta.barrier(self._node.deadline(self._node.settings.read_timeout_ms))
+            while True:  # repeated if the account changes while the password is being hashed
+                hashed = meta.state.auth.password_of(user)
+                await self._check(user, password, hashed, address)
+                if hashed is not None and hashed == meta.state.auth.password_of(user):
+                    break
         except CallerError as error:
             self.refused += 1
             self._audit.login(user, address, error)
             raise
         self.accepted += 1
         self._audit.login(user, address, None)
+        if user not in self._accounts:
+            self._accounts[user] = UserAccount(account_id(hashed), hashed, user == meta.state.auth.administrator)
+        return self._accounts[user]
 
-    async def _check(self, user: str, password: str, address: str) -> None:
-        await self._node.meta.barrier(self._node.deadline(self._node.settings.read_timeout_ms))
-        hashed = self._node.meta.state.auth.password_of(user)
+    async def _check(self, user: str, password: str, hashed: str | None, address: str) -> None:
         who = ("" if hashed is None else user, place_of(address))  # names that nobody has need no memory each
         attempts = self._attempts.get(who)
         if attempts is None:
@@ -99,7 +125,7 @@ class Logins:
             raise CallerError(Status.WRONG_LOGIN_PASSWORD, text) from None
         pause_s = 0.0
         try:
-            if hashed is not None and await self._is_right(password, hashed):
+            if hashed is not None and await self._is_right(password, hashed, who):
                 return
             pause_s = self._failed(attempts, who) / 1000
         finally:  # the place stays taken where the client does not wait for its answer
@@ -107,10 +133,12 @@ class Logins:
         await asyncio.sleep(pause_s)
         raise CallerError(Status.WRONG_LOGIN_PASSWORD, "Authentication failed.")
 
-    async def _is_right(self, password: str, hashed: str) -> bool:
+    async def _is_right(self, password: str, hashed: str, who: _Who) -> bool:
         if self._passwords.knows(password, hashed):
             return True
-        return await self._node.world.workers.run(self._passwords.verify, password, hashed, pool=Pool.PASSWORD)
+        user, host = who
+        async with self._hashing.permit((host, user == self._node.meta.state.auth.administrator)):
+            return await self._node.world.workers.run(self._passwords.verify, password, hashed, pool=Pool.PASSWORD)
 
     def _remember(self, who: _Who) -> _Attempts:
         now_ms = self._node.world.clock.monotonic_ms()

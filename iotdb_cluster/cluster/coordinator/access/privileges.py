@@ -79,6 +79,7 @@ class Privileges:
             await self._require_password_change(session, statement, deadline)
         else:
             await self.require(session, statement.operation, *paths, deadline=deadline)
+        session.require_open()
         if isinstance(statement, CreateSeries | CreateTimeseries):
             self.require_databases(session, paths)
         if not isinstance(statement, _ALLOWED_READ_ONLY):
@@ -92,6 +93,7 @@ class Privileges:
         return f"{path}.*" if database is not None and database.path != path else f"{path}.**"
 
     async def _require_password_change(self, session: Session, statement: AlterUser, deadline: Deadline) -> None:
+        await self._meta.barrier(deadline)  # the new hash depends on the current account
         if statement.user == session.user:
             return
         await self.require(session, statement.operation, deadline=deadline)
@@ -113,6 +115,7 @@ class Privileges:
 
         This is safe because changes of privileges are acknowledged only after all reachable nodes have applied them.
         """
+        session.require_open()
         auth = self._meta.state.auth
         if session.user == auth.administrator or operation in OPEN_OPERATIONS:
             return
@@ -123,6 +126,7 @@ class Privileges:
 
     def require_insert(self, session: Session, device: str, measurements: Iterable[str]) -> None:
         """As `require_here`, for writing these series."""
+        session.require_open()
         if self.is_restricted(session.user) and not self._meta.state.auth.permits(
             session.user, "INSERT", f"{device}.*"
         ):

@@ -71,6 +71,8 @@ class Continuous:
         self._clock_ms = clock_ms
         self._next_query_id = next_query_id
         self._running: set[str] = set()
+        self._query_ids: dict[str, int] = {}  # of the ranges that are being computed, by continuous query
+        self._inactive: set[str] = set()
         self._places = asyncio.Semaphore(CONTINUOUS_RUNNING_MAX)
 
     # --- statements ---------------------------------------------------------------------------------------------------
@@ -86,6 +88,7 @@ class Continuous:
         given = {name: getattr(statement, name) for name in statement.__struct_fields__}
         query = ContinuousQuery(id=0, user=session.user, zone=session.zone, done=done, **given)
         await self._check(query)
+        session.require_open()
         known = meta.state.continuous
         if known.get(statement.name) is not None:
             text = f"CQ {statement.name} has already been created."
@@ -102,7 +105,7 @@ class Continuous:
         """Refuse a SELECT that could never be carried out with the series that there are: ask it for no rows."""
         select = structs.replace(self._select_of(query, query.done), limit=0, offset=0, stored=False)
         try:
-            await self._execute(query, select)
+            await self._execute(query, select, self._next_query_id())
         except CallerError as error:
             if not is_permanent(error) and error.code is not Status.UNSUPPORTED_OPERATION:
                 raise
@@ -122,7 +125,7 @@ class Continuous:
         if dialect.lists_cq_intervals:
             rows = [_legacy_row(query, self._node.settings.timestamp_precision) for query in queries]
             return TableResult(tuple(_LEGACY_COLUMNS), rows, "SHOW", tuple(_LEGACY_COLUMNS.values()))
-        rows = [(query.name, query.statement, "ACTIVE") for query in queries]
+        rows = [(query.name, query.statement, "ACTIVE" if self._has_owner(query) else "INACTIVE") for query in queries]
         return TableResult(("CQId", "Query", "State"), rows, "SHOW")
 
     # --- windows ------------------------------------------------------------------------------------------------------
@@ -131,10 +134,22 @@ class Continuous:
         """Until cancelled."""
         meta = self._node.meta
         while True:
+            self._stop_ownerless()
             if len(meta.state.continuous):
                 await completes(meta.change(), self._begin_due())
             else:
                 await meta.change()
+
+    def _has_owner(self, query: ContinuousQuery) -> bool:
+        return self._node.meta.state.auth.password_of(query.user) is not None
+
+    def _stop_ownerless(self) -> None:
+        inactive = {query.name for query in self._node.meta.state.continuous.all() if not self._has_owner(query)}
+        for name in sorted(inactive - self._inactive):
+            logger.warning("continuous query %s is inactive because its user was dropped: drop and recreate it", name)
+            if name in self._query_ids:
+                self._queries.kill(self._query_ids[name])
+        self._inactive = inactive
 
     def _now(self) -> int | None:
         """In the unit of the timestamps; None where too few clocks are known, as after a start."""
@@ -148,7 +163,7 @@ class Continuous:
         if now is None or not meta.leads:
             return wait_ms
         for query in meta.state.continuous.all():
-            if query.name in self._running:
+            if query.name in self._running or query.name in self._inactive:
                 continue
             if query.due(now) is None:
                 wait_ms = min(wait_ms, max((query.done + query.every - now) / per_ms, 1.0))
@@ -165,7 +180,7 @@ class Continuous:
                 async with self._places:
                     query, now = meta.state.continuous.get(name), self._now()
                     due = None if query is None or now is None else query.due(now)
-                    if query is None or due is None:
+                    if query is None or due is None or not self._has_owner(query):
                         return
                     error = await self._failure_of(query, due)
                     if error is not None and is_permanent(error):
@@ -176,12 +191,14 @@ class Continuous:
                 await asyncio.sleep(CONTINUOUS_RETRY_MS / 1000)
         finally:
             self._running.discard(name)
+            self._query_ids.pop(name, None)
 
     async def _failure_of(self, query: ContinuousQuery, due: int) -> CallerError | None:
         """Run a window; None if it has been written."""
         start, end = query.window(due)
+        query_id = self._query_ids[query.name] = self._next_query_id()
         try:
-            await self._execute(query, self._select_of(query, due))
+            await self._execute(query, self._select_of(query, due), query_id)
         except CallerError as error:
             rejected = is_permanent(error)
             then = f"it is skipped after {CONTINUOUS_TRIES} attempts" if rejected else "it is retried until it succeeds"
@@ -215,10 +232,10 @@ class Continuous:
         context = ParseContext(zone_info(query.zone), now_ms, precision, beyond * 1_000_000 // PER_MS[precision])
         return parse_window(query.select, context, query.window(due))
 
-    async def _execute(self, query: ContinuousQuery, select: Query) -> None:
+    async def _execute(self, query: ContinuousQuery, select: Query, query_id: int) -> None:
         """As the query's user, with the privileges that they have by now."""
         session = Session(0, query.user, query.zone, f"continuous query {query.name}", CURRENT_DIALECT)
-        timeout_ms, query_id = self._node.settings.query_timeout_ms, self._next_query_id()
+        timeout_ms = self._node.settings.query_timeout_ms
         call = StatementCall(session, query.select, zone_info(query.zone), FETCH_ROWS_DEFAULT, timeout_ms, query_id)
         result = await self._queries.execute(call, select)
         try:

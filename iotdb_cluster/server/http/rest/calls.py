@@ -112,11 +112,12 @@ def read_last(form: Form, data: bytes) -> Asked:
 async def query(clients: Clients, session: Session, asked: Asked) -> Found:
     """All rows of a statement with a result set."""
     handler, timeout_ms = clients.handler, clients.handler.query_timeout_ms()
+    query_id = clients.next_query_id()
 
     async def run() -> Found:
         rows = FETCH_ROWS_MAX if asked.rows_max is None else min(asked.rows_max + 1, FETCH_ROWS_MAX)
         result = await handler.execute(
-            session, asked.sql, "query", fetch_rows=rows, timeout_ms=timeout_ms, query_id=clients.next_query_id()
+            session, asked.sql, "query", fetch_rows=rows, timeout_ms=timeout_ms, query_id=query_id
         )
         if result is None or isinstance(result, Done):
             raise CallerError(Status.EXECUTE_STATEMENT_ERROR, "Statement is not a query statement.")
@@ -126,7 +127,8 @@ async def query(clients: Clients, session: Session, asked: Asked) -> Found:
         finally:
             await result.close()
 
-    return await in_time(timeout_ms, run())
+    with session.account.watch(lambda: handler.cancel(query_id)):
+        return await in_time(timeout_ms, run())
 
 
 async def _rows(result: ResultSet, fetched: int, asked: Asked) -> tuple[list[RowBatch], bool]:
@@ -153,10 +155,11 @@ async def _rows(result: ResultSet, fetched: int, asked: Asked) -> tuple[list[Row
 
 async def update(clients: Clients, session: Session, sql: str) -> Done | None:
     """A statement without a result set."""
-    handler = clients.handler
-    done = await handler.execute(
-        session, sql, "update", fetch_rows=1, timeout_ms=handler.query_timeout_ms(), query_id=clients.next_query_id()
-    )
+    handler, query_id = clients.handler, clients.next_query_id()
+    with session.account.watch(lambda: handler.cancel(query_id)):
+        done = await handler.execute(
+            session, sql, "update", fetch_rows=1, timeout_ms=handler.query_timeout_ms(), query_id=query_id
+        )
     return done if isinstance(done, Done) else None
 
 

@@ -21,12 +21,14 @@ async def login(clients: Clients, authorization: str | None, address: str, zone:
         raise Refused(401, Status.NOT_LOGIN, text, _NO_PASSWORD)
     user, password = _read(authorization)
     try:
-        await clients.handler.login(user, password, address)
+        account = await clients.handler.login(user, password, address)
     except CallerError as error:
         if error.code is not Status.WRONG_LOGIN_PASSWORD:
             raise
         raise Refused(401, error.code, f"WRONG_LOGIN_PASSWORD: {error.message}") from None
-    return Session(clients.next_id("session"), user, zone, address, CURRENT_DIALECT)
+    session = Session(clients.next_id("session"), user, zone, address, CURRENT_DIALECT, account=account)
+    session.password_hash = account.password_hash  # every HTTP request must have the current password
+    return session
 
 
 def _read(authorization: str) -> tuple[str, str]:

@@ -236,7 +236,7 @@ def test_a_dropped_users_session_may_do_nothing(users: Users, rows: ModuleType) 
     users.root.execute("DROP USER dropped")
     for row in [*rows.STATEMENTS, *rows.RPCS]:
         if row.needs != ("everybody",):
-            assert code_of(user, row) == (0 if row.empty else 602), row.name
+            assert code_of(user, row) in (601, 802), row.name  # NOT_LOGIN in either dialect
 
 
 # --- allowed ----------------------------------------------------------------------------------------------------------
