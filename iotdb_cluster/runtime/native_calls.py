@@ -58,7 +58,10 @@ class NativeCalls(Generic[Q]):
         except BaseException:
             await self._abandon(job)
             raise
-        return job.result()
+        else:
+            return job.result()
+        finally:
+            del job  # its error's traceback has this frame, and a cycle would keep the call's buffers
 
     async def _abandon(self, job: asyncio.Future[Any]) -> None:
         self._work.abandon()

@@ -45,6 +45,7 @@ class _Job(Generic[T]):
             failure = error
         with suppress(RuntimeError):  # the loop is closed: nobody waits
             self.loop.call_soon_threadsafe(self._end, result, failure)
+        del self, failure  # the traceback has this frame: a cycle would keep the call's buffers until a collection
 
     def _end(self, result: T, failure: BaseException | None) -> None:
         self.ended = True
@@ -87,6 +88,7 @@ class Threads:
             raise
         finally:
             self.open -= 1
+            del job  # as in `_Job.run`
 
     def _serve(self) -> None:
         while (job := self._jobs.get()) is not None:

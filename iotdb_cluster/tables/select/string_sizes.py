@@ -58,10 +58,20 @@ class StringSizes:
             else:
                 length, is_built = _result_length(node, [lengths[id(child)] for child in node.iter_expressions()])
                 built += length if is_built else 0
+            if _is_sort_key(node):
+                built += longest if isinstance(node, exp.Literal) and not node.is_string else length  # ORDER BY 1
             if isinstance(node, exp.Alias):
                 named[node.alias.lower()] = max(length, named.get(node.alias.lower(), 0))
             lengths[id(node)], longest = length, max(longest, length)
         return built, longest
+
+
+def _is_sort_key(node: exp.Expr) -> bool:
+    """Return whether DuckDB may copy the values in order to sort them, as it also does for a join on an inequality."""
+    parent = node.parent
+    if isinstance(parent, exp.LT | exp.LTE | exp.GT | exp.GTE | exp.Between):
+        return not any(isinstance(operand, exp.Literal) for operand in parent.iter_expressions())
+    return isinstance(parent, exp.Ordered) or node.arg_key == "partition_by"
 
 
 def _result_length(node: exp.Expr, operands: Sequence[int]) -> tuple[int, bool]:
@@ -80,4 +90,4 @@ def _result_length(node: exp.Expr, operands: Sequence[int]) -> tuple[int, bool]:
         return min(sum(operands), longest + STRING_GROWTH_BYTES_MAX), True
     if function.name == "replace" and len(operands) == 3:
         return min(operands[0] * max(1, operands[2]), operands[0] + STRING_GROWTH_BYTES_MAX), True
-    return longest, function.kind is Kind.SCALAR
+    return longest, function.kind is not Kind.WINDOW and function.name not in ("min", "max")

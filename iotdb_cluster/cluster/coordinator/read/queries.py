@@ -316,6 +316,8 @@ class Queries:
         if entry is None:
             return
         entry.close_result = None
+        if entry.failure is not None:  # its frames refer to the entry, and to the query's buffers
+            entry.failure.__traceback__ = entry.failure.__context__ = None
         how = "killed" if entry.killed else how
         self.slow.ended(entry.session, entry.info.statement, entry.worked_ms, entry.rows, how)
         if entry.trace is not None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from iotdb_cluster.cluster.coordinator.read.active_query import ActiveQuery, Requeue
@@ -19,6 +20,7 @@ CLIENT_GRANTS = POOL_GRANTS * 3 // 4
 STANDARD_GRANT_BYTES = 48 * MIB
 QUANTUM_MS = 250  # a query may keep the reserve from a new one for this long, ...
 QUANTUM_GROWTH = 4  # ... and this many times longer for each preemption of the waiting query
+SHRINK_AFTER_MS = 2_000
 OVERCOMMIT_AFTER_MS = 3_000
 
 
@@ -33,6 +35,15 @@ class Grant:
     size: int = 0
     is_reserve: bool = False
     admitted: asyncio.Event = field(default_factory=asyncio.Event)
+
+    @property
+    def quantum_ms(self) -> int:
+        return int(QUANTUM_MS * QUANTUM_GROWTH**self.query.preemptions)
+
+    @property
+    def standard(self) -> int:
+        """The least that it gets from the pool."""
+        return max(self.minimum, min(self.maximum, STANDARD_GRANT_BYTES), self.maximum // 4)
 
 
 class QueryQueue:
@@ -68,6 +79,17 @@ class QueryQueue:
     def release(self, query: ActiveQuery) -> None:
         if self._granted.pop(query, None) or self.waiting.pop(query, None):
             self.dispatch()
+
+    def shrink(self, query: ActiveQuery) -> int | None:
+        """Take back memory that a long query leaves unused while others wait. Return its new size, if it changed."""
+        grant = self._granted.get(query)
+        if grant is None or not self.waiting or not query.is_restartable:
+            return None
+        is_long = self._node.world.clock.monotonic_ms() - grant.since_ms >= SHRINK_AFTER_MS
+        if not is_long or not query.used_bytes < grant.standard < grant.size:
+            return None
+        grant.size = grant.standard
+        return grant.size
 
     def is_in_reserve(self, query: ActiveQuery) -> bool:
         return query in self._granted and self._granted[query].is_reserve
@@ -110,7 +132,7 @@ class QueryQueue:
         for query in sorted(self.waiting, key=priority):
             grant, own = self.waiting[query], sizes.get(query.client, ())
             share = pool * 5 // 6 - sum(own) if own else pool
-            size = min(pool, max(grant.minimum, min(grant.maximum, max(STANDARD_GRANT_BYTES, grant.maximum // 4))))
+            size = min(pool, grant.standard)
             if size > share or len(own) >= CLIENT_GRANTS:
                 continue
             waited_ms = self._node.world.clock.monotonic_ms() - grant.since_ms
@@ -120,8 +142,9 @@ class QueryQueue:
             if size > (ungranted if is_overdue or not query.is_restartable else free):
                 self.is_blocked = size <= ungranted
                 return False  # smaller requests must not starve this one
-            is_plentiful = len(self.waiting) == 1 and grant.maximum + size <= min(free, share)
-            self._admit(grant, max(size, grant.maximum) if is_plentiful else size)
+            spare = min(free, share)
+            is_plentiful = len(self.waiting) == 1 and grant.maximum + size <= spare
+            self._admit(grant, max(size, grant.maximum if is_plentiful else min(grant.maximum * 2 // 5, spare)))
             self._pool_admission_ms = grant.since_ms
             return True
         return False
@@ -137,17 +160,28 @@ class QueryQueue:
         ]
         if not candidates:
             return False
-        best = min(reversed(candidates), key=lambda grant: grant.query.preemptions)
+        newest_first = sorted(grants + candidates, key=lambda grant: -grant.query.info.id)
+        ranks = {grant: rank for rank, grant in enumerate(newest_first, 1)}
+        best = min(candidates, key=lambda grant: (grant.query.preemptions > 0, grant.quantum_ms * ranks[grant]))
         if len(grants) < RESERVE_GRANTS:
             best.is_reserve = True
             self._admit(best, max(best.minimum, min(best.maximum, RESERVE_GRANT_BYTES)))
             return True
-        cutoff_ms = self._node.world.clock.monotonic_ms() - QUANTUM_MS * QUANTUM_GROWTH**best.query.preemptions
-        if best.query.preemptions and self._pool_admission_ms > cutoff_ms:
-            return False  # the queue is moving, so a preemption would only waste work
-        overdue = [grant for grant in preemptible if grant.since_ms <= cutoff_ms]
-        if overdue and not any(grant.query.failure for grant in grants):
-            query = overdue[-1].query  # it loses the least work
-            query.preemptions += 1
-            query.cancel(Requeue(query.needed_bytes))
+        if not any(grant.query.failure for grant in preemptible):
+            self._preempt_for(best, preemptible, ranks)
         return False
+
+    def _preempt_for(self, waiter: Grant, holders: Sequence[Grant], ranks: Mapping[Grant, int]) -> None:
+        """Restart the holder that has run longest, if that is overdue. Times count more for older queries."""
+        now_ms = self._node.world.clock.monotonic_ms()
+        elapsed = {grant: now_ms - grant.since_ms for grant in holders}
+        costs = {grant: ms * ranks[grant] for grant, ms in elapsed.items() if ms >= QUANTUM_MS}
+        if not costs:
+            return
+        if waiter.query.preemptions:
+            is_pool_moving = now_ms - self._pool_admission_ms < waiter.quantum_ms  # then it would only waste work
+            if is_pool_moving or max(costs.values()) < waiter.quantum_ms * ranks[waiter]:
+                return
+        query = max(costs, key=costs.__getitem__).query
+        query.preemptions += 1
+        query.cancel(Requeue(query.needed_bytes))

@@ -41,7 +41,7 @@ class TableQueries:
     def __init__(self, services: ReadServices, queries: Queries) -> None:
         self._node = services.node
         self._queries = queries
-        self._engines = EnginePool(services.node)
+        self._engines = EnginePool(services.node, queries.queue)
         self._submit = partial(services.node.world.workers.run, pool=Pool.ENGINE)
 
     async def execute(self, call: StatementCall, target_id: int | None = None) -> ResultSet:

@@ -10,6 +10,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from iotdb_cluster.cluster.coordinator.read.active_query import ActiveQuery
+from iotdb_cluster.cluster.coordinator.read.query_queue import QueryQueue
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.limits import GIB, MIB
 from iotdb_cluster.query.budget import Account
@@ -47,8 +48,8 @@ class Lease:
 class EnginePool:
     """Leases instances, and samples their memory into the query budget."""
 
-    def __init__(self, node: NodeContext) -> None:
-        self._node = node
+    def __init__(self, node: NodeContext, queue: QueryQueue) -> None:
+        self._node, self._queue = node, queue
         self._tasks = Tasks(lambda error: logger.error("the table query engine failed", exc_info=error))
         self._loading = asyncio.Lock()
         self._is_loaded = self._is_sampling = self._has_freed = False
@@ -166,7 +167,7 @@ class EnginePool:
         await self._measure_disk(0)
         for lease in changed:
             if lease in self._leases:
-                self.set_limits(lease, lease.engine.limits.memory_bytes)
+                self.set_limits(lease, self._queue.shrink(lease.query) or lease.engine.limits.memory_bytes)
                 await workers.run(lease.engine.apply_limits, pool=Pool.SHORT)
         largest = max(self._leases, key=lambda lease: lease.spilled_bytes, default=None)
         if largest is not None and largest.spilled_bytes and self._spillable_bytes < -SPILL_MARGIN_BYTES // 2:
