@@ -376,7 +376,9 @@ class MetaState:
 
     def _change_tables(self, index: int, fields: Fields) -> Any:
         parts = self.tables, self._storage_groups
-        return table_storage.change_tables(*parts, index, fields, self.restoring, self._stored_ttl)
+        return table_storage.change_tables(
+            *parts, index, fields, self.restoring, self._stored_ttl, keeps_backslashes=self.level >= LIFECYCLE_LEVEL
+        )
 
     def _restore_table_storage(self, index: int, fields: Fields) -> Any:
         self._check_attempt(fields)

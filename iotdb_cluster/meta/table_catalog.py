@@ -18,7 +18,16 @@ from iotdb_cluster.common.limits import (
     TABLES_MAX,
 )
 from iotdb_cluster.tables import changes
-from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA, TIME_COLUMN, Category, Database, Table, TableColumn
+from iotdb_cluster.tables.catalog import (
+    DEFAULT_POLICY,
+    INFORMATION_SCHEMA,
+    TIME_COLUMN,
+    Category,
+    Database,
+    LineSource,
+    Table,
+    TableColumn,
+)
 from iotdb_cluster.tables.errors import (
     TableStatus,
     semantic_error,
@@ -30,6 +39,8 @@ from iotdb_cluster.tables.errors import (
 
 DATABASE_NAME_CHARS_MAX = 64
 _DATABASE_NAME = re.compile(rf"[\w\-]{{1,{DATABASE_NAME_CHARS_MAX}}}")
+_LINE_DATABASE_NAME = re.compile(rf"(?!(?:\.\.?|\*)\Z)[^/\\\x00-\x1f\x7f-\x9f]{{1,{TABLE_NAME_CHARS_MAX}}}")
+DATABASE_SPELLINGS_MAX = 32
 
 
 class TableCatalog:
@@ -65,12 +76,17 @@ class TableCatalog:
 
     # --- changing -----------------------------------------------------------------------------------------------------
 
-    def apply(self, change: changes.AnyChange) -> tuple[list[Table], Table | None]:
+    def apply(self, change: changes.AnyChange, *, keeps_backslashes: bool = False) -> tuple[list[Table], Table | None]:
         """Apply a change. Return the definitions that it removed or replaced, and the one that it stored."""
         if change.database == INFORMATION_SCHEMA:
             raise semantic_error(f"the database '{INFORMATION_SCHEMA}' can only be queried")
         if isinstance(change, changes.CreateTable):
-            return self._create_table(change)
+            return self._create_table(change, keeps_backslashes)
+        if isinstance(change, changes.DeclareLines):
+            return self._declare_lines(change)
+        if isinstance(change, changes.CreateLineDatabase):
+            self._create_line_database(change)
+            return [], None
         if isinstance(change, changes.TableChange):
             return self._change_table(change)
         return self._change_database(change), None
@@ -89,7 +105,7 @@ class TableCatalog:
             if not change.if_exists:
                 raise unknown_database(name)
         elif isinstance(change, changes.AlterDatabase):
-            self._databases[name] = Database(name, self._ttl(name, change.ttl_ms, False))
+            self._databases[name] = structs.replace(self._databases[name], ttl_ms=self._ttl(name, change.ttl_ms, False))
         else:
             del self._databases[name]
             return [table for _, table in sorted(self._tables.pop(name).items())]
@@ -102,10 +118,53 @@ class TableCatalog:
                 f"'{name[:100]}' is not a valid database name: use up to {DATABASE_NAME_CHARS_MAX} letters, digits, "
                 "underscores and hyphens",
             )
+        self._check_database_count()
+
+    def _check_database_count(self) -> None:
         if len(self._databases) >= TABLES_MAX:
             raise semantic_error(f"the limit of {TABLES_MAX} databases is reached: drop some")
 
-    def _create_table(self, change: changes.CreateTable) -> tuple[list[Table], Table | None]:
+    def _sources(self, database: str) -> Iterator[LineSource]:
+        return (table.line_source for table in self._tables[database].values() if table.line_source is not None)
+
+    def _create_line_database(self, change: changes.CreateLineDatabase) -> None:
+        name, policy = change.database, change.policy
+        if name not in self._databases:
+            if not _LINE_DATABASE_NAME.fullmatch(name):
+                text = f"use up to {TABLE_NAME_CHARS_MAX} printable characters, without slashes"
+                raise table_error(TableStatus.ILLEGAL_NAME, f"{name[:100]!r} is not a valid database name: {text}")
+            self._check_database_count()
+            self._databases[name], self._tables[name] = Database(name, policy.ttl_ms if policy else None), {}
+        database = self._databases[name]
+        if policy is None or any(other.database == policy.database for other in database.policies):
+            return
+        if len(database.policies) >= DATABASE_SPELLINGS_MAX:
+            raise semantic_error(f"'{name}' already has {DATABASE_SPELLINGS_MAX} spellings: use one of them")
+        if (policy.database, DEFAULT_POLICY) in ((source.database, source.policy) for source in self._sources(name)):
+            policy = structs.replace(policy, name=DEFAULT_POLICY)  # senders without a policy must keep their tables
+        self._databases[name] = structs.replace(database, policies=(*database.policies, policy))
+
+    def _declare_lines(self, change: changes.DeclareLines) -> tuple[list[Table], Table | None]:
+        database, old = self.database(change.database), self.get(change.database, change.table)
+        source = change.source
+        if database is None or change.table_id != (0 if old is None else old.id):
+            return [], None
+        owner = None if old is None else old.line_source
+        if owner != source and (owner is not None or source in self._sources(database.name)):
+            return [], None
+        if old is None:
+            ttl_ms = database.ttl_of_policy(source.database, source.policy)
+            _, new = self._create_table(changes.CreateTable(database.name, change.table, change.columns, ttl_ms), True)
+        else:
+            new = _with_line_columns(old, change)
+        if new is None:
+            return [], None
+        is_truncated = new.has_truncated_times or change.has_truncated_times
+        new = structs.replace(new, line_source=source, spelling=source.measurement, has_truncated_times=is_truncated)
+        self._tables[new.database][new.name] = new
+        return [] if old is None else [old], new
+
+    def _create_table(self, change: changes.CreateTable, keeps_backslashes: bool) -> tuple[list[Table], Table | None]:
         if change.database not in self._databases:
             raise unknown_database(change.database)
         old = self.get(change.database, change.table)
@@ -125,6 +184,7 @@ class TableCatalog:
         # The data of a view has the TTLs of the tree, so a view does not inherit its database's.
         ttl_ms = self._ttl(change.database, change.ttl_ms, change.view is not None)
         empty = Table(change.database, change.table, (), self._last_id + 1, ttl_ms, change.comment, change.view)
+        empty = structs.replace(empty, keeps_backslashes=keeps_backslashes)
         table = self._tables[change.database][change.table] = _with_columns(empty, columns)
         self._last_id = table.id
         return [] if old is None else [old], table
@@ -156,7 +216,7 @@ class TableCatalog:
                 if (other := self.get(table.database, name)) is not None:
                     raise _exists(other)
                 _check_name(name, "table")
-                return structs.replace(table, name=name, spelling=None)
+                return structs.replace(table, name=name, spelling=None, line_source=None)
             case changes.SetTableTtl(ttl_ms=ttl_ms):
                 return structs.replace(table, ttl_ms=self._ttl(table.database, ttl_ms, table.view is not None))
             case changes.AddColumns(columns=columns, if_column_not_exists=skips):
@@ -174,9 +234,9 @@ class TableCatalog:
         """Take the columns of later versions of the tables, by id. For a copy of the catalog in a backup."""
         for old in self.all_tables():
             if old.view is None and (new := newer.get(old.id)) is not None:
-                spelling = new.spelling if new.name == old.name else old.spelling
+                named = new if new.name == old.name else old
                 self._tables[old.database][old.name] = structs.replace(
-                    new, name=old.name, spelling=spelling, ttl_ms=old.ttl_ms
+                    new, name=old.name, spelling=named.spelling, line_source=named.line_source, ttl_ms=old.ttl_ms
                 )
 
     # --- snapshots ----------------------------------------------------------------------------------------------------
@@ -185,6 +245,12 @@ class TableCatalog:
         """Return a JSON value, which is equal for equal catalogs."""
         state = {"databases": self.databases(), "tables": list(self.all_tables()), "last_id": self._last_id}
         dumped: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(state))
+        for database in dumped["databases"]:
+            _trim(database, [[]])
+        for table in dumped["tables"]:
+            _trim(table, [None, False])
+            for column in table[2]:
+                _trim(column, [None])
         return dumped
 
     @classmethod
@@ -201,6 +267,12 @@ class TableCatalog:
             raise ValueError(str(error)) from None
         catalog._last_id = last_id
         return catalog
+
+
+def _trim(fields: list[Any], defaults: list[Any]) -> None:
+    """Remove the fields of level 6 if they are unset, so that nodes of both releases dump the same state."""
+    if fields[-len(defaults) :] == defaults:
+        del fields[-len(defaults) :]
 
 
 def _exists(table: Table) -> Exception:
@@ -251,6 +323,25 @@ def _with_columns(table: Table, added: Sequence[TableColumn]) -> Table:
     if len(new.columns) > TABLE_COLUMNS_MAX or len(new.tags) > TABLE_TAGS_MAX:
         raise semantic_error(f"a table may have at most {TABLE_COLUMNS_MAX} columns, {TABLE_TAGS_MAX} of them tags")
     return new
+
+
+def _with_line_columns(table: Table, change: changes.DeclareLines) -> Table | None:
+    """Return the table with the declared columns, or None if their names or keys have been used differently."""
+    columns, added = dict(table.by_name), []
+    names = {(column.spelling, column.category, column.type): column.name for column in table.columns}
+    for new in change.columns:
+        old = columns.get(new.name)
+        if names.get((new.spelling, new.category, new.type), new.name) != new.name:
+            return None
+        if old is None and change.adds_columns:
+            added.append(new)
+        elif old is None or (old.type, old.category) != (new.type, new.category):
+            return None
+        elif old.spelling is None:
+            columns[new.name] = structs.replace(old, spelling=new.spelling, typed_weeks=())
+        elif old.spelling != new.spelling:
+            return None
+    return _with_columns(structs.replace(table, columns=tuple(columns.values())), added)
 
 
 def _with_line_source(table: Table, change: changes.RecordLineSource) -> Table:

@@ -11,7 +11,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta.fields import Fields
 from iotdb_cluster.meta.storage_groups import StorageGroups
 from iotdb_cluster.meta.table_catalog import TableCatalog
-from iotdb_cluster.tables.changes import AnyChange, CreateDatabase, DropDatabase, DropTable
+from iotdb_cluster.tables.changes import AnyChange, CreateDatabase, CreateLineDatabase, DropDatabase, DropTable
 
 
 def change_tables(
@@ -21,6 +21,7 @@ def change_tables(
     fields: Fields,
     restoring: bool,
     stored_ttl: Callable[[int | None], int | None],
+    keeps_backslashes: bool,
 ) -> Any:
     """Apply the command `change_tables`. A refusal is part of the value, which unlike an error keeps its 2.0 code."""
     try:
@@ -30,10 +31,10 @@ def change_tables(
             Status.INTERNAL_SERVER_ERROR, f"a change of the table catalog is malformed: {error}"
         ) from None
     # A new table or column could get an id that the backup uses, and a renamed table would be installed twice.
-    if restoring and not isinstance(change, CreateDatabase | DropDatabase | DropTable):
+    if restoring and not isinstance(change, CreateDatabase | CreateLineDatabase | DropDatabase | DropTable):
         raise CallerError(Status.STORAGE_GROUP_NOT_READY, "a restore is incomplete: try again when it is done")
     try:
-        removed, stored = catalog.apply(change)
+        removed, stored = catalog.apply(change, keeps_backslashes=keeps_backslashes)
     except CallerError as error:
         return {"refused": [error.detailed_code, error.message]}
     dropped = [table.storage_path for table in removed if stored is None or stored.id != table.id]

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import Enum
-from typing import Literal, Protocol, TypeAlias
+from typing import Any, Literal, Protocol, TypeAlias
 
 from iotdb_cluster.common.columns import Block, Column, DataType, Int64Array, RowBatch, Tablet
 from iotdb_cluster.common.errors import CallerError
@@ -269,10 +269,14 @@ class ClientHandler(Protocol):
         ...
 
     async def insert_lines(self, session: Session, database: str, body: bytes, unit_ns: int) -> None:
-        """Write Influx line protocol whose timestamps count `unit_ns` nanoseconds.
+        """Write Influx line protocol whose timestamps count `unit_ns` nanoseconds. `database` may end in `/policy`.
 
         After a final error, the lines that its message does not count as dropped are durable.
         """
+        ...
+
+    async def execute_influxql(self, session: Session, text: str, database: str) -> list[dict[str, Any]]:
+        """Execute InfluxQL statements until one fails, and return the `results` of InfluxDB's response."""
         ...
 
     async def insert_text(

@@ -65,6 +65,8 @@ def _of_node(row: Mapping[str, Any], up: Mapping[int, str]) -> Iterator[Finding]
     for warning in report["warnings"]:
         what, _, do = warning.partition(": ")
         yield Finding(True, node, what, do)
+    for is_problem, what, remedy in report.get("line_findings", ()):
+        yield Finding(is_problem, node, what, remedy)
     yield from _of_disk(node, report)
 
 

@@ -12,6 +12,7 @@ from iotdb_cluster.common.table_paths import TABLE_PATH_PREFIX
 
 INFORMATION_SCHEMA = "information_schema"
 TIME_COLUMN = "time"
+DEFAULT_POLICY = "autogen"  # the retention policy that InfluxDB gives a new database
 
 
 class Category(IntEnum):
@@ -26,7 +27,8 @@ class Category(IntEnum):
 class TableColumn(msgspec.Struct, frozen=True, array_like=True):
     """`id` is never reused within a table. `source` is the measurement that a field of a view reads.
 
-    `spelling` is the name in the case in which line protocol first used it.
+    `spelling` is the tag or field of line protocol that the column stores. Lines with another type are rejected in the
+    `typed_weeks`, or always if that is empty because the column was defined in advance.
     """
 
     name: str
@@ -36,6 +38,23 @@ class TableColumn(msgspec.Struct, frozen=True, array_like=True):
     comment: str | None = None
     source: str | None = None
     spelling: str | None = None
+    typed_weeks: tuple[int, ...] | None = None
+
+
+class LineSource(msgspec.Struct, frozen=True, array_like=True):
+    """The case-sensitive names by which InfluxDB identifies a measurement."""
+
+    database: str
+    policy: str
+    measurement: str
+
+
+class DefaultPolicy(msgspec.Struct, frozen=True, array_like=True):
+    """The retention policy that InfluxQL's CREATE DATABASE gave to one spelling of a database."""
+
+    database: str
+    name: str
+    ttl_ms: int | None
 
 
 class TreeSource(msgspec.Struct, frozen=True, array_like=True):
@@ -50,6 +69,8 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True):
 
     `id` is never reused; it names the hidden storage group with a table's rows. `ttl_ms` None means no limit.
     `spelling` is as in `TableColumn`. `has_truncated_times`: line protocol has truncated a timestamp for this table.
+    `line_source` is the only source that writes lines to it. `keeps_backslashes` is set for tables created from cluster
+    level 6 on; in older ones, line protocol may have stored two backslashes as one.
     """
 
     database: str
@@ -62,6 +83,8 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True):
     next_column_id: int = 0
     spelling: str | None = None
     has_truncated_times: bool = False
+    line_source: LineSource | None = None
+    keeps_backslashes: bool = False
 
     @property
     def full_name(self) -> str:
@@ -109,3 +132,12 @@ class Database(msgspec.Struct, frozen=True, array_like=True):
 
     name: str
     ttl_ms: int | None = None
+    policies: tuple[DefaultPolicy, ...] = ()
+
+    def default_policy(self, spelling: str) -> str:
+        return next((policy.name for policy in self.policies if policy.database == spelling), DEFAULT_POLICY)
+
+    def ttl_of_policy(self, spelling: str, name: str) -> int | None:
+        """Return the TTL for a policy's new tables. The DURATION of one policy must not expire the rows of others."""
+        owners = [(policy.database, policy.name) for policy in self.policies if policy.ttl_ms == self.ttl_ms]
+        return self.ttl_ms if not owners or (spelling, name) in owners else None

@@ -6,7 +6,7 @@ from typing import TypeAlias
 
 import msgspec
 
-from iotdb_cluster.tables.catalog import TableColumn, TreeSource
+from iotdb_cluster.tables.catalog import DefaultPolicy, LineSource, TableColumn, TreeSource
 
 DEFAULT_TTL = -1  # in place of a TTL: the current TTL of the table's database
 
@@ -96,6 +96,26 @@ class RecordLineSource(TableChange, frozen=True, kw_only=True):
     has_truncated_times: bool
 
 
+class CreateLineDatabase(Change, frozen=True):
+    """Create a database unless it exists, and record its default retention policy unless it has one. Since level 6."""
+
+    policy: DefaultPolicy | None = None
+
+
+class DeclareLines(Change, frozen=True):
+    """Assign a table to a source of line protocol, and add or spell columns. Since level 6.
+
+    A `table_id` of 0 creates the table. The change has no effect if it conflicts with an earlier one.
+    """
+
+    table: str
+    table_id: int
+    source: LineSource
+    columns: tuple[TableColumn, ...]
+    adds_columns: bool
+    has_truncated_times: bool
+
+
 AnyChange: TypeAlias = (
     CreateDatabase
     | AlterDatabase
@@ -109,4 +129,6 @@ AnyChange: TypeAlias = (
     | RenameColumn
     | SetComment
     | RecordLineSource
+    | CreateLineDatabase
+    | DeclareLines
 )

@@ -25,6 +25,10 @@ class TableStatus(IntEnum):
     DIVISION_BY_ZERO = 751
 
 
+class PartialWrite(CallerError):
+    """Some lines of a request are rejected, and at least one is stored."""
+
+
 def table_error(code: TableStatus, message: str) -> CallerError:
     """Return an error that is final: the same request fails again."""
     return CallerError(Status.QUERY_PROCESS_ERROR, message, detailed_code=code)
@@ -58,3 +62,7 @@ def time_collision() -> CallerError:
     return semantic_error(
         "the line would overwrite another point whose timestamp differs only below the cluster's timestamp_precision"
     )
+
+
+def fine_timestamp() -> CallerError:
+    return semantic_error("the timestamp is finer than the cluster's precision: round it in the sender")

@@ -103,7 +103,7 @@ def test_import_needs_tags_that_tell_rows_apart(cluster, tmp_path: Path) -> None
 def test_import_of_line_protocol(cluster, tmp_path: Path) -> None:
     lines = [f"°C,room=r{row % 9} value={row}.5,note={json.dumps(str(row))} {T0 + row}" for row in range(30_000)]
     bad = {2: "°C value=", 29_000: f"°C value=true {T0}", 29_001: "°C value=1"}
-    bad |= {29_002: f"°c value=1 {T0}", 29_003: f"°C Value=1 {T0}"}
+    lines += [f"°c value=1 {T0}", f"°C Value=2 {T0}"]
     for number, line in bad.items():
         lines[number - 1] = line
     file = tmp_path / "home.lp.gz"
@@ -111,4 +111,5 @@ def test_import_of_line_protocol(cluster, tmp_path: Path) -> None:
     assert run(cluster, "import", "--database", "home", "--time-format", "ms", file) != 0
     assert (tmp_path / "home.lp.gz.failed").read_text().splitlines() == list(bad.values())
     total = sum(row + 0.5 for row in range(30_000) if row + 1 not in bad)
-    assert rows(cluster, "home", 'SELECT count(note), sum(value) FROM "°C"') == [[29_995, total]]
+    assert rows(cluster, "home", 'SELECT count(note), sum(value), sum(value__2) FROM "°C"') == [[29_997, total, 2]]
+    assert rows(cluster, "home", 'SELECT value FROM "°c__2"') == [[1]]

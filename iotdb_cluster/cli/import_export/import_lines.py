@@ -12,13 +12,12 @@ from iotdb_cluster.cli.import_export.files.inputs import sources_of
 from iotdb_cluster.cli.import_export.files.options import Options, Unclear
 from iotdb_cluster.cli.import_export.files.sources import READ_ERRORS, Source, unpacked
 from iotdb_cluster.cli.import_export.import_rejects import RejectedRows
+from iotdb_cluster.cli.import_export.line_tables import LineTables
 from iotdb_cluster.cli.import_export.table_writer import TableWriter
 from iotdb_cluster.cli.tsfile import index
 from iotdb_cluster.common.limits import MIB
-from iotdb_cluster.tables.catalog import TableColumn
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.line_protocol.collisions import Collisions
-from iotdb_cluster.tables.line_protocol.fitting import NEW_TABLE, case_conflict, fit, table_rows
 from iotdb_cluster.tables.line_protocol.lines import Lines, Rejections
 from iotdb_cluster.tables.line_protocol.parser import CHUNK_BYTES, Clock, parse_chunk
 
@@ -64,8 +63,7 @@ class _Import:
     def __init__(self, writer: TableWriter, database: str, clock: Clock, dry_run: bool) -> None:
         self._writer, self._database, self._clock, self._dry_run = writer, database, clock, dry_run
         self._collisions = Collisions()
-        self._columns: dict[str, dict[str, TableColumn]] = {}  # by table
-        self._spellings: dict[str, str] = {}  # by table
+        self._tables = LineTables(writer.session, clock.precision, dry_run)
 
     def import_file(self, source: Source, say: Callable[..., None]) -> bool:
         stored = refused = truncated = 0
@@ -88,16 +86,11 @@ class _Import:
         return not refused
 
     def _write(self, lines: Lines, rejections: Rejections) -> None:
-        if (spelling := self._spellings.setdefault(lines.table, lines.measurement)) != lines.measurement:
-            error = semantic_error(case_conflict(lines.measurement, spelling))
-            lines.reject(np.flatnonzero(lines.accepted), error, rejections)
-            return
-        known = self._columns.get(lines.table) or self._writer.describe(self._database, lines.table) or NEW_TABLE
-        columns = self._columns[lines.table] = fit(lines, known, None, rejections)
-        for indexes, rows in () if self._dry_run else table_rows(lines, self._database, columns):
+        batches = self._tables.rows(self._database, "", lines, rejections)
+        for indexes, rows in () if self._dry_run else batches:
             described = zip(rows.shape.measurements, rows.shape.client_types, map(int, rows.categories), strict=True)
             schema = [index.TableColumn(*column) for column in described]
-            if reason := self._writer.write(self._database, lines.table, schema, rows.times, rows.columns):
+            if reason := self._writer.write(*rows.table, schema, rows.times, rows.columns):
                 error = semantic_error(f"the server rejected some or all lines of this batch: {reason}")
                 lines.reject(indexes, error, rejections)
 

@@ -24,11 +24,11 @@ class TableWriter:
 
     def __init__(self, connect: Callable[[], Connection], retry_s: float) -> None:
         self._connect = connect
-        self._session = ImportSession(self._open, retry_s)
+        self.session = ImportSession(self._open, retry_s)
         self._database = ""
 
     def close(self) -> None:
-        self._session.disconnect()
+        self.session.disconnect()
 
     def _open(self) -> Connection:
         with closing(self._connect()) as tree:
@@ -44,15 +44,15 @@ class TableWriter:
     def _use(self, database: str) -> str | None:
         self._database = ""
         self.close()
-        refused = self._session.execute(f"CREATE DATABASE IF NOT EXISTS {quoted(database)}")
-        if reason := self._session.execute(f"USE {quoted(database)}"):
+        refused = self.session.execute(f"CREATE DATABASE IF NOT EXISTS {quoted(database)}")
+        if reason := self.session.execute(f"USE {quoted(database)}"):
             return refused or reason
         self._database = database
         return None
 
     def describe(self, database: str, table: str) -> dict[str, catalog.TableColumn]:
         """Return the columns by name; none if the table does not exist or the user has no privilege on it."""
-        rows = self._session.query(f"DESC {quoted(database)}.{quoted(table)}")
+        rows = self.session.query(f"DESC {quoted(database)}.{quoted(table)}")
         return {
             name: catalog.TableColumn(name, ClientType[kind], catalog.Category[category])
             for name, kind, category in ([cell.decode() for cell in row] for row in rows)
@@ -76,4 +76,4 @@ class TableWriter:
             insert.writeToTable, insert.columnCategories = True, [column.category for column in schema]
             return insert
 
-        return self._session.change("insertTablet", request)
+        return self.session.change("insertTablet", request)

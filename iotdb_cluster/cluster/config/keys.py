@@ -453,6 +453,8 @@ _ENGINE: list[Key] = [
     _e("influx_port", "8086", "influx_port", "port", "port for InfluxDB's write API"),
     _e("influx_exact_timestamps", "false", "influx_exact_timestamps", "bool", "if true, line protocol with timestamps "
        "finer than timestamp_precision is rejected instead of truncated"),
+    _e("influx_legacy_backslashes", "true", "influx_legacy_backslashes", "bool", "if true, line protocol for tables "
+       "created before release 0.4 reads two backslashes in a name or tag as one, so that their devices continue"),
     _e("enable_mqtt_service", "false", "mqtt_enabled", "bool", "devices can publish points by MQTT: docs/mqtt.md"),
     _e("mqtt_host", "127.0.0.1", "mqtt_listen_host", "listen", "listen address of mqtt_port; 0.0.0.0 means all"),
     _e("mqtt_port", "1883", "mqtt_port", "port", "port for MQTT"),

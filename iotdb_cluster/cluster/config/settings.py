@@ -133,6 +133,7 @@ class Settings:
     influx_listen_host: str = "127.0.0.1"
     influx_port: int = 8086
     influx_exact_timestamps: bool = False
+    influx_legacy_backslashes: bool = True
     mqtt_enabled: bool = False
     mqtt_listen_host: str = "127.0.0.1"
     mqtt_port: int = 1883

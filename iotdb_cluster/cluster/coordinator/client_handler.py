@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from itertools import accumulate
+from typing import Any
 
 from iotdb_cluster.cluster.coordinator.access.logins import Logins
 from iotdb_cluster.cluster.coordinator.access.privileges import Privileges
@@ -72,7 +73,7 @@ class ClientCalls:
         self._queries = queries
         self._statements = statements
         self._tables = tables
-        self._lines = LineWriter(node, tables.writer)
+        self._lines = LineWriter(node, privileges, tables.writer)
         self._privileges = privileges
         self._logins = logins
 
@@ -158,6 +159,9 @@ class ClientCalls:
     async def insert_lines(self, session: Session, database: str, body: bytes, unit_ns: int) -> None:
         session.require_open()
         await self._lines.write(session.user, database, body, unit_ns)
+
+    async def execute_influxql(self, session: Session, text: str, database: str) -> list[dict[str, Any]]:
+        return await self._tables.influx.execute(session, text, database)
 
     async def insert_text(
         self, session: Session, rows: Sequence[TextRow], kind: InsertKind, *, aligned: bool = False

@@ -83,6 +83,7 @@ class Checkup:
             machine=dict(self._machine()),
             settings=comparable_values(settings),
             warnings=await self._warnings(),
+            line_findings=list(node.line_counters.findings(node.world.clock.monotonic_ms())),
         )
 
     def _measure_syncs(self) -> list[float]:

@@ -29,6 +29,7 @@ from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.query.budget import NodeBudget
 from iotdb_cluster.runtime.tasks import Tasks
 from iotdb_cluster.runtime.world import World
+from iotdb_cluster.tables.line_protocol.counters import LineCounters
 
 
 class HasTtl(Protocol):
@@ -59,6 +60,7 @@ class NodeContext:
     fault: Callable[[BaseException], None]  # stops the node with a failure
     endings: AsyncExitStack  # callbacks for the node's stop, run in reverse order
     query_budget: NodeBudget = field(default_factory=NodeBudget)  # memory that queries and scans share
+    line_counters: LineCounters = field(default_factory=LineCounters)
 
     @property
     def id(self) -> int:

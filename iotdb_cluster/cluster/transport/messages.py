@@ -433,6 +433,7 @@ class CheckupReport(Message, frozen=True):
     machine: Mapping[str, float]
     settings: Mapping[str, str]
     warnings: list[str]
+    line_findings: Sequence[tuple[bool, str, str]] = ()  # see `LineCounters.findings`
 
 
 class OfQuery(Message, frozen=True):

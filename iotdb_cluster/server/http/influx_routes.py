@@ -1,13 +1,10 @@
-"""InfluxDB's HTTP API for collectors: writes of line protocol, CREATE DATABASE, and the probes of its own port."""
+"""InfluxDB's HTTP API for collectors: writes of line protocol, statements about databases, and probes."""
 
 from __future__ import annotations
 
 import base64
-import re
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager
-from dataclasses import replace
-from functools import partial
 from typing import Any, Protocol, TypeAlias, TypeVar
 from urllib.parse import parse_qsl
 
@@ -20,8 +17,7 @@ from iotdb_cluster.common.outcomes import outcome_of
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.tasks import shielded
 from iotdb_cluster.server.http.rest import Clients, Refused
-from iotdb_cluster.server.http.rest.calls import update
-from iotdb_cluster.tables.errors import TableStatus
+from iotdb_cluster.tables.errors import PartialWrite, TableStatus
 
 T = TypeVar("T")
 Handler: TypeAlias = Callable[[web.Request], Awaitable[web.StreamResponse]]
@@ -48,11 +44,7 @@ _V2_CODES = {
     500: "internal error",
     503: "unavailable",
 }
-_CREATE_DATABASE = re.compile(r'\s*+CREATE\s++DATABASE\s++(?:"([^"\\]++)"|([\w-]++))\s*+;?\s*+', re.IGNORECASE)
-_USE_SQL = (
-    "InfluxQL (except a plain CREATE DATABASE) and Flux are not supported: query the tables with SQL in a table "
-    "session; see docs/influx.md"
-)
+_USE_SQL = "Flux is not supported: query the tables with SQL in a table session; see docs/influx.md"
 
 
 class Site(Protocol):
@@ -101,7 +93,7 @@ def _status(error: CallerError, is_v2: bool) -> int:
     if not (isinstance(error, CreationDenied) or outcome_of(error).is_final):
         return 500 if error.code is Status.INTERNAL_SERVER_ERROR else 503
     if error.code is Status.NO_PERMISSION:
-        return 403
+        return 422 if is_v2 and isinstance(error, PartialWrite) else 403  # 2.x clients repeat a batch after 403
     if error.detailed_code == TableStatus.DATABASE_NOT_EXIST:
         return 404
     return 422 if is_v2 and error.code is not Status.SQL_PARSE_ERROR else 400
@@ -142,15 +134,15 @@ def _basic(credentials: str) -> str:
     return "Basic " + base64.b64encode(credentials.encode(errors="surrogateescape")).decode()
 
 
-async def _run(site: Site, path: str, session: Session, work: Callable[[Clients], Awaitable[object]]) -> None:
+async def _run(site: Site, path: str, session: Session, work: Callable[[Clients], Awaitable[T]]) -> T:
     """Run a change on the node's loop. It is completed even if the client disconnects."""
     clients = site.clients()
 
-    async def counted() -> None:
-        await clients.counted(path, session, work(clients))
+    async def counted() -> T:
+        return await clients.counted(path, session, work(clients))
 
     try:
-        await shielded(site.on_node(counted()))
+        return await shielded(site.on_node(counted()))
     except CallerError:
         raise
     except Exception as error:
@@ -160,7 +152,8 @@ async def _run(site: Site, path: str, session: Session, work: Callable[[Clients]
 async def _write(site: Site, request: web.Request) -> web.Response:
     session = await _session(site, request)
     parameter = "db" if request.path == "/write" else "bucket"
-    database = request.query.get(parameter, "").partition("/")[0].lower()  # a bucket is database/retention-policy
+    database, _, policy = request.query.get(parameter, "").partition("/")
+    bucket = f"{database}/{request.query.get('rp') or policy}"
     if not database:
         raise _invalid(f"database is required: add the parameter {parameter}")
     unit_ns = _UNITS_NS.get(request.query.get("precision", ""))
@@ -169,32 +162,21 @@ async def _write(site: Site, request: web.Request) -> web.Response:
     async with site.body_of(request) as body:
         if body and not body.isspace():
             await _run(
-                site, request.path, session, lambda node: node.handler.insert_lines(session, database, body, unit_ns)
+                site, request.path, session, lambda node: node.handler.insert_lines(session, bucket, body, unit_ns)
             )
     return web.Response(status=204)
 
 
 async def _query(site: Site, request: web.Request) -> web.Response:
     session = await _session(site, request)
-    text = request.query.get("q")
-    if text is None:
+    parameters = dict(request.query)
+    if "q" not in parameters:
         async with site.body_of(request) as body:
-            text = dict(parse_qsl(body.decode(errors="replace"))).get("q") if len(body) <= QUERY_BYTES_MAX else None
-    match = _CREATE_DATABASE.fullmatch(text or "")
-    if match is None:
-        raise _invalid(_USE_SQL)
-    await _run(site, "/query", session, partial(_create_database, replace(session, tables=True), match[1] or match[2]))
-    return web.json_response({"results": [{"statement_id": 0}]})
-
-
-async def _create_database(session: Session, name: str, clients: Clients) -> None:
-    """Collectors send this at every start, so it needs no CREATE privilege if the user can use the database."""
-    try:
-        await update(clients, session, f'USE "{name}"')
-    except CallerError as error:
-        if not outcome_of(error).is_final:
-            raise
-        await update(clients, session, f'CREATE DATABASE IF NOT EXISTS "{name}"')
+            if len(body) <= QUERY_BYTES_MAX:
+                parameters.update(parse_qsl(body.decode(errors="replace")))
+    text, database = parameters.get("q", ""), parameters.get("db", "")
+    results = await _run(site, "/query", session, lambda node: node.handler.execute_influxql(session, text, database))
+    return web.json_response({"results": results})
 
 
 async def _flux(_: Site, __: web.Request) -> web.Response:

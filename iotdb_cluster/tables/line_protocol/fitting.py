@@ -2,123 +2,224 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections import ChainMap
+from collections.abc import Collection, Iterator, Mapping
+from typing import NamedTuple
 
 import numpy as np
 from msgspec import structs
 
 from iotdb_cluster.auth.table_privileges import Scope
 from iotdb_cluster.common.columns import Array, ClientType, Column, Int64Array, client_shape
-from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.common.limits import TABLE_COLUMNS_MAX, TABLE_TAGS_MAX
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, TABLE_COLUMNS_MAX, TABLE_NAME_CHARS_MAX, TABLE_TAGS_MAX
+from iotdb_cluster.common.outcomes import limit_exceeded
+from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.schema import takes
-from iotdb_cluster.tables.catalog import TIME_COLUMN, Category, TableColumn
-from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.catalog import Category, TableColumn
+from iotdb_cluster.tables.errors import TableStatus, table_error
 from iotdb_cluster.tables.line_protocol.lines import Key, Lines, Rejections
+from iotdb_cluster.tables.line_protocol.targets import Target, case_conflict, first_name, numbered, suffixed
 from iotdb_cluster.tables.rows import TableRows
 
 CELLS_MAX = 1 << 20  # of one `TableRows`, including nulls
-NEW_TABLE = {TIME_COLUMN: TableColumn(TIME_COLUMN, ClientType.TIMESTAMP, Category.TIME)}
+_DAY_MS = 86_400_000
+_TOO_WIDE = f"a table may have at most {TABLE_COLUMNS_MAX} columns, {TABLE_TAGS_MAX} of them tags"
+
+
+class Fit(NamedTuple):
+    """The column for each key of the accepted lines, and the columns that the catalog must first add or spell."""
+
+    columns: Mapping[Key, TableColumn]
+    declared: tuple[TableColumn, ...] = ()
 
 
 def fit(
-    lines: Lines, existing: Mapping[str, TableColumn], cannot_add: CallerError | None, rejections: Rejections
-) -> dict[str, TableColumn]:
-    """Reject the lines that do not fit the columns, and return the columns with those that the other lines add.
+    lines: Lines,
+    target: Target,
+    rejections: Rejections,
+    cannot_add: CallerError | None = None,
+    doubles: Collection[str] = (),
+) -> Fit:
+    """Reject the lines that the table cannot store, and choose the columns for the others.
 
-    The first accepted line that has a new column decides its type, and the first that uses a column its spelling.
-    `cannot_add` rejects the lines with new columns.
+    The first accepted line with a new key decides the name and type of its column. `cannot_add` rejects the lines that
+    need new columns. Integer fields named in `doubles` get DOUBLE columns.
     """
-    columns = dict(existing)
-    if all((old := columns.get(key.name.lower())) and old.spelling and not _conflict(key, old) for key in lines.keys):
-        return columns
+    if target.oldest > INT64_MIN and len(expired := np.flatnonzero(lines.times < target.oldest)):
+        text = f"the timestamp is out of TTL: {target.scope} keeps no rows before {target.oldest}"
+        lines.reject(expired, CallerError(Status.OUT_OF_TTL, text), rejections)
+    columns = {}
+    for key in lines.keys:
+        column = target.columns.get(key.name.lower())
+        if column is None or (column.spelling, column.category, column.type) != key:
+            return _Fitter(lines, target, cannot_add, doubles).fit(rejections)
+        columns[key] = column
+    return Fit(columns)
+
+
+def _layouts(lines: Lines) -> Iterator[tuple[list[int], Array]]:
+    """Group the accepted lines by their keys. Yield the key indexes and rows, in the order of the first lines."""
     order = np.argsort(lines.rows, kind="stable")
     bounds = lines.rows[order].searchsorted(np.arange(len(lines.numbers) + 1))
     by_line = lines.columns[order]
-    # Lines with the same keys have the same fate, so only the first of them is examined.
     key_hashes = np.array([hash(key) for key in lines.keys], np.int64).view(np.uint64)
     key_hashes = (key_hashes ^ (key_hashes >> np.uint64(29))) * np.uint64(0x9E3779B97F4A7C15)
     candidates = np.flatnonzero(lines.accepted)
     layouts = np.add.reduceat(key_hashes[by_line], bounds[:-1])[candidates]
-    _, first, layout_of = np.unique(layouts, return_index=True, return_inverse=True)
-    errors: dict[str, tuple[CallerError, list[int]]] = {}
+    _, first, counts = np.unique(layouts, return_index=True, return_counts=True)
+    groups = np.split(candidates[np.argsort(layouts, kind="stable")], counts.cumsum()[:-1])
     for layout in np.argsort(first).tolist():
-        row = candidates[first[layout]]
-        keys = [lines.keys[index] for index in by_line[bounds[row] : bounds[row + 1]].tolist()]
-        if (error := _add_columns(columns, keys, cannot_add)) is not None:
-            errors.setdefault(error.message, (error, []))[1].append(layout)
-    for error, rejected in errors.values():
-        lines.reject(candidates[np.isin(layout_of, rejected)], error, rejections)
-    return columns
+        rows = groups[layout]
+        yield by_line[bounds[rows[0]] : bounds[rows[0] + 1]].tolist(), rows
 
 
-def case_conflict(name: str, spelling: str) -> str:
-    return f"'{name}' differs only in case from '{spelling}', which was written first: rename it in the sender"
+def _takes(column: TableColumn, key: Key) -> bool:
+    return takes(column.type, key.type, CURRENT_DIALECT)
 
 
-def _conflict(key: Key, column: TableColumn) -> str:
-    if column.spelling not in (None, key.name):
-        return case_conflict(key.name, column.spelling or "")
-    if column.category is Category.TIME:
-        return f"'{column.name}' is the time column and cannot be a tag or field"
-    if column.category is Category.ATTRIBUTE:
-        return "" if key.type is ClientType.STRING else f"field type conflict: '{column.name}' is a STRING attribute"
-    if column.category is not key.category:
-        return f"'{column.name}' is a {column.category.name} column, not a {key.category.name} column"
-    if takes(column.type, key.type, CURRENT_DIALECT):
-        return ""
-    return f"field type conflict: '{column.name}' has the type {column.type.name}, not {key.type.name}"
+def _type_conflict(column: TableColumn, key: Key) -> CallerError:
+    text = f"field type conflict: '{column.name}' has the type {column.type.name}, not {key.type.name}"
+    return table_error(TableStatus.TYPE_MISMATCH, text)
 
 
-def _add_columns(
-    columns: dict[str, TableColumn], keys: list[Key], cannot_add: CallerError | None
-) -> CallerError | None:
-    """Add the new columns of one line, or return why it is rejected."""
-    added, spelled = {}, {}
-    for key in keys:
-        name = key.name.lower()
-        if name not in columns:
-            added[name] = TableColumn(name, key.type, key.category, spelling=key.name)
-        elif conflict := _conflict(key, columns[name]):
-            return semantic_error(conflict)
-        elif columns[name].spelling is None:
-            spelled[name] = structs.replace(columns[name], spelling=key.name)
-    if not added:
-        columns |= spelled
-        return None
-    if cannot_add is not None:
-        return cannot_add
-    new_tags = sum(column.category is Category.TAG for column in added.values())
-    tags = new_tags and new_tags + sum(column.category is Category.TAG for column in columns.values())
-    if len(columns) + len(added) > TABLE_COLUMNS_MAX or tags > TABLE_TAGS_MAX:
-        return semantic_error(f"a table may have at most {TABLE_COLUMNS_MAX} columns, {TABLE_TAGS_MAX} of them tags")
-    columns |= spelled | added
-    return None
+class _Fitter:
+    """Assigns columns to keys. A field has several columns, its variants, if its type has changed."""
+
+    def __init__(self, lines: Lines, target: Target, cannot_add: CallerError | None, doubles: Collection[str]) -> None:
+        self._lines, self._target, self._cannot_add, self._doubles = lines, target, cannot_add, doubles
+        self._columns = dict(target.columns)
+        self._by_spelling: dict[str | None, list[TableColumn]] = {}
+        for column in self._columns.values():
+            self._by_spelling.setdefault(column.spelling, []).append(column)
+        self._tag_names = {key.name for key in lines.keys if key.category is Category.TAG}
+        self._weeks = (lines.times // (_DAY_MS * PER_MS[target.precision]) + 3) // 7  # they begin on Mondays
+        self._chosen: dict[Key, TableColumn] = {}
+        self._declared: list[TableColumn] = []
+
+    def fit(self, rejections: Rejections) -> Fit:
+        lines = self._lines
+        if (columns := self._existing_columns()) is not None:
+            return Fit(columns)
+        first, last = np.full(len(lines.keys), INT64_MAX), np.full(len(lines.keys), INT64_MIN)
+        accepted = lines.accepted[lines.rows]
+        for extreme, weeks in (np.minimum, first), (np.maximum, last):
+            extreme.at(weeks, lines.columns[accepted], self._weeks[lines.rows[accepted]])
+        spans = list(zip(first.tolist(), last.tolist(), strict=True))
+        for indexes, rows in _layouts(lines):
+            keys = {lines.keys[index]: spans[index] for index in indexes}
+            for key in keys:
+                if len(conflicts := self._conflicting(key, rows)):
+                    lines.reject(conflicts, _type_conflict(self._variants(key)[0], key), rejections)
+            try:
+                if lines.accepted[rows].any():
+                    self._assign(keys)
+            except CallerError as error:
+                lines.reject(rows, error.with_traceback(None), rejections)
+        return Fit(self._chosen, tuple(self._declared))
+
+    def _existing_columns(self) -> dict[Key, TableColumn] | None:
+        """Return the columns if all lines fit the table as it is."""
+        columns, rows = {}, np.flatnonzero(self._lines.accepted)
+        for key in self._lines.keys:
+            if (column := self._existing(key)) is None or len(self._conflicting(key, rows)):
+                return None
+            columns[key] = column
+        return columns
+
+    def _has_role(self, column: TableColumn, key: Key) -> bool:
+        if column.category is Category.ATTRIBUTE:
+            return key.category is Category.TAG or key.name not in self._tag_names
+        return column.category is key.category
+
+    def _variants(self, key: Key) -> list[TableColumn]:
+        return [column for column in self._by_spelling.get(key.name, ()) if self._has_role(column, key)]
+
+    def _existing(self, key: Key) -> TableColumn | None:
+        return next((column for column in self._variants(key) if _takes(column, key)), None)
+
+    def _conflicting(self, key: Key, rows: Array) -> Array:
+        """Return those of the rows in which a field may not have the key's type."""
+        variants = self._variants(key)
+        if not variants or _takes(variants[0], key):
+            return rows[:0]
+        weeks = variants[0].typed_weeks
+        if weeks == () or variants[0].category is Category.ATTRIBUTE or not self._target.stores_apart:
+            return rows
+        return rows[np.isin(self._weeks[rows], weeks or ())]
+
+    def _assign(self, keys: Mapping[Key, tuple[int, int]]) -> None:
+        """Choose the columns for the keys of one line, given their first and last weeks. Raises CallerError."""
+        chosen, added = {}, 0
+        declared: dict[str, TableColumn] = {}
+        columns = ChainMap(declared, self._columns)
+        for key, weeks in keys.items():
+            if (column := self._chosen.get(key) or self._existing(key)) is None:
+                column = self._declare(key, weeks, columns)
+                declared[column.name] = column
+                added += column.name not in self._columns
+                if added and self._cannot_add is not None:
+                    raise self._cannot_add
+                if len(self._columns) + added > TABLE_COLUMNS_MAX:
+                    raise limit_exceeded(_TOO_WIDE)
+            chosen[key] = column
+        has_new_tags = any(column.category is Category.TAG for column in declared.values())
+        if has_new_tags and sum(column.category is Category.TAG for column in columns.values()) > TABLE_TAGS_MAX:
+            raise limit_exceeded(_TOO_WIDE)
+        self._chosen |= chosen
+        self._columns |= declared
+        self._declared += declared.values()
+        for column in declared.values():
+            self._by_spelling.setdefault(column.spelling, []).append(column)
+
+    def _declare(self, key: Key, weeks: tuple[int, int], columns: Mapping[str, TableColumn]) -> TableColumn:
+        """Return a new column for a key, or one that line protocol has not used yet."""
+
+        def is_free(name: str) -> bool:
+            return (column := columns.get(name)) is None or (column.spelling is None and self._has_role(column, key))
+
+        kind = ClientType.DOUBLE if key.type is ClientType.INT64 and key.name in self._doubles else key.type
+        name = key.name.lower()[:TABLE_NAME_CHARS_MAX]
+        if variants := self._variants(key):
+            name = suffixed(variants[0].name, kind.name)
+        elif name in columns and not self._has_role(columns[name], key):
+            if not self._target.stores_apart:
+                text = f"'{name}' is a {columns[name].category.name} column, not a {key.category.name} column"
+                raise table_error(TableStatus.CATEGORY_MISMATCH, text)
+            name = suffixed(name, key.category.name)
+        elif not self._target.stores_apart and not is_free(name):
+            raise case_conflict(key.name, columns[name].spelling or name)
+        name = first_name(filter(is_free, numbered(name)), key.name)
+        if (unused := columns.get(name)) is None:
+            return TableColumn(name, kind, key.category, spelling=key.name, typed_weeks=weeks)
+        if not _takes(unused, key):
+            raise _type_conflict(unused, key)
+        return structs.replace(unused, spelling=key.name, typed_weeks=())
 
 
-def table_rows(lines: Lines, database: str, columns: Mapping[str, TableColumn]) -> Iterator[tuple[Array, TableRows]]:
-    """Yield the accepted lines as rows, with their indexes in `lines`. `columns` is the result of `fit`."""
+def table_rows(lines: Lines, table: Scope, columns: Mapping[Key, TableColumn]) -> Iterator[tuple[Array, TableRows]]:
+    """Yield the accepted lines as rows, with their indexes in `lines`. `columns` are those of `fit`."""
     accepted = np.flatnonzero(lines.accepted)
     step = max(CELLS_MAX // min(len(lines.keys), TABLE_COLUMNS_MAX), 1)
     for start in range(0, len(accepted), step):
         indexes = accepted[start : start + step]
-        yield indexes, _arranged(lines, indexes, Scope(database, lines.table), columns)
+        yield indexes, _arranged(lines, indexes, table, columns)
 
 
-def _arranged(lines: Lines, indexes: Int64Array, table: Scope, columns: Mapping[str, TableColumn]) -> TableRows:
+def _arranged(lines: Lines, indexes: Int64Array, table: Scope, columns: Mapping[Key, TableColumn]) -> TableRows:
     rows, keys, values = lines.rows, lines.columns, lines.values
     if len(indexes) < len(lines.numbers):
         position = np.full(len(lines.numbers), -1, np.int32)
         position[indexes] = np.arange(len(indexes))
         kept = np.flatnonzero(position.take(rows) >= 0)
         rows, keys, values = position.take(rows[kept]), keys[kept], values[kept]
-    positions: dict[str, int] = {}
+    positions: dict[TableColumn, int] = {}
     offsets = np.zeros(len(lines.keys), np.int64)
     for index in np.flatnonzero(np.bincount(keys)).tolist():
         key = lines.keys[index]
-        offsets[index] = positions.setdefault(key.name.lower(), len(positions)) * len(indexes)
-        if key.type is ClientType.INT64 and columns[key.name.lower()].type is ClientType.DOUBLE:
+        offsets[index] = positions.setdefault(columns[key], len(positions)) * len(indexes)
+        if key.type is ClientType.INT64 and columns[key].type is ClientType.DOUBLE:
             values = np.where(keys == index, values.astype(np.float64).view(np.int64), values)
     cells, valid = (
         np.zeros((len(positions), len(indexes)), np.int64),
@@ -126,14 +227,15 @@ def _arranged(lines: Lines, indexes: Int64Array, table: Scope, columns: Mapping[
     )
     targets = offsets.take(keys) + rows
     cells.ravel()[targets], valid.ravel()[targets] = values, True
-    used = [columns[name] for name in positions]
+    used = list(positions)
     types = tuple([ClientType.STRING if column.type is ClientType.BLOB else column.type for column in used])
     arranged = [
         _column(lines, kind, cells[index], None if is_full else valid[index])
         for index, (kind, is_full) in enumerate(zip(types, np.asarray(valid.all(axis=1)).tolist(), strict=True))
     ]
     categories = tuple([column.category for column in used])
-    return TableRows(table, client_shape(tuple(positions), types), categories, lines.times[indexes], arranged)
+    names = tuple([column.name for column in used])
+    return TableRows(table, client_shape(names, types), categories, lines.times[indexes], arranged)
 
 
 def _column(lines: Lines, kind: ClientType, cells: Int64Array, valid: Array | None) -> Column:

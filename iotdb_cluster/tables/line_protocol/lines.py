@@ -11,6 +11,7 @@ from iotdb_cluster.common.columns import Array, BoolArray, ClientType, Int32Arra
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.tables.catalog import Category
 
+UNSIGNED_SUFFIX = "__uint64"  # of the STRING field for values from 2^63, which no numeric type holds exactly
 REASONS_SHOWN_MAX = 20
 LINES_SHOWN_MAX = 100  # for each reason
 
@@ -41,6 +42,7 @@ class Lines:
     columns: Int32Array
     values: Int64Array
     data: bytes
+    has_backslashes: bool = True  # False if `data` is known to have no two in a row
 
     @property
     def table(self) -> str:
@@ -69,6 +71,10 @@ class Rejections:
     def add(self, numbers: Int64Array, error: CallerError) -> None:
         if len(numbers):
             self._groups.setdefault(error.message, (error, []))[1].append(numbers)
+
+    def extend(self, other: Rejections) -> None:
+        for error, numbers in other.groups():
+            self.add(numbers, error)
 
     def __bool__(self) -> bool:
         return bool(self._groups)

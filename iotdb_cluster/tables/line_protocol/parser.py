@@ -10,23 +10,24 @@ import numpy as np
 from iotdb_cluster.common.columns import Array, BoolArray, ClientType, Int64Array, offsets_of
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INSERTED_TIME_MS_MAX, INT64_MAX, KIB, TABLE_NAME_CHARS_MAX
+from iotdb_cluster.common.outcomes import limit_exceeded
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.runtime.cancellation import interruption_point
-from iotdb_cluster.tables.catalog import Category
-from iotdb_cluster.tables.errors import semantic_error, syntax_error
-from iotdb_cluster.tables.line_protocol.lines import Key, Lines, Rejections
+from iotdb_cluster.tables.catalog import TIME_COLUMN, Category
+from iotdb_cluster.tables.errors import TableStatus, fine_timestamp, syntax_error, table_error
+from iotdb_cluster.tables.line_protocol.lines import UNSIGNED_SUFFIX, Key, Lines, Rejections
 from iotdb_cluster.tables.line_protocol.tokens import Tokens, tokenize
-from iotdb_cluster.tables.line_protocol.values import distinct, read_booleans, read_floats, read_integers
+from iotdb_cluster.tables.line_protocol.values import are_unsigned, distinct, read_booleans, read_floats, read_integers
 
 CHUNK_BYTES = 1_024 * KIB  # bounds the temporary arrays, and how long one operation holds the GIL
 TAG_BYTES_MAX = 16 * KIB  # of one line; escaped, they still fit in the path of a device
 
-_FLOAT, _INTEGER, _BOOLEAN, _STRING, _TAG = range(5)
-_TYPES = (ClientType.DOUBLE, ClientType.INT64, ClientType.BOOLEAN, ClientType.STRING, ClientType.STRING)
+_FLOAT, _INTEGER, _BOOLEAN, _STRING, _TAG, _UNSIGNED = range(6)
+_TYPES = (ClientType.DOUBLE, ClientType.INT64, ClientType.BOOLEAN, *[ClientType.STRING] * 3)
 _KIND_BY_LAST_BYTE = np.zeros(256, np.int8)
 _KIND_BY_LAST_BYTE[list(b"iu")], _KIND_BY_LAST_BYTE[list(b"tTfFeE")] = _INTEGER, _BOOLEAN
 _KIND_BY_LAST_BYTE[ord('"')] = _STRING
-_EXPECTED = 'a finite number, an integer within 64 signed bits such as 1i, a boolean or a "string"'
+_EXPECTED = 'a finite number, a 64-bit integer such as 1i, a boolean or a "string"'
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,7 +99,12 @@ class _Chunk:
         measurements, measurement_indexes = distinct(data, records[1], records[2])
         self._check_names(measurements, measurement_indexes, records[0])
         self._check_names(names, name_indexes, pairs[0])
-        self._check_pairs(names, name_indexes)
+        self._check_tags(names, name_indexes)
+        if len(replaced := self._repeated_pairs(names, name_indexes)):
+            pairs, name_indexes, kinds, values = (
+                np.delete(array, replaced, axis=-1) for array in (pairs, name_indexes, kinds, values)
+            )
+        has_backslashes = b"\\" in data and b"\\\\" in data
 
         measurement_of = np.full(len(self._accepted), -1)
         measurement_of[records[0]] = measurement_indexes
@@ -113,13 +119,16 @@ class _Chunk:
             local_rows[rows] = np.arange(len(rows))
             used, columns = _renumbered(codes[own])
             keys = [
-                Key(names[name], Category.TAG if kind == _TAG else Category.FIELD, _TYPES[kind])
+                Key(
+                    names[name] + UNSIGNED_SUFFIX * (kind == _UNSIGNED),
+                    Category.TAG if kind == _TAG else Category.FIELD,
+                    _TYPES[kind],
+                )
                 for name, kind in (divmod(code, len(_TYPES)) for code in used.tolist())
             ]
             per_line = rows + self._first_line, times[rows], remainders[rows], np.ones(len(rows), np.bool_)
-            yield Lines(
-                measurements[index], *per_line, keys, local_rows.take(pairs[0, own]), columns, values[own], data
-            )
+            per_value = local_rows.take(pairs[0, own]), columns, values[own]
+            yield Lines(measurements[index], *per_line, keys, *per_value, data, has_backslashes)
 
     def _values(self) -> tuple[Array, Int64Array, BoolArray]:
         """Return the kind of each value, the values in the form of `Lines.values`, and which are valid."""
@@ -143,6 +152,9 @@ class _Chunk:
         quotes = is_field.take(own)
         first = starts.take(own) + quotes
         values[own] = first << 32 | (ends.take(own) - quotes - first)
+        if not valid.all() and len(own := np.flatnonzero(~valid & (kinds == _INTEGER))):
+            own = own[are_unsigned(data, starts[own], ends[own])]
+            kinds[own], valid[own], values[own] = _UNSIGNED, True, starts[own] << 32 | (ends[own] - 1 - starts[own])
         return kinds, values, valid
 
     def _times(self, clock: Clock) -> tuple[Int64Array, Int64Array]:
@@ -164,31 +176,37 @@ class _Chunk:
         text = "the timestamp is out of range: check the precision of the request"
         self._reject(rows[(whole > limit) | (whole < -limit)], syntax_error(text))
         if clock.exact:
-            text = f"the timestamp is finer than the cluster's precision ({clock.precision}): round it in the sender"
-            self._reject(rows[rest != 0], semantic_error(text))
+            self._reject(rows[rest != 0], fine_timestamp())
         times[rows], remainders[rows] = whole * factor, rest * clock.unit_ns
         return times, remainders
 
     def _check_names(self, names: list[str], indexes: Array, rows: Int64Array) -> None:
         is_long = np.array([len(name.lower()) > TABLE_NAME_CHARS_MAX for name in names])
         if is_long.any():
-            self._reject(rows[is_long[indexes]], semantic_error(f"a name exceeds {TABLE_NAME_CHARS_MAX} characters"))
+            self._reject(rows[is_long[indexes]], limit_exceeded(f"a name exceeds {TABLE_NAME_CHARS_MAX} characters"))
 
-    def _check_pairs(self, names: list[str], name_indexes: Array) -> None:
+    def _repeated_pairs(self, names: list[str], name_indexes: Array) -> Array:
+        """Reject the lines that repeat a tag, and return the pairs that a later one of the same line replaces."""
+        rows, is_field = self._tokens.pairs[0], self._tokens.pairs[4]
+        cells = (2 * rows + is_field) * len(names) + name_indexes
+        ordered = np.sort(cells) if (cells[1:] < cells[:-1]).any() else cells
+        if not len(repeats := np.flatnonzero(ordered[1:] == ordered[:-1])):
+            return repeats
+        replaced = np.argsort(cells, kind="stable")[repeats]
+        tags = replaced[is_field[replaced] == 0]
+        for name, positions in _groups(name_indexes[tags]):
+            text = f"the line has several tags named '{names[name]}'"
+            self._reject(rows[tags[positions]], table_error(TableStatus.ILLEGAL_NAME, text))
+        return replaced
+
+    def _check_tags(self, names: list[str], name_indexes: Array) -> None:
         rows, _, equals, ends, is_field = self._tokens.pairs
-        folded: dict[str, int] = {}
-        columns = np.array([folded.setdefault(name.lower(), len(folded)) for name in names])
-        cells = rows * len(folded) + columns.take(name_indexes)
-        if (cells[1:] < cells[:-1]).any():
-            cells.sort()
-        if len(repeated := cells[1:][cells[1:] == cells[:-1]]):
-            folded_names = list(folded)
-            for column, positions in _groups(repeated % len(folded)):
-                text = f"the line has several tags or fields named '{folded_names[column]}' (case is ignored)"
-                self._reject(repeated[positions] // len(folded), semantic_error(text))
         tags = np.flatnonzero(is_field == 0)
+        if TIME_COLUMN in names:
+            error = table_error(TableStatus.ILLEGAL_NAME, "'time' is the time column and cannot be a tag")
+            self._reject(rows[tags[name_indexes[tags] == names.index(TIME_COLUMN)]], error)
         too_long = np.flatnonzero(np.bincount(rows[tags], ends[tags] - equals[tags]) > TAG_BYTES_MAX)
-        self._reject(too_long, semantic_error(f"the tags exceed {TAG_BYTES_MAX} bytes: store long strings in a field"))
+        self._reject(too_long, limit_exceeded(f"the tags exceed {TAG_BYTES_MAX} bytes: store long strings in a field"))
 
 
 def _groups(keys: Array) -> Iterator[tuple[int, Int64Array]]:

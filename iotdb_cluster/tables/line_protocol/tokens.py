@@ -1,7 +1,7 @@
 """Finds the measurements, keys, values and timestamps in a chunk of line protocol.
 
 Array operations split all regular lines at once. A regular expression reads the others: lines with backslashes, extra
-spaces or syntax errors, and strings that contain line breaks.
+spaces or syntax errors, very long lines, and strings that contain line breaks.
 """
 
 from __future__ import annotations
@@ -13,21 +13,43 @@ from dataclasses import dataclass
 import numpy as np
 
 from iotdb_cluster.common.columns import Array, BoolArray, Int64Array
+from iotdb_cluster.common.limits import ENTRY_BYTES_MAX, MIB, TABLE_COLUMNS_MAX
+from iotdb_cluster.common.outcomes import limit_exceeded
 from iotdb_cluster.tables.errors import syntax_error
+from iotdb_cluster.tables.line_protocol.escapes import unescape_name, unescape_string
 from iotdb_cluster.tables.line_protocol.lines import Rejections
+
+PAIRS_MAX = TABLE_COLUMNS_MAX - 1  # tags and fields of one line
+REGULAR_LINE_BYTES_MAX = MIB  # array operations need about 50 times the memory of their input
+LINE_BYTES_MAX = 3 * ENTRY_BYTES_MAX  # the largest row, with escapes and names
+_TOO_WIDE = f"the line has more than {PAIRS_MAX} tags and fields: split it into several measurements"
+_TOO_LARGE = f"the line is too large: a row may have at most {ENTRY_BYTES_MAX // MIB} MiB"
 
 _NEWLINE, _RETURN, _SPACE, _QUOTE, _HASH, _COMMA, _EQUALS, _BACKSLASH = b'\n\r "#,=\\'
 _NAME = rb"(?>[^\\, =\n]++|\\[^\n])++"
 _VALUE = rb'"(?>[^"\\]++|\\.)*+"|[^", \r\n]++'
-_SERIES = re.compile(rb"[ \t]*+((?>[^\\, \n]++|\\[^\n])++)((?>,%b=%b)*+)" % (_NAME, _NAME))
-_FIELDS = re.compile(rb" ++(%b=(?:%b)(?>,%b=(?:%b))*+)" % (_NAME, _VALUE, _NAME, _VALUE), re.DOTALL)
+_FIELDS = re.compile(rb" ++(%b=(?:%b)(?>,%b=(?:%b)){0,%d}+)" % (_NAME, _VALUE, _NAME, _VALUE, PAIRS_MAX), re.DOTALL)
+_MORE_FIELDS = re.compile(rb"(?>,%b=(?:%b)){1,%d}+" % (_NAME, _VALUE, PAIRS_MAX), re.DOTALL)
 _END = re.compile(rb"(?: ++([^ \r\n]++))? *+\r?(?:\n|\Z)")
-_TAG = re.compile(rb",(%b)=(%b)" % (_NAME, _NAME))
 _FIELD = re.compile(rb",?(%b)=(%b)" % (_NAME, _VALUE), re.DOTALL)
 _IGNORED = re.compile(rb"[ \t]*+(?:#|\r?(?:\n|\Z))")
 _PLAIN_SEPARATORS = re.compile(rb"((?>,=)*+) =(?>,=)*+ ?\n")
-_NAME_ESCAPE = re.compile(rb"\\([\\, =])")
-_STRING_ESCAPE = re.compile(rb'\\([\\"])')
+
+
+class _SeriesSyntax:
+    """Patterns for the measurement and tags, given the pattern of an escape sequence."""
+
+    def __init__(self, escape: bytes) -> None:
+        part = rb"(?>[^\\, =\n]++|%b)" % escape
+        key, value = part + b"++", b"(?>=|%b)%b*+" % (part, part)
+        self.tag = re.compile(b",(%b)=(%b)" % (key, value))
+        self.series = re.compile(
+            rb"[ \t]*+((?>[^\\, \n]++|%b)++)((?>,%b=%b){0,%d}+)" % (escape, key, value, PAIRS_MAX + 1)
+        )
+
+
+# In InfluxDB, no separator follows a backslash. Lines that it cannot read may end a name with a doubled backslash.
+_SYNTAXES = _SeriesSyntax(rb"\\++[^\n]"), _SeriesSyntax(rb"\\[^\n]")
 
 
 @dataclass(slots=True)
@@ -48,7 +70,11 @@ class Tokens:
 
 def tokenize(body: bytes, start: int, end: int, first_line: int, rejections: Rejections) -> Tokens:
     """Split the whole lines `body[start:end]`. A string with line breaks can extend the chunk."""
-    chunk = body[start:end] if body[end - 1] == _NEWLINE else body[start:end] + b"\n"
+    last_line = body.rfind(b"\n", start, end - 1) + 1 or start
+    if end - last_line > REGULAR_LINE_BYTES_MAX:
+        chunk = body[start:last_line] + b"\\\n"  # an irregular placeholder, so that the line is read from `body`
+    else:
+        chunk = body[start:end] if body[end - 1] == _NEWLINE else body[start:end] + b"\n"
     data = np.frombuffer(chunk, np.uint8)
     positions = np.flatnonzero((data <= _QUOTE) | (data == _COMMA) | (data == _EQUALS))
     marks = data.take(positions)
@@ -60,6 +86,8 @@ def tokenize(body: bytes, start: int, end: int, first_line: int, rejections: Rej
     is_regular &= (data[starts] != _HASH) & (data[starts] >= _SPACE)
     if b"\\" in chunk:
         is_regular[ends.searchsorted(np.flatnonzero(data == _BACKSLASH))] = False
+    if (ends - starts).max() > PAIRS_MAX:
+        is_regular &= np.bincount(pairs[0], minlength=len(ends)) <= PAIRS_MAX
     if not _is_utf8(chunk):
         is_regular[ends.searchsorted(np.flatnonzero(data >= 0x80))] = False
     if is_regular.all():
@@ -73,7 +101,9 @@ def tokenize(body: bytes, start: int, end: int, first_line: int, rejections: Rej
             is_regular[index:resume] = False
             line_count, end = max(line_count, resume), max(end, stop)
     for reason, indexes in reader.errors.items():
-        rejections.add(np.array(indexes) + first_line, syntax_error(f"unable to parse: {reason}"))
+        is_limit = reason in (_TOO_WIDE, _TOO_LARGE)
+        error = limit_exceeded(reason) if is_limit else syntax_error(f"unable to parse: {reason}")
+        rejections.add(np.array(indexes) + first_line, error)
     return Tokens(
         chunk + reader.data,
         np.hstack([records[:, is_regular], np.array(reader.records, np.int64).reshape(-1, 5).T]),
@@ -81,6 +111,15 @@ def tokenize(body: bytes, start: int, end: int, first_line: int, rejections: Rej
         line_count,
         end,
     )
+
+
+def record_end(body: bytes, start: int) -> int:
+    """Return the offset after the point that begins at `start`, including the line breaks in its strings."""
+    return _IrregularLines(body, 0).read(0, start) or _line_end(body, start)
+
+
+def _line_end(body: bytes, offset: int) -> int:
+    return body.find(b"\n", offset) + 1 or len(body)
 
 
 def _is_utf8(text: bytes) -> bool:
@@ -169,29 +208,53 @@ class _IrregularLines:
         self.errors: defaultdict[str, list[int]] = defaultdict(list)
 
     def read(self, index: int, start: int) -> int:
-        """Return the offset after the record, or 0 for a comment, a blank line or an error."""
-        body = self._body
-        if _IGNORED.match(body, start):
+        """Return the offset after the record, or 0 for a comment, a blank line or a syntax error."""
+        if _IGNORED.match(self._body, start):
             return 0
-        if (series := _SERIES.match(body, start)) is None:
-            reason = "the measurement is missing"
-        elif (fields := _FIELDS.match(body, series.end())) is None:
+        for syntax in _SYNTAXES:
+            end, reason = self._read_with(syntax, index, start)
+            if end:
+                break
+        if reason:
+            self.errors[reason].append(index)
+        return end
+
+    def _read_with(self, syntax: _SeriesSyntax, index: int, start: int) -> tuple[int, str]:
+        """Return the offset after the record (0 for a syntax error), and the reason if it is rejected."""
+        body = self._body
+        if (series := syntax.series.match(body, start)) is None:
+            return 0, "the measurement is missing"
+        if len(tags := syntax.tag.findall(series[2])) > PAIRS_MAX:
+            return _line_end(body, start), _TOO_WIDE
+        if (fields := _FIELDS.match(body, series.end())) is None:
             is_tag = body[series.end() : series.end() + 1] in (b",", b"=")
-            reason = "a tag is not key=value" if is_tag else 'expected a field such as key=1.5 or key="text"'
-        elif (end := _END.match(body, fields.end())) is None:
-            reason = "expected another key=value or one timestamp after a field"
-        elif not _is_utf8(body[start : end.end()]):
-            reason = "the line is not valid UTF-8"
-        else:
-            measurement = self._append(_unescaped(series[1]))
-            for key, value in _TAG.findall(series[2]):
-                self._append_pair(index, key, _unescaped(value), 0)
-            for key, value in _FIELD.findall(fields[1]):
-                self._append_pair(index, key, _unescaped(value, _STRING_ESCAPE), 1)
-            self.records.append((index, *measurement, *self._append(end[1] or b"")))
-            return end.end()
-        self.errors[reason].append(index)
-        return 0
+            return 0, "a tag is not key=value" if is_tag else 'expected a field such as key=1.5 or key="text"'
+        if fields.end() - start > LINE_BYTES_MAX:
+            return self._skip_fields(fields.end()), _TOO_LARGE
+        if len(tags) + len(pairs := _FIELD.findall(fields[1])) > PAIRS_MAX:
+            return self._skip_fields(fields.end()), _TOO_WIDE
+        if (end := _END.match(body, fields.end())) is None:
+            return 0, "expected another key=value or one timestamp after a field"
+        if not _is_utf8(body[start : end.end()]):
+            return end.end(), "the line is not valid UTF-8"
+        values = [unescape_string(value) for _, value in pairs]
+        if sum(map(len, values)) > ENTRY_BYTES_MAX:
+            return end.end(), _TOO_LARGE
+        measurement = self._append(unescape_name(series[1]))
+        for key, value in tags:
+            self._append_pair(index, key, unescape_name(value), 0)
+        for (key, _), value in zip(pairs, values, strict=True):
+            self._append_pair(index, key, value, 1)
+        self.records.append((index, *measurement, *self._append(end[1] or b"")))
+        return end.end(), ""
+
+    def _skip_fields(self, offset: int) -> int:
+        """Return the end of a rejected record, so that the lines within its strings are not read as points."""
+        body = self._body
+        if body.find(b'"', offset, _line_end(body, offset)) >= 0:
+            while more := _MORE_FIELDS.match(body, offset):
+                offset = more.end()
+        return _line_end(body, offset)
 
     def _append(self, token: bytes) -> tuple[int, int]:
         start = self._offset + len(self.data)
@@ -199,8 +262,4 @@ class _IrregularLines:
         return start, start + len(token)
 
     def _append_pair(self, index: int, key: bytes, value: bytes, is_field: int) -> None:
-        self.pairs.append((index, *self._append(_unescaped(key)), self._append(value)[1], is_field))
-
-
-def _unescaped(token: bytes, escape: re.Pattern[bytes] = _NAME_ESCAPE) -> bytes:
-    return escape.sub(rb"\1", token) if b"\\" in token else token
+        self.pairs.append((index, *self._append(unescape_name(key)), self._append(value)[1], is_field))

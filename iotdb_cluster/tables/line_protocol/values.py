@@ -14,6 +14,7 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 _CHECKED_SINGLY_MAX = 32  # Arrow does not say which token is invalid, so longer arrays are bisected
 _REPEATS_MIN = 100  # a comparison per token of a period costs as much as hashing this many tokens
 _INTEGER = re.compile(r"(-?)0*([0-9]{1,19})")
+_UNSIGNED = re.compile(r"0*([0-9]{1,20})u")
 _FLOAT = re.compile(r"-?(?:[0-9]++\.?[0-9]*+|\.[0-9]++)(?:[eE][-+]?[0-9]++)?")
 _BOOLEANS = dict.fromkeys(("t", "T", "true", "True", "TRUE"), 1) | dict.fromkeys(
     ("f", "F", "false", "False", "FALSE"), 0
@@ -63,6 +64,13 @@ def read_integers(data: bytes, starts: Int64Array, ends: Int64Array) -> tuple[In
     source = np.frombuffer(data, np.uint8)
     is_hexadecimal = source.take(starts + 1, mode="clip") | 0x20 == ord("x")  # Arrow reads 0x1F and +1
     return values, valid & ~is_hexadecimal & (source.take(starts) != ord("+"))
+
+
+def are_unsigned(data: bytes, starts: Int64Array, ends: Int64Array) -> BoolArray:
+    """Return which tokens are unsigned 64-bit integers with the suffix `u`."""
+    tokens, indexes = distinct(data, starts, ends)
+    matches = map(_UNSIGNED.fullmatch, tokens)
+    return np.array([match is not None and int(match[1]) < 2**64 for match in matches], np.bool_).take(indexes)
 
 
 def read_floats(data: bytes, starts: Int64Array, ends: Int64Array) -> tuple[Int64Array, BoolArray]:

@@ -23,8 +23,8 @@ pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning:influxdb")
 
 
 class Server:
-    def __init__(self, sql: Connection, web_port: int, port: int) -> None:
-        self.sql, self.port = sql, port
+    def __init__(self, sql: Connection, web_port: int, port: int, admin_port: int) -> None:
+        self.sql, self.port, self.admin_port = sql, port, admin_port
         self.web, self.url = f"http://127.0.0.1:{web_port}", f"http://127.0.0.1:{port}"
 
     def write(self, database: str, lines: str | bytes, auth=ROOT, precision: str = "ms", **more) -> requests.Response:
@@ -43,7 +43,7 @@ def server(processes: ModuleType, tmp_path_factory: pytest.TempPathFactory) -> I
         with processes.Processes(tmp_path_factory.mktemp("influx"), nodes=1, **keys) as cluster:
             login = Login("127.0.0.1", cluster.ports[0], *ROOT, "UTC")
             with closing(login.connect(CURRENT_DIALECT, tables=True)) as sql:
-                yield Server(sql, cluster.member(1).web_port, port)
+                yield Server(sql, cluster.member(1).web_port, port, cluster.member(1).nodetool_port)
         assert cluster.complaints() == []
 
 
@@ -96,7 +96,7 @@ def test_probes_differ_between_the_ports(server: Server) -> None:
 
 def test_bad_lines_are_reported_and_the_others_stored(server: Server) -> None:
     lines = [f"m,d=d{row % 50} v={row}.5 {T0 + row}" for row in range(60_000)]
-    bad = {3: "m v=", 4: 'm v="open 1', 70: f'm v="text" {T0}', 59_999: f"m v=1 {T0}000000", 60_000: "m,v=tag w=1 1"}
+    bad = {3: "m v=", 4: 'm v="open 1', 70: f'm v="text" {T0}', 59_999: f"m v=1 {T0}000000", 60_000: "m,t=a,t=b w=1"}
     for number, line in bad.items():
         lines[number - 1] = line
     response = server.write(
@@ -111,7 +111,7 @@ def test_bad_lines_are_reported_and_the_others_stored(server: Server) -> None:
 
 def test_colliding_points_are_reported_until_the_table_is_dropped(server: Server) -> None:
     statuses = [server.write("fine", line, precision="ns").status_code for line in ("m v=1 5", "m v=2 6", "M v=3 5")]
-    assert (statuses, server.rows("SELECT v FROM fine.m")) == ([204, 400, 400], [(1.0,)])
+    assert (statuses, server.rows("SELECT v FROM fine.m")) == ([204, 400, 204], [(1.0,)])
     server.sql.execute("DROP TABLE fine.m")
     assert server.write("fine", "m v=2 6", precision="ns").status_code == 204
 
@@ -128,6 +128,47 @@ def test_privileges(server: Server) -> None:
     response = server.write("guarded", "m v=3 3\nm v=4,w=1 4\nother v=1 1", user)
     assert (response.status_code, response.json()["error"][-9:]) == (403, "dropped=2")
     assert server.rows("SELECT v FROM guarded.m ORDER BY time") == [(1.0,), (3.0,)]
+    for body, status in ("m w=1 5", 403), ("m w=1 5\nm v=6 6", 422):
+        assert (
+            requests.post(f"{server.url}/api/v2/write?bucket=guarded&precision=ms", body, auth=user).status_code
+            == status
+        )
+    assert server.rows("SELECT v FROM guarded.m WHERE time > 3") == [(6.0,)]
+    with closing(influxdb.InfluxDBClient("127.0.0.1", server.port, *user)) as client:
+        assert client.get_list_database() == [{"name": "guarded"}]
+        for statement in "DROP DATABASE guarded", "SHOW RETENTION POLICIES ON another":
+            with pytest.raises(influxdb.exceptions.InfluxDBClientError, match="403"):
+                client.query(statement)
+
+
+def test_statements_about_databases(server: Server) -> None:
+    with closing(influxdb.InfluxDBClient("127.0.0.1", server.port, *ROOT, "Home.Lab")) as client:
+        client.query('create database "Home.Lab" with duration 2d12h replication 1 shard duration 1h name "raw";')
+        for value, policy in enumerate((None, "hourly")):
+            client.write_points([f"m v={value}"], retention_policy=policy, protocol="line")
+        assert [server.rows(f'SELECT v FROM "home.lab".{table}') for table in ("m", "m__hourly")] == [[(0,)], [(1,)]]
+        assert [tuple(policy.values()) for policy in client.get_list_retention_policies()] == [
+            ("raw", "60h0m0s", "168h0m0s", 1, True),
+            ("hourly", "0s", "168h0m0s", 1, False),
+        ]
+        for statement, error in (
+            ('CREATE DATABASE "Home.Lab" WITH DURATION 1d', "conflicts"),
+            ('DROP DATABASE "home.lab"', "shares a database"),
+            ('DROP DATABASE "Home.Lab"; SELECT 1', "with SQL"),
+            ("CREATE DATABASE x WITH DURATION 1m", "1 hour"),
+            ("SHOW RETENTION POLICIES ON x", "does not exist"),
+        ):
+            with pytest.raises(influxdb.exceptions.InfluxDBClientError, match=error):
+                client.query(statement)
+        before, _, after = client.query('SHOW DATABASES; DROP DATABASE "Home.Lab"; SHOW DATABASES')
+        assert [{"name": "Home.Lab"} in result.get_points() for result in (before, after)] == [True, False]
+
+
+@pytest.mark.parametrize("size", [4 * 2**20 - 10, 5_000_000])
+def test_an_oversized_row_costs_only_its_line(server: Server, size: int) -> None:
+    response = server.write("big", f'm{size} s="a" 1\nm{size} s="{"x" * size}" 1\nm{size} s="b" 2')
+    assert (response.status_code, response.json()["error"][:22]) == (400, "partial write: line 2:")
+    assert server.rows(f"SELECT s FROM big.m{size} ORDER BY time") == [("a",), ("b",)]
 
 
 @pytest.mark.parametrize(
@@ -138,7 +179,8 @@ def test_privileges(server: Server) -> None:
         ("db=a", {"Authorization": "Token root:wrong"}, 401),
         ("db=a", {"Authorization": "Token opaque"}, 401),
         ("u=root&p=root", {}, 400),
-        ("db=a.b&u=root&p=root", {}, 400),
+        ("db=a.b&u=root&p=root", {}, 204),
+        ("db=a%0Ab&u=root&p=root", {}, 400),
         ("db=a&u=root&p=root&precision=d", {}, 400),
         ("db=a&u=root&p=root", {"Content-Encoding": "gzip"}, 400),
         ("db=a&u=root&p=root", {"Origin": "null"}, 403),

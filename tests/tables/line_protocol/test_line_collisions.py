@@ -19,9 +19,9 @@ DAY_NS = 86_400 * 10**9
 SCAN = "iotdb_cluster.tables.line_protocol.stored_rows.scan_devices"
 
 
-async def rejected_lines(sql: SqlSession, body: str) -> list[int]:
+async def rejected_lines(sql: SqlSession, body: str, bucket: str = "plant") -> list[int]:
     try:
-        await sql.service.handler.insert_lines(sql.session, "plant", body.encode(), 1)
+        await sql.service.handler.insert_lines(sql.session, bucket, body.encode(), 1)
     except CallerError as error:
         if not error.message.startswith("partial write"):
             raise
@@ -30,8 +30,8 @@ async def rejected_lines(sql: SqlSession, body: str) -> list[int]:
     return []
 
 
-def send(trial: Trial, node: int, body: str) -> list[int]:
-    return list(trial.run(rejected_lines(SqlSession(trial, node), body)))
+def send(trial: Trial, node: int, body: str, bucket: str = "plant") -> list[int]:
+    return list(trial.run(rejected_lines(SqlSession(trial, node), body, bucket)))
 
 
 @pytest.fixture(scope="module")
@@ -52,9 +52,9 @@ def trial(cluster: Trial) -> Iterator[Trial]:
     [
         ("m,t=x a=2 1000001", True, [1]),
         ("m,t=x a=1,b=1 1000001", True, [1]),
-        ("M,t=x a=2 {}", True, [1]),
-        ("m,T=x a=2 {}", True, [1]),
-        ("m,t=x A=2 {}", True, [1]),
+        ("M,t=x a=2 {}", False, [1]),
+        ("m,T=x a=2 {}", False, [1, 2]),
+        ("m,t=x A=2 {}", False, [1]),
         ("m,t=x a=2 {}", False, [2]),
         ("m,t=X a=2 1000001", False, [1, 2]),
         ("m,t=x b=2 1000001", False, [1]),
@@ -94,7 +94,7 @@ def test_a_rejected_or_deleted_point_does_not_block_others(trial: Trial) -> None
     assert SqlSession(trial)("SELECT * FROM m") == [(0, 4)]
 
 
-@pytest.mark.parametrize(("node", "second"), [(1, "m a=2 2"), (2, "m a=2 2"), (2, "M a=2 1"), (2, "m A=2 1")])
+@pytest.mark.parametrize(("node", "second"), [(1, "m a=2 2"), (2, "m a=2 2")])
 def test_one_of_two_concurrent_requests_wins(trial: Trial, node: int, second: str) -> None:
     async def both() -> list[list[int]]:
         first = rejected_lines(SqlSession(trial, 1), "m a=1 1")
@@ -109,11 +109,16 @@ def test_the_first_line_decides_the_spelling_in_a_table_from_sql(trial: Trial) -
     sql = SqlSession(trial)
     sql("CREATE DATABASE plant")
     sql("CREATE TABLE cpu (host TAG, idle DOUBLE)")
-    assert send(trial, 1, "cpu,Host=a Idle=1 0\nCPU,Host=a Idle=2 0\ncpu,Host=a idle=3 0") == [2, 3]
-    assert send(trial, 2, "cpu,host=a Idle=4 0") == [1]
+    assert send(trial, 1, "cpu,Host=a Idle=1 0\nCPU,Host=a Idle=2 0\ncpu,Host=a idle=3 0") == []
+    assert send(trial, 2, "cpu,host=a Idle=4 0") == []
+    assert sql("SELECT host, idle FROM cpu__2") == [("a", 2)]
     sql("ALTER TABLE cpu RENAME TO old")
     assert send(trial, 2, "Old,Host=b Idle=5 0\nCPU idle=6 0") == []
-    assert sql("SELECT host, idle FROM old ORDER BY host") == [("a", 1), ("b", 5)]
+    assert sql("SELECT host, host__2, idle, idle__2 FROM old ORDER BY idle") == [
+        ("a", None, 1, 3),
+        (None, "a", 4, None),
+        ("b", None, 5, None),
+    ]
 
 
 def test_only_tables_with_truncated_timestamps_are_read_before_a_write(trial: Trial) -> None:
@@ -134,8 +139,9 @@ def test_lines_without_timestamps_are_compared_but_do_not_mark_the_table(trial: 
 
 def test_collisions_are_found_after_a_restart_and_a_restore() -> None:
     def check(trial: Trial) -> None:
-        assert [send(trial, 1, body) for body in ("m a=2 6", "M a=2 5", "m A=2 5", "m a=1 5")] == [[1], [1], [1], []]
-        assert SqlSession(trial)("SELECT * FROM m") == [(0, 1)]
+        assert [send(trial, 1, body) for body in ("m a=2 6", "M a=2 5", "m A=2 5", "m a=1 5")] == [[1], [], [], []]
+        assert SqlSession(trial)("SELECT * FROM m") == [(0, 1, 2)]
+        assert SqlSession(trial)("SELECT * FROM m__2") == [(0, 2)]
 
     with Trial(1, nodes=1, replication=1, partition_interval_ms=SETTINGS["partition_interval_ms"]) as source:
         assert send(source, 1, "m a=1 5") == []

@@ -2,16 +2,21 @@
 
 import math
 import re
+import tracemalloc
 
 import pytest
 from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 
-from iotdb_cluster.tables.catalog import Category
+from iotdb_cluster.auth.table_privileges import Scope
+from iotdb_cluster.common.outcomes import exceeds_limit
+from iotdb_cluster.tables.catalog import Category, LineSource
 from iotdb_cluster.tables.line_protocol.collisions import Collisions
-from iotdb_cluster.tables.line_protocol.fitting import NEW_TABLE, fit, table_rows
+from iotdb_cluster.tables.line_protocol.escapes import with_legacy_escapes
+from iotdb_cluster.tables.line_protocol.fitting import fit, table_rows
 from iotdb_cluster.tables.line_protocol.lines import Rejections
 from iotdb_cluster.tables.line_protocol.parser import Clock, parse
+from iotdb_cluster.tables.line_protocol.targets import NEW_TABLE, Target
 
 NOW = 77
 NANOSECONDS = Clock(1, "ns", NOW)
@@ -51,16 +56,39 @@ class Naive:
         while self.take(" "):
             pass
 
+    def name(self, stops: str, in_pairs: bool, prefix: str = "") -> str:
+        """Read a name. `in_pairs`: a backslash can escape a backslash, as in a field's key."""
+        start = self.position
+        if in_pairs:
+            legacy = self.token(stops, "\\, =", may_be_empty=bool(prefix))
+            if legacy.endswith("\\"):
+                return prefix + legacy
+        else:
+            while self.text[self.position] not in stops or self.text[self.position - 1] == "\\":
+                self.position += 1
+        raw = prefix + self.text[start : self.position]
+        if not raw or "\n" in raw:
+            raise ValueError(raw)
+        return re.sub(r"\\(?=[, =])", "", raw)
+
     def record(self) -> tuple:
-        measurement, pairs = self.token(", \n", "\\, ="), []
+        start = self.position
+        try:
+            return self.record_with(in_pairs=False)
+        except (ValueError, IndexError):
+            self.position = start
+            return self.record_with(in_pairs=True)
+
+    def record_with(self, in_pairs: bool) -> tuple:
+        measurement, pairs = self.name(", \n", in_pairs), []
         while self.take(","):
-            key = self.token(", =\n", "\\, =")
+            key = self.name(", =\n", in_pairs)
             self.expect("=")
-            pairs.append((key, "tag", self.token(", =\n", "\\, =")))
+            pairs.append((key, "tag", self.name(", =\n", in_pairs, "=" * self.take("="))))
         self.expect(" ")
         self.spaces()
         while True:
-            key = self.token(", =\n", "\\, =")
+            key = self.name(", =\n", in_pairs=True)
             self.expect("=")
             if self.take('"'):
                 pairs.append((key, "str", self.token('"', '\\"', may_be_empty=True)))
@@ -90,6 +118,8 @@ def typed(kind: str, text: str) -> tuple[str, str]:
         return kind, text
     if text in ("t", "T", "true", "True", "TRUE", "f", "F", "false", "False", "FALSE"):
         return "bool", str(text[0] in "tT")
+    if re.fullmatch("[0-9]+u", text) and 2**63 <= int(text[:-1]) < 2**64:
+        return "unsigned", text[:-1]
     if text.endswith("i") or (text.endswith("u") and not text.startswith("-")):
         return "int", str(integer(text[:-1]))
     if text.startswith("+") or set(text) - set("0123456789.eE+-") or not math.isfinite(float(text)):
@@ -108,11 +138,12 @@ def naive(body: bytes) -> tuple[dict, list[int]]:
         reader.position = position - 1 - len(line)
         try:
             measurement, pairs, time = reader.record()
-            text[start : reader.position].encode()
             position = reader.position
-            if len({key.lower() for key, _, _ in pairs}) < len(pairs) or (time and integer(time) == -(2**63)):
-                raise ValueError("a repeated key, or a time out of range")
-            values = {key: typed(kind, value) for key, kind, value in pairs}
+            text[start:position].encode()
+            tags = [key for key, kind, _ in pairs if kind == "tag"]
+            if len(set(tags)) < len(tags) or (time and integer(time) == -(2**63)):
+                raise ValueError("a repeated tag, or a time out of range")
+            values = {(key, kind == "tag"): typed(kind, value) for key, kind, value in pairs}
             records[number] = (measurement, values, integer(time) if time else NOW)
         except (ValueError, IndexError):
             rejected.append(number)
@@ -135,11 +166,14 @@ def vectorized(body: bytes, chunk_bytes: int) -> tuple[dict, list[int]]:
             else:
                 value = {"DOUBLE": cell.view(float), "INT64": cell, "BOOLEAN": cell != 0}[key.type.name].item()
                 kind = type(value).__name__
-            records[lines.numbers[row]][1][key.name] = (kind, str(value))
+            name = key.name.removesuffix("__uint64")
+            records[lines.numbers[row]][1][name, kind == "tag"] = (kind if name == key.name else "unsigned", str(value))
     return records, numbers_of(rejections)
 
 
-NAMES = st.sampled_from([*"abcdefgA", "°C", "%", r"x\ y", r"x\,y", r"x\=", r"c:\dir", "q\\\\", 'q"', "cpu!"])
+NAMES = st.sampled_from(
+    [*"abcdefgA", "°C", "%", r"x\ y", r"x\,y", r"x\=", r"c:\dir", "q\\\\", 'q"', "cpu!", r"\\s", r"c\\ d"]
+)
 ODD_VALUES = "t F true FALSE tRue 1. .5 -0 1e3 1E-2 1e 1e999 nan -inf +1 +1i 0x1Fi 0x1p3 1_0 i -i -1u 007i 1.5i 1,5 - ."
 VALUES = st.one_of(
     st.floats().map(repr),
@@ -228,11 +262,43 @@ def test_distinct_points_do_not_overwrite_each_other(second: str, collides: bool
 
 
 def test_the_first_accepted_line_decides_a_type() -> None:
-    body = b'm time=1,a="x" 1\nm a=1.5,B=t 2\nm a="x",c=1 3\nm,b=x a=1 4\nm,t=x a=2i,c="y" 5\nm A=1 6'
-    rejections = Rejections()
+    body = b'm,time=1 a="x" 1\nm a=1.5,B=t 2\nm c=1,a="x" 3\nm,t=x a=2i,c="y" 5'
+    rejections, target = Rejections(), Target(Scope("db", "m"), LineSource("db", "autogen", "m"), NEW_TABLE, "ns")
     (lines,) = parse(body, NANOSECONDS, rejections)
-    ((_, rows),) = table_rows(lines, "db", fit(lines, NEW_TABLE, None, rejections))
-    assert numbers_of(rejections) == [1, 3, 4, 6]
+    ((_, rows),) = table_rows(lines, target.scope, fit(lines, target, rejections).columns)
+    assert numbers_of(rejections) == [1, 3]
     assert rows.times.tolist() == [2, 5]
     columns = {name: column.tolist() for name, column in zip(rows.shape.measurements, rows.columns, strict=True)}
     assert columns == {"a": [1.5, 2.0], "b": [True, None], "c": [None, b"y"], "t": [None, b"x"]}
+
+
+@pytest.mark.parametrize(
+    ("written", "stored", "legacy"),
+    [
+        (r"\\srv\share", r"\\srv\share", r"\srv\share"),
+        (r"C:\\ Label", r"C:\ Label", r"C:\ Label"),
+        (r"a\\\ b", r"a\\ b", r"a\ b"),
+        ("=b", "=b", "=b"),
+        (r"\\\\srv\\", "\\\\srv\\", "\\\\srv\\"),  # the only one that InfluxDB 1.6.7 rejects
+    ],
+)
+def test_tag_values_are_unescaped_as_in_influxdb(written: str, stored: str, legacy: str) -> None:
+    (lines,) = parse(f"m,p={written} v=1".encode(), NANOSECONDS, Rejections())
+    for each, expected in (lines, stored), (with_legacy_escapes(lines)[0], legacy):
+        assert each.strings(each.values[each.is_tag()]).tolist() == [expected.encode()]
+
+
+@pytest.mark.parametrize("form", ["m {} 2", "m,{} v=1 2", 'm {},s="\nm v=9 9\n" 2'])
+@pytest.mark.parametrize("count", [4_999, 400_000])
+def test_a_line_with_too_many_keys_is_rejected_in_bounded_memory(form: str, count: int) -> None:
+    wide = form.format(",".join(map("f{}=1".format, range(count))))
+    body, rejections = f"m v=1 1\n{wide}\nm v=3 3".encode(), Rejections()
+    tracemalloc.start()
+    try:
+        parsed = parse(body, NANOSECONDS, rejections)
+        peak = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert [time for lines in parsed for time in lines.times.tolist()] == [1, 3]
+    assert [(exceeds_limit(error), numbers.tolist()) for error, numbers in rejections.groups()] == [(True, [2])]
+    assert peak < 4 * 2**20

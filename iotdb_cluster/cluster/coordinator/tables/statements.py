@@ -24,6 +24,7 @@ from iotdb_cluster.cluster.coordinator.tables.attributes import AttributeWriter
 from iotdb_cluster.cluster.coordinator.tables.definitions import change_catalog, needed_privileges
 from iotdb_cluster.cluster.coordinator.tables.devices import TableDevices
 from iotdb_cluster.cluster.coordinator.tables.dropped_columns import DroppedColumns
+from iotdb_cluster.cluster.coordinator.tables.influx_statements import InfluxStatements
 from iotdb_cluster.cluster.coordinator.tables.inserts import TableInserts
 from iotdb_cluster.cluster.coordinator.tables.queries import TableQueries
 from iotdb_cluster.cluster.coordinator.tables.writer import Creates, TableWriter
@@ -44,6 +45,7 @@ from iotdb_cluster.tables import changes
 from iotdb_cluster.tables import statements as st
 from iotdb_cluster.tables.catalog import Category, TableColumn
 from iotdb_cluster.tables.errors import no_database_selected, semantic_error, unknown_database, unknown_table
+from iotdb_cluster.tables.line_protocol import requests as line_requests
 from iotdb_cluster.tables.parsing.parser import is_query, needs_warm_up, parse_statement
 from iotdb_cluster.tables.rows import TableRows
 from iotdb_cluster.tables.views import view_columns
@@ -70,6 +72,7 @@ class TableStatements:
         self._shared, self._privileges, self._audit = shared, privileges, audit
         self._next_query_id = next_query_id
         attributes = AttributeWriter(services.catalog, schema)
+        self.influx = InfluxStatements(node, privileges, audit)
         self.writer = TableWriter(services, privileges, writes, attributes)
         self._queries = TableQueries(services, queries)
         self._inserts = TableInserts(node, self.writer, self._queries)
@@ -105,6 +108,8 @@ class TableStatements:
 
     async def execute(self, call: StatementCall, kind: StatementKind) -> ResultSet | Done | None:
         """Execute a statement, which must be of that kind."""
+        if kind != "update" and call.text.startswith(line_requests.PREFIX):
+            return results.rows_result("Response", [(await self.influx.serve_import(call.session, call.text),)])
         node = self._node
         now_ms, beyond_ns = divmod(node.world.clock.wall_ns(), 1_000_000)
         context = ParseContext(call.zone, now_ms, node.settings.timestamp_precision, beyond_ns)

@@ -36,7 +36,6 @@ class Creates(IntEnum):
 
     NOTHING = 0
     TABLE = 1  # and columns
-    DATABASE = 2  # and tables and columns
 
 
 class TableWriter:
@@ -91,16 +90,6 @@ class TableWriter:
             plan = write_plan(successor, rows.shape, rows.categories)
         raise _keeps_changing(rows.table)
 
-    async def record_source(
-        self, user: str, rows: TableRows, source: changes.RecordLineSource, deadline: Deadline
-    ) -> None:
-        """Create what is missing for rows of line protocol, and apply `source` on this node. Raises CallerError."""
-        access = TableAccess(self._node, user)
-        access.require(TablePrivilege.INSERT, rows.table)
-        self._privileges.require_writable()
-        await self._prepared(access, rows, Creates.DATABASE, deadline)
-        await self._change(source, deadline)
-
     def _plan(self, table: Table, rows: TableRows) -> WritePlan:
         key = id(table), rows.shape, rows.categories
         plan = self._plans.get(key)
@@ -142,10 +131,7 @@ class TableWriter:
     async def _create_table(self, access: TableAccess, rows: TableRows, creates: Creates, deadline: Deadline) -> None:
         scope, columns = rows.table, tuple(declared_columns(rows.shape, rows.categories))
         if self._node.meta.state.tables.database(scope.database) is None:
-            if creates < Creates.DATABASE:
-                raise unknown_database(scope.database)
-            _require_creation(access, Scope(scope.database))
-            await self._change(changes.CreateDatabase(scope.database, if_not_exists=True), deadline)
+            raise unknown_database(scope.database)
         if not creates:
             raise unknown_table(*scope)
         _require_creation(access, scope)

@@ -1,0 +1,112 @@
+"""Maps line protocol to tables and columns for `iotdb import`, with the server's catalog and rules."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from dataclasses import replace
+
+import msgspec
+import numpy as np
+from msgspec import structs
+
+from iotdb_cluster.auth.table_privileges import Scope
+from iotdb_cluster.cli.import_export.import_session import ImportSession
+from iotdb_cluster.common.cache import Cache
+from iotdb_cluster.common.columns import Array, ClientType
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import TABLES_MAX
+from iotdb_cluster.tables.catalog import DEFAULT_POLICY, Category, LineSource, TableColumn
+from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.information_schema import quoted_name
+from iotdb_cluster.tables.line_protocol import requests
+from iotdb_cluster.tables.line_protocol.escapes import legacy_name, with_legacy_escapes
+from iotdb_cluster.tables.line_protocol.fitting import fit, table_rows
+from iotdb_cluster.tables.line_protocol.lines import Lines, Rejections
+from iotdb_cluster.tables.line_protocol.targets import NEW_TABLE, Target
+from iotdb_cluster.tables.rows import TableRows
+
+ATTEMPTS_MAX = 12  # to fit lines to a table that other clients are changing
+
+
+class LineTables:
+    """Creates the tables for lines through a table session, except in a dry run.
+
+    With a server before release 0.4, the rows create their tables, and lines that need a suffixed name are rejected.
+    """
+
+    def __init__(self, session: ImportSession, precision: str, dry_run: bool) -> None:
+        self._session, self._precision, self._dry_run = session, precision, dry_run
+        self._targets = Cache[tuple[str, LineSource], Target]("line_targets", entries_max=TABLES_MAX)
+        self._owners: dict[Scope, LineSource] = {}  # if the server cannot record them
+
+    def create_database(self, name: str, policy: str) -> str | None:
+        """Create a database with this default retention policy. Return the reason if the server refuses."""
+        if self._dry_run:
+            return None
+        if (response := self._send(requests.Create(name, policy))) is not None:
+            return response.refusal
+        return self._session.execute(f"CREATE DATABASE IF NOT EXISTS {quoted_name(name)}")
+
+    def rows(
+        self,
+        database: str,
+        policy: str,
+        lines: Lines,
+        rejections: Rejections,
+        *,
+        origin: str = "",
+        doubles: Collection[str] = (),
+    ) -> Iterator[tuple[Array, TableRows]]:
+        """Reject the lines that cannot be stored, and return the others as rows with their indexes in `lines`.
+
+        `origin` names the lines' own database if several are imported into `database`. For `doubles`, see `fit`.
+        """
+        key = database.lower(), LineSource(origin or database, policy, lines.measurement)
+        try:
+            target = self._targets.get(key) or self._target(requests.FindTarget(*key)) or self._described(*key)
+            for _ in range(ATTEMPTS_MAX):
+                if not target.stores_apart and self._owners.setdefault(target.scope, target.source) != target.source:
+                    text = f"{target.scope} has lines of another retention policy or spelling: upgrade all nodes first"
+                    raise semantic_error(text)
+                attempt, misfits = replace(lines, accepted=lines.accepted.copy()), Rejections()
+                if not target.keeps_backslashes:
+                    attempt, _changed = with_legacy_escapes(attempt)
+                columns, declared = fit(attempt, target, misfits, doubles=doubles)
+                if not attempt.accepted.any() or (target.is_claimed and not declared):
+                    self._targets.put(key, target)
+                    rejections.extend(misfits)
+                    lines.accepted[:] = attempt.accepted
+                    return table_rows(attempt, target.scope, columns)
+                target = self._declare(target, declared)
+            raise semantic_error(f"{target.scope} keeps changing: import these lines again")
+        except CallerError as error:
+            lines.reject(np.flatnonzero(lines.accepted), error, rejections)
+            return iter(())
+
+    def _declare(self, target: Target, declared: tuple[TableColumn, ...]) -> Target:
+        request = requests.Declare(target.scope.database, target.source, target.table_id, declared)
+        if not self._dry_run and (changed := self._target(request)) is not None:
+            return changed
+        columns = {**target.columns, **{column.name: column for column in declared}}
+        return structs.replace(target, columns=columns, is_claimed=True)
+
+    def _send(self, request: requests.Request) -> requests.Response | None:
+        """Return the response, or None if the server does not know the statement."""
+        rows = self._session.query(requests.PREFIX + msgspec.json.encode(request).decode())
+        return msgspec.json.decode(rows[0][0], type=requests.Response) if rows else None
+
+    def _target(self, request: requests.FindTarget) -> Target | None:
+        response = self._send(request) or requests.Response()
+        if response.refusal is not None:
+            raise semantic_error(response.refusal)
+        return response.target
+
+    def _described(self, database: str, source: LineSource) -> Target:
+        source = LineSource(source.database, source.policy or DEFAULT_POLICY, legacy_name(source.measurement))
+        scope = Scope(database, source.measurement.lower())
+        rows = self._session.query(f"DESC {'.'.join(map(quoted_name, scope))}")
+        columns = {
+            name: TableColumn(name, ClientType[kind], Category[category])
+            for name, kind, category in ([cell.decode() for cell in row] for row in rows)
+        }
+        return Target(scope, source, columns or NEW_TABLE, self._precision, stores_apart=False, keeps_backslashes=False)

@@ -1,0 +1,131 @@
+"""Finds and creates the tables of line protocol, for HTTP writes and for `iotdb import`."""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+
+from iotdb_cluster.auth.table_privileges import Scope, TablePrivilege
+from iotdb_cluster.cluster.coordinator.access.privileges import Privileges
+from iotdb_cluster.cluster.coordinator.tables.access import TableAccess, denial
+from iotdb_cluster.cluster.coordinator.tables.definitions import change_catalog
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.common.errors import CallerError, CreationDenied
+from iotdb_cluster.common.limits import TABLE_NAME_CHARS_MAX
+from iotdb_cluster.common.outcomes import limit_exceeded
+from iotdb_cluster.meta import LIFECYCLE_LEVEL
+from iotdb_cluster.tables import changes
+from iotdb_cluster.tables.catalog import Database, LineSource, Table, TableColumn
+from iotdb_cluster.tables.errors import TableStatus, semantic_error, unknown_database, unknown_table
+from iotdb_cluster.tables.line_protocol.escapes import legacy_name
+from iotdb_cluster.tables.line_protocol.targets import NEW_TABLE, Target, case_conflict, measurement_in, table_name
+
+logger = logging.getLogger(__name__)
+
+
+def check_lengths(*names: str) -> None:
+    if max(map(len, names)) > TABLE_NAME_CHARS_MAX:
+        raise limit_exceeded(f"a name exceeds {TABLE_NAME_CHARS_MAX} characters")
+
+
+class LineCatalog:
+    """The table catalog as one sender uses it. The methods check privileges and raise CallerError."""
+
+    def __init__(self, node: NodeContext, privileges: Privileges, user: str) -> None:
+        self._node, self._privileges = node, privileges
+        self._access = TableAccess(node, user)
+
+    def find(self, database_name: str, source: LineSource) -> tuple[Target, Table | None]:
+        """Return a source's target in this node's catalog, and its table. An empty policy is the default one."""
+        check_lengths(source.database, source.policy, source.measurement)
+        node, state = self._node, self._node.meta.state
+        database = state.tables.database(database_name) or Database(database_name)
+        table_named, stores_apart = partial(state.tables.get, database_name), state.level >= LIFECYCLE_LEVEL
+        allows_legacy, measurement = node.settings.influx_legacy_backslashes, source.measurement
+        if allows_legacy:
+            measurement = measurement_in(measurement, table_named) if stores_apart else legacy_name(measurement)
+        source = LineSource(source.database, source.policy or database.default_policy(source.database), measurement)
+        scope = Scope(database_name, table_name(source, table_named) if stores_apart else measurement.lower())
+        if table_named(scope.table) is None:
+            self._access.require(TablePrivilege.INSERT, scope)
+            table, ttl_ms = None, database.ttl_of_policy(source.database, source.policy)
+        else:
+            table = self._access.stored_table(scope, TablePrivilege.INSERT)
+            ttl_ms = table.ttl_ms
+            if table.spelling is not None and table.spelling != measurement:
+                raise case_conflict(measurement, table.spelling)
+        target = Target(
+            scope,
+            source,
+            NEW_TABLE if table is None else table.by_name,
+            node.settings.timestamp_precision,
+            table_id=0 if table is None else table.id,
+            is_claimed=table is not None and (table.line_source if stores_apart else table.spelling) is not None,
+            stores_apart=stores_apart,
+            keeps_backslashes=not allows_legacy or (stores_apart if table is None else table.keeps_backslashes),
+            oldest=node.valid_from(node.world.clock.wall_ms(), ttl_ms),
+        )
+        return target, table
+
+    def cannot_add_columns(self, target: Target) -> CallerError | None:
+        """Return the error for a line that needs a new column or table; None if the sender may create them."""
+        scope, permits, creates = target.scope, self._access.permits, self._node.settings.auto_create_schema
+        if target.table_id:
+            if not creates:
+                return semantic_error(
+                    f"the line has a column that {scope} lacks, and enable_auto_create_schema is false"
+                )
+            if permits(TablePrivilege.ALTER, scope) or permits(TablePrivilege.CREATE, scope):
+                return None
+            return CreationDenied(f"the line has a new column. {denial(TablePrivilege.ALTER, scope)}")
+        has_database = self._node.meta.state.tables.database(scope.database) is not None
+        if not creates:
+            return unknown_table(*scope) if has_database else unknown_database(scope.database)
+        scope = scope if has_database else Scope(scope.database)
+        return None if permits(TablePrivilege.CREATE, scope) else CreationDenied(denial(TablePrivilege.CREATE, scope))
+
+    async def declare(
+        self, target: Target, columns: tuple[TableColumn, ...], is_truncated: bool, deadline: Deadline
+    ) -> None:
+        """Create and claim the table and columns. A concurrent change can prevent that, so call `find` again."""
+        self._privileges.require_writable()
+        node, scope = self._node, target.scope
+        adds = not target.table_id or any(column.name not in target.columns for column in columns)
+        if adds and (error := self.cannot_add_columns(target)) is not None:
+            raise error
+        steps: list[changes.AnyChange] = []
+        if not target.table_id and node.meta.state.tables.database(scope.database) is None:
+            plain = changes.CreateDatabase(scope.database, if_not_exists=True)
+            steps.append(changes.CreateLineDatabase(scope.database) if target.stores_apart else plain)
+        if target.stores_apart:
+            steps.append(changes.DeclareLines(*scope, target.table_id, target.source, columns, adds, is_truncated))
+        else:
+            steps += _level_5_steps(target, columns, is_truncated)
+        try:
+            for step in steps:
+                await change_catalog(node, step, deadline)
+        except CallerError as refusal:
+            if refusal.detailed_code not in (TableStatus.DATABASE_NOT_EXIST, TableStatus.TABLE_NOT_EXIST):
+                raise
+        await node.meta.barrier(deadline)
+        if not target.is_claimed and scope.table != target.source.measurement.lower():
+            logger.warning("%r is stored in the separate table %r: see docs/influx.md", target.source, str(scope))
+
+
+def _level_5_steps(target: Target, columns: tuple[TableColumn, ...], is_truncated: bool) -> list[changes.AnyChange]:
+    """Return the changes that replace `DeclareLines` during an upgrade."""
+    database, table = target.scope
+    added = tuple(TableColumn(new.name, new.type, new.category) for new in columns if new.name not in target.columns)
+    record = changes.RecordLineSource(
+        database,
+        table=table,
+        measurement=target.source.measurement,
+        keys=tuple(column.spelling or column.name for column in columns),
+        has_truncated_times=is_truncated,
+    )
+    if not target.table_id:
+        return [changes.CreateTable(database, table, added, if_not_exists=True), record]
+    if added:
+        return [changes.AddColumns(database, table=table, columns=added, if_column_not_exists=True), record]
+    return [record]

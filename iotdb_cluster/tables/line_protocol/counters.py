@@ -1,0 +1,78 @@
+"""Counts the lines that a node rejects or stores in an unexpected place, for its metrics and `iotdb doctor`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.outcomes import exceeds_limit
+from iotdb_cluster.tables.errors import TableStatus, fine_timestamp, time_collision
+
+PROBLEM_MS = 3_600_000  # a rejection is reported as a problem for this long, ...
+REPORTED_MS = 24 * PROBLEM_MS  # ... and as advice for this long
+EXAMPLE_CHARS_MAX = 300
+
+REMEDIES = {
+    "syntax": "correct the sender's lines, or the precision of its requests",
+    "type": "send the field with the type of its column, or rename the field in the sender",
+    "name": "rename the database, measurement, tag or field in the sender",
+    "limit": "check the sender's clock, and keep its lines within the limits in docs/limits.md",
+    "ttl": "correct the sender's clock or precision, or raise the table's TTL",
+    "permission": "GRANT the missing privilege to the sender's user",
+    "precision": "round the timestamps or add a tag in the sender, or use a cluster with timestamp_precision=ns",
+    "schema": "create the missing database, table or column, or set enable_auto_create_schema=true",
+}
+ADJUSTMENTS = {
+    "table": (
+        "stored in a separate table",
+        "query that table too, or use one retention policy and spelling in all senders; see docs/influx.md",
+    ),
+    "column": (
+        "stored with a renamed tag or field",
+        "query that column too, or change the name or type in the sender; see docs/influx.md",
+    ),
+    "backslashes": (
+        "stored with two backslashes in a tag read as one, to continue the devices of an older table",
+        "set influx_legacy_backslashes=false to keep both as InfluxDB does; these tags then start new devices",
+    ),
+}
+_BY_STATUS = {Status.SQL_PARSE_ERROR: "syntax", Status.OUT_OF_TTL: "ttl", Status.NO_PERMISSION: "permission"}
+_BY_TABLE_STATUS: dict[int, str] = {
+    TableStatus.TYPE_MISMATCH: "type",
+    TableStatus.ILLEGAL_NAME: "name",
+    TableStatus.CATEGORY_MISMATCH: "name",
+}
+_PRECISION_MESSAGES = time_collision().message, fine_timestamp().message
+
+
+def reason_of(error: CallerError) -> str:
+    """Return the key in `REMEDIES` for the error of a rejected line."""
+    if exceeds_limit(error) or error.code is Status.ILLEGAL_PARAMETER:
+        return "limit"
+    if error.message in _PRECISION_MESSAGES:
+        return "precision"
+    return _BY_STATUS.get(error.code) or _BY_TABLE_STATUS.get(error.detailed_code, "schema")
+
+
+class LineCounters:
+    """Line counts since the node started, by the keys of `REMEDIES` and `ADJUSTMENTS`."""
+
+    def __init__(self) -> None:
+        self.counts = dict.fromkeys([*REMEDIES, *ADJUSTMENTS], 0)
+        self._latest: dict[str, tuple[float, str]] = {}
+
+    def add(self, reason: str, count: int, example: str, now_ms: float) -> None:
+        if count:
+            self.counts[reason] += count
+            self._latest[reason] = now_ms, example[:EXAMPLE_CHARS_MAX]
+
+    def findings(self, now_ms: float) -> Iterator[tuple[bool, str, str]]:
+        """Yield for each recent reason whether it is a problem, its description and its remedy."""
+        for reason, (time_ms, example) in self._latest.items():
+            if (age_ms := now_ms - time_ms) < REPORTED_MS:
+                outcome, remedy = ADJUSTMENTS.get(reason) or (f"rejected ({reason})", REMEDIES[reason])
+                shown, count = example if example.isprintable() else repr(example), self.counts[reason]
+                text = (
+                    f"{count:,} Influx line{'s' * (count > 1)} {outcome}; last {age_ms // 60_000:.0f} min ago: {shown}"
+                )
+                yield reason in REMEDIES and age_ms < PROBLEM_MS, text, remedy

@@ -1,0 +1,50 @@
+"""The internal statement with which `iotdb import` asks a node for the tables of line protocol.
+
+The statement is `PREFIX` and a request as JSON. Its result has one cell, a `Response` as JSON.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from iotdb_cluster.common.limits import TABLE_NAME_CHARS_MAX
+from iotdb_cluster.tables.catalog import LineSource, TableColumn
+from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.line_protocol.targets import Target
+
+PREFIX = "LINE PROTOCOL "
+
+
+class FindTarget(msgspec.Struct, frozen=True, tag=True):
+    database: str
+    source: LineSource
+
+
+class Declare(FindTarget, frozen=True):
+    """Claim the source's table and declare columns, unless its id has changed; then find the target."""
+
+    table_id: int
+    columns: tuple[TableColumn, ...]
+
+
+class Create(msgspec.Struct, frozen=True, tag=True):
+    """Create a database with a default retention policy."""
+
+    database: str
+    policy: str
+
+
+Request = FindTarget | Declare | Create
+
+
+class Response(msgspec.Struct, frozen=True):
+    target: Target | None = None
+    refusal: str | None = None
+
+
+def check_columns(columns: tuple[TableColumn, ...]) -> None:
+    """Raise CallerError for columns that `fit` cannot have produced, since a client can send any."""
+    for column in columns:
+        is_spelled = 0 < len(column.spelling or "") <= 2 * TABLE_NAME_CHARS_MAX
+        if not is_spelled or column.name != column.name.lower() or len(column.typed_weeks or ()) > 2:
+            raise semantic_error(f"'{column.name[:100]}' is not a valid column for line protocol")

@@ -1,0 +1,83 @@
+"""Chooses the table for a measurement, so that sources that InfluxDB keeps apart never share one."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+
+import msgspec
+
+from iotdb_cluster.auth.table_privileges import Scope
+from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import INT64_MIN, TABLE_NAME_CHARS_MAX
+from iotdb_cluster.common.outcomes import limit_exceeded
+from iotdb_cluster.tables.catalog import TIME_COLUMN, Category, LineSource, Table, TableColumn
+from iotdb_cluster.tables.errors import TableStatus, table_error
+from iotdb_cluster.tables.line_protocol.escapes import legacy_name
+
+VARIANTS_MAX = 32  # numbered names for one table or column
+NEW_TABLE = {TIME_COLUMN: TableColumn(TIME_COLUMN, ClientType.TIMESTAMP, Category.TIME)}
+
+
+class Target(msgspec.Struct, frozen=True):
+    """The table for the lines of a source, and the rules that apply to them."""
+
+    scope: Scope
+    source: LineSource
+    columns: Mapping[str, TableColumn]
+    precision: str
+    table_id: int = 0  # 0 if the table does not exist
+    is_claimed: bool = False  # the catalog already assigns the table to the source
+    stores_apart: bool = True  # the cluster's level allows names with suffixes
+    keeps_backslashes: bool = True
+    oldest: int = INT64_MIN  # the earliest time that the TTL admits
+
+
+def suffixed(name: str, suffix: object) -> str:
+    ending = f"__{suffix}".lower()[: TABLE_NAME_CHARS_MAX // 2]
+    return name[: TABLE_NAME_CHARS_MAX - len(ending)] + ending
+
+
+def numbered(name: str) -> Iterator[str]:
+    """Yield `name`, `name__2`, `name__3` and so on."""
+    yield name
+    yield from (suffixed(name, number) for number in range(2, VARIANTS_MAX + 1))
+
+
+def first_name(free_names: Iterable[str], spelling: str) -> str:
+    for name in free_names:
+        return name
+    raise limit_exceeded(f"'{spelling}' has more than {VARIANTS_MAX} variants: rename it in the sender")
+
+
+def case_conflict(name: str, spelling: str) -> CallerError:
+    text = f"'{name}' differs only in case from '{spelling}', which was written first: rename it in the sender"
+    return table_error(TableStatus.ILLEGAL_NAME, text)
+
+
+def measurement_in(measurement: str, table_named: Callable[[str], Table | None]) -> str:
+    """Return a measurement's name by the legacy escape rule if a table with that rule has its history."""
+    legacy = legacy_name(measurement)
+    table = None if legacy == measurement else table_named(legacy.lower())
+    return measurement if table is None or table.keeps_backslashes else legacy
+
+
+def table_name(source: LineSource, table_named: Callable[[str], Table | None]) -> str:
+    """Return the name of the table that a source has claimed, or else of the one that it should claim or create."""
+    plain = source.measurement.lower()
+    first = table_named(plain)
+    if first is not None and first.line_source == source:
+        return plain
+    with_policy = suffixed(plain, source.policy)
+    for names in zip(numbered(with_policy), numbered(plain), strict=True):
+        for table in map(table_named, names):
+            if table is not None and table.line_source == source:
+                return table.name
+
+    def is_free(name: str) -> bool:
+        table = table_named(name)
+        return table is None or (table.line_source is None and table.spelling in (None, source.measurement))
+
+    is_prepared = table_named(with_policy) is not None and is_free(with_policy)
+    has_other_policy = first is not None and first.line_source is not None and first.line_source.policy != source.policy
+    return first_name(filter(is_free, numbered(with_policy if is_prepared or has_other_policy else plain)), plain)

@@ -1,0 +1,184 @@
+"""The tables and columns that lines get: retention policies, clashing names, changed types and older tables."""
+
+import asyncio
+from collections.abc import Iterator
+from unittest.mock import patch
+
+import pytest
+
+from iotdb_cluster.meta import MetaState
+from iotdb_cluster.tables.line_protocol.counters import LineCounters
+from tests.cluster.operations.test_cluster_restore import SETTINGS, files_below, run_job, target_with
+from tests.cluster.trial import Trial
+from tests.tables.line_protocol.test_line_collisions import DAY_NS, rejected_lines, send
+from tests.tables.sessions import SqlSession
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Trial]:
+    with Trial(1, nodes=2, replication=1) as trial:
+        yield trial
+
+
+@pytest.fixture
+def trial(cluster: Trial) -> Iterator[Trial]:
+    yield cluster
+    SqlSession(cluster)("DROP DATABASE plant")
+
+
+def contents(trial: Trial, database: str = "plant") -> dict[str, list[dict]]:
+    """Return the rows of each table in time order, without their times and nulls."""
+    sql, tables = SqlSession(trial), {}
+    for table, *_ in sql(f'SHOW TABLES FROM "{database}"'):
+        names = [row[0] for row in sql(f'DESC "{database}"."{table}"')][1:]
+        rows = sql(f'SELECT * FROM "{database}"."{table}" ORDER BY 1, 2')
+        tables[table] = [
+            {key: cell for key, cell in zip(names, row[1:], strict=True) if cell is not None} for row in rows
+        ]
+    return tables
+
+
+def influxql(trial: Trial, text: str) -> list[dict]:
+    sql = SqlSession(trial)
+    return trial.run(sql.service.handler.execute_influxql(sql.session, text, ""))
+
+
+def test_policies_and_spellings_have_their_own_tables(trial: Trial) -> None:
+    buckets = {
+        "plant/raw": "m",
+        "plant/hourly": "m__hourly",
+        "plant/Hourly": "m__hourly__2",
+        "Plant/raw": "m__2",
+        "plant": "m__autogen",
+    }
+    for node in 1, 2:
+        assert not any(send(trial, node, f'm v="{bucket}" 0', bucket) for bucket in buckets)
+    assert contents(trial) == {table: [{"v": bucket}] for bucket, table in buckets.items()}
+
+
+def test_a_policy_keeps_its_table_when_the_first_is_dropped(trial: Trial) -> None:
+    send(trial, 1, "m v=1 0")
+    send(trial, 1, "m v=2 0\nn v=3 0", "plant/hourly")
+    SqlSession(trial)("DROP TABLE m")
+    send(trial, 2, "m v=4 0", "plant/hourly")
+    assert contents(trial) == {"m__hourly": [{"v": 4}], "n": [{"v": 3}]}
+
+
+def test_a_policy_prefers_a_table_that_was_created_for_it(trial: Trial) -> None:
+    for statement in "CREATE DATABASE plant", "CREATE TABLE m (v DOUBLE)", "CREATE TABLE m__hourly (v DOUBLE)":
+        SqlSession(trial)(statement)
+    send(trial, 1, "m v=2 0", "plant/hourly")
+    send(trial, 1, "m v=1 0", "plant/raw")
+    assert contents(trial) == {"m": [{"v": 1}], "m__hourly": [{"v": 2}]}
+
+
+def test_concurrent_first_writes_keep_all_values(trial: Trial) -> None:
+    requests = [(bucket, key) for bucket in ("plant/a", "plant/b") for key in ("m v", "m V", "M v")]
+
+    async def write_all() -> list[list[int]]:
+        writes = [
+            rejected_lines(SqlSession(trial, number % 2 + 1), f"{key}={number} 0", bucket)
+            for number, (bucket, key) in enumerate(requests)
+        ]
+        return list(await asyncio.gather(*writes))
+
+    assert not any(trial.run(write_all()))
+    assert sorted(sorted(row.values()) for (row,) in contents(trial).values()) == [[0, 1], [2], [3, 4], [5]]
+
+
+def test_a_duration_applies_only_to_the_default_policy(trial: Trial) -> None:
+    influxql(trial, "CREATE DATABASE plant WITH DURATION 1d NAME raw")
+    assert [send(trial, 1, "m v=1\nm v=2 0", bucket) for bucket in ("plant", "plant/raw", "plant/long")] == [
+        [2],
+        [2],
+        [],
+    ]
+    assert SqlSession(trial)("SHOW TABLES") == [("m", "86400000"), ("m__long", "INF")]
+
+
+def test_naming_the_default_policy_later_does_not_move_a_sender(trial: Trial) -> None:
+    send(trial, 1, "m v=1 0")
+    influxql(trial, "CREATE DATABASE plant WITH NAME raw")
+    send(trial, 1, "m v=2 0")
+    assert contents(trial) == {"m": [{"v": 2}]}
+
+
+@pytest.mark.parametrize("together", [True, False])
+@pytest.mark.parametrize(
+    ("lines", "rows"),
+    [
+        (["m,s=ok s=0i,d=1.5"], [{"s": "ok", "s__field": 0, "d": 1.5}]),
+        (["m s=1", "m,s=ok s=2"], [{"s": 1}, {"s__tag": "ok", "s": 2}]),
+        (['m time=5i,Time="8:00"'], [{"time__field": 5, "time__field__2": "8:00"}]),
+        (["m b=3", "m B=4", "m b__2=5,B=6"], [{"b": 3}, {"b__2": 4}, {"b__2__2": 5, "b__2": 6}]),
+        ([f"m v={2**64 - 1}u,w=1", "m v=7u"], [{"v__uint64": str(2**64 - 1), "w": 1}, {"v": 7}]),
+        (["m v=1,v=2"], [{"v": 2}]),
+        (["m v=19i", "m v=19.5", 'm v="x"'], [{"v": 19}, {"v__double": 19.5}, {"v__string": "x"}]),
+    ],
+)
+def test_clashing_keys_get_their_own_columns(trial: Trial, lines: list[str], rows: list[dict], together: bool) -> None:
+    monthly = [f"{line} {month * 30 * DAY_NS}" for month, line in enumerate(lines)]
+    for node in 1, 2:
+        assert not any(send(trial, node, body) for body in (["\n".join(monthly)] if together else monthly))
+    assert contents(trial) == {"m": rows}
+
+
+def test_a_type_is_fixed_in_its_first_week_or_by_sql(trial: Trial) -> None:
+    monday = 4 * DAY_NS
+    assert send(trial, 1, f"m v=1i 0\nm v=1.5 {monday - 10**6}\nm v=2.5 {monday}") == [2]
+    SqlSession(trial)("ALTER TABLE m ADD COLUMN w INT64")
+    assert send(trial, 1, f"m w=1.5 0\nm w=1i 0\nm w=1.5 {monday}") == [1, 3]
+    assert contents(trial) == {"m": [{"v": 1, "w": 1}, {"v__double": 2.5}]}
+
+
+def test_a_rejected_line_does_not_change_the_catalog(trial: Trial) -> None:
+    SqlSession(trial)("CREATE DATABASE plant WITH (TTL=86400000)")
+    SqlSession(trial)("CREATE TABLE m (k TAG)")
+    assert send(trial, 1, f'M,K=a V="boot" 5\nnew v=1 5\nm v="{"x" * 5_000_000}"', "plant/other") == [1, 2, 3]
+    assert send(trial, 1, 'm,k=a v="boot" 5\nm,k=a v=1') == [1]
+    assert contents(trial) == {"m": [{"k": "a", "v": 1}]}
+    assert not trial.state().tables.get("plant", "m").has_truncated_times
+
+
+def test_an_upgrade_continues_tables_and_devices(trial: Trial) -> None:
+    with patch.object(MetaState, "level", 5):
+        assert send(trial, 1, r"m,p=\\srv f\\g=1 0" + "\nM v=1 0\nm p=1 0", "plant/raw") == [2, 3]
+        (table,) = trial.state().tables.dump()["tables"]
+        assert (len(table), len(table[2][1])) == (10, 7)  # the fields of level 5
+    assert send(trial, 2, r"m,p=\\srv f\\g=2 1000000", "plant/raw") == []
+    SqlSession(trial)("CREATE TABLE new (p TAG)")
+    assert send(trial, 2, "new,p=\\\\srv v=1 0\nnew,p=\\srv v=2 0") == []
+    assert contents(trial) == {
+        "m": [{"p": r"\srv", r"f\g": 1}, {"p": r"\srv", r"f\g": 2}],
+        "new": [{"p": r"\\srv", "v": 1}, {"p": r"\srv", "v": 2}],
+    }
+    assert trial.nodes[2].context.line_counters.counts["backslashes"] == 1
+
+
+def test_the_legacy_escape_rule_can_be_disabled() -> None:
+    with Trial(1, nodes=1, replication=1, influx_legacy_backslashes=False) as trial:
+        with patch.object(MetaState, "level", 5):
+            send(trial, 1, r"m,p=\srv v=1 0")
+        send(trial, 1, r"m,p=\\srv v=2 0")
+        assert contents(trial) == {"m": [{"p": r"\\srv", "v": 2}, {"p": r"\srv", "v": 1}]}
+
+
+def test_the_mapping_survives_a_restart_and_a_restore() -> None:
+    with Trial(1, nodes=1, replication=1, partition_interval_ms=SETTINGS["partition_interval_ms"]) as source:
+        influxql(source, 'CREATE DATABASE "home.lab" WITH NAME raw')
+        send(source, 1, r"m,p=\\a v=1,V=2 0", "home.lab/raw")
+        source.restart_all()
+        assert not run_job(source, "backup")["failure"]
+        backup = dict(files_below(source.disk(1), "/backup"))
+    with target_with(backup) as target:
+        assert not run_job(target, "restore")["failure"]
+        send(target, 1, "m v=3 0", "home.lab/hourly")
+        send(target, 1, r"m,p=\\a V=4 0", "home.lab")
+        assert contents(target, "home.lab") == {"m": [{"p": r"\\a", "v": 1, "v__2": 4}], "m__hourly": [{"v": 3}]}
+
+
+def test_a_rejection_is_a_problem_for_an_hour_and_advice_for_a_day() -> None:
+    counters = LineCounters()
+    counters.add("ttl", 2, "example", 0)
+    reports = [[is_problem for is_problem, _, _ in counters.findings(hours * 3_600_000)] for hours in (0, 2, 25)]
+    assert reports == [[True], [False], []]
