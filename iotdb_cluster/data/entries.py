@@ -3,18 +3,19 @@
 Every entry starts with the same header of 56 bytes, big-endian:
 
     u8 version, u8 kind, u16 slot, u32 node, u32 start, u64 sequence, u64 low,
-    u64 storage-group id, u32 slot epoch, u64 schema epoch, i64 time partition
+    u64 storage-group id, u32 slot epoch, u32 generation, u32 schema epoch, i64 time partition
 
 (node, start, sequence, low) is the request id. Inserts, entries that create or alter series, DELETE_INTENT, EXPIRE and
 EXPIRE_PATHS need one; the others are idempotent and also take `NO_REQUEST`. `slot epoch` names the decision of meta by
 which the sender assumes that this group owns `slot`. `schema epoch` is the lowest one under which any series of the
 entry was resolved. Wherever an entry names a time partition, it is the key of a shard (`common.shard_keys`).
+`generation` tells a partition from a retired one with the same number; it is 0 below the lifecycle level.
 
 The body of an INSERT is binary (`blocks.py`). INSERT_UNITS, since cluster level 3, has the points of several units,
 which are taken all or none. Its header has the request id alone; then come
 
-    u16 units, and for each: u64 storage-group id, u16 slot, u32 slot epoch, u64 schema epoch, i64 time partition,
-    u32 blocks
+    u16 units, and for each: u64 storage-group id, u16 slot, u32 slot epoch, u32 generation, u32 schema epoch,
+    i64 time partition, u32 blocks
 
 and the body of an INSERT with the blocks of all units in this order. The body of every other kind is a JSON head made
 by `packing.pack` from one of the classes below; those about slot moves are in `moves.py`.
@@ -40,6 +41,7 @@ from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.common.shard_keys import BUCKETS_MAX, ROSTER_DEVICES_MAX
 from iotdb_cluster.data.blocks import decode_blocks, encode_blocks
 from iotdb_cluster.data.bodies import Body, Count, Kind, ListBody, Time
+from iotdb_cluster.data.cleanup_entries import BeginCleanup, CloseShards, EndCleanup, MarkShards, RemoveDevices
 from iotdb_cluster.data.moves import Discard, Dissolve, DropSlots, Fence, Import, Own, Ready, Slot
 from iotdb_cluster.schema import (
     Alter,
@@ -58,10 +60,10 @@ from iotdb_cluster.schema import (
 
 VERSION = 1
 DECODED_SETS_MAX = 8  # cached bodies of ENSURE_SETS: a leader checks all their paths to validate and again to apply
-_HEADER = struct.Struct(">BBHIIQQQIQq")
+_HEADER = struct.Struct(">BBHIIQQQIIIq")
 HEADER_BYTES = _HEADER.size
 _UNITS = struct.Struct(">H")
-_UNIT = struct.Struct(">QHIQqI")
+_UNIT = struct.Struct(">QHIIIqI")
 UNIT_BYTES = _UNIT.size
 INSERTS: Final = frozenset({Kind.INSERT, Kind.INSERT_UNITS})
 
@@ -75,6 +77,7 @@ class Header(NamedTuple):
     slot_epoch: int = 0
     schema_epoch: int = 0
     partition: int = 0
+    generation: int = 0
 
 
 # --- bodies -----------------------------------------------------------------------------------------------------------
@@ -202,6 +205,8 @@ class ListPartition(Body, frozen=True, omit_defaults=True):
     the hashes in `devices` to the roster. For another bucket, `slot` is a proposal. The first listing decides.
 
     `recovered`: the (floor, last intent) of a shard that is listed again after a rollback of the schema slot.
+
+    Since the lifecycle level, an `exempt` partition is listed even if the database has reached its limit.
     """
 
     kind: ClassVar = Kind.LIST_PARTITION
@@ -210,6 +215,7 @@ class ListPartition(Body, frozen=True, omit_defaults=True):
     fill: Count = 0
     devices: tuple[Annotated[int, Meta(ge=-(1 << 31), lt=1 << 31)], ...] = ()
     recovered: tuple[Count, Count] | None = None
+    exempt: bool = False
 
     def __post_init__(self) -> None:
         if self.buckets > 1 and not 0 < self.buckets * self.fill <= ROSTER_DEVICES_MAX:
@@ -223,6 +229,8 @@ class OpenUnit(Body, frozen=True, omit_defaults=True):
     floor: Count
     last_intent: Count
     layout: tuple[Count, Count] | None = None  # (buckets, fill) of the partition, only for a bucket above 0
+    generation: Count = 0
+    cleanup: Count = 0  # the last cleanup that the listing has seen; a group that knows a later one refuses
 
 
 class IntentKind(IntEnum):
@@ -372,6 +380,7 @@ _BODIES: Final[dict[Kind, type[Body]]] = {
     for body in (
         *(EnsureSeries, EnsureSets, CreateSeries, AlterSeries, SetAttributes, ListPartition, OpenUnit),
         *(DeleteIntent, DeleteUnit, DeleteRetire),
+        *(BeginCleanup, MarkShards, CloseShards, RemoveDevices, EndCleanup),
         *(BeginStatement, StageSteps, AbortStatement, RunStep),
         *(DropStorageGroup, Expire, ExpirePaths, Own, Fence, Import, Ready, DropSlots, Discard, Dissolve),
     )
@@ -382,10 +391,8 @@ _BODIES: Final[dict[Kind, type[Body]]] = {
 
 
 def _head(kind: int, header: Header) -> bytes:
-    (node, start, sequence, low), storage_group, slot, slot_epoch, schema_epoch, partition = header
-    return _HEADER.pack(
-        VERSION, kind, slot, node, start, sequence, low, storage_group, slot_epoch, schema_epoch, partition
-    )
+    request, storage_group, slot, slot_epoch, schema_epoch, partition, generation = header
+    return _HEADER.pack(VERSION, kind, slot, *request, storage_group, slot_epoch, generation, schema_epoch, partition)
 
 
 def encode_insert(header: Header, blocks: Sequence[Block]) -> bytes:
@@ -398,7 +405,10 @@ def encode_insert(header: Header, blocks: Sequence[Block]) -> bytes:
 def encode_units(units: Sequence[tuple[Header, Sequence[Block]]]) -> bytes:
     """An INSERT_UNITS with these blocks of each unit; the headers have the same request id."""
     parts: list[Any] = [_head(Kind.INSERT_UNITS, Header(units[0][0].request)), _UNITS.pack(len(units))]
-    parts += [_UNIT.pack(*header[1:], len(blocks)) for header, blocks in units]
+    parts += [
+        _UNIT.pack(database, slot, slot_epoch, generation, schema_epoch, key, len(blocks))
+        for (_, database, slot, slot_epoch, schema_epoch, key, generation), blocks in units
+    ]
     encode_blocks([block for _, blocks in units for block in blocks], parts)
     return b"".join(parts)
 
@@ -413,14 +423,14 @@ def decode_header(payload: bytes) -> tuple[Kind, Header]:
     if len(payload) < HEADER_BYTES:
         raise CorruptData(f"a data entry of {len(payload)} bytes is shorter than its header")
     head = _HEADER.unpack_from(payload)
-    version, kind, slot, node, start, sequence, low, storage_group, slot_epoch, schema_epoch, partition = head
+    version, kind, slot, node, start, sequence, low, database, slot_epoch, generation, schema_epoch, partition = head
     if version != VERSION:
         raise CorruptData(f"a data entry has unsupported version {version} (supported: {VERSION})")
     known = _KINDS.get(kind)
     if known is None:
         raise CorruptData(f"a data entry has the unknown kind {kind}")
     request = RequestId(node, start, sequence, low)
-    return known, Header(request, storage_group, slot, slot_epoch, schema_epoch, partition)
+    return known, Header(request, database, slot, slot_epoch, schema_epoch, partition, generation)
 
 
 _KINDS = {int(kind): kind for kind in Kind}
@@ -435,10 +445,13 @@ def units_of(kind: Kind, header: Header, payload: bytes) -> list[Header]:
     """A header for each unit to which an insert writes; CorruptData if they cannot be read."""
     if kind is Kind.INSERT:
         return [header]
-    return [Header(header.request, *fields) for *fields, _ in _read_units(payload)]
+    return [
+        Header(header.request, database, slot, slot_epoch, schema_epoch, key, generation)
+        for database, slot, slot_epoch, generation, schema_epoch, key, _ in _read_units(payload)
+    ]
 
 
-def _read_units(payload: bytes) -> list[tuple[int, int, int, int, int, int]]:
+def _read_units(payload: bytes) -> list[tuple[int, ...]]:
     try:
         (count,) = _UNITS.unpack_from(payload, HEADER_BYTES)
     except struct.error:

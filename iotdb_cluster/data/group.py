@@ -26,6 +26,15 @@ from iotdb_cluster.data.checkpoints import (
     newest_files,
     write_checkpoint,
 )
+from iotdb_cluster.data.cleanup import (
+    begin_cleanup,
+    check_shards,
+    close_shards,
+    end_cleanup,
+    mark_shards,
+    remove_devices,
+)
+from iotdb_cluster.data.cleanup_entries import BeginCleanup, CloseShards, EndCleanup, MarkShards, RemoveDevices
 from iotdb_cluster.data.copies import GroupCopy, copy_of
 from iotdb_cluster.data.cutting import points_in
 from iotdb_cluster.data.digests import Digest
@@ -62,6 +71,7 @@ from iotdb_cluster.data.schema_slot import (
     add_intent,
     alter,
     check_intent,
+    check_listing,
     check_retiring,
     create,
     ensure,
@@ -82,6 +92,7 @@ _Creating = EnsureSeries | EnsureSets | CreateSeries
 _LIVES = count(1)
 _MOVING = (Kind.OWN, Kind.FENCE, Kind.IMPORT, Kind.READY, Kind.DROP_SLOTS, Kind.DISCARD, Kind.DISSOLVE)
 _STATEMENTS = (Kind.BEGIN_STATEMENT, Kind.STAGE_STEPS, Kind.ABORT_STATEMENT, Kind.RUN_STEP)
+_CLEANUPS = (Kind.BEGIN_CLEANUP, Kind.MARK_SHARDS, Kind.CLOSE_SHARDS, Kind.REMOVE_DEVICES, Kind.END_CLEANUP)
 _NEEDS_REQUEST = frozenset(
     {
         *INSERTS,
@@ -125,6 +136,7 @@ class DataGroup(GroupView):
         self._directory = directory
         self._published = index
         self.last_drop = 0  # log index of the last drop of a storage group since the replica was opened; not state
+        self.last_deletions: dict[int, int] = {}  # the same for deletions of points, by storage group
         self.inserted: dict[int, int] = {}  # points by slot since the replica was opened, to measure load; not state
         # Units and blocks of validated inserts by the identity of their payload, which is kept here and so is nobody
         # else's; not state.
@@ -147,6 +159,7 @@ class DataGroup(GroupView):
             Kind.EXPIRE: self._expire,
             Kind.EXPIRE_PATHS: self._expire_paths,
             **dict.fromkeys(_STATEMENTS, self._statement),
+            **dict.fromkeys(_CLEANUPS, self._cleanup),
             **dict.fromkeys(_MOVING, self._move),
         }
 
@@ -171,7 +184,7 @@ class DataGroup(GroupView):
             head, schemas, imports = found
             state = GroupState.from_json(head, [SchemaTree.load(blob) for blob in schemas], imports)
             index, term = head["position"]
-        store.restore(UnitId(*key) for key in sorted(state.units))
+        store.restore({UnitId(*key): unit.generation for key, unit in sorted(state.units.items())})
         group = cls(number, files, directory, store, state, index, term)
         if found is not None:
             group._schema_files = dict(head["schemas"])
@@ -232,13 +245,15 @@ class DataGroup(GroupView):
         try:
             units = units_of(kind, header, payload) if decoded is None else decoded[1]
             for unit in units:
-                check_floor(self._state.unit_of(unit), unit)
+                check_floor(self._state.writable_unit(unit), unit)
             by_unit = decode_points(kind, payload) if decoded is None else decoded[2]
         except CorruptData as error:
             raise _bad(str(error)) from None
         inserted = self.inserted
         for unit, blocks in zip(units, by_unit, strict=True):
-            self.store.write(UnitId(unit.storage_group, unit.partition), unit.slot_epoch, index, blocks)
+            shard = UnitId(unit.storage_group, unit.partition)
+            self._state.units[shard].marked = False
+            self.store.write(shard, unit.slot_epoch, index, blocks)
             inserted[unit.slot] = inserted.get(unit.slot, 0) + points_in(blocks)
 
     # --- the kinds of entries: each returns the value of the Result, or raises CallerError and changes nothing --------
@@ -286,7 +301,9 @@ class DataGroup(GroupView):
 
     def open_if_closed(self, index: int, header: Header, body: OpenUnit) -> UnitState:
         unit = self._state.opening(header, body)
-        self.store.open_unit(UnitId(header.storage_group, header.partition), (header.slot_epoch, index))
+        self.store.open_unit(
+            UnitId(header.storage_group, header.partition), (header.slot_epoch, index), unit.generation
+        )
         return unit
 
     def _delete_intent(self, index: int, header: Header, body: DeleteIntent, repeat: bool) -> Any:
@@ -307,6 +324,7 @@ class DataGroup(GroupView):
         where = UnitId(header.storage_group, header.partition)
         pattern = "|".join(pattern.regex() for pattern in delete.patterns)
         self.store.delete(where, header.slot_epoch, index, pattern, delete.low, delete.high)
+        self.last_deletions[header.storage_group] = index
         unit.last_intent = body.number
         if delete.intent is IntentKind.TIMESERIES:
             unit.floor = max(unit.floor, body.number)
@@ -328,10 +346,26 @@ class DataGroup(GroupView):
                 run_step(self._schema(header), header, body, index)
         return "done"
 
+    def _cleanup(self, index: int, header: Header, body: Body, repeat: bool) -> Any:
+        del repeat
+        match body:
+            case BeginCleanup():
+                begin_cleanup(self._schema(header), body)
+            case MarkShards():
+                mark_shards(self._state, header.storage_group, body)
+            case CloseShards():
+                return close_shards(self._state, self.store, index, header.storage_group, body)
+            case RemoveDevices():
+                return remove_devices(self._schema(header), body, index)
+            case EndCleanup():
+                return end_cleanup(self._schema(header), body)
+        return "done"
+
     def _drop_storage_group(self, index: int, header: Header, body: DropStorageGroup, repeat: bool) -> Any:
         del repeat
         self.handoff.drop_storage_group(self._state, index, header.storage_group, body.meta_index)
         self.last_drop = index
+        self.last_deletions.pop(header.storage_group, None)
         return "done"
 
     def _move(self, index: int, header: Header, body: Body, repeat: bool) -> Any:
@@ -360,6 +394,7 @@ class DataGroup(GroupView):
         self._state.check_exists(header.storage_group)
         if repeat or body.before == INT64_MIN:
             return "done"
+        self.last_deletions[header.storage_group] = index
         for (storage_group, partition), unit in sorted(self._state.units.items()):
             slot = self._state.slots[unit.slot]
             if storage_group == header.storage_group and not slot.fence:  # the next owner of a fenced slot expires it
@@ -368,6 +403,7 @@ class DataGroup(GroupView):
 
     def _expire_paths(self, index: int, header: Header, body: ExpirePaths, repeat: bool) -> Any:
         self._state.check_exists(header.storage_group)
+        self.last_deletions[header.storage_group] = index
         for partition in () if repeat else body.partitions:
             unit = self._state.units.get((header.storage_group, partition))
             if unit is not None and not (slot := self._state.slots[unit.slot]).fence:
@@ -412,7 +448,7 @@ class DataGroup(GroupView):
         try:
             units = units_of(kind, header, payload)
             for unit in units:
-                open_unit = self._state.unit_of(unit)
+                open_unit = self._state.writable_unit(unit)
                 self.check_synced(unit.slot, unit.slot_epoch)
                 check_floor(open_unit, unit)
             if built is None:
@@ -431,11 +467,17 @@ class DataGroup(GroupView):
         state.check_exists(header.storage_group)
         if isinstance(body, Expire | ExpirePaths):
             return
+        if isinstance(body, MarkShards | CloseShards):
+            check_shards(state, header.storage_group, body)
+            return
         state.check_slot(header.slot, header.slot_epoch)
         self.check_synced(header.slot, header.slot_epoch)
         if isinstance(body, OpenUnit | DeleteUnit):
             unit = state.units.get((header.storage_group, header.partition))
-            if unit is not None:
+            if (
+                unit is not None
+                and unit.generation == (body if isinstance(body, OpenUnit) else body.opening).generation
+            ):
                 state.check_same_slot(header.slot, unit.slot)
             return
         if isinstance(body, _Creating):
@@ -450,6 +492,8 @@ class DataGroup(GroupView):
         known = self._schema(header)
         if isinstance(body, AlterSeries):
             known.check_not_retiring(split_path(body.path))
+        elif isinstance(body, ListPartition):
+            check_listing(known, header)
         elif isinstance(body, DeleteIntent):
             check_intent(known, header.storage_group, body)
 

@@ -51,6 +51,7 @@ class Export:
             "storage_groups": [one.to_json(number) for number, one in groups],
             "dropped": sorted(state.dropped.items()),
             "requests": state.requests.dump(),
+            **state.cleanups_json(),
         }
         self._trees: list[TreeSnapshot] = [one.tree.snapshot() for _, one in groups]
 
@@ -70,13 +71,14 @@ class _Arriving:
     storage_groups: dict[int, StorageGroupState]
     dropped: dict[int, int]
     requests: RequestWindow
+    cleanups: dict[int, int]
 
 
 def _read(content: bytes) -> _Arriving:
     """CorruptData if the content is not an export."""
     try:
         head, trees = unpack(content)
-        arriving = _Arriving({}, {}, {}, RequestWindow.load(head["requests"]))
+        arriving = _Arriving({}, {}, {}, RequestWindow.load(head["requests"]), dict(head.get("cleanups", ())))
         arriving.dropped.update((int(number), int(meta_index)) for number, meta_index in head["dropped"])
         for storage_group, partition, *unit in head["units"]:
             arriving.units[storage_group, partition] = UnitState.from_json(unit)
@@ -245,6 +247,8 @@ class Handoff:
         for number, meta_index in sorted(arriving.dropped.items()):
             self.drop_storage_group(state, index, number, meta_index)
         state.requests.merge(arriving.requests)
+        for number in sorted(arriving.cleanups.keys() - state.dropped.keys()):
+            state.note_cleanup(number, arriving.cleanups[number])
         for number, known in sorted(arriving.storage_groups.items()):
             if number not in state.dropped:
                 check(
@@ -262,7 +266,7 @@ class Handoff:
                 state.units[key] = unit
                 name = UnitId(*key)
                 epoch = state.slots[unit.slot].epoch
-                self._store.adopt_unit(name, epoch, index, staged.get(name), f"move {move}: {reason}")
+                self._store.adopt_unit(name, epoch, index, staged.get(name), f"move {move}: {reason}", unit.generation)
 
     def _staged(self, move: int, one: ImportState) -> tuple[dict[UnitId, str], str]:
         """(directories of the units that the move brought, the reason why other units are missing)."""
@@ -284,6 +288,7 @@ class Handoff:
             return
         state.dropped[number] = meta_index
         state.storage_groups.pop(number, None)
+        state.cleanups.pop(number, None)
         for key in sorted(key for key in state.units if key[0] == number):
             epoch = state.slots[state.units.pop(key).slot].epoch
             self._store.drop_unit(UnitId(*key), (epoch, index))

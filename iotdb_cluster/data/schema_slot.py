@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
 from iotdb_cluster.common.limits import OPEN_INTENTS_MAX, PARTITIONS_PER_STORAGE_GROUP_MAX
+from iotdb_cluster.common.outcomes import limit_exceeded
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.common.shard_keys import key_bucket, key_partition, key_text
 from iotdb_cluster.data.entries import (
@@ -27,21 +28,23 @@ from iotdb_cluster.data.entries import (
     SetAttributes,
 )
 from iotdb_cluster.data.intents import Intent
-from iotdb_cluster.data.state import GroupState, Listed, StorageGroupState
-from iotdb_cluster.schema import Choice, PathPattern, Series, SeriesSpec, path_does_not_exist, split_path
+from iotdb_cluster.data.outcomes import NotReady
+from iotdb_cluster.data.state import GroupState, Listed, StorageGroupState, retired_shard
+from iotdb_cluster.schema import Choice, PathPattern, Series, SeriesSpec, join_path, path_does_not_exist, split_path
 
 OPEN_UNIT_DELETES_MAX = 100_000  # (open intent, partition) pairs of one storage group: every checkpoint has them
 
 
 def check_retiring(state: StorageGroupState, specs: tuple[SeriesSpec, ...]) -> None:
     """Raise Retiring if one of the series is being deleted. Illegal paths are ignored here."""
-    if not state.retiring:
+    if not state.retiring and state.cleanup is None:
         return
     for spec in specs:
         try:
             nodes = split_path(spec.path)
         except CallerError:  # the series gets this error as its own outcome later
             continue
+        state.check_devices_unlocked([join_path(nodes[:-1])])
         known = state.tree.get(spec.path)
         state.check_not_retiring(nodes if known is None else split_path(known.path))
 
@@ -125,6 +128,12 @@ def set_attributes(state: StorageGroupState, body: SetAttributes, index: int, re
 # --- the directory of partitions --------------------------------------------------------------------------------------
 
 
+def check_listing(state: StorageGroupState, header: Header) -> None:
+    """Raise NotReady while a cleanup decides whether the partition is retired."""
+    if state.is_locked(header.partition):
+        raise NotReady(f"the empty time partition {key_partition(header.partition)} is being retired")
+
+
 def list_partition(state: StorageGroupState, header: Header, body: ListPartition) -> dict[str, Any]:
     """{"floor", "last_intent"} with which the partition's unit is opened, as of the first time it was listed.
 
@@ -133,13 +142,23 @@ def list_partition(state: StorageGroupState, header: Header, body: ListPartition
 
     In a partition with several buckets, the shard's "slot" is added. For bucket 0 there is also the layout, "buckets"
     and "fill", and if the entry has devices the "roster" in hex. Other buckets get the layout as the pair "layout".
+    After a database's first cleanup, "generation" and "cleanup" are added; see `OpenUnit`.
     """
     key, sharding = header.partition, state.sharding
+    check_listing(state, header)
+    first = state.directory.get(key_partition(key))
+    if key_bucket(key):
+        if state.last_cleanup and (first is None or first.generation != header.generation):
+            raise retired_shard(key)
+    elif body.recovered is not None and first is not None and first.generation < header.generation:
+        state.remove_partition(key)  # its retirement was rolled back
     listed = state.directory.get(key) or _add_shard(state, header, body)
     if body.recovered is not None:  # a unit ignores deletes up to its last intent, and refuses epochs below its floor
         floor, last_intent = body.recovered
         state.epoch, state.last_intent = max(state.epoch, floor), max(state.last_intent, last_intent)
     response: dict[str, Any] = {"floor": listed.floor, "last_intent": listed.last_intent}
+    if state.last_cleanup:
+        response |= {"generation": listed.generation, "cleanup": state.last_cleanup}
     if key_bucket(key):
         return response | {"slot": listed.slot, "layout": sharding.layout_to_record(key)}
     GroupState.check_same_slot(body.slot, listed.slot)
@@ -154,23 +173,22 @@ def list_partition(state: StorageGroupState, header: Header, body: ListPartition
 
 def _add_shard(state: StorageGroupState, header: Header, body: ListPartition) -> Listed:
     key, sharding = header.partition, state.sharding
-    partitions = len(state.directory) - sharding.further_shards
     if bucket := key_bucket(key):
         if bucket >= sharding.layouts.get(key_partition(key), (1, 0))[0]:
             raise CallerError(
                 Status.PARTITION_NOT_READY,
                 f"storage group {header.storage_group} has no shard {key_text(key)}: try again",
             )
-    elif partitions >= PARTITIONS_PER_STORAGE_GROUP_MAX:
-        raise CallerError(
-            Status.WRITE_PROCESS_REJECT,
-            f"storage group {header.storage_group} has reached the limit of {partitions} time partitions: check that "
-            "the timestamps are in the server's precision; a cluster with us or ns precision created by release 0.1 "
-            "has short partitions: restore a backup of it into a new cluster",
+    elif state.partition_count >= PARTITIONS_PER_STORAGE_GROUP_MAX and not body.exempt:
+        raise limit_exceeded(
+            f"the database or table has reached the limit of {PARTITIONS_PER_STORAGE_GROUP_MAX} time partitions: check "
+            "the sender's clock and timestamp precision, and delete rows with wrong times; rows near the current time "
+            "are still accepted"
         )
     elif body.buckets > 1:
         sharding.layouts[key] = body.buckets, body.fill
-    listed = Listed(body.slot, state.epoch, state.last_intent, state.last_intent)
+    generation = header.generation if bucket or body.recovered is not None else state.last_cleanup
+    listed = Listed(body.slot, state.epoch, state.last_intent, state.last_intent, generation)
     state.add_shard(key, listed)
     return listed
 

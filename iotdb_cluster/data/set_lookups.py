@@ -89,7 +89,8 @@ def _schema_of(measurements: MeasurementSet, names: set[str]) -> SetSchema:
 def check_sets_not_retiring(
     state: StorageGroupState, requests: Sequence[SetRequest], *, existing_only: bool = False
 ) -> None:
-    """Raise Retiring if an open DELETE TIMESERIES matches one of the requested series."""
+    """Raise Retiring if an open DELETE TIMESERIES or cleanup concerns one of the requested series."""
+    state.check_devices_unlocked(device for _, devices in requests for device in devices)
     if not state.retiring:
         return
     paths = sorted({device for _, devices in requests for device in devices})

@@ -52,6 +52,12 @@ class Sharding:
             self.spread[partition] = SpreadPartition(*self.layouts[partition], {**slots, bucket: slot})
             self.further_shards += 1
 
+    def remove(self, partition: int) -> None:
+        """Forget a retired partition. The roster stays, because coordinators have copies of it."""
+        self.layouts.pop(partition, None)
+        if (spread := self.spread.pop(partition, None)) is not None:
+            self.further_shards -= len(spread.slots)
+
     def layout_to_record(self, key: int) -> tuple[int, int] | None:
         """Return the layout that the unit of a listed shard records: none for bucket 0."""
         return self.layouts[key_partition(key)] if key_bucket(key) else None
@@ -61,9 +67,9 @@ class Sharding:
         return ShardMap(self.roster, dict(self.spread)) if self.spread else None
 
     def to_json(self) -> list[Any]:
-        """Return the fields to append to a database's state. Without layouts there are none, as older nodes expect."""
+        """Return the fields to append to a database's state. Without sharding there are none, as older nodes expect."""
         layouts = [[partition, *layout] for partition, layout in self.layouts.items()]
-        return [layouts, self.roster.hex()] if layouts else []
+        return [layouts, self.roster.hex()] if layouts or self.roster else []
 
     @classmethod
     def from_json(cls, fields: list[Any]) -> Sharding:

@@ -5,16 +5,18 @@ Only applied entries change it, so all replicas have equal states at equal log p
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import groupby, repeat
 from typing import Any
 
 import msgspec
 
-from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, Status
+from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, StaleSchema, Status
 from iotdb_cluster.common.packing import pack, typed, unpack
 from iotdb_cluster.common.request_ids import RequestWindow
+from iotdb_cluster.common.shard_keys import key_partition, key_text, shard_key
+from iotdb_cluster.data.cleanup_entries import BeginCleanup
 from iotdb_cluster.data.entries import DeleteIntent, Header, IntentKind, OpenUnit
 from iotdb_cluster.data.intents import Intent
 from iotdb_cluster.data.moves import Runs, runs_of
@@ -25,6 +27,11 @@ from iotdb_cluster.schema import PathPattern, SchemaTree
 
 STATE_VERSION = 3
 _READABLE = (2, 3)  # 3 added slot moves
+
+
+def retired_shard(key: int) -> StaleSchema:
+    """Return the refusal of a request whose listing of a shard is outdated."""
+    return StaleSchema(f"shard {key_text(key)} may have been retired since it was looked up: try again")
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,14 +97,20 @@ class UnitState:
     floor: int
     last_intent: int
     layout: tuple[int, int] | None = None
+    generation: int = 0
+    cleanup: int = 0  # the last one that marked the shard or preceded its opening
+    marked: bool = False  # there was no insert since the mark of that cleanup
 
     def to_json(self) -> list[int]:
-        return [self.slot, self.floor, self.last_intent, *(self.layout or ())]
+        optional: Sequence[int] = self.layout or ()
+        if self.cleanup:
+            optional = (*(self.layout or (0, 0)), self.generation, self.cleanup, int(self.marked))
+        return [self.slot, self.floor, self.last_intent, *optional]
 
     @classmethod
     def from_json(cls, value: Sequence[int]) -> UnitState:
-        slot, floor, last_intent, *layout = value
-        return cls(slot, floor, last_intent, (layout[0], layout[1]) if layout else None)
+        slot, floor, last_intent, buckets, fill, generation, cleanup, marked, *_ = *value, 0, 0, 0, 0, 0
+        return cls(slot, floor, last_intent, (buckets, fill) if buckets else None, generation, cleanup, bool(marked))
 
 
 @dataclass(slots=True)
@@ -111,6 +124,11 @@ class Listed:
     floor: int
     last_intent: int
     assigned: int
+    generation: int = 0  # the database's last cleanup when the partition was listed
+
+    def to_json(self) -> list[int]:
+        fields = [self.slot, self.floor, self.last_intent, self.assigned]
+        return [*fields, self.generation] if self.generation else fields
 
 
 @dataclass(slots=True)
@@ -127,6 +145,13 @@ class StorageGroupState:
     sharding: Sharding = field(default_factory=Sharding)
     retiring: list[tuple[PathPattern, int]] = field(default_factory=list)
     statements: dict[int, OpenStatement] = field(default_factory=dict)  # oldest first; numbered like the intents
+    last_cleanup: int = 0
+    cleanup: BeginCleanup | None = None  # the last one, while it is open
+    directory_changes: int = 0  # since this object was created; not stored
+
+    @property
+    def partition_count(self) -> int:
+        return len(self.directory) - self.sharding.further_shards
 
     def partitions(self) -> list[int]:
         """Return the listed time partitions, ascending."""
@@ -136,6 +161,37 @@ class StorageGroupState:
     def add_shard(self, key: int, listed: Listed) -> None:
         self.directory[key] = listed
         self.sharding.note_listed(key, listed.slot)
+        self.directory_changes += 1
+
+    def shards_of(self, partition: int) -> list[int]:
+        """Return the keys of a partition's listed shards."""
+        spread = self.sharding.spread.get(partition)
+        further = [shard_key(partition, bucket) for bucket in spread.slots] if spread else []
+        return [partition, *further] if partition in self.directory else []
+
+    def remove_partition(self, partition: int) -> None:
+        """Remove a partition's shards from the directory and from the open deletes."""
+        for key in self.shards_of(partition):
+            del self.directory[key]
+            for intent in self.intents.values():
+                intent.partitions.pop(key, None)
+        self.sharding.remove(partition)
+        self.directory_changes += 1
+
+    def is_locked(self, key: int) -> bool:
+        """Return whether the open cleanup may close this shard."""
+        return self.cleanup is not None and key_partition(key) in self.cleanup.partitions
+
+    def opening(self, key: int) -> OpenUnit:
+        """Return the entry that opens a listed shard. It cannot reopen one that the open cleanup has closed."""
+        listed, cleanup = self.directory[key], self.last_cleanup - self.is_locked(key)
+        layout = self.sharding.layout_to_record(key)
+        return OpenUnit(listed.floor, listed.last_intent, layout, listed.generation, cleanup)
+
+    def check_devices_unlocked(self, devices: Iterable[str]) -> None:
+        """Raise Retiring if the open cleanup may remove one of these devices."""
+        if self.cleanup is not None and self.cleanup.devices and self.cleanup.locks(list(devices)).any():
+            raise Retiring("an expired device is being removed: try again", self.epoch, ())
 
     def check_not_retiring(self, nodes: tuple[str, ...]) -> None:
         """Raise Retiring if an open DELETE TIMESERIES matches the series."""
@@ -166,9 +222,10 @@ class StorageGroupState:
             ]
             for intent in self.intents.values()
         ]
-        listed = [[p, one.slot, one.floor, one.last_intent, one.assigned] for p, one in self.directory.items()]
+        listed = [[key, *shard.to_json()] for key, shard in self.directory.items()]
         # Fields of the lifecycle level are in a final object, which is omitted if empty, as older nodes expect.
         named = {"statements": msgspec.to_builtins(list(self.statements.values()))}
+        named |= {"last_cleanup": self.last_cleanup, "cleanup": self.cleanup and self.cleanup.to_json()}
         named = {name: value for name, value in named.items() if value}
         optional = [*self.sharding.to_json(), *([named] if named else [])]
         return [storage_group, self.slot, self.epoch, self.last_intent, self.changed, intents, listed, *optional]
@@ -179,6 +236,8 @@ class StorageGroupState:
         named = optional.pop() if optional and isinstance(optional[-1], dict) else {}
         state = cls(slot, tree, epoch, last_intent, changed, sharding=Sharding.from_json(optional))
         state.statements = {item.number: item for item in typed(named.get("statements", []), list[OpenStatement])}
+        state.last_cleanup = named.get("last_cleanup", 0)
+        state.cleanup = BeginCleanup.from_json(named["cleanup"]) if "cleanup" in named else None
         for number, delete, partitions, (node, start, sequence) in intents:
             body = DeleteIntent.from_json(delete)
             state.add_intent(Intent(number, body, dict(partitions), (node, start, sequence)))
@@ -201,6 +260,14 @@ class GroupState:
     requests: RequestWindow = field(default_factory=RequestWindow)
     imports: dict[int, ImportState] = field(default_factory=dict)
     dissolved: int = 0
+    cleanups: dict[int, int] = field(default_factory=dict)  # by database: the last one that has reached this group
+
+    def note_cleanup(self, database: int, number: int) -> None:
+        self.cleanups[database] = max(self.cleanups.get(database, 0), number)
+
+    def cleanups_json(self) -> dict[str, Any]:
+        """Return the field for a checkpoint or an export. It is omitted if empty, as older nodes expect."""
+        return {"cleanups": sorted(self.cleanups.items())} if self.cleanups else {}
 
     def check_slot(self, slot: int, epoch: int) -> None:
         """Raise Moved if the slot has a later epoch or is fenced, NotReady if `epoch` is not known here yet."""
@@ -229,11 +296,19 @@ class GroupState:
         self.check_exists(header.storage_group)
         self.check_slot(header.slot, header.slot_epoch)
         unit = self.units.get((header.storage_group, header.partition))
-        if unit is None:
+        # A shard can have another slot in each generation.
+        if unit is None or unit.generation < header.generation or (unit.generation and unit.slot != header.slot):
             raise NotReady(
                 f"partition {header.partition} of storage group {header.storage_group} is not open here", True
             )
         self.check_same_slot(header.slot, unit.slot)
+        return unit
+
+    def writable_unit(self, header: Header) -> UnitState:
+        """As `unit_of`; StaleSchema if the rows were divided for a partition that has been retired since."""
+        unit = self.unit_of(header)
+        if header.generation < unit.generation:
+            raise retired_shard(header.partition)
         return unit
 
     @staticmethod
@@ -243,13 +318,18 @@ class GroupState:
             raise CallerError(Status.INTERNAL_SERVER_ERROR, f"the request names slot {named} instead of {real}")
 
     def opening(self, header: Header, body: OpenUnit) -> UnitState:
-        """The unit of the header, opened with `body` if it is not open. Raises as `unit_of`."""
+        """The unit of the header, opened with `body` if it is not open. Raises as `writable_unit`."""
         self.check_exists(header.storage_group)
         self.check_slot(header.slot, header.slot_epoch)
         key = (header.storage_group, header.partition)
         unit = self.units.get(key)
-        if unit is None:
-            unit = self.units[key] = UnitState(header.slot, body.floor, body.last_intent, body.layout)
+        if unit is None or unit.generation < body.generation:  # the latter only after a loss of data
+            if body.cleanup < self.cleanups.get(header.storage_group, 0):
+                raise retired_shard(header.partition)
+            unit = UnitState(header.slot, body.floor, body.last_intent, body.layout, body.generation, body.cleanup)
+            self.units[key] = unit
+        elif body.generation < unit.generation:
+            raise retired_shard(header.partition)
         self.check_same_slot(header.slot, unit.slot)
         return unit
 
@@ -276,6 +356,7 @@ class GroupState:
             "requests": self.requests.dump(),
             "imports": [one.to_json(move) for move, one in sorted(self.imports.items())],
             "dissolved": self.dissolved,
+            **self.cleanups_json(),
         }
 
     @classmethod
@@ -302,6 +383,7 @@ class GroupState:
                 move, arriving = ImportState.from_json(dumped, parts)
                 state.imports[move] = arriving
             state.dissolved = value.get("dissolved", 0)
+            state.cleanups = dict(map(tuple, value.get("cleanups", ())))
         except (KeyError, TypeError, ValueError) as error:
             raise CorruptData(f"a group's state cannot be read: {error!r}") from None
         return state

@@ -81,6 +81,17 @@ class GroupView:
         """The ids of the storage groups whose schema slot this group owns, ascending."""
         return sorted(self._state.storage_groups)
 
+    def schemas(self) -> Mapping[int, StorageGroupState]:
+        """Return the databases whose schema slot this group owns, by id. Read only."""
+        return self._state.storage_groups
+
+    def last_cleanup(self, storage_group: int) -> int:
+        """Return the highest cleanup number of a database that the state or the files of this replica refer to."""
+        units = [unit.cleanup for (database, _), unit in self._state.units.items() if database == storage_group]
+        stored = [self.store.generation(unit) for unit in self.store.units() if unit.storage_group_id == storage_group]
+        schema = self._state.storage_groups.get(storage_group)
+        return max(self._state.cleanups.get(storage_group, 0), schema.last_cleanup if schema else 0, *units, *stored)
+
     def series_count(self) -> int:
         """Of the storage groups whose schema slot this group owns."""
         return sum(len(known.tree) for known in self._state.storage_groups.values())
@@ -115,8 +126,7 @@ class GroupView:
     def listed(self, storage_group: int, partition: int) -> tuple[int, OpenUnit]:
         """(slot, what opens the unit) of a partition in the directory."""
         state = self._state.storage_groups[storage_group]
-        one = state.directory[partition]
-        return one.slot, OpenUnit(one.floor, one.last_intent, state.sharding.layout_to_record(partition))
+        return state.directory[partition].slot, state.opening(partition)
 
     def check_current(self, slot: int, epoch: int) -> None:
         """Raise Moved if meta has a newer epoch for the slot. For reads only, never for log entries."""
@@ -185,6 +195,7 @@ class GroupView:
         known = self.schema(storage_group, slot, slot_epoch)
         if known is None:
             return 0, {device: [None] * len(names) for device, names in devices.items()}
+        known.check_devices_unlocked(devices)
         found = {device: known.tree.resolve(device, names) for device, names in devices.items()}
         if known.retiring:
             for series in (one for several in found.values() for one in several if one is not None):

@@ -180,6 +180,22 @@ class SchemaTree(SchemaView):
             self._delete_from(page, matched)
         return before - self._total
 
+    def remove_devices(self, devices: Iterable[str], *, with_labels: bool) -> int:
+        """Remove devices with their series; only `with_labels` also those with tags or attributes. Return how many."""
+        alike: dict[tuple[MeasurementSet, LabelSet], list[str]] = {}
+        for device in dict.fromkeys(devices):
+            measurements, labels = self._index.get(device)
+            if measurements.items and (with_labels or not labels.items):
+                alike.setdefault((measurements, labels), []).append(device)
+        for (measurements, labels), members in alike.items():
+            self._begin_change()
+            names = dict.fromkeys(measurements.items)
+            self._changed_set(measurements, names, len(members))
+            self._changed_labels(labels, names, len(members))
+            for device in members:
+                self._index.put(device, NO_MEASUREMENTS, NO_LABELS)
+        return sum(map(len, alike.values()))
+
     def _delete_from(self, page: Page, matched: list[Matched]) -> None:
         devices = list(zip(matched, page.sets, page.labels, strict=True))
         sets, labels = {}, {}

@@ -57,6 +57,14 @@ class SchemaView:
         """Return the bytes of a checkpoint. Only nodes at the fleet level can read the `compact` format."""
         return encode_schema(self._path, self._index.pages(), compact)
 
+    def device_count(self) -> int:
+        return sum([len(page.paths) for page in self._index.pages()])
+
+    def device_pages(self, *, with_labels: bool) -> Iterator[Sequence[str]]:
+        """Yield the devices in at least one page; only `with_labels` also those that have tags or attributes."""
+        for page in self._index.pages():
+            yield page.paths if with_labels else page.where([not labels.items for labels in page.labels]).paths
+
     # --- named series -------------------------------------------------------------------------------------------------
 
     def get(self, path: str) -> Series | None:

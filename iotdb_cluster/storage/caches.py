@@ -55,6 +55,9 @@ class Cache:
             self.put([(key, value)], size, passing=passing)
         return value
 
+    def evict(self, key: Hashable) -> None:
+        self._sections.pop(key)
+
     def known(self, keys: Sequence[Hashable]) -> list[Any]:
         """Return the cached value of each key, or None."""
         return self._sections.get_many(keys)

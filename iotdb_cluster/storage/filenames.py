@@ -4,6 +4,8 @@ A unit's directory is `<storage group id>.<partition>.<number>`; the number is r
 that what readers still hold of the old one is never mistaken for the new. In it: `manifest`, `manifest.new` while a
 checkpoint is written, chunk files `NNNNNN.chunk`, and `absent` where the unit is damaged: it says why.
 
+For a bucket above 0, the bits of the number from `GENERATION_SHIFT` on are the generation of the partition.
+
 `shared` beside the units has the chunk files of which several units have a part each, and a manifest of units that have
 no directory, twice (`manifest.copy`); `manifest.damaged` is there where neither could be read.
 """
@@ -15,6 +17,7 @@ import re
 
 from iotdb_cluster.storage.types import UnitId
 
+GENERATION_SHIFT = 32
 ABSENT = "absent"
 DAMAGED = "manifest.damaged"
 MANIFEST = "manifest"

@@ -65,7 +65,7 @@ class Store(UnitTable):
         """The unit, or None if what stands at that position is in its files already."""
         found = self._unit(unit)
         position = (epoch, index)
-        if position <= found.flushed:
+        if position <= found.flushed or found.log_generation < found.generation:
             return None
         check(position >= found.position, "shard %s: position %s comes after %s", unit, position, found.position)
         found.position = position

@@ -9,6 +9,7 @@ from itertools import count
 from typing import NamedTuple
 
 from iotdb_cluster.common.limits import INT64_MIN
+from iotdb_cluster.storage.filenames import GENERATION_SHIFT, number_of
 from iotdb_cluster.storage.manifest import Manifest, ManifestState
 from iotdb_cluster.storage.memtable import Memtable
 from iotdb_cluster.storage.shared.parts import UnitFile
@@ -82,6 +83,8 @@ class Unit:
         self.id = unit
         self.directory = directory
         self.name = posixpath.basename(directory)
+        self.generation = number_of(directory) >> GENERATION_SHIFT
+        self.log_generation = self.generation  # lower while the log replays entries for a retired predecessor
         self.manifest = manifest  # guarded by lock; None until the first flush
         self.state = state  # guarded by lock; the durable one, or the first one
         self.lock = threading.Lock()

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import posixpath
 import threading
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Mapping
 from typing import Self
 
 from iotdb_cluster.common.errors import CorruptData, SystemFault, check
+from iotdb_cluster.common.shard_keys import key_bucket
 from iotdb_cluster.runtime.world import FileSystem, read_file
 from iotdb_cluster.storage.caches import Cache
 from iotdb_cluster.storage.chunk.reader import ChunkFile
@@ -15,6 +16,7 @@ from iotdb_cluster.storage.copies import MirroredUnit
 from iotdb_cluster.storage.durable import disk_faults, make_directory, open_file, replace_atomically
 from iotdb_cluster.storage.filenames import (
     ABSENT,
+    GENERATION_SHIFT,
     MANIFEST,
     MANIFEST_NEW,
     number_of,
@@ -52,6 +54,7 @@ class UnitTable:
         self._bytes = 0
         self._pinned = 0
         self._next_directory: dict[UnitId, int] = {}
+        self._first_directory = 1  # above the numbers of all dropped units
         self._lock = threading.Lock()  # pins, garbage
         self._garbage_paths: list[str] = []
         self._garbage_files: list[UnitFile] = []
@@ -86,7 +89,7 @@ class UnitTable:
             parsed = parse_unit_name(name)
             if parsed is None:
                 continue
-            unit, number = parsed
+            unit, number = parsed[0], parsed[1] % (1 << GENERATION_SHIFT)
             store._next_directory[unit] = max(number + 1, store._next_directory.get(unit, 1))
             path = f"{directory}/{name}"
             if name in names and not store._keep_directory(path) and name not in store.shared.states:
@@ -104,13 +107,13 @@ class UnitTable:
         store.shared.sweep(all_whole=not (store.corrupt or store.shared.damage))
         return store
 
-    def restore(self, units: Iterable[UnitId]) -> None:
+    def restore(self, generations: Mapping[UnitId, int]) -> None:
         """Have the units of a checkpoint. Those that are not here were dropped behind it, or lost with the shared
         manifest: then they are damaged, durably before a new manifest is begun. SystemFault where the disk fails."""
         damage = self.shared.damage
-        for unit in units:
-            if unit not in self._units:
-                self.open_unit(unit, _BEFORE_ALL)
+        for unit, generation in generations.items():
+            if self._reach_generation(unit, generation) is None:
+                self.open_unit(unit, _BEFORE_ALL, generation)
                 if damage:
                     self.note_damage(unit, damage)
         if damage:
@@ -186,23 +189,45 @@ class UnitTable:
         check(found is not None, "shard %s is not open", unit)
         return found  # type: ignore[return-value]  # checked above
 
-    def open_unit(self, unit: UnitId, position: Position) -> None:
+    def generation(self, unit: UnitId) -> int:
+        """Return the generation that the unit's files belong to; always 0 for bucket 0."""
+        return self._unit(unit).generation
+
+    def _reach_generation(self, unit: UnitId, generation: int) -> Unit | None:
+        """Note that the log is at this generation of a unit. Return the stored unit, unless it is older.
+
+        A bucket above 0 can have another slot in each generation, and positions of different slots are not comparable.
+        """
+        stored = self._units.get(unit)
+        if stored is not None and key_bucket(unit.partition):
+            is_repair_outdated = unit in self._mirrored and stored.log_generation < generation
+            if is_repair_outdated or stored.generation < generation:
+                stored.log_generation = stored.generation
+                self.drop_unit(unit)
+            stored.log_generation = generation
+        return self._units.get(unit)
+
+    def open_unit(self, unit: UnitId, position: Position, generation: int = 0) -> None:
         """Open a unit that holds nothing before `position`; one that is open stays as it is.
 
         Durable with its first flush: `seal` gives a job for a new unit even if nothing was written.
         """
-        if unit in self._units:
+        if self._reach_generation(unit, generation) is not None:
             return
         state = ManifestState(opened=position, flushed=position)
-        self._units[unit] = Unit(unit, self._new_directory(unit), None, state)
+        self._units[unit] = Unit(unit, self._new_directory(unit, generation), None, state)
 
-    def _new_directory(self, unit: UnitId) -> str:
+    def _new_directory(self, unit: UnitId, generation: int) -> str:
         """Where no unit ever was."""
-        number = self._next_directory.get(unit, 1)
+        number = self._next_directory.get(unit, self._first_directory)
         self._next_directory[unit] = number + 1
+        if key_bucket(unit.partition):
+            number += generation << GENERATION_SHIFT
         return f"{self.directory}/{unit_name(unit, number)}"
 
-    def adopt_unit(self, unit: UnitId, epoch: int, index: int, staged: str | None, reason: str = "") -> None:
+    def adopt_unit(
+        self, unit: UnitId, epoch: int, index: int, staged: str | None, reason: str = "", generation: int = 0
+    ) -> None:
         """The unit comes from another group as the directory `staged` has it, with the entry at (epoch, index).
 
         `Stage.finish` made that durable, with `epoch` in its manifest. Here it is only renamed: that is durable once
@@ -210,11 +235,11 @@ class UnitTable:
         `staged`, or where it cannot be read, the unit is absent for that reason. One that is here already stays.
         """
         begin = (epoch, 0)
-        found = self._units.get(unit)
-        if found is not None and (unit in self.corrupt or found.opened >= begin):
+        found = self._reach_generation(unit, generation)
+        if found is not None and (unit in self.corrupt or found.opened >= begin or found.generation > generation):
             return
         check(found is None, "shard %s is here, and is to come with (%d, %d)", unit, epoch, index)
-        directory = self._new_directory(unit)
+        directory = self._new_directory(unit, generation)
         state = ManifestState(opened=begin, flushed=begin)
         if staged is None:
             self.corrupt[unit] = reason
@@ -241,6 +266,9 @@ class UnitTable:
         found = self._units.get(unit)
         if found is None or (position is not None and position <= found.opened):
             return
+        if found.log_generation < found.generation:
+            return
+        self._first_directory = max(self._first_directory, self._next_directory.pop(unit))
         found.dropped = True
         del self._units[unit]
         self.corrupt.pop(unit, None)
@@ -342,7 +370,7 @@ class UnitTable:
         if not found.active.is_empty:
             found.seal()
         self._mirrored[unit] = found
-        return self._new_directory(unit)
+        return self._new_directory(unit, found.log_generation)
 
     def end_mirror(self, unit: UnitId) -> None:
         """Behind every `begin_mirror`, whatever came of it."""

@@ -26,6 +26,7 @@ from iotdb_cluster.common.limits import ENTRY_BYTES_MAX, ENTRY_POINTS_BYTES_MAX
 from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
 from iotdb_cluster.data.blocks import encoded_bytes
 from iotdb_cluster.data.bodies import Body, Kind
+from iotdb_cluster.data.cleanup_entries import BeginCleanup, CloseShards, EndCleanup, MarkShards, RemoveDevices
 from iotdb_cluster.data.entries import (
     HEADER_BYTES,
     INSERTS,
@@ -60,7 +61,7 @@ from iotdb_cluster.data.moves import Discard, Dissolve, DropSlots, Fence, Import
 from iotdb_cluster.schema import Alter, PathPattern, SeriesSpec
 from tests.data.decoding import decode
 
-HEADER = Header(RequestId(3, 7, 12345678901, 12345678900), 2**40, 9_999, 5, 77, -12)
+HEADER = Header(RequestId(3, 7, 12345678901, 12345678900), 2**40, 9_999, 5, 77, -12, 6)
 names = st.text(st.characters(codec="utf-8"), min_size=1, max_size=12)
 kinds = st.sampled_from(list(DataType))
 
@@ -173,6 +174,11 @@ BODIES: list[Body] = [
     AbortStatement(7),
     RunStep(7, 2),
     SetAttributes("r", {"1": {"root.$1.va": "é", "root.$1.vb": None}}),
+    BeginCleanup(3, (-1, 4), bytes(range(8))),
+    MarkShards(3, ((-1, 17, 2),), 5),
+    CloseShards(3, ((-1, 17, 2),), (-1,)),
+    RemoveDevices(3, ("root.sg.d",), with_attributes=True),
+    EndCleanup(3, (-1,)),
     ListPartition(17),
     OpenUnit(3, 4),
     DeleteIntent(IntentKind.RANGE, (PathPattern.parse("root.sg.d*"),), -5, 5, -1, 0),

@@ -351,7 +351,7 @@ def test_one_damaged_manifest_of_all_costs_nothing(tools: Any, name: str, away: 
         path = f"/data/store/shared/{other}"
         disk.remove(path) if away else disk.flip(path, 60)
         history.store = open_store(disk)
-        history.store.restore(history.store.units())
+        history.store.restore(dict.fromkeys(history.store.units(), 0))
         assert not history.store.corrupt
         history.check()
         one, two = (disk.open(f"/data/store/shared/{name}") for name in MANIFESTS)
@@ -371,7 +371,7 @@ def test_units_that_a_damaged_manifest_of_all_has_lost_are_known_to_be_damaged(t
         disk.flip(f"/data/store/shared/{name}", 60)
     for _ in range(2):  # a restart knows it, too
         store = open_store(disk)
-        store.restore(units)
+        store.restore(dict.fromkeys(units, 0))
         assert (set(store.corrupt), store.units()) == (set(units), units)
         assert set(disk.list("/data/store/shared")) >= {*kept, "manifest.damaged"} - {*MANIFESTS}
         store.close()

@@ -20,9 +20,11 @@ RELOADED = frozenset(
         "auto_create_schema",
         "connection_timeout_ms",
         "connections_max",
+        "cleanup_interval_ms",
         "consistency",
         "default_dialect",
         "exact_infer_types",
+        "expired_device_removal",
         "frame_bytes_max",
         "internal_security_optional",
         "infer_boolean",
@@ -417,6 +419,11 @@ _ENGINE: list[Key] = [
        "by device, at most 128; 0: one per data group, or only one if every node stores all data"),
     _e("shard_min_devices", "64", "shard_min_devices", "positive", "a database uses one more shard of a time partition "
        "for each multiple of this number of devices, until it uses all of them"),
+    _e("metadata_cleanup_interval_ms", "10000", "cleanup_interval_ms", "positive", "time between two checks for empty "
+       "time partitions and expired devices"),
+    _e("expired_device_removal", "tags_only", "expired_device_removal", "device_removal", "which devices with a TTL "
+       "are removed once they have no rows: none; tags_only, the devices of tables that have no attribute values; or "
+       "all, which also discards attributes, and the series of the tree model"),
     _e("memtable_size_threshold", "67108864", "memtable_flush_bytes", "positive", "size in bytes at which the "
        "memtables of a group are flushed"),
     _e("memtable_memory_mb", "", "memtable_bytes_max", "megabytes", "limit for all memtables of the node, including "

@@ -315,6 +315,7 @@ _KINDS: dict[str, Callable[[str], Any]] = {
     "proportion": _proportion,
     "processes": lambda text: AUTO_PROCESSES if text.lower() == "auto" else _PROCESSES(text),
     "segment": lambda text: min(max(_POSITIVE(text), SEGMENT_BYTES_MIN), SEGMENT_BYTES_MAX),
+    "device_removal": _choice("none", "tags_only", "all"),
     "consistency": _choice("strong", "mid", "weak"),
     "dialect": _choice("0.12", "0.13", "1.0"),
     "precision": _choice("ms", "us", "ns"),

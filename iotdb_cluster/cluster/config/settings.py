@@ -96,6 +96,8 @@ class Settings:
     slot_strategy: str = "hash"
     partition_shards: int = 0  # 0: chosen from the size of the cluster
     shard_min_devices: int = 64
+    cleanup_interval_ms: int = 10_000
+    expired_device_removal: str = "tags_only"
     auto_create_schema: bool = True
     storage_group_level: int = 1
     inference: InferenceRules = field(default_factory=InferenceRules)

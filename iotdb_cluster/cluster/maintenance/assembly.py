@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from iotdb_cluster.cluster.maintenance.checkpoints import Checkpointer
+from iotdb_cluster.cluster.maintenance.cleanup import MetadataCleanup
 from iotdb_cluster.cluster.maintenance.compaction import Compaction
 from iotdb_cluster.cluster.maintenance.expiry import Expiry
 from iotdb_cluster.cluster.replicas import (
@@ -21,7 +22,7 @@ from iotdb_cluster.cluster.replicas import (
     SnapshotSender,
     StepDown,
 )
-from iotdb_cluster.cluster.serving import ComparedInserts, PointServing, SchemaServing, WriteServing
+from iotdb_cluster.cluster.serving import CensusServing, ComparedInserts, PointServing, SchemaServing, WriteServing
 
 
 class Maintenance:
@@ -33,6 +34,8 @@ class Maintenance:
         self.points = PointServing(node)
         node.endings.callback(self.points.close)
         SchemaServing(node)
+        CensusServing(node)
+        self.cleanup = MetadataCleanup(node)
         checkpointer = self.checkpointer = Checkpointer(node, machine, self.points)
         disk = DiskSpace(node.world, node.settings, lambda: node.log.lacks_spares)
         links = Links(node)
@@ -52,6 +55,7 @@ class Maintenance:
             checkpointer.forget,
         )
         leadership = Leadership(node.world, node.driver, node.id, guard.lacks_space, gossip.has_applied, leaves)
-        expiry = Expiry(node, gossip)
+        expiry = Expiry(node, gossip, checkpointer)
         parts = (checkpointer, gossip, self.compaction, leadership, expiry, receiver, links, StepDown(node, links))
         self.loops = [part.run for part in parts]
+        self.loops += [self.cleanup.run, self.cleanup.resume]

@@ -127,7 +127,7 @@ class Checkpointer:
             if everything:
                 done &= await self.checkpoint(number)
             else:
-                done &= await self._flush_storage_groups(number, frozenset[int]().union(*wanted))
+                done &= await self.flush_storage_groups(number, frozenset[int]().union(*wanted))
         for _, waiter in requests:
             if not waiter.done() and done:
                 waiter.set_result(None)
@@ -340,7 +340,7 @@ class Checkpointer:
         self.flushes.add(self._node.world.clock.monotonic_ms() - began_ms)
         self.flushed_bytes += size
 
-    async def _flush_storage_groups(self, number: int, storage_groups: frozenset[int]) -> bool:
+    async def flush_storage_groups(self, number: int, storage_groups: frozenset[int]) -> bool:
         """Flush some storage groups of a group, without a checkpoint, for which all units must be flushed."""
         async with self._status(number).busy:
             if number not in self._node.machines:

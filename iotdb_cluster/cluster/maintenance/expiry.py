@@ -14,10 +14,12 @@ import asyncio
 import logging
 from functools import partial
 
+from iotdb_cluster.cluster.maintenance.checkpoints import Checkpointer
 from iotdb_cluster.cluster.maintenance.path_expiry import PathExpiry
 from iotdb_cluster.cluster.multiraft import Group
 from iotdb_cluster.cluster.replicas import SETTLE_MS, Gossip, NodeContext
 from iotdb_cluster.common.errors import CallerError, CorruptData, OutcomeUnknown
+from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.data.entries import Expire, ExpirePaths, Header, encode
 from iotdb_cluster.meta import StorageGroup, TtlRules
 from iotdb_cluster.storage import UnitId
@@ -27,6 +29,7 @@ logger = logging.getLogger(__name__)
 EXPIRY_MS = 5_000  # between two rounds
 PROPOSAL_MS = 5_000
 EXPIRE_PATHS_LEVEL = 4  # the cluster level from which on all replicas can apply `EXPIRE_PATHS`
+UNFLUSHED_MS_MIN = 20_000  # before a shard is flushed because its rows have expired
 ENTRIES_MAX = 100  # proposed for one group in one round
 READ_TTL_MS = SETTLE_MS / 2  # at most from the start of reading the TTLs to proposing the entries based on them
 
@@ -34,7 +37,10 @@ READ_TTL_MS = SETTLE_MS / 2  # at most from the start of reading the TTLs to pro
 class Expiry:
     """Proposes the expiry of points in the groups that this node leads."""
 
-    def __init__(self, node: NodeContext, gossip: Gossip) -> None:
+    def __init__(self, node: NodeContext, gossip: Gossip, checkpointer: Checkpointer) -> None:
+        self._checkpointer = checkpointer
+        # By group: the shards that may have expired rows in memory, with the index of the first, and since when.
+        self._unflushed: dict[int, dict[tuple[UnitId, int], float]] = {}
         self._node = node
         self._gossip = gossip
         self._by_path: dict[int, dict[int, PathExpiry]] = {}  # by group that this node leads, and storage group id
@@ -45,8 +51,10 @@ class Expiry:
             await asyncio.sleep(EXPIRY_MS / 1000)
             led = [group for group in self._node.driver.groups.values() if group.id and group.leads]
             self._by_path = {group.id: self._by_path.get(group.id, {}) for group in led}
+            self._unflushed = {group.id: self._unflushed.get(group.id, {}) for group in led}
             for group in led:
                 try:
+                    await self._flush_expired(group)
                     await self._refresh(group)
                     if group.leads and self._due(group):
                         await self._expire(group)
@@ -60,6 +68,33 @@ class Expiry:
         for number, partition in self._node.machines[group.id].data.units():
             units.setdefault(number, []).append(UnitId(number, partition))
         return units
+
+    async def _flush_expired(self, group: Group) -> None:
+        """Flush rows that have outlived their TTL in memory: only files are searched for expired points."""
+        node, state, clock = self._node, self._node.meta.state, self._gossip.median_clock_ms(group.nodes.values())
+        ttls = {
+            database.id: ttl
+            for database in state.storage_groups(hidden=True)
+            if state.ttl_rules or database.ttl_ms is not None
+            if (ttl := state.ttl_rules.longest(database.path, state.ttl_in_force(database.ttl_ms))) is not None
+        }
+        earlier, waiting, due = self._unflushed[group.id], dict[tuple[UnitId, int], float](), set[int]()
+        self._unflushed[group.id] = waiting
+        if clock is None or not ttls:
+            return
+        data, now_ms = node.machines[group.id].data, node.world.clock.monotonic_ms()
+        oldest = {number: node.valid_from(clock, ttl) // node.partition_interval for number, ttl in ttls.items()}
+        for number, key in data.units():
+            if number not in ttls or key_partition(key) > oldest[number]:
+                continue
+            if (index := data.store.oldest_unflushed(unit := UnitId(number, key))) is not None:
+                since_ms = waiting[unit, index] = earlier.get((unit, index), now_ms)
+                if now_ms - since_ms >= max(
+                    UNFLUSHED_MS_MIN, 0 if key_partition(key) < oldest[number] else ttls[number]
+                ):
+                    due.add(number)
+        if due:
+            await self._checkpointer.flush_storage_groups(group.id, frozenset(due))
 
     async def _refresh(self, group: Group) -> None:
         """Update the estimates for TTLs that cover only some devices."""

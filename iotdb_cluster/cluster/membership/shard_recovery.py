@@ -9,7 +9,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import Counter
 from collections.abc import Mapping
+from dataclasses import replace
+
+from msgspec import structs
 
 from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader, read_pinned
 from iotdb_cluster.cluster.transport import (
@@ -24,14 +28,16 @@ from iotdb_cluster.cluster.transport import (
 from iotdb_cluster.common.errors import CallerError, CorruptData
 from iotdb_cluster.common.shard_keys import key_bucket, key_partition, key_text
 from iotdb_cluster.data.bodies import Body
+from iotdb_cluster.data.cleanup_entries import EndCleanup
 from iotdb_cluster.data.digests import Pinned
 from iotdb_cluster.data.entries import EnsureSeries, Header, ListPartition, encode
 from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.data.state import UnitState
-from iotdb_cluster.meta import StorageGroup, commands
+from iotdb_cluster.meta import LIFECYCLE_LEVEL, StorageGroup, commands
 from iotdb_cluster.partition.buckets import UNDIVIDED, Layout, device_hashes
 from iotdb_cluster.partition.roster_recovery import ShardDevices, recovered_roster
 from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.storage import UnitId
 
 logger = logging.getLogger(__name__)
 
@@ -83,26 +89,42 @@ class ShardRecovery:
             for key, fields in survey.units.items()
             if owners[(unit := UnitState.from_json(fields)).slot] == group
         }
-        if not units:
-            return
         schema = by_group[owners[state.slot_map.schema_slot_of(database.path)]]
+        last_cleanup = max(survey.last_cleanup for survey in surveys)
+        if not schema.listed and (units or last_cleanup):  # the slot may have lost the database altogether
+            await self._propose(database, 0, EnsureSeries(database.path, ()))
+        if last_cleanup:
+            await self._propose(database, 0, EndCleanup(last_cleanup + 1))
+        generations = Counter(schema.generations)
+        for key, unit in units.items():
+            generations[key_partition(key)] = max(generations[key_partition(key)], unit.generation)
+        units = {key: unit for key, unit in units.items() if unit.generation == generations[key_partition(key)]}
+        if units:
+            listed = [key for key in schema.listed if schema.generations.get(key, 0) == generations[key_partition(key)]]
+            await self._list_again(database, units, structs.replace(schema, listed=listed), generations)
+
+    async def _list_again(
+        self, database: StorageGroup, units: Mapping[int, UnitState], schema: ShardSurvey, generations: Counter[int]
+    ) -> None:
+        """List the open shards, which belong to the newest of the `generations` of their partitions."""
+        state = self._node.meta.state
         layouts = {key_partition(key): Layout(*unit.layout) for key, unit in units.items() if unit.layout}
         layouts |= {key: Layout(*schema.layouts.get(key, UNDIVIDED)) for key in schema.listed if not key_bucket(key)}
         added = await self._lost_roster(database, units, layouts, schema.roster)
-        counters = max(unit.floor for unit in units.values()), max(unit.last_intent for unit in units.values())
+        floor = max(unit.floor for unit in units.values())
+        counters = floor, max(floor, *(unit.last_intent for unit in units.values()))
 
         # Bucket 0 comes first, as it brings the layout. The partition with the largest capacity takes the roster.
         widest = max(layouts, key=lambda partition: layouts[partition].capacity, default=key_partition(min(units)))
         unlisted = {*units, *map(key_partition, units)} - set(schema.listed)
-        if not schema.listed:  # the slot may have lost the database altogether
-            await self._propose(database, 0, EnsureSeries(database.path, ()))
         for key in sorted({widest, *unlisted}):
-            layout = layouts.get(key_partition(key), UNDIVIDED)
+            layout, generation = layouts.get(key_partition(key), UNDIVIDED), generations[key_partition(key)]
             if not key_bucket(key):
                 slot, devices = state.slot_map.slot_of(database.path, key), tuple(added) if key == widest else ()
-                await self._propose(database, key, ListPartition(slot, *layout, devices, counters))
+                listing = ListPartition(slot, *layout, devices, counters, exempt=state.level >= LIFECYCLE_LEVEL)
+                await self._propose(database, key, listing, generation)
             elif key_bucket(key) < layout.buckets:
-                await self._propose(database, key, ListPartition(units[key].slot, recovered=counters))
+                await self._propose(database, key, ListPartition(units[key].slot, recovered=counters), generation)
             else:
                 logger.error("%s: shard %s is not in its partition's layout and is lost", database.path, key_text(key))
         logger.info("%s: recovered %d shards and %d roster positions", database.path, len(unlisted), len(added))
@@ -121,10 +143,12 @@ class ShardRecovery:
                 shards.append(ShardDevices(layout, key_bucket(key), hashes))
         return await self._node.world.workers.run(recovered_roster, roster, shards, pool=Pool.LONG)
 
-    async def _propose(self, database: StorageGroup, key: int, body: Body) -> None:
+    async def _propose(self, database: StorageGroup, key: int, body: Body, generation: int = 0) -> None:
         slot = self._node.meta.state.slot_map.schema_slot_of(database.path)
         owner, epoch = self._node.meta.state.owner_of_slot(slot)
-        entry = ProposedEntry(lambda request: encode(Header(request, database.id, slot, epoch, 0, key), body))
+        entry = ProposedEntry(
+            lambda request: encode(Header(request, database.id, slot, epoch, 0, key, generation), body)
+        )
         await self._node.proposals.propose_once(lambda: owner.id, entry, self._deadline())
 
     # --- at the leaders of data groups --------------------------------------------------------------------------------
@@ -136,12 +160,18 @@ class ShardRecovery:
         if any(data.slot_epoch(slot) != table.owner(slot)[1] for slot in table.slots_of(group.id)):
             raise NotReady(f"group {group.id} has not taken over all of its slots yet")
         database = request.storage_group
-        units = {key: unit.to_json() for (number, key), unit in data.units().items() if number == database}
+        units, last_cleanup = {}, data.last_cleanup(database)
+        for (number, key), unit in data.units().items():
+            if number == database:  # the files are of a later generation if the log has lost its opening
+                generation = max(unit.generation, data.store.generation(UnitId(number, key)))
+                units[key] = replace(unit, generation=generation, cleanup=last_cleanup).to_json()
         if database in data.storage_groups():
             header = data.schema_header(database)
             if schema := data.schema(database, header.slot, header.slot_epoch):
-                return ShardSurvey(units, list(schema.directory), dict(schema.sharding.layouts), schema.sharding.roster)
-        return ShardSurvey(units, [], {}, b"")
+                layouts, roster = dict(schema.sharding.layouts), schema.sharding.roster
+                generations = {key: shard.generation for key, shard in schema.directory.items() if shard.generation}
+                return ShardSurvey(units, list(schema.directory), layouts, roster, last_cleanup, generations)
+        return ShardSurvey(units, [], {}, b"", last_cleanup)
 
     async def _devices(self, request: OfShard, deadline: Deadline) -> list[int]:
         group = await barrier_at_leader(self._node.driver, request.group, "strong", deadline)

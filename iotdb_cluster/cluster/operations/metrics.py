@@ -65,6 +65,7 @@ class Metrics:
             self._of_groups,
             self._of_log,
             self._of_storage,
+            self._of_metadata,
             self._of_caches,
             self._of_peers,
         )
@@ -101,6 +102,23 @@ class Metrics:
         yield _one("event_loop_tasks", "Pending event loop tasks", len(asyncio.all_tasks(self._loop)))
         tasks = [((pool,), float(count)) for pool, count in node.world.workers.open_tasks().items()]
         yield Metric("worker_tasks", "Tasks running on or queued for worker threads", tasks, ("pool",))
+
+    def _of_metadata(self) -> Iterator[Metric]:
+        node, cleanup = self._node, self._maintenance.cleanup
+        led = [
+            machine
+            for number, machine in node.machines.items()
+            if (group := node.driver.groups.get(number)) and group.leads
+        ]
+        schemas = [schema for machine in led for schema in machine.data.schemas().values()]
+        scope = "of the databases and tables whose schema this node leads"
+        yield _one("devices", f"Devices {scope}", sum(schema.tree.device_count() for schema in schemas))
+        yield _one("partitions", f"Time partitions {scope}", sum(schema.partition_count for schema in schemas))
+        yield _one("listed_shards", f"Shards {scope}", sum(len(schema.directory) for schema in schemas))
+        shards = sum(len(machine.data.units()) for machine in node.machines.values())
+        yield _one("open_shards", "Shards with a replica on this node", shards)
+        yield _one("retired_partitions_total", "Empty time partitions retired by this node", cleanup.retired_partitions)
+        yield _one("removed_devices_total", "Expired devices removed by this node", cleanup.removed_devices)
 
     def _of_clients(self) -> Iterator[Metric]:
         service = self._coordinator.port.service

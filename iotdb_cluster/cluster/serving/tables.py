@@ -17,14 +17,18 @@ PATHS_INLINE_MAX = 50
 COMPARED_INLINE_CHARS = 20_000
 
 
+def joined_lines(devices: list[str]) -> list[str]:
+    """Return strings with one device per line."""
+    starts = range(0, len(devices), DEVICES_PER_STRING)
+    return ["\n".join(devices[start : start + DEVICES_PER_STRING]) for start in starts]
+
+
 def _devices(tree: SchemaView, version: str, asked: SchemaQuestion) -> Any:
     """List the devices at or below `patterns`, as `TableListing.of` reads them; None if `key` is still the version."""
     if asked.key == version:
         return None
     devices, numbers, attributes = tree.attributes_below(asked.patterns, ROW_MARKER)
-    starts = range(0, len(devices), DEVICES_PER_STRING)
-    pages = ["\n".join(devices[start : start + DEVICES_PER_STRING]) for start in starts]
-    return version, pages, numbers if len(attributes) > 1 else [], attributes
+    return version, joined_lines(devices), numbers if len(attributes) > 1 else [], attributes
 
 
 def _changed_devices(tree: SchemaView, version: str, asked: SchemaQuestion) -> Any:

@@ -4,6 +4,16 @@ from __future__ import annotations
 
 from iotdb_cluster.cluster.transport import messages
 from iotdb_cluster.cluster.transport.calls import Calls, Deadline
+from iotdb_cluster.cluster.transport.census_messages import (
+    DELETIONS,
+    EMPTY_SHARDS,
+    LIVE_DEVICES,
+    LIVE_HASHES,
+    Deletions,
+    DevicePage,
+    FindLiveDevices,
+    OfShards,
+)
 from iotdb_cluster.cluster.transport.failures import failure_of
 from iotdb_cluster.cluster.transport.leaders import Leaders
 from iotdb_cluster.cluster.transport.methods import Answer, Method, Question, packed
@@ -33,21 +43,29 @@ from iotdb_cluster.cluster.transport.shard_messages import (
 from iotdb_cluster.cluster.transport.wait_report import Waits
 
 __all__ = [
+    "DELETIONS",
     "DIGEST_PAGE",
+    "EMPTY_SHARDS",
     "GROUP",
     "INSERT_COMPARED",
+    "LIVE_DEVICES",
+    "LIVE_HASHES",
     "SHARD_DEVICES",
     "SHARD_SURVEY",
     "Answer",
     "BlocksByUnit",
     "Calls",
     "Deadline",
+    "Deletions",
+    "DevicePage",
     "DigestPage",
+    "FindLiveDevices",
     "Leaders",
     "Method",
     "NodePeers",
     "OfDatabase",
     "OfShard",
+    "OfShards",
     "Outcomes",
     "Pacer",
     "Proposals",

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import msgspec
+
 from iotdb_cluster.cluster.transport.methods import Message, Method
 from iotdb_cluster.meta import FLEET_LEVEL
 
@@ -39,6 +41,8 @@ class ShardSurvey(Message, frozen=True):
     listed: list[int]
     layouts: dict[int, tuple[int, int]]
     roster: bytes
+    last_cleanup: int = 0
+    generations: dict[int, int] = msgspec.field(default_factory=dict)  # of the listed shards, unless 0
 
 
 class OfShard(Message, frozen=True):

@@ -81,6 +81,7 @@ class ChunkFile:
 
     def close(self) -> None:
         self._pages.close()
+        self.cache.evict((self.info.path, "directory"))  # it keeps the device names, which the cache does not count
 
     def verify(self) -> None:
         """Read the whole file and compare it with its checksum; CorruptData."""

@@ -55,8 +55,8 @@ class SchemaRead:
 
     @property
     def directory_version(self) -> tuple[int, int]:
-        """Changes when a device may have got another shard. The directory and the roster only ever grow."""
-        return len(self.state.directory), len(self.state.sharding.roster)
+        """Changes when a device may have got another shard. The roster only ever grows."""
+        return self.state.directory_changes, len(self.state.sharding.roster)
 
     def directory(self, node: NodeContext, low: int, high: int) -> Directory:
         """Return the shards that are listed now and have times in [low, high]."""

@@ -51,10 +51,12 @@ class ComparedEntries:
 
     async def _write_block(self, part: Part, place: Place, deadline: Deadline) -> Written:
         def payload(request: RequestId) -> bytes:
-            header = Header(request, part.group.id, place.slot, place.epoch, part.epoch, part.partition)
+            header = Header(
+                request, part.group.id, place.slot, place.epoch, part.epoch, part.partition, part.generation
+            )
             return encode_insert(header, part.batch.blocks)
 
-        open_unit = partial(self._open_unit, part.group, part.partition, deadline)
+        open_unit = partial(self._open_unit, part, deadline)
         entry = ProposedEntry(payload, open_unit, method=INSERT_COMPARED)
         try:
             collisions = await self._node.proposals.propose_once(lambda: place.group, entry, deadline)
@@ -80,4 +82,4 @@ def _take(part: Part, rows: Int64Array) -> Part:
 
 
 def _part_with(part: Part, batch: Batch) -> Part:
-    return Part(part.group, part.partition, part.epoch, batch, encoded_bytes(batch.blocks[0]))
+    return Part(part.group, part.partition, part.epoch, batch, encoded_bytes(batch.blocks[0]), part.generation)

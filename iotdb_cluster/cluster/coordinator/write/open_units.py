@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Any, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog, Place
 from iotdb_cluster.cluster.coordinator.write.parts import Part
@@ -13,15 +13,18 @@ from iotdb_cluster.cluster.coordinator.write.shard_layouts import ShardLayouts, 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry
 from iotdb_cluster.common.cache import Cache
-from iotdb_cluster.common.errors import CallerError, Moved, Status
+from iotdb_cluster.common.errors import CallerError, Moved, StaleSchema, Status
+from iotdb_cluster.common.outcomes import exceeds_limit
 from iotdb_cluster.common.request_ids import NO_REQUEST
-from iotdb_cluster.common.shard_keys import key_bucket, shard_key
+from iotdb_cluster.common.shard_keys import key_bucket, key_partition, shard_key
 from iotdb_cluster.data.entries import Header, ListPartition, OpenUnit, encode
+from iotdb_cluster.data.state import retired_shard
 from iotdb_cluster.partition.buckets import UNDIVIDED, device_hashes
 from iotdb_cluster.runtime.world import Pool
 
 OPEN_UNITS_MAX = 100_000  # that are cached as open
 TOGETHER_MAX = 100  # units that one call opens: the leader checks and applies them in one piece
+CALLS_AT_ONCE = 4  # of one insert to one data group, whose other clients also need room in its log
 SPLIT_INLINE_NAMES, SPLIT_INLINE_BLOCKS = 15_000, 1_000  # larger parts are split on a worker thread
 _WHOLE = -1  # in place of the slot of an open shard that is the only one of its partition
 
@@ -31,17 +34,23 @@ Failed: TypeAlias = list[tuple[Part, CallerError | None]]
 _Outcomes: TypeAlias = dict[Shard, Any]  # the response to each shard's entry, or its CallerError
 
 
+class _OpenShard(NamedTuple):
+    slot: int
+    generation: int
+
+
 class OpenUnits:
     """Caches which shards are open, and their slots."""
 
     def __init__(self, node: NodeContext, catalog: Catalog) -> None:
         self._node = node
         self._catalog = catalog
-        self._open = Cache[tuple[int, int], int]("open_shards", entries_max=OPEN_UNITS_MAX)
+        self._open = Cache[tuple[int, int], _OpenShard]("open_shards", entries_max=OPEN_UNITS_MAX)
         self.layouts = ShardLayouts(node)
 
     def forget(self, group: StorageGroupRef, key: int) -> None:
         self._open.pop((group.id, key))
+        self.layouts.forget(group, key_partition(key))
 
     def clear(self) -> None:
         self._open.clear()
@@ -53,34 +62,43 @@ class OpenUnits:
         if layout is None:
             return None
         bucket = self.layouts.roster(group).bucket_of(device_hashes([device])[0], layout)
-        slot = self._open.get((group.id, shard_key(partition, bucket)))
-        return None if slot is None else self._place(group, shard_key(partition, bucket), slot)
+        shard = self._open.get((group.id, shard_key(partition, bucket)))
+        return None if shard is None else self._place(group, shard_key(partition, bucket), shard.slot)
 
     def _place(self, group: StorageGroupRef, key: int, slot: int) -> Place:
         return self._catalog.place_of(slot) if key_bucket(key) else self._catalog.place(group, key)
 
     async def place(self, parts: Sequence[Part], deadline: Deadline) -> tuple[Placed, Failed]:
         """Split parts of time partitions into parts of open shards. Return them, and those that failed."""
-        if all(self._open.get((part.group.id, part.partition)) == _WHOLE for part in parts):
+        for part in parts:
+            cached = self._open.get((part.group.id, part.partition))
+            if cached is None or cached.slot != _WHOLE:
+                break
+            part.generation = cached.generation
+        else:
             return [(part, self._catalog.place(part.group, part.partition)) for part in parts], []
         listed: _Outcomes = {}
         parts, failed = await self._split(parts, listed, deadline)
-        slots: _Outcomes = {_shard(part): self._open.get((part.group.id, part.partition)) for part in parts}
-        if closed := [shard for shard, slot in slots.items() if slot is None]:
-            slots |= await self._open_all(closed, listed, deadline)
+        shards: _Outcomes = {_shard(part): self._open.get((part.group.id, part.partition)) for part in parts}
+        if closed := [shard for shard, cached in shards.items() if cached is None]:
+            shards |= await self._open_all(closed, listed, deadline)
         placed: Placed = []
         for part in parts:
-            if isinstance(slot := slots[_shard(part)], CallerError):
-                failed.append((part, slot))
+            if isinstance(outcome := shards[_shard(part)], CallerError):
+                failed.append((part, outcome))
+            elif outcome.generation != part.generation:
+                failed.append((part, retired_shard(part.partition)))
             else:
-                placed.append((part, self._place(part.group, part.partition, slot)))
+                placed.append((part, self._place(part.group, part.partition, outcome.slot)))
         return placed, failed
 
-    async def open(self, group: StorageGroupRef, key: int, deadline: Deadline) -> None:
-        """List a shard, then open it; both steps are idempotent."""
-        outcome = (await self._open_all([(group, key)], {}, deadline))[group, key]
+    async def open(self, part: Part, deadline: Deadline) -> None:
+        """List the shard of a part, then open it; both steps are idempotent."""
+        outcome = (await self._open_all([_shard(part)], {}, deadline))[_shard(part)]
         if isinstance(outcome, CallerError):
             raise outcome
+        if key_bucket(part.partition) and outcome.generation != part.generation:  # it may be in another group now
+            raise retired_shard(part.partition)
 
     # --- splitting ----------------------------------------------------------------------------------------------------
 
@@ -102,7 +120,7 @@ class OpenUnits:
             parts = [part for part in waiting if not isinstance(listed[_shard(part)], CallerError)]
 
     async def _split_cached(self, part: Part) -> list[Part] | None:
-        layout = self.layouts.layout(part.group, part.partition)
+        layout, part.generation = self.layouts.listing(part.group, part.partition)
         if layout is None:
             return None
         if layout == UNDIVIDED:
@@ -128,13 +146,14 @@ class OpenUnits:
                 hashes = await run(unplaced_in, own, layout, self.layouts.roster(group), pool=Pool.SHORT)
             for partition in dict.fromkeys(part.partition for part in own):
                 slot = self._catalog.place(group, partition).slot
-                listings[group, partition] = ListPartition(slot, *proposed, tuple(hashes) if partition == first else ())
+                devices, exempt = tuple(hashes) if partition == first else (), self.layouts.is_exempt(partition)
+                listings[group, partition] = ListPartition(slot, *proposed, devices, exempt=exempt)
         return listings
 
     # --- listing and opening ------------------------------------------------------------------------------------------
 
     async def _open_all(self, shards: Sequence[Shard], listed: _Outcomes, deadline: Deadline) -> _Outcomes:
-        """Open shards, after listing those that this call has not just `listed`. Return the slot or error of each."""
+        """Open shards, after listing those that this call has not just `listed`. Return each one, or its error."""
         unlisted = {shard: self._listing(*shard) for shard in shards if shard not in listed}
         listed = listed | await self._list_all(unlisted, deadline)
         outcomes = {shard: listed[shard] for shard in shards}
@@ -143,8 +162,7 @@ class OpenUnits:
             (group, key), response = shard, listed[shard]
             place = self._place(group, key, response.get("slot", _WHOLE))
             header = Header(NO_REQUEST, group.id, place.slot, place.epoch, 0, key)
-            opening = OpenUnit(int(response["floor"]), int(response["last_intent"]), response.get("layout"))
-            return place.group, encode(header, opening)
+            return place.group, encode(header, OpenUnit.from_json(response))
 
         async def alone(shard: Shard) -> Any:
             owner, opening = entry(shard)
@@ -155,21 +173,24 @@ class OpenUnits:
             if isinstance(outcome, CallerError):
                 outcomes[group, key] = outcome
             else:
-                outcomes[group, key] = slot = listed[group, key].get("slot", _WHOLE)
-                self._open.put((group.id, key), slot)
+                response = listed[group, key]
+                outcomes[group, key] = _OpenShard(response.get("slot", _WHOLE), response.get("generation", 0))
+                self._open.put((group.id, key), outcomes[group, key])
         return outcomes
 
     def _listing(self, group: StorageGroupRef, key: int) -> ListPartition:
         if key_bucket(key):
             return ListPartition(self.layouts.proposed_slot(group, key))
-        return ListPartition(self._catalog.place(group, key).slot, *self.layouts.proposed_layout(group))
+        slot, layout = self._catalog.place(group, key).slot, self.layouts.proposed_layout(group)
+        return ListPartition(slot, *layout, exempt=self.layouts.is_exempt(key))
 
     async def _list_all(self, listings: Mapping[Shard, ListPartition], deadline: Deadline) -> _Outcomes:
         """List shards at their schema slots, and cache the layouts and rosters in the responses."""
 
         def entry(shard: Shard) -> tuple[int, bytes]:
             (group, key), schema = shard, self._catalog.schema_place(shard[0])
-            header = Header(NO_REQUEST, group.id, schema.slot, schema.epoch, 0, key)
+            _, generation = self.layouts.listing(group, key_partition(key))
+            header = Header(NO_REQUEST, group.id, schema.slot, schema.epoch, 0, key, generation)
             return schema.group, encode(header, listings[shard])
 
         async def alone(shard: Shard) -> Any:
@@ -206,9 +227,10 @@ class OpenUnits:
 
         async def propose_together(owner: int, members: Sequence[tuple[Shard, bytes]]) -> None:
             wanted = [ProposedEntry(lambda _, payload=payload: payload, divisible=True) for _, payload in members]  # type: ignore[misc]
-            responses = await self._node.proposals.propose_together(lambda: owner, wanted, deadline)
-            outcomes.update(zip([shard for shard, _ in members], responses, strict=True))
-            await asyncio.gather(*(propose_alone(s) for s, _ in members if isinstance(outcomes[s], CallerError)))
+            async with calls[owner]:
+                responses = await self._node.proposals.propose_together(lambda: owner, wanted, deadline)
+                outcomes.update(zip([shard for shard, _ in members], responses, strict=True))
+                await asyncio.gather(*(propose_alone(shard) for shard, _ in members if _may_retry(outcomes[shard])))
 
         if len(shards) == 1:
             await propose_alone(shards[0])
@@ -219,6 +241,7 @@ class OpenUnits:
             by_owner.setdefault(owner, []).append((shard, payload))
             if count % TOGETHER_MAX == 0:
                 await asyncio.sleep(0)
+        calls = {owner: asyncio.Semaphore(CALLS_AT_ONCE) for owner in by_owner}
         await asyncio.gather(
             *(
                 propose_together(owner, members[first : first + TOGETHER_MAX])
@@ -227,6 +250,10 @@ class OpenUnits:
             )
         )
         return {shard: outcomes[shard] for shard in shards}
+
+
+def _may_retry(outcome: Any) -> bool:
+    return isinstance(outcome, CallerError) and not isinstance(outcome, StaleSchema) and not exceeds_limit(outcome)
 
 
 def _shard(part: Part) -> Shard:

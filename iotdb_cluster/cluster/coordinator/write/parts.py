@@ -82,6 +82,7 @@ class Part:
     epoch: int
     batch: Batch
     bytes: int
+    generation: int = 0  # of the partition whose layout was used for the split
 
 
 class Members:

@@ -9,18 +9,20 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
-from itertools import compress, islice
+from itertools import compress, filterfalse, islice
 from typing import NamedTuple, TypeAlias
 from weakref import WeakValueDictionary
 
 from iotdb_cluster.cluster.coordinator.write.resolved_series import Resolved, StorageGroupRef
-from iotdb_cluster.common.cache import register
+from iotdb_cluster.common.cache import Cache, register
 from iotdb_cluster.common.columns import ClientType, Shape
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import SERIES_CACHE_MAX
 
 DEVICES_MAX = 1_000_000  # the oldest are evicted
-_DEVICE_BYTES = 130
+NAME_CHARS_MAX = 64 << 20  # of all cached devices
+_DEVICE_BYTES = 100  # besides its characters
+DATABASES_MAX = 10_000
 FITS_MAX = 50_000  # results of `Profile.fit` in all profiles together
 _EVICTED_AT_ONCE = 4_096
 _Column: TypeAlias = tuple[str, ClientType]
@@ -74,6 +76,10 @@ class SeriesCache:
         self._shared: WeakValueDictionary[tuple[object, ...], Profile] = WeakValueDictionary()
         self._columns = 0  # of the profiles, including some that are no longer in use
         self._fits = 0
+        self._chars = 0
+        self._epochs = Cache[int, int]("schema_epochs", entries_max=DATABASES_MAX)  # the newest one by database
+        self._unswept = 0  # devices at the front that may have been removed from their schemas
+        self._added = 0  # since the last sweep
         self._counters = register("series", self)
 
     def __len__(self) -> int:
@@ -81,7 +87,7 @@ class SeriesCache:
 
     @property
     def bytes(self) -> int:
-        return _DEVICE_BYTES * len(self)
+        return _DEVICE_BYTES * len(self) + self._chars
 
     def fit(self, profile: Profile, shape: Shape) -> Fit:
         """Return `profile.fit(shape)`, cached."""
@@ -101,15 +107,36 @@ class SeriesCache:
         distinct = dict(zip(keys, results, strict=True))
         merged = {key: self._merged(key[0], shape, result) for key, result in distinct.items()}
         profiles = list(map(merged.__getitem__, keys))
+        self._chars += sum(map(len, set(filterfalse(self.profiles.__contains__, compress(devices, profiles)))))
         self.profiles.update(compress(zip(devices, profiles, strict=True), profiles))  # type: ignore[arg-type]
-        if len(self.profiles) > DEVICES_MAX:
-            oldest = list(islice(self.profiles, len(self.profiles) - DEVICES_MAX + _EVICTED_AT_ONCE))
+        self._sweep(filter(None, merged.values()), len(devices))
+        while len(self.profiles) > DEVICES_MAX or self._chars > NAME_CHARS_MAX:
+            oldest = list(islice(self.profiles, max(0, len(self.profiles) - DEVICES_MAX) + _EVICTED_AT_ONCE))
             self._counters.evictions += len(oldest)
             self.evict(oldest)
         if self._columns > 2 * SERIES_CACHE_MAX:
             self._columns = sum(len(profile.columns) for profile in self._shared.values())
             if self._columns > SERIES_CACHE_MAX:
                 self.clear()
+
+    def _sweep(self, profiles: Iterable[Profile], added: int) -> None:
+        """Evict devices of outdated schema epochs faster than new ones arrive. Removed devices get no other notice."""
+        for profile in profiles:
+            if profile.epoch > (self._epochs.peek(profile.group.id) or 0):
+                self._epochs.put(profile.group.id, profile.epoch)
+                self._unswept = len(self.profiles)
+        self._added = self._added + added if self._unswept > 0 else 0
+        if 2 * self._added < _EVICTED_AT_ONCE:
+            return
+        oldest = dict(islice(self.profiles.items(), min(2 * self._added, self._unswept)))
+        self._unswept, self._added = self._unswept - 2 * self._added, 0
+        current = {item for item in set(oldest.values()) if item.epoch >= (self._epochs.peek(item.group.id) or 0)}
+        for device, profile in oldest.items():
+            del self.profiles[device]
+            if profile in current:
+                self.profiles[device] = profile
+            else:
+                self._chars -= len(device)
 
     def _merged(self, old: Profile | None, shape: Shape, result: Resolved | CallerError) -> Profile | None:
         if not isinstance(result, Resolved) or result.error is not None or result.of_old_clients:
@@ -135,9 +162,11 @@ class SeriesCache:
     def evict(self, devices: Iterable[str]) -> None:
         """Remove these devices."""
         for device in devices:
-            self.profiles.pop(device, None)
+            if self.profiles.pop(device, None) is not None:
+                self._chars -= len(device)
 
     def clear(self) -> None:
         """Remove all devices."""
         self.profiles.clear()
-        self._columns = self._fits = 0
+        self._epochs.clear()
+        self._columns = self._fits = self._chars = 0

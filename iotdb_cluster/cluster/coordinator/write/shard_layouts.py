@@ -11,12 +11,14 @@ from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroup
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.columns import Block
+from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.shard_keys import BUCKETS_MAX, ROSTER_DEVICES_MAX, key_bucket, key_partition, shard_key
 from iotdb_cluster.data.blocks import encoded_bytes
 from iotdb_cluster.data.cutting import take_rows
-from iotdb_cluster.meta import FLEET_LEVEL
+from iotdb_cluster.meta import FLEET_LEVEL, LIFECYCLE_LEVEL
 from iotdb_cluster.partition.buckets import UNDIVIDED, Layout, Roster, bucket_slot, device_hashes, members_by_bucket
 
+RECENT_PARTITIONS, UPCOMING_PARTITIONS = 1_000, 100  # around the current one; the limit on partitions spares them
 LAYOUTS_MAX = 100_000
 ROSTERS_BYTES_MAX = 64 << 20
 _ROSTER_BYTES, _ROSTER_DEVICE_BYTES = 500, 130
@@ -24,17 +26,24 @@ _EMPTY = Roster()
 
 
 class ShardLayouts:
-    """Layouts never change and rosters only grow, so a cached copy can be incomplete but not wrong."""
+    """A layout is fixed for a generation of its partition, which the shards check. Rosters only grow."""
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
-        self._layouts = Cache[tuple[int, int], Layout]("partition_layouts", entries_max=LAYOUTS_MAX)
+        self._layouts = Cache[tuple[int, int], tuple[Layout, int]]("partition_layouts", entries_max=LAYOUTS_MAX)
         self._rosters = Cache[int, Roster]("write_rosters", bytes_max=ROSTERS_BYTES_MAX)
         self._owned: tuple[int, dict[int, list[int]]] = (-1, {})  # by the version of the slot table
 
     def layout(self, group: StorageGroupRef, partition: int) -> Layout | None:
         """Return the layout of a partition, or None if it is not cached."""
-        return self._layouts.get((group.id, partition))
+        return self.listing(group, partition)[0]
+
+    def listing(self, group: StorageGroupRef, partition: int) -> tuple[Layout | None, int]:
+        """Return the cached layout and generation of a partition."""
+        return self._layouts.get((group.id, partition)) or (None, 0)
+
+    def forget(self, group: StorageGroupRef, partition: int) -> None:
+        self._layouts.pop((group.id, partition))
 
     def roster(self, group: StorageGroupRef) -> Roster:
         """Return the part of a database's roster that is cached."""
@@ -43,7 +52,7 @@ class ShardLayouts:
     def record(self, group: StorageGroupRef, partition: int, listed: Any) -> None:
         """Cache the response to a listing of bucket 0."""
         layout = Layout(listed["buckets"], listed["fill"]) if "buckets" in listed else UNDIVIDED
-        self._layouts.put((group.id, partition), layout)
+        self._layouts.put((group.id, partition), (layout, listed.get("generation", 0)))
         packed = bytes.fromhex(listed.get("roster", ""))
         if len(packed) > 4 * len(self.roster(group)):
             roster = Roster(packed)
@@ -71,6 +80,14 @@ class ShardLayouts:
         if buckets <= 1:
             return UNDIVIDED
         return Layout(buckets, min(settings.shard_min_devices, ROSTER_DEVICES_MAX // buckets))
+
+    def is_exempt(self, partition: int) -> bool:
+        """Return whether a partition is listed even in a full database: it is current, or part of a backup."""
+        node = self._node
+        if node.meta.state.level < LIFECYCLE_LEVEL:
+            return False
+        current = from_ms(node.world.clock.wall_ms(), node.settings.timestamp_precision) // node.partition_interval
+        return -RECENT_PARTITIONS <= partition - current <= UPCOMING_PARTITIONS or bool(node.meta.state.restoring)
 
     def proposed_slot(self, group: StorageGroupRef, key: int) -> int:
         """Return the slot for a shard with a bucket above 0 that is listed now."""
@@ -123,6 +140,13 @@ def split_by_bucket(part: Part, layout: Layout, roster: Roster) -> list[Part] | 
         for bucket, members in members_by_bucket(buckets):
             batches.setdefault(bucket, Batch()).add(origin, take_rows(block, members), within(rows, members))
     return [
-        Part(part.group, shard_key(part.partition, bucket), part.epoch, batch, sum(map(encoded_bytes, batch.blocks)))
+        Part(
+            part.group,
+            shard_key(part.partition, bucket),
+            part.epoch,
+            batch,
+            sum(map(encoded_bytes, batch.blocks)),
+            part.generation,
+        )
         for bucket, batch in batches.items()
     ]

@@ -13,7 +13,6 @@ from typing import TypeAlias
 from iotdb_cluster.cluster.coordinator.schema.catalog import Place
 from iotdb_cluster.cluster.coordinator.write.lanes import Lanes, Load
 from iotdb_cluster.cluster.coordinator.write.parts import Part
-from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry, Step, step_after
 from iotdb_cluster.common.columns import Block
@@ -22,6 +21,7 @@ from iotdb_cluster.common.limits import ENTRY_BLOCKS_MAX, ENTRY_POINTS_BYTES_MAX
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.data.cutting import joined_rows
 from iotdb_cluster.data.entries import UNIT_BYTES, Header, encode_insert, encode_units
+from iotdb_cluster.data.state import retired_shard
 from iotdb_cluster.meta import FLEET_LEVEL
 
 SEVERAL_UNITS_LEVEL = 3  # the cluster level from which on an entry may have points of several units
@@ -30,14 +30,14 @@ SINGLE_NODE_BYTES_MAX = 64 * KIB  # the same for a call on a single node, where 
 WAITING_BLOCKS_MAX = 1_000  # the same: they are applied in one piece
 Placed: TypeAlias = Sequence[tuple[Part, Place]]
 Written: TypeAlias = list[tuple[Part, CallerError | None]]  # each part with the error that it met
-OpenUnit: TypeAlias = Callable[[StorageGroupRef, int, Deadline], Awaitable[None]]
+OpenUnit: TypeAlias = Callable[[Part, Deadline], Awaitable[None]]
 
 
 class SharedEntries:
     """Writes parts to the data groups that own their slots."""
 
     def __init__(self, node: NodeContext, open_unit: OpenUnit) -> None:
-        """`open_unit(storage group, partition, deadline)` opens a unit, where a group says that it is closed."""
+        """`open_unit(part, deadline)` opens the shard of a part if a group says that it is closed."""
         self._node = node
         self._open_unit = open_unit
         load_max = Load(WAITING_BYTES_MAX, WAITING_BLOCKS_MAX)
@@ -71,7 +71,10 @@ class SharedEntries:
         written: Written = []
         apart: list[tuple[Part, Place]] = []
         for share, error in await self._propose(owner, shares, deadline):
-            if len(share) > 1 and error is not None and _concerns_one(error):
+            if len(share) > 1 and error is not None and step_after(error) is Step.OPEN:
+                # A new plan opens the shards of retired partitions together, not one after another.
+                written += [(part, retired_shard(part.partition)) for part, _ in share]
+            elif len(share) > 1 and error is not None and _concerns_one(error):
                 apart += share
             else:
                 written += [(part, error) for part, _ in share]
@@ -90,9 +93,9 @@ class SharedEntries:
         return list(zip(shares, errors, strict=True))
 
     def _entry(self, share: Placed, deadline: Deadline) -> ProposedEntry:
-        units: dict[tuple[int, int, int, int], tuple[list[int], list[Block]]] = {}
+        units: dict[tuple[int, int, int, int, int], tuple[list[int], list[Block]]] = {}
         for part, place in share:
-            key = part.group.id, place.slot, place.epoch, part.partition
+            key = part.group.id, place.slot, place.epoch, part.partition, part.generation
             epochs, blocks = units.setdefault(key, ([], []))
             epochs.append(part.epoch)
             blocks += part.batch.blocks
@@ -101,8 +104,8 @@ class SharedEntries:
 
         def payload(request: RequestId) -> bytes:
             headers = [
-                Header(request, group, slot, epoch, min(epochs), partition)
-                for (group, slot, epoch, partition), (epochs, _) in units.items()
+                Header(request, group, slot, epoch, min(epochs), partition, generation)
+                for (group, slot, epoch, partition, generation), (epochs, _) in units.items()
             ]
             if len(headers) == 1:
                 return encode_insert(headers[0], by_unit[0])
@@ -110,7 +113,7 @@ class SharedEntries:
 
         async def open_units() -> None:
             for part, _ in share:
-                await self._open_unit(part.group, part.partition, deadline)
+                await self._open_unit(part, deadline)
 
         return ProposedEntry(payload, open_units, by_unit, divisible=len(share) > 1)
 

@@ -1,0 +1,163 @@
+"""Decides when the databases whose schema slots this node leads are searched for empty partitions and devices."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from dataclasses import dataclass
+from typing import TypeAlias
+
+from iotdb_cluster.cluster.maintenance.cleanup_steps import STEP_TIMEOUT_MS, DatabaseCleanup, RemovalPolicy
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import DELETIONS, Deletions
+from iotdb_cluster.cluster.transport.messages import OfGroup
+from iotdb_cluster.common.columns import Array
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.table_paths import is_table_path
+from iotdb_cluster.data.cleanup_entries import contains_each
+from iotdb_cluster.meta import LIFECYCLE_LEVEL, StorageGroup, TtlRules
+
+logger = logging.getLogger(__name__)
+
+RESUME_MS = 1_000  # between checks for cleanups that were interrupted
+FULL_SEARCH_MS = 3_600_000  # failed writes can leave empty shards and devices without any deletion
+DATABASES_PER_TURN = 500
+PAUSE_FACTOR = 10  # fruitless searches of a database take at most about a tenth of the time
+LOCKED_DEVICES_MAX = 100_000  # of one cleanup
+# A removal makes coordinators resolve all devices again, so a smaller share waits for the next full search.
+EXPIRED_SHARE_MIN = 0.01
+SERIES_GRACE_MS_MAX = 86_400_000  # a declared series may wait for its first point for its TTL, but at most this long
+
+_Database: TypeAlias = tuple[int, int]  # data group and database id
+
+
+@dataclass(slots=True)
+class _Progress:
+    """What a leader knows of its earlier searches in one database."""
+
+    full_search_ms: float  # when the next one is due
+    not_before_ms: float = 0.0
+    inputs: object = None  # the deletions and settings that the last complete search has seen
+    suspects: Array | None = None  # hashes of tree devices without points, which may be removed ...
+    removable_ms: float = 0.0  # ... from then on
+
+
+class MetadataCleanup:
+    """Counts in `retired_partitions` and `removed_devices` what this node has cleaned up since its start."""
+
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
+        self._progress: dict[_Database, _Progress] = {}
+        self._searching: _Database | None = None
+        self.retired_partitions = self.removed_devices = 0
+
+    def _databases(self, *, locked_only: bool = False) -> list[_Database]:
+        return [
+            (group.id, database)
+            for group in self._node.driver.groups.values()
+            if group.id and group.leads_applied
+            for database, state in self._node.machines[group.id].data.schemas().items()
+            if state.cleanup is not None or not locked_only
+        ]
+
+    @property
+    def _is_recovering(self) -> bool:
+        """Whether a directory may lack shards that have points."""
+        return bool(self._node.meta.state.cluster.rolled_back) or self._node.has_unreported_loss
+
+    async def resume(self) -> None:
+        """End interrupted cleanups, until cancelled. Writes may be waiting, so this does not wait for searches."""
+        while True:
+            await asyncio.sleep(RESUME_MS / 1000)
+            for key in self._databases(locked_only=True):
+                if key == self._searching or self._is_recovering:
+                    continue
+                try:
+                    retired = await DatabaseCleanup(self._node, *key).finish()
+                except CallerError as error:
+                    logger.info("the cleanup of database %d is delayed: %s", key[1], error.message)
+                else:
+                    self.retired_partitions += retired
+
+    async def run(self) -> None:
+        """Search the databases in which points were deleted, until cancelled."""
+        node = self._node
+        while True:
+            await asyncio.sleep(node.settings.cleanup_interval_ms / 1000)
+            first_full_ms = node.world.clock.monotonic_ms() + FULL_SEARCH_MS
+            self._progress = {key: self._progress.get(key) or _Progress(first_full_ms) for key in self._databases()}
+            if not self._progress or node.meta.state.level < LIFECYCLE_LEVEL:
+                continue
+            try:
+                deletions = [
+                    await node.ask_leader(group, DELETIONS, OfGroup(group), node.deadline(STEP_TIMEOUT_MS))
+                    for group in sorted(set(node.meta.state.table.owners))
+                ]
+            except CallerError as error:
+                logger.debug("no cleanup begins while a data group is unavailable: %s", error.message)
+                continue
+            for count, (key, progress) in enumerate(self._progress.items(), 1):
+                await self._search_if_due(key, progress, deletions)
+                if count % DATABASES_PER_TURN == 0:
+                    await asyncio.sleep(0)
+
+    async def _search_if_due(self, key: _Database, progress: _Progress, deletions: list[Deletions]) -> None:
+        node, meta = self._node, self._node.meta.state
+        database, now_ms = meta.storage_group(key[1]), node.world.clock.monotonic_ms()
+        if database is None or database.dropping or meta.restoring or meta.moves or self._is_recovering:
+            return
+        positions = [(group.term, group.indexes.get(database.id)) for group in deletions]
+        inputs = positions, database.ttl_ms, node.settings.expired_device_removal
+        is_full = now_ms >= progress.full_search_ms
+        grace_ended = progress.suspects is not None and now_ms >= progress.removable_ms
+        if now_ms < progress.not_before_ms or not (inputs != progress.inputs or is_full or grace_ended):
+            return
+        steps, self._searching = DatabaseCleanup(node, *key), key
+        try:
+            retired = await steps.finish() + await steps.retire_partitions()
+            self.retired_partitions += retired
+            removed = await self._remove_devices(steps, database, progress, is_full)
+        except CallerError as error:
+            logger.info("the cleanup of %s will be retried: %s", database.path, error.message)
+            return
+        finally:
+            self._searching = None
+        progress.inputs = None if steps.is_incomplete else inputs
+        if is_full:
+            progress.full_search_ms = now_ms + FULL_SEARCH_MS
+        if retired or removed:
+            logger.info("%s: retired %d empty partitions and removed %d devices", database.path, retired, removed)
+        else:
+            progress.not_before_ms = now_ms + PAUSE_FACTOR * (node.world.clock.monotonic_ms() - now_ms)
+
+    async def _remove_devices(
+        self, steps: DatabaseCleanup, database: StorageGroup, progress: _Progress, is_full: bool
+    ) -> int:
+        node, meta, is_table = self._node, self._node.meta.state, is_table_path(database.path)
+        mode, ttl = node.settings.expired_device_removal, meta.ttl_in_force(database.ttl_ms)
+        if mode == "none" or (ttl is None if is_table else mode != "all" or (ttl is None and not meta.ttl_rules)):
+            progress.suspects = None
+            return 0
+        rules = TtlRules.load(meta.ttl_rules)  # a copy for the workers
+        longest = rules.longest(database.path, ttl)
+        has_ttl = (lambda device: rules.of(device, database.path, ttl) is not None) if longest is None else None
+        policy = RemovalPolicy(mode == "all", has_ttl)
+        hashes = await steps.expired_devices(policy)
+        if not is_table:
+            ttls = [longest] if longest is not None else [ttl, *(rule for _, rule in rules)]
+            hashes = self._after_grace(progress, hashes, min(max(filter(None, ttls), default=0), SERIES_GRACE_MS_MAX))
+        elif not is_full and len(hashes) < EXPIRED_SHARE_MIN * steps.state.tree.device_count():
+            return 0
+        before = self.removed_devices
+        for start in range(0, len(hashes), LOCKED_DEVICES_MAX):
+            self.removed_devices += await steps.remove_devices(policy, hashes[start : start + LOCKED_DEVICES_MAX])
+        return self.removed_devices - before
+
+    def _after_grace(self, progress: _Progress, hashes: Array, grace_ms: int) -> Array:
+        """Return those of the devices without points that also had none `grace_ms` ago."""
+        now_ms, suspects = self._node.world.clock.monotonic_ms(), progress.suspects
+        if suspects is not None and now_ms < progress.removable_ms:
+            return hashes[:0]
+        is_due = contains_each(hashes[:0] if suspects is None else suspects, hashes)
+        progress.suspects, progress.removable_ms = None if is_due.all() else hashes[~is_due], now_ms + grace_ms
+        return hashes[is_due]

@@ -1,0 +1,172 @@
+"""Retires the empty partitions and removes the expired devices of one database. See docs/design/cleanup.md."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import chain, compress
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import EMPTY_SHARDS, LIVE_HASHES, OfShards
+from iotdb_cluster.common.columns import Array
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import KIB
+from iotdb_cluster.common.request_ids import NO_REQUEST
+from iotdb_cluster.common.shard_keys import key_partition
+from iotdb_cluster.data.bodies import Body
+from iotdb_cluster.data.cleanup_entries import (
+    HASH,
+    BeginCleanup,
+    CloseShards,
+    EndCleanup,
+    MarkShards,
+    RemoveDevices,
+    contains_each,
+    hash_devices,
+)
+from iotdb_cluster.data.entries import Header, encode
+from iotdb_cluster.data.outcomes import NotReady
+from iotdb_cluster.data.state import StorageGroupState
+from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.schema import SchemaView
+
+logger = logging.getLogger(__name__)
+
+SHARDS_PER_STEP = 250  # of one call or entry, which then takes a few milliseconds of the event loop
+DEVICES_PER_ENTRY, ENTRY_CHARS_MAX = 500, 256 * KIB
+STEP_TIMEOUT_MS = 5_000
+CENSUS_TIMEOUT_MS = 60_000  # for reading the shards of one step
+DEVICE_LOCK_SHARE = 0.3  # of the write timeout: writes to locked devices wait at most about that long
+
+
+class RemovalPolicy(NamedTuple):
+    """Which devices may be removed once they have no points. `has_ttl` is None if all devices have a TTL."""
+
+    with_attributes: bool
+    has_ttl: Callable[[str], bool] | None
+
+    def _pages(self, tree: SchemaView) -> Iterator[Sequence[str]]:
+        for page in tree.device_pages(with_labels=self.with_attributes):
+            yield page if self.has_ttl is None else list(filter(self.has_ttl, page))
+
+    def hashes(self, tree: SchemaView) -> Array:
+        """Return the sorted hashes of these devices."""
+        return np.unique(np.concatenate([hash_devices(page) for page in self._pages(tree)]))
+
+    def batches(self, tree: SchemaView, hashes: Array) -> list[list[str]]:
+        """Return those of these devices that have one of the sorted `hashes`, divided into entries."""
+        devices: list[str] = []
+        longest = 1
+        for page in self._pages(tree):
+            selected = list(compress(page, contains_each(hashes, hash_devices(page))))
+            longest = max([longest, *map(len, selected)])
+            devices += selected
+        step = min(DEVICES_PER_ENTRY, ENTRY_CHARS_MAX // longest)
+        return [devices[start : start + step] for start in range(0, len(devices), step)]
+
+
+class DatabaseCleanup:
+    """The steps for a database whose schema slot is in `group`. They raise CallerError, and may then be repeated."""
+
+    def __init__(self, node: NodeContext, group: int, database: int) -> None:
+        self._node = node
+        self._group = group
+        self._database = database
+        self.is_incomplete = False  # some work was left for the next search
+
+    @property
+    def state(self) -> StorageGroupState:
+        """The database in this node's replica, which a snapshot or a slot move can replace at any time."""
+        state = self._node.machines[self._group].data.schemas().get(self._database)
+        if state is None:
+            raise NotReady(f"the schema of database {self._database} was moved or dropped")
+        return state
+
+    async def _at_schema_slot(self, body: Body) -> Any:
+        slot = self.state.slot
+        epoch = self._node.machines[self._group].data.slot_epoch(slot)
+        return await self._propose(self._group, body, slot, epoch)
+
+    async def _propose(self, group: int, body: Body, slot: int = 0, epoch: int = 0) -> Any:
+        entry = encode(Header(NO_REQUEST, self._database, slot, epoch), body)
+        return await self._node.proposals.propose_when_ready(lambda: group, entry, self._node.deadline(STEP_TIMEOUT_MS))
+
+    def _requests(self, keys: Iterable[int]) -> Iterator[OfShards]:
+        """Divide listed shards by their owners, and into steps."""
+        directory, pending = self.state.directory, dict[int, list[tuple[int, int, int]]]()
+        for key, slot in [(key, directory[key].slot) for key in keys]:
+            owner, epoch = self._node.meta.state.owner_of_slot(slot)
+            pending.setdefault(owner.id, []).append((key, slot, epoch))
+            if len(pending[owner.id]) == SHARDS_PER_STEP:
+                yield OfShards(owner.id, self._database, pending.pop(owner.id))
+        yield from (OfShards(owner, self._database, shards) for owner, shards in pending.items())
+
+    async def _empty(self, request: OfShards, timeout_ms: float) -> list[int]:
+        return await self._node.ask_leader(request.group, EMPTY_SHARDS, request, self._node.deadline(timeout_ms))
+
+    async def retire_partitions(self) -> int:
+        """Retire all partitions without points, and return their number."""
+        empty: set[int] = set()
+        for request in self._requests(self.state.directory):
+            empty.update(await self._empty(request, CENSUS_TIMEOUT_MS))
+        candidates, retired = list(filter(empty.__contains__, self.state.partitions())), 0
+        for start in range(0, len(candidates), SHARDS_PER_STEP):
+            state, step = self.state, candidates[start : start + SHARDS_PER_STEP]
+            if partitions := tuple(partition for partition in step if empty.issuperset(state.shards_of(partition))):
+                await self._at_schema_slot(BeginCleanup(state.last_cleanup + 1, partitions))
+                retired += await self.finish()
+        return retired
+
+    async def finish(self) -> int:
+        """End the open cleanup, whichever leader began it. Return the number of retired partitions."""
+        state, closed = self.state, list[int]()
+        if (cleanup := state.cleanup) is None:
+            return 0
+        for request in self._requests(chain.from_iterable(map(state.shards_of, cleanup.partitions))):
+            shards = tuple(request.shards)
+            await self._propose(request.group, MarkShards(cleanup.number, shards))
+            try:
+                empty = await self._empty(request, STEP_TIMEOUT_MS)
+            except CallerError as error:  # a corrupt shard or busy workers must not keep the partitions locked
+                logger.info("database %d keeps shards that cannot be read now: %s", self._database, error.message)
+                empty, self.is_incomplete = [], True
+            closed += await self._propose(request.group, CloseShards(cleanup.number, shards, tuple(empty)))
+        return int(await self._at_schema_slot(EndCleanup(cleanup.number, tuple(closed))))
+
+    async def _without_points(self, hashes: Array, timeout_ms: Callable[[], float]) -> Array:
+        """Return those of these device hashes that no shard has points for."""
+        for request in self._requests(sorted(self.state.directory, key=key_partition, reverse=True)):
+            if not len(hashes):
+                break
+            live = await self._node.ask_leader(request.group, LIVE_HASHES, request, self._node.deadline(timeout_ms()))
+            hashes = hashes[~await self._node.world.workers.run(contains_each, np.frombuffer(live, HASH), hashes)]
+        return hashes
+
+    async def expired_devices(self, policy: RemovalPolicy) -> Array:
+        """Return the sorted hashes of the devices that have no points and may be removed."""
+        hashes = await self._node.world.workers.run(policy.hashes, self.state.tree.snapshot(), pool=Pool.LONG)
+        return await self._without_points(hashes, lambda: CENSUS_TIMEOUT_MS)
+
+    async def remove_devices(self, policy: RemovalPolicy, hashes: Array) -> int:
+        """Remove the devices with these sorted hashes that still have no points. Return their number."""
+        node, removed = self._node, 0
+        batches = await node.world.workers.run(policy.batches, self.state.tree.snapshot(), hashes, pool=Pool.LONG)
+        begin = BeginCleanup(self.state.last_cleanup + 1, devices=hashes.tobytes())
+        await self._at_schema_slot(begin)
+        if self.state.cleanup != begin:
+            raise NotReady("the schema slot has another leader")
+        floor, unlock = self.state.epoch, node.deadline(DEVICE_LOCK_SHARE * node.settings.write_timeout_ms)
+        for request in self._requests(self.state.directory):
+            await self._propose(request.group, MarkShards(begin.number, tuple(request.shards), floor))
+        hashes = await self._without_points(hashes, lambda: unlock.left_ms)
+        for batch in batches:
+            if unlock.passed:
+                self.is_incomplete = True
+                break
+            devices = tuple(compress(batch, contains_each(hashes, hash_devices(batch))))
+            removed += await self._at_schema_slot(RemoveDevices(begin.number, devices, policy.with_attributes))
+        await self.finish()
+        return removed

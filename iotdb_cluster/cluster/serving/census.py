@@ -1,0 +1,125 @@
+"""Tells, at the leader of a data group, which of its shards and devices have points."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack
+from functools import partial
+from itertools import accumulate
+from operator import methodcaller
+from typing import TypeVar
+
+import numpy as np
+
+from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader, replica_that_leads
+from iotdb_cluster.cluster.serving.points import corruption_error
+from iotdb_cluster.cluster.serving.tables import joined_lines
+from iotdb_cluster.cluster.transport import (
+    DELETIONS,
+    EMPTY_SHARDS,
+    LIVE_DEVICES,
+    LIVE_HASHES,
+    Deadline,
+    Deletions,
+    DevicePage,
+    FindLiveDevices,
+    OfShards,
+    packed,
+)
+from iotdb_cluster.cluster.transport.messages import OfGroup
+from iotdb_cluster.common.columns import DataType
+from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.common.packing import Buffer
+from iotdb_cluster.data.cleanup_entries import HASH, hash_devices
+from iotdb_cluster.data.outcomes import NotReady
+from iotdb_cluster.query.budget import Account, Reservation
+from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.storage import UnitReader
+from iotdb_cluster.storage.device_names import sorted_union
+from iotdb_cluster.storage.live_devices import is_empty, live_devices
+from iotdb_cluster.tables.layout import ROW_MARKER
+
+T = TypeVar("T")
+REFERENCE_BYTES = 80  # of a device in the sets and lists of a search; its name belongs to the shard
+UNMERGED_BATCHES_MAX = 512
+PAGE_DEVICES_MAX, PAGE_CHARS = 100_000, 8 << 20  # of a response; each further page repeats the search
+
+
+class CensusServing:
+    """Serves the calls of `census_messages`."""
+
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
+        node.calls.serve(DELETIONS, self._deletions)
+        node.calls.serve(EMPTY_SHARDS, self._empty_shards)
+        node.calls.serve(LIVE_HASHES, self._live_hashes)
+        node.calls.serve(LIVE_DEVICES, self._live_devices)
+
+    async def _deletions(self, request: OfGroup, _: Deadline) -> Deletions:
+        group = replica_that_leads(self._node.driver, request.group)
+        return Deletions(group.raw.term, self._node.machines[group.id].data.last_deletions)
+
+    async def _empty_shards(self, request: OfShards, deadline: Deadline) -> list[int]:
+        def empty(readers: Mapping[int, UnitReader]) -> list[int]:
+            return [key for key, _, _ in request.shards if key not in readers or is_empty(readers[key])]
+
+        return await self._read(request, "strong", empty, deadline)
+
+    async def _live_hashes(self, request: OfShards, deadline: Deadline) -> Buffer:
+        return await self._read(request, "strong", _hashes, deadline)
+
+    async def _live_devices(self, request: FindLiveDevices, deadline: Deadline) -> Buffer:
+        account = Account(self._node.query_budget, self._node.settings)
+        try:
+            return await self._read(request, request.consistency, partial(account.run, _page, request), deadline)
+        finally:
+            account.close()
+
+    async def _read(
+        self,
+        request: OfShards,
+        consistency: str,
+        compute: Callable[[Mapping[int, UnitReader]], T],
+        deadline: Deadline,
+    ) -> T:
+        """Call `compute` on a worker, with the readers of the open shards by key."""
+        node = self._node
+        await barrier_at_leader(node.driver, request.group, consistency, deadline, node.settings.read_lag_max)
+        data, readers = node.machines[request.group].data, {}
+        try:
+            with ExitStack() as pins:
+                for key, slot, epoch in request.shards:
+                    try:
+                        reader = data.reader(request.storage_group, key, slot, epoch, INT64_MAX)
+                    except NotReady as refusal:
+                        if not refusal.unit_closed:
+                            raise
+                    else:
+                        readers[key] = pins.enter_context(reader)
+                return await node.world.workers.run(compute, readers, pool=Pool.LONG)
+        except CorruptData as error:
+            raise corruption_error(node, request.group, error) from None
+
+
+def _hashes(readers: Mapping[int, UnitReader]) -> bytes:
+    batches = [np.empty(0, HASH)]
+    for devices in live_devices(list(readers.values())):
+        batches.append(hash_devices(devices))
+        if len(batches) > UNMERGED_BATCHES_MAX:
+            batches = [np.unique(np.concatenate(batches))]
+    return np.unique(np.concatenate(batches)).tobytes()
+
+
+def _page(request: FindLiveDevices, readers: Mapping[int, UnitReader]) -> Buffer:
+    devices, held = set[str](), Reservation("the devices of a table")
+    for batch in live_devices(list(readers.values()), [(ROW_MARKER, DataType.BOOLEAN)], request.low, request.high):
+        wanted = filter(request.after.__lt__, batch) if request.after else batch
+        devices.update(filter(methodcaller("startswith", request.prefixes), wanted) if request.prefixes else wanted)
+        if request.enough is not None and len(devices) >= request.enough:
+            return packed(DevicePage([], more=False, has_enough=True))
+        held.resize(REFERENCE_BYTES * len(devices))
+    ordered = sorted_union([list(devices)])
+    count = bisect_left(list(accumulate(map(len, ordered[:PAGE_DEVICES_MAX]))), PAGE_CHARS) + 1
+    return packed(DevicePage(joined_lines(ordered[:count]), count < len(ordered)))

@@ -1,0 +1,57 @@
+"""Calls between nodes that find out which shards and devices have points. The rules of `messages` apply."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from iotdb_cluster.cluster.transport.messages import OfGroup
+from iotdb_cluster.cluster.transport.methods import Message, Method
+from iotdb_cluster.meta import LIFECYCLE_LEVEL
+
+
+class Deletions(Message, frozen=True):
+    """A leader's term, and by database the index of the last entry since its start that may have deleted points."""
+
+    term: int
+    indexes: dict[int, int]
+
+
+class OfShards(Message, frozen=True):
+    """Shards of one database in one data group, each as key, slot and slot epoch."""
+
+    group: int
+    storage_group: int
+    shards: Sequence[tuple[int, int, int]]
+
+
+class FindLiveDevices(OfShards, frozen=True):
+    """Request the devices of a table that have rows in [low, high], start with a prefix, and sort after `after`.
+
+    The search may stop when it has found `enough` of them.
+    """
+
+    consistency: str
+    low: int
+    high: int
+    prefixes: tuple[str, ...]
+    after: str
+    enough: int | None
+
+
+class DevicePage(Message, frozen=True):
+    """Sorted devices, as strings with one per line, and whether more follow. There are none if `has_enough`."""
+
+    lines: list[str]
+    more: bool
+    has_enough: bool = False
+
+
+def _level(_: object) -> int:
+    return LIFECYCLE_LEVEL
+
+
+DELETIONS = Method("deletions", OfGroup, Deletions, read=True, level=_level)
+EMPTY_SHARDS = Method("empty shards", OfShards, list[int], read=True, level=_level)
+# Response: the distinct `hash_devices` of the devices that have points.
+LIVE_HASHES = Method("live hashes", OfShards, memoryview, read=True, level=_level)
+LIVE_DEVICES = Method("live devices", FindLiveDevices, DevicePage, read=True, level=_level)

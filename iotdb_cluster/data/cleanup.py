@@ -1,0 +1,86 @@
+"""Applies the entries of a cleanup, in the schema slot and in the groups of its shards. See docs/design/cleanup.md."""
+
+from __future__ import annotations
+
+from itertools import compress
+
+from iotdb_cluster.data.cleanup_entries import BeginCleanup, CloseShards, EndCleanup, MarkShards, RemoveDevices
+from iotdb_cluster.data.state import GroupState, StorageGroupState, UnitState
+from iotdb_cluster.storage import Store, UnitId
+
+
+def begin_cleanup(state: StorageGroupState, body: BeginCleanup) -> None:
+    """Open the cleanup, unless another one is open or its number has been used."""
+    if state.cleanup is not None or body.number <= state.last_cleanup:
+        return
+    state.cleanup, state.last_cleanup = body, body.number
+    if body.devices:  # as for a delete of series, the shards must refuse what was resolved earlier
+        state.epoch = state.last_intent = state.last_intent + 1
+        for listed in state.directory.values():
+            listed.floor = state.epoch
+
+
+def remove_devices(state: StorageGroupState, body: RemoveDevices, index: int) -> int:
+    """Remove devices if their cleanup is still open. Return their number."""
+    if state.cleanup is None or state.cleanup.number != body.number:
+        return 0
+    locked = compress(body.devices, state.cleanup.locks(body.devices))
+    removed = state.tree.remove_devices(locked, with_labels=body.with_attributes)
+    if removed:
+        state.changed = index
+    return removed
+
+
+def end_cleanup(state: StorageGroupState, body: EndCleanup) -> int:
+    """End the cleanup, and return the number of retired partitions."""
+    if body.number > state.last_cleanup:  # the counter is being recovered after a loss of data
+        state.cleanup, state.last_cleanup = None, body.number
+    cleanup, closed, retired = state.cleanup, set(body.closed), 0
+    if cleanup is None or cleanup.number != body.number:
+        return 0
+    state.cleanup = None
+    for partition in cleanup.partitions:
+        keys = state.shards_of(partition)
+        for key in closed.intersection(keys):  # if the shard is opened again, it must ignore all earlier deletes
+            state.directory[key].last_intent = state.directory[key].assigned
+        if keys and closed.issuperset(keys):
+            state.remove_partition(partition)
+            retired += 1
+    return retired
+
+
+def check_shards(state: GroupState, database: int, body: MarkShards | CloseShards) -> None:
+    """Raise Moved, NotReady or error 322 unless the group owns all these shards."""
+    state.check_exists(database)
+    for _, slot, epoch in body.shards:
+        state.check_slot(slot, epoch)
+
+
+def _enter(state: GroupState, database: int, body: MarkShards | CloseShards) -> dict[int, UnitState]:
+    """Record that the cleanup has reached this group, and return its open shards by key."""
+    check_shards(state, database, body)
+    state.note_cleanup(database, body.number)
+    units = [(key, slot, state.units.get((database, key))) for key, slot, _ in body.shards]
+    return {key: unit for key, slot, unit in units if unit is not None and unit.slot == slot}
+
+
+def mark_shards(state: GroupState, database: int, body: MarkShards) -> None:
+    """Mark each shard once per cleanup: a duplicate must not hide an insert."""
+    for unit in _enter(state, database, body).values():
+        unit.floor = max(unit.floor, body.floor)
+        if unit.cleanup < body.number:
+            unit.cleanup, unit.marked = body.number, True
+
+
+def close_shards(state: GroupState, store: Store, index: int, database: int, body: CloseShards) -> list[int]:
+    """Drop or keep each shard, and return the keys of those that are not open. A duplicate gets the same result."""
+    empty, kept = set(body.empty), set()
+    for key, unit in _enter(state, database, body).items():
+        if unit.cleanup == body.number and unit.marked and key in empty:
+            del state.units[database, key]
+            store.drop_unit(UnitId(database, key), (state.slots[unit.slot].epoch, index))
+            continue
+        kept.add(key)
+        if unit.cleanup <= body.number:
+            unit.cleanup, unit.marked = body.number, False
+    return [key for key, _, _ in body.shards if key not in kept]

@@ -1,0 +1,84 @@
+"""The entries that retire empty partitions and remove expired devices. They exist since the lifecycle level.
+
+All of them carry the number of their cleanup, which makes them idempotent. See docs/design/cleanup.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import ClassVar, TypeAlias
+
+import mmh3
+import numpy as np
+
+from iotdb_cluster.common.columns import Array, BoolArray
+from iotdb_cluster.data.bodies import Body, Count, Kind, Time
+from iotdb_cluster.data.moves import Slot
+
+HASH = np.dtype("<i4")
+ShardAddress: TypeAlias = tuple[Time, Slot, Count]  # key, slot and slot epoch
+
+
+def hash_devices(devices: Sequence[str]) -> Array:
+    """Return the hash of each path. Log entries depend on this function."""
+    return np.fromiter(map(mmh3.hash, devices), HASH, len(devices))
+
+
+def contains_each(sorted_hashes: Array, hashes: Array) -> BoolArray:
+    """Return for each of `hashes` whether it is in `sorted_hashes`."""
+    if not len(sorted_hashes):
+        return np.zeros(len(hashes), np.bool_)
+    matches: BoolArray = sorted_hashes.take(sorted_hashes.searchsorted(hashes), mode="clip") == hashes
+    return matches
+
+
+class BeginCleanup(Body, frozen=True):
+    """Lock partitions against listings, or devices against lookups. `devices` are sorted hashes."""
+
+    kind: ClassVar = Kind.BEGIN_CLEANUP
+    number: Count
+    partitions: tuple[Time, ...] = ()
+    devices: bytes = b""
+
+    def __post_init__(self) -> None:
+        if len(self.devices) % HASH.itemsize:
+            raise ValueError(f"{len(self.devices)} bytes are not a list of device hashes")
+
+    def locks(self, devices: Sequence[str]) -> BoolArray:
+        """Return for each device whether it is locked."""
+        return contains_each(np.frombuffer(self.devices, HASH), hash_devices(devices))
+
+
+class MarkShards(Body, frozen=True):
+    """Start to watch shards for inserts, raise their floors, and refuse openings that predate the cleanup."""
+
+    kind: ClassVar = Kind.MARK_SHARDS
+    number: Count
+    shards: tuple[ShardAddress, ...]
+    floor: Count = 0
+
+
+class CloseShards(Body, frozen=True):
+    """Drop the `empty` shards that had no insert since their mark. The result lists the shards that are not open."""
+
+    kind: ClassVar = Kind.CLOSE_SHARDS
+    number: Count
+    shards: tuple[ShardAddress, ...]
+    empty: tuple[Time, ...]
+
+
+class RemoveDevices(Body, frozen=True):
+    """Remove locked devices from the schema. The result is their number."""
+
+    kind: ClassVar = Kind.REMOVE_DEVICES
+    number: Count
+    devices: tuple[str, ...]
+    with_attributes: bool
+
+
+class EndCleanup(Body, frozen=True):
+    """Retire the partitions whose shards are all `closed`, and unlock the rest. The result counts the former."""
+
+    kind: ClassVar = Kind.END_CLEANUP
+    number: Count
+    closed: tuple[Time, ...] = ()

@@ -1,0 +1,181 @@
+"""Empty partitions and expired devices disappear from simulated clusters, and acknowledged rows never do."""
+
+import asyncio
+from collections.abc import Callable
+from itertools import count
+from typing import Any
+
+import pytest
+
+from iotdb_cluster.cluster.maintenance.cleanup_steps import DatabaseCleanup
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.outcomes import exceeds_limit
+from iotdb_cluster.data.bodies import Body
+from iotdb_cluster.data.cleanup_entries import BeginCleanup, CloseShards, EndCleanup, MarkShards, RemoveDevices
+from iotdb_cluster.simulation.nodes import PARTITION_MS, node_name
+from iotdb_cluster.storage.filenames import parse_unit_name
+from tests.cluster.trial import Trial
+from tests.simulation.test_simulation_shards import cluster_of
+from tests.tables.line_protocol.test_line_collisions import rejected_lines, send
+from tests.tables.sessions import SqlSession
+
+SHARDED = {"partition_shards": 3, "shard_min_devices": 1, "cleanup_interval_ms": 200}
+CENTURY_MS = 3 * 10**12
+
+
+def lines(rows: Any) -> str:
+    return "\n".join(f"m,k={tag} v=1 {time * 10**6}" for tag, time in rows)
+
+
+def partitions(trial: Trial) -> set[int]:
+    machines = [machine for node in trial.built() for machine in node.context.machines.values()]
+    return {key for machine in machines for state in machine.data.schemas().values() for key in state.partitions()}
+
+
+def shards_on_disk(trial: Trial) -> list[str]:
+    stores = [machine.data.store for number in trial.numbers for machine in trial.machines(number).values()]
+    names = [name for store in stores for name in (*store.files.list(store.directory), *store.shared.states)]
+    return list(filter(parse_unit_name, names))
+
+
+def create_table(trial: Trial, ttl_ms: int) -> SqlSession:
+    sql = SqlSession(trial)
+    sql("CREATE DATABASE plant")
+    sql(f"CREATE TABLE m (k TAG, a ATTRIBUTE, v DOUBLE) WITH (TTL={ttl_ms})")
+    return sql
+
+
+def before_steps(monkeypatch: pytest.MonkeyPatch, hook: Callable[[Body], Any]) -> None:
+    propose = DatabaseCleanup._propose
+
+    async def delayed(self: DatabaseCleanup, group: int, body: Body, *place: int) -> Any:
+        await hook(body)
+        return await propose(self, group, body, *place)
+
+    monkeypatch.setattr(DatabaseCleanup, "_propose", delayed)
+
+
+def test_stray_times_leave_room_for_current_rows_and_are_freed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("iotdb_cluster.data.schema_slot.PARTITIONS_PER_STORAGE_GROUP_MAX", 6)
+    with Trial(1, nodes=1, replication=1, cleanup_interval_ms=200) as trial:
+        sql, now = SqlSession(trial), trial.world.clock.wall_ms()
+        strays = [("bad", now + step * 10**8) for step in (-3, -2, -1, 1, 2, 3)]
+        assert send(trial, 1, lines(strays)) == []
+        assert send(trial, 1, lines([("bad", 5), ("good", now), ("bad", now + 10**10), strays[0]])) == [1, 3]
+        with pytest.raises(CallerError, match="limit of 6 time partitions") as refusal:
+            sql("INSERT INTO m (time, k, v) VALUES (5, 'bad', 1)")
+        assert exceeds_limit(refusal.value)
+        assert sorted(sql("SELECT k, time FROM m")) == [*strays, ("good", now)]
+        sql("FLUSH")
+        sql("DELETE DEVICES FROM m WHERE k = 'bad'")
+        trial.restart_all()
+        trial.until(lambda: partitions(trial) == {now // PARTITION_MS} and len(shards_on_disk(trial)) == 1)
+        assert send(trial, 1, lines([("late", 5)])) == []
+        assert sorted(sql("SELECT k, time FROM m")) == [("good", now), ("late", 5)]
+
+
+@pytest.mark.parametrize(
+    ("mode", "devices", "series"),
+    [("none", ["labelled", "live", "plain"], 2), ("tags_only", ["labelled", "live"], 2), ("all", ["live"], 1)],
+)
+def test_expiry_frees_partitions_and_the_chosen_devices(mode: str, devices: list[str], series: int) -> None:
+    with Trial(1, nodes=1, replication=1, expired_device_removal=mode) as trial:
+        sql, tree, now = create_table(trial, 3_000), SqlSession(trial, tables=False), trial.world.clock.wall_ms()
+        later = now + 10**7
+        sql(f"INSERT INTO m VALUES ({now}, 'plain', null, 1), ({now}, 'labelled', 'x', 1), ({later}, 'live', null, 1)")
+        tree(f"INSERT INTO root.short.d (time, s) VALUES ({now}, 1)")
+        tree("CREATE TIMESERIES root.forever.d.s INT32")
+        tree("SET TTL TO root.short 3000")
+        trial.simulation.run_until(65_000)
+        assert partitions(trial) == {later // PARTITION_MS}
+        assert len(shards_on_disk(trial)) == 1
+        assert [tag for tag, _ in sql("SHOW DEVICES FROM m")] == devices
+        assert tree("COUNT TIMESERIES root.**") == [(series,)]
+        sql(f"INSERT INTO m VALUES ({later}, 'plain', null, 2)")
+        assert sorted(sql("SELECT k, v FROM m")) == [("live", 1), ("plain", 2)]
+
+
+def test_a_write_before_any_step_is_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+    with Trial(2, nodes=2, replication=1, **SHARDED) as trial:
+        sql, rows = create_table(trial, CENTURY_MS), [("a", 1), ("b", 1), ("c", 1)]
+        writes: list[asyncio.Future[list[int]]] = []
+        kinds: set[type] = set()
+
+        async def write_at_step(body: Body) -> None:
+            if next(steps) == chosen:
+                kinds.add(type(body))
+                writes.append(asyncio.ensure_future(rejected_lines(SqlSession(trial, 2), lines(rows[::2]))))
+                await asyncio.sleep(0.1)
+
+        before_steps(monkeypatch, write_at_step)
+        assert send(trial, 2, lines([("stays", 1 + PARTITION_MS)])) == []
+        for chosen in count():
+            steps = count(chosen + 1)
+            assert send(trial, 2, lines(rows)) == []
+            steps = count()
+            sql("DELETE FROM m WHERE time = 1")
+            trial.simulation.run_until(1_200)
+            if not writes:
+                break
+            assert writes.pop().result() == []
+            assert sorted(sql("SELECT k, time FROM m WHERE time = 1")) == rows[::2], f"step {chosen}"
+        assert kinds == {BeginCleanup, MarkShards, CloseShards, RemoveDevices, EndCleanup}
+
+
+def test_retired_partitions_return_with_other_layouts_after_slot_moves() -> None:
+    with cluster_of(2, cleanup_interval_ms=200) as cluster:
+        for change in (cluster.join, cluster.remove_last):
+            cluster.fill(range(3))
+            cluster.check()
+            cluster.execute("DELETE FROM root.f.*.v WHERE time >= 1000")
+            cluster.points = {cell: value for cell, value in cluster.points.items() if cell[1] < 1_000}
+            cluster.simulation.run_until(lambda: sum(map(len, cluster.shards().values())) == 2, 10_000)
+            change()
+        cluster.fill(range(3))
+        cluster.check()
+
+
+def test_a_cached_result_notices_a_partition_that_replaces_another() -> None:
+    with Trial(1, nodes=1, replication=1, cleanup_interval_ms=2_000) as trial:
+        tree, query = SqlSession(trial, tables=False), "SELECT count(s) FROM root.a.d WHERE time >= 1000"
+        tree("INSERT INTO root.a.d (time, s) VALUES (1, 1), (1000, 1)")
+        tree("DELETE FROM root.a.d.s WHERE time = 1")
+        assert [tree(query) for _ in range(3)] == [[(1,)]] * 3
+        trial.until(lambda: partitions(trial) == {1})
+        tree("INSERT INTO root.a.d (time, s) VALUES (2000, 1)")
+        assert tree(query) == [(2,)]
+
+
+def run_with_faults(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fill and empty three partitions while nodes crash and the entries of cleanups are delayed."""
+    with Trial(seed, **SHARDED) as trial:
+        create_table(trial, CENTURY_MS)
+        random, expected = trial.random, set[tuple[str, int]]()
+        before_steps(monkeypatch, lambda _: asyncio.sleep(random.choice((0, 0, 0.05))))
+        for step in range(40):
+            node, partition = random.choice(trial.numbers), random.randrange(3)
+            sql, time = SqlSession(trial, node), partition * PARTITION_MS
+            if step % 2:
+                sql(f"DELETE FROM m WHERE time = {time}")
+                expected = {row for row in expected if row[1] != time}
+            else:
+                rows = [(tag, time) for tag in random.sample("abcdef", 2)]
+                assert send(trial, node, lines(rows)) == []
+                expected.update(rows)
+            trial.simulation.run_until(random.uniform(0, 400))
+            if step % 13 == 7:
+                trial.crash_and_return(node, 100)
+                trial.until_serving()
+                trial.simulation.run_until(3_000)
+            elif step % 13 == 3:
+                trial.simulation.network.drop_connections(node_name(node))
+            elif step % 13 == 10:
+                sql("FLUSH")
+            assert sorted(sql("SELECT k, time FROM m")) == sorted(expected)
+        trial.until(lambda: partitions(trial) == {time // PARTITION_MS for _, time in expected})
+        trial.verify()
+
+
+@pytest.mark.parametrize("seed", [1, 2])
+def test_rows_survive_cleanups_with_crashes(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    run_with_faults(seed, monkeypatch)
