@@ -116,6 +116,7 @@ class TableStatements:
         parse = partial(parse_statement, call.text, context, call.session.database)
         is_quick = len(call.text) <= PARSE_INLINE_CHARS and (is_query(call.text) or not needs_warm_up())
         statement = parse() if is_quick else await node.world.workers.run(parse, pool=Pool.SHORT)
+        call.session.require_open()
         if isinstance(statement, st.TreeStatement):
             return await self._shared.execute(replace(call, text=statement.text), kind)
         if kind != "any" and statement.is_query is not (kind == "query"):
@@ -133,6 +134,7 @@ class TableStatements:
                 call.session.tables = tables
                 return Done(EXECUTED, tables=tables)
         await node.meta.barrier(self._deadline())
+        call.session.require_open()
         return await self._with_catalog(call, statement, context)
 
     async def _with_catalog(
