@@ -16,6 +16,17 @@ T = TypeVar("T")
 STOP_S_MAX = 2  # answers under way have so long when the node stops
 
 
+async def uninterrupted(work: Coroutine[Any, Any, T]) -> T:
+    """Return the result of `work`. A cancellation takes effect only afterwards, so the caller keeps its permits."""
+    task = asyncio.create_task(work)
+    try:
+        await asyncio.wait([task])
+    except asyncio.CancelledError:
+        await asyncio.gather(task, return_exceptions=True)  # the client that would receive the outcome is gone
+        raise
+    return task.result()
+
+
 class NodeLoop:
     """The event loop of the node, from another thread's."""
 

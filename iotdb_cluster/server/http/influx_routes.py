@@ -15,8 +15,8 @@ from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.common.outcomes import outcome_of
 from iotdb_cluster.rpc.handler import Session
-from iotdb_cluster.runtime.tasks import shielded
 from iotdb_cluster.server.http.rest import Clients, Refused
+from iotdb_cluster.server.port_threads import uninterrupted
 from iotdb_cluster.tables.errors import PartialWrite, TableStatus
 
 T = TypeVar("T")
@@ -142,7 +142,7 @@ async def _run(site: Site, path: str, session: Session, work: Callable[[Clients]
         return await clients.counted(path, session, work(clients))
 
     try:
-        return await shielded(site.on_node(counted()))
+        return await uninterrupted(site.on_node(counted()))
     except CallerError:
         raise
     except Exception as error:
