@@ -81,6 +81,10 @@ class Settings:
     web_port: int = 18_080
     web_listen_host: str = "127.0.0.1"
     web_plain_passwords: bool = False
+    web_connections_max: int = limits.WEB_CONNECTIONS_MAX
+    web_requests_max: int = limits.WEB_CALLS_MAX
+    client_buffer_bytes: int = 128 * limits.MIB
+    hang_timeout_ms: int = 20_000
     heartbeat_interval_ms: int = limits.HEARTBEAT_INTERVAL_MS
     election_timeout_ms: int = limits.ELECTION_TIMEOUT_MS
     connection_timeout_ms: int = limits.CONNECT_TIMEOUT_MS
@@ -139,6 +143,7 @@ class Settings:
     mqtt_enabled: bool = False
     mqtt_listen_host: str = "127.0.0.1"
     mqtt_port: int = 1883
+    mqtt_connections_max: int = limits.MQTT_CONNECTIONS_MAX
     mqtt_message_bytes_max: int = 1 * limits.MIB
     slow_query_threshold_ms: int = 5_000
     audit_log: bool = True
