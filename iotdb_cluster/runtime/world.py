@@ -22,7 +22,7 @@ from collections.abc import Callable, Mapping
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from enum import Enum
-from functools import partial
+from functools import cache, partial
 from typing import Any, Protocol, TypeVar
 
 from crc32c import crc32c
@@ -467,10 +467,15 @@ def _give_back() -> None:
         ctypes.CDLL(None).malloc_trim(0)
 
 
+@cache
+def _memory_statistics(_pid: int) -> int:
+    """Return a descriptor that stays open: after each system call, the loop must wait for the GIL again."""
+    return os.open("/proc/self/statm", os.O_RDONLY)
+
+
 def _resident_bytes() -> int:
     try:
-        with open("/proc/self/statm", "rb", buffering=0) as file:
-            _, resident, shared, *_ = file.read(256).split()
+        _, resident, shared, *_ = os.pread(_memory_statistics(os.getpid()), 256, 0).split()
     except OSError:  # /proc is not mounted, or no descriptor is free
         return 0
     return (int(resident) - int(shared)) * resource.getpagesize()

@@ -65,7 +65,8 @@ def collapse(times: Int64Array, columns: list[Column | None], changes: BoolArray
             continue
         source = np.maximum.reduceat(np.where(column.valid, np.arange(len(times)), -1), starts)
         valid = source >= 0
-        merged.append(Column(column.type, column.values[np.maximum(source, 0)], None if valid.all() else valid))
+        source = np.where(valid, source, lasts)  # a null keeps its own cell: any other may be a long string
+        merged.append(Column(column.type, column.values[source], None if valid.all() else valid))
     return Table(times[starts], merged)
 
 

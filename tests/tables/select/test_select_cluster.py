@@ -3,7 +3,7 @@
 import re
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import numpy as np
@@ -163,6 +163,27 @@ def test_an_open_result_spills_and_is_freed(cluster, connect, session, ending):
 def test_a_join_beyond_the_memory_budget_completes(session):
     text = "SELECT count(*), sum(b.v - a.v) FROM big a JOIN big b ON a.v + 1 = b.v AND a.device = b.device"
     assert session.query(text)[1] == [(DEVICES * (POINTS - 1), DEVICES * (POINTS - 1.0))]
+
+
+def test_concurrent_joins_all_succeed_beside_unread_results(connect, session):
+    def join(_):
+        with connect() as other:
+            return other.query("SELECT count(*) FROM big a JOIN big b USING (device, time) WHERE time < 8000")[1]
+
+    for _ in range(9):
+        assert session.start("SELECT * FROM big WHERE time < 15000 ORDER BY -v", rows=10).moreData
+    with ThreadPoolExecutor(20) as threads:
+        assert list(threads.map(join, range(20))) == [[(DEVICES * 8_000,)]] * 20
+
+
+def test_short_statements_pass_long_queries_of_the_same_user(connect, session):
+    with ExitStack() as sessions, ThreadPoolExecutor(20) as threads:
+        outcomes = [threads.submit(sessions.enter_context(connect()).query, ENDLESS) for _ in range(20)]
+        eventually(lambda: len(running(session, ENDLESS)) == 20)
+        assert session.query("SELECT v + 1 FROM small ORDER BY v LIMIT 3")[1] == [(1,), (2,), (3,)]
+        assert sum(ENDLESS in row for row in session.query("SHOW QUERIES")[1]) == 20
+        session.start("KILL ALL QUERIES")
+        assert all("was killed" in str(outcome.exception()) for outcome in outcomes)
 
 
 def test_the_examples_of_the_manual(session):

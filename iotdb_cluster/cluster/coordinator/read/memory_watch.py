@@ -12,8 +12,8 @@ from iotdb_cluster.cluster.coordinator.read.active_query import ActiveQuery
 from iotdb_cluster.cluster.coordinator.read.query_queue import QueryQueue
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.limits import GIB, MIB, NODE_QUERY_MEMORY_BYTES, SMALL_QUERY_BYTES
-from iotdb_cluster.query.budget import DROP_BYTES, NODE_KEY, PROCESS_KEY, Shortage
+from iotdb_cluster.common.limits import GIB, MIB, NODE_QUERY_MEMORY_BYTES
+from iotdb_cluster.query.budget import DROP_BYTES, NODE_KEY, PROCESS_KEY, TENTATIVE_BYTES, Shortage
 
 logger = logging.getLogger(__name__)
 
@@ -111,7 +111,9 @@ class MemoryWatch:
             return
         self._cancelled_ms, self._cancelled_at_bytes = now_ms, size
         self._node.query_budget.on_drop()
-        large = [q for q in candidates if q.used_bytes > SMALL_QUERY_BYTES or growth.get(q, 0) > GROWTH_BYTES]
+        large = [
+            query for query in candidates if query.used_bytes > TENTATIVE_BYTES or growth.get(query, 0) > GROWTH_BYTES
+        ]
         if running := [query for query in large if query.failure is None]:
             largest = max(running, key=lambda query: max(query.used_bytes, growth.get(query, 0)) + query.used_bytes)
             self._cancel(largest, key, is_cause=len(large) == 1 and growth.get(largest, 0) > GROWTH_BYTES)
