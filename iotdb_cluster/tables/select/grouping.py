@@ -31,15 +31,22 @@ class Grouping:
         self._keys = list({key.sql: key for key in keys}.values())
         self._names = {key.sql: key.sql if key.is_column else workspace.new_column(key.type).sql for key in self._keys}
         self.order = times_last([Value(self._names[key.sql], key.type) for key in self._keys])
+        self._variable_keys = {key: name for key, name in self._names.items() if names_in(key)}
+        grouped = set(self._names.values())
+        self._ungrouped = {
+            name: field.label
+            for field in reversed(source.fields)
+            for name in names_in(field.value.sql)
+            if name not in grouped
+        }
 
     def resolve(self, sql: str) -> str:
         """Return an expression over input rows as one over groups. Raises CallerError if it is not constant in them."""
-        constants = {key.sql for key in self._keys if not names_in(key.sql)}
-        sql = substituted(sql, {key: name for key, name in self._names.items() if key not in constants})
-        used = set(names_in(sql)) - set(self._names.values())
-        for field in self._source.fields:
-            if used.intersection(names_in(field.value.sql)):
-                raise semantic_error(f"column '{field.label}' must appear in GROUP BY or in an aggregate function")
+        sql = substituted(sql, self._variable_keys)
+        for name in names_in(sql):
+            if name in self._ungrouped:
+                label = self._ungrouped[name]
+                raise semantic_error(f"column '{label}' must appear in GROUP BY or in an aggregate function")
         return sql
 
     def rows(self, body: str, conditions: Sequence[Value], having: Value | None) -> str:

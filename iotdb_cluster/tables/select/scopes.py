@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import NamedTuple
 
 from sqlglot import exp
@@ -101,12 +102,20 @@ def only_field(fields: Sequence[Field], name: str, qualifier: tuple[str, ...] = 
     return matches[0] if matches else None
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Scope:
     """The columns that an expression can name. `outer` has those of enclosing queries."""
 
     fields: Sequence[Field]
     outer: Scope | None = None
+
+    @cached_property
+    def _by_name(self) -> dict[str, list[Field]]:
+        fields: dict[str, list[Field]] = {}
+        for column in self.fields:
+            if column.label is not None:
+                fields.setdefault(column.label.lower(), []).append(column)
+        return fields
 
     def resolve(self, node: exp.Column) -> Field:
         if not isinstance(node.this, exp.Identifier):
@@ -114,7 +123,7 @@ class Scope:
         qualifier = qualifier_of(node)
         scope: Scope | None = self
         while scope is not None:
-            match = only_field(scope.fields, node.name, qualifier)
+            match = only_field(scope._by_name.get(node.name.lower(), ()), node.name, qualifier)
             if match is not None:
                 return match
             scope = scope.outer
