@@ -18,6 +18,7 @@ from iotdb_cluster.common.cache import CacheStatistics, cache_statistics
 from iotdb_cluster.common.errors import Status
 from iotdb_cluster.common.histogram import Durations
 from iotdb_cluster.meta import META_GROUP
+from iotdb_cluster.tables.line_protocol.counters import ADJUSTMENTS, REMEDIES
 
 Sample: TypeAlias = tuple[Sequence[str], "float | Durations"]
 
@@ -147,6 +148,12 @@ class Metrics:
         yield Metric("mqtt_messages_total", text, messages, ("outcome",))
         rejections: list[Sample] = [((reason,), count) for reason, count in service.published.rejections.items()]
         yield Metric("mqtt_rejections_total", "MQTT messages that can never be stored in full", rejections, ("reason",))
+        lines = self._node.line_counters.counts
+        for name, text, reasons in (
+            ("influx_rejected_lines_total", "Lines of line protocol that were dropped", list(REMEDIES)),
+            ("influx_adjusted_lines_total", "Lines that were stored under another name or tag", list(ADJUSTMENTS)),
+        ):
+            yield Metric(name, text, [((reason,), lines[reason]) for reason in reasons], ("reason",))
 
     def _of_statements(self) -> Iterator[Metric]:
         writer, queries = self._coordinator.writer, self._coordinator.queries

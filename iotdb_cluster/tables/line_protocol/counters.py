@@ -47,7 +47,7 @@ _PRECISION_MESSAGES = time_collision().message, fine_timestamp().message
 
 def reason_of(error: CallerError) -> str:
     """Return the key in `REMEDIES` for the error of a rejected line."""
-    if exceeds_limit(error) or error.code is Status.ILLEGAL_PARAMETER:
+    if exceeds_limit(error):
         return "limit"
     if error.message in _PRECISION_MESSAGES:
         return "precision"

@@ -101,9 +101,8 @@ class _Chunk:
         self._check_names(names, name_indexes, pairs[0])
         self._check_tags(names, name_indexes)
         if len(replaced := self._repeated_pairs(names, name_indexes)):
-            pairs, name_indexes, kinds, values = (
-                np.delete(array, replaced, axis=-1) for array in (pairs, name_indexes, kinds, values)
-            )
+            kept = np.delete(np.arange(len(kinds)), replaced)
+            pairs, name_indexes, kinds, values = pairs[:, kept], name_indexes[kept], kinds[kept], values[kept]
         has_backslashes = b"\\" in data and b"\\\\" in data
 
         measurement_of = np.full(len(self._accepted), -1)

@@ -1,6 +1,8 @@
 """InfluxDB's API with the official clients, on the web port and on its own port."""
 
 import gzip
+import json
+import re
 from collections.abc import Iterator
 from contextlib import closing
 from datetime import UTC, datetime
@@ -10,10 +12,12 @@ import influxdb
 import influxdb_client
 import pytest
 import requests
+from click.testing import CliRunner
 from influxdb_client.client.write_api import SYNCHRONOUS
 from influxdb_client.rest import ApiException
 
 from iotdb_cluster.cli.client.connection import Connection, Login
+from iotdb_cluster.cli.doctor import doctor
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from tests.cluster.coordinator.write.interfaces import reserved_port, rows_of
 
@@ -193,3 +197,22 @@ def test_status_codes(server: Server, query: str, headers: dict[str, str], statu
 def test_a_body_over_the_limit_is_refused(server: Server) -> None:
     body = gzip.compress(b"m v=1 1\n" * (4 * 2**20 + 1), 1)
     assert server.write("large", body, headers={"Content-Encoding": "gzip"}).status_code == 413
+
+
+def test_metrics_and_doctor_report_rejected_lines(server: Server) -> None:
+    def counts() -> dict[str, int]:
+        samples = re.findall(
+            r'influx_\w+_lines_total\{reason="(\w+)"\} (\d+)', requests.get(f"{server.web}/metrics").text
+        )
+        return {reason: int(count) for reason, count in samples}
+
+    before = counts()
+    lines = ["m v=1,V=1 1", "m v=2 2", "m v=", "m", "m,t=a v=t 1", "m,time=1 v=1", f"{'m' * 256} v=1"]
+    server.write("counted", "\n".join(lines), precision="ns")
+    added = {reason: count - before[reason] for reason, count in counts().items() if count > before[reason]}
+    assert added == {"column": 1, "precision": 1, "syntax": 2, "type": 1, "name": 1, "limit": 1}
+    report = json.loads(CliRunner().invoke(doctor, ["-p", str(server.admin_port), "--json"]).output)
+    (finding,) = [finding for finding in report["findings"] if "rejected (precision)" in finding["what"]]
+    assert finding["wrong"]
+    assert "database counted" in finding["what"]
+    assert "timestamp_precision=ns" in finding["do"]

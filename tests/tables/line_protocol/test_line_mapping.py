@@ -2,12 +2,15 @@
 
 import asyncio
 from collections.abc import Iterator
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 
+from iotdb_cluster.cli.import_export.line_tables import LineTables
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.tables.line_protocol.counters import LineCounters
+from iotdb_cluster.tables.line_protocol.lines import Rejections
+from iotdb_cluster.tables.line_protocol.parser import Clock, parse
 from tests.cluster.operations.test_cluster_restore import SETTINGS, files_below, run_job, target_with
 from tests.cluster.trial import Trial
 from tests.tables.line_protocol.test_line_collisions import DAY_NS, rejected_lines, send
@@ -138,6 +141,28 @@ def test_a_rejected_line_does_not_change_the_catalog(trial: Trial) -> None:
     assert send(trial, 1, 'm,k=a v="boot" 5\nm,k=a v=1') == [1]
     assert contents(trial) == {"m": [{"k": "a", "v": 1}]}
     assert not trial.state().tables.get("plant", "m").has_truncated_times
+
+
+def imported_names(tables: LineTables, policy: str, line: str) -> list[tuple[str, ...]]:
+    (lines,) = parse(line.encode(), Clock(1, "ms", None), Rejections())
+    return [
+        (rows.table.table, *rows.shape.measurements) for _, rows in tables.rows("plant", policy, lines, Rejections())
+    ]
+
+
+@pytest.mark.parametrize("dry_run", [False, True])
+def test_the_import_and_the_server_share_their_names(trial: Trial, dry_run: bool) -> None:
+    tables = LineTables(Mock(query=SqlSession(trial, 2)), "ms", dry_run)
+    send(trial, 1, "m V=1 0", "plant/raw")
+    assert imported_names(tables, "raw", "m v=2,V=3 0") == [("m", "v__2", "v")]
+    assert imported_names(tables, "hourly", "m w=2 0") == [("m__hourly", "w")]
+    send(trial, 1, "m W=4 0", "plant/hourly")
+    assert contents(trial)["m__hourly"] == [{"w" if dry_run else "w__2": 4}]
+
+
+def test_the_import_refuses_to_merge_policies_on_an_older_server() -> None:
+    tables = LineTables(Mock(query=lambda _: []), "ms", dry_run=False)
+    assert [imported_names(tables, policy, "m v=1 0") for policy in ("raw", "hourly")] == [[("m", "v")], []]
 
 
 def test_an_upgrade_continues_tables_and_devices(trial: Trial) -> None:
