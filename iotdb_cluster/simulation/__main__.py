@@ -48,6 +48,7 @@ def _commit() -> str:
 @click.option("--minutes", type=float, default=MINUTES_MAX, show_default=True, help="Fail if seeds remain by then.")
 @click.option("--keep-going", is_flag=True, help="Continue after a seed fails.")
 @click.option("--growth", is_flag=True, help="Sequences of joins and leaves instead of the swarm.")
+@click.option("--tables", is_flag=True, help="Run table clients in every seed of the swarm.")
 @click.option("--zones", type=click.IntRange(6), help="Form a cluster of this many nodes and lose a zone.")
 @click.option("--precision", type=click.Choice(list(PER_MS)), default="ms", show_default=True, help="Timestamp unit.")
 @click.option("--log", "level", default="", help="Log level of the nodes; by default they log nothing.")
@@ -58,6 +59,7 @@ def main(
     minutes: float,
     keep_going: bool,
     growth: bool,
+    tables: bool,
     zones: int | None,
     precision: str,
     level: str,
@@ -71,7 +73,9 @@ def main(
     print(f"whole nodes in the simulated world: {which}; time limit {minutes:g} minutes", flush=True)
     began = time.monotonic()
     ran: list[Run] = []
-    one = partial(run_sequence if growth else run_seed, precision=precision)
+    one = (
+        partial(run_sequence, precision=precision) if growth else partial(run_seed, precision=precision, tables=tables)
+    )
     if zones:
         one = partial(run_zone_loss, precision=precision, nodes=zones)
     for run in runs(_seeds(seed, seeds, began + minutes * 60), jobs, one):

@@ -115,10 +115,13 @@ class SimulatedClient:
         version: str | None = None,
         user: str = "root",
         password: str = "root",
+        tables: bool = False,
     ) -> None:
-        """`version`: the line of releases that it says it is of (`releases`); None is 0.12."""
+        """`version` is the one that the client announces; None is 0.12. `tables` opens a table session."""
         self._world = world
         self._configuration = None if version is None else {"version": version}
+        if tables:
+            self._configuration = {"sql_dialect": "table"}
         self._user = (user, password)
         self._address = (host, port)
         self._timeout_s = timeout_ms / 1000
@@ -268,10 +271,14 @@ class SimulatedClient:
 
     async def execute(self, statement: str) -> None:
         """A statement without rows; raises what the server answered, OutcomeUnknown where it did not."""
+        _raise(await self.status_of(statement))
+
+    async def status_of(self, statement: str) -> Any:
+        """Execute a statement without rows, and return the status of the response."""
         outcome = await self.call(
             "executeUpdateStatement", statement=statement, statementId=self._statement, fetchSize=PAGE_ROWS
         )
-        _raise(outcome.status)
+        return outcome.status
 
     async def points(self, series: str) -> dict[int, float]:
         """All points of a DOUBLE series."""

@@ -46,6 +46,7 @@ from iotdb_cluster.simulation.nodes import (
     warm_up_parsers,
 )
 from iotdb_cluster.simulation.swarm import SwarmFailure, SwarmResult, cheap_passwords, command
+from iotdb_cluster.simulation.tables.clients import TableClients, small_steps
 from iotdb_cluster.simulation.topology import Topology, check_placement, newest_state
 from iotdb_cluster.simulation.workloads import Clients, Workload, registers
 from iotdb_cluster.simulation.world import Simulation
@@ -55,6 +56,8 @@ HOSTS_MAX: Final = 4
 CLIENTS: Final = 3
 FLEET_PAUSE_S: Final = 0.7
 FLEET_BURSTS_MAX: Final = 25
+TABLES_SHARE: Final = 0.4  # of the seeds
+TABLE_BURSTS_MAX: Final = 12
 FORMED_MS = 60_000
 CHANGE_MS = 240_000  # of one change, crashes included
 SETTLED_MS = 3_000
@@ -148,6 +151,7 @@ class Growth:
         with (
             cheap_passwords(),
             small_groups(),
+            small_steps(),
             Simulation(self.seed, debug=debug, skew_ms=200.0, drift=0.01) as simulation,
         ):
             try:
@@ -167,6 +171,12 @@ class Growth:
         simulation.run(until_serving(world, self.members), FORMED_MS)
         invariants = Invariants(simulation, self.running)
         simulation.check_turn = invariants.turn
+        tables = None
+        if random.Random(f"tables:{self.seed}").random() < TABLES_SHARE:
+            tables = TableClients(simulation, self.running, from_ms(self.partition_ms, self.precision))
+            simulation.run(tables.set_up(self.members[0]), FORMED_MS)
+            bursts = takewhile(lambda _: not self._quiet, repeat(FLEET_PAUSE_S, TABLE_BURSTS_MAX))
+            self._tasks.append(simulation.spawn(tables.run(self.members, bursts)))
         for number in range(CLIENTS):
             self._tasks.append(simulation.spawn(self._client(simulation, f"client{number}")))
         pauses = takewhile(lambda _: not self._quiet, repeat(FLEET_PAUSE_S, FLEET_BURSTS_MAX))
@@ -187,6 +197,8 @@ class Growth:
         simulation.run(self._finished(world), CHANGE_MS)
         simulation.run(self._read_all(world), FORMED_MS)
         simulation.run(self.fleet.read_through(world, self.serving), FORMED_MS)
+        if tables:
+            simulation.run(tables.check(self.serving), FORMED_MS)
         simulation.run(self._compare(world), FORMED_MS)
         simulation.run_until(SETTLED_MS)
         for name in self.serving:

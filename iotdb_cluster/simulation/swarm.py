@@ -44,6 +44,7 @@ from iotdb_cluster.simulation.nodes import (
     warm_up_parsers,
 )
 from iotdb_cluster.simulation.plan import DOMAIN_KINDS, LEFT_OUT, Plan, Shape
+from iotdb_cluster.simulation.tables.clients import TableClients, small_steps
 from iotdb_cluster.simulation.topology import Topology, check_placement, newest_state
 from iotdb_cluster.simulation.workloads import Clients, Register, Workload, registers
 from iotdb_cluster.simulation.world import Simulation, SimulationTimeout
@@ -59,6 +60,8 @@ LINES_SHOWN = 30
 DOMAINS = 3
 FLEET_SHARE = 0.5  # of the seeds also have fleet clients
 FLEET_CLIENTS, FLEET_BURSTS = 2, 7  # bursts of each
+TABLES_SHARE = 0.6  # of the other seeds have table clients
+TABLE_BURSTS = 8
 PORTS = {
     "meta": (META_PORT,), "meta heartbeats": (META_PORT + 1,),
     "data": (DATA_PORT, DATA_PORT + 1), "data heartbeats": (DATA_PORT + 1,), "data log": (DATA_PORT,),
@@ -120,6 +123,7 @@ class Swarm:
 
     seed: int
     precision: str = "ms"  # of the nodes' timestamps
+    with_tables: bool = False  # run table clients, whatever the seed draws
     shape: Shape = field(init=False)
     plan: Plan = field(init=False)
     workload: Workload = field(init=False)
@@ -137,6 +141,8 @@ class Swarm:
         self.clients = Clients(registers(self.partition), self.workload)
         has_fleet = random.Random(f"fleet:{self.seed}").random() < FLEET_SHARE
         self.fleet = FleetClients(self.partition) if has_fleet else None
+        draws_tables = not has_fleet and random.Random(f"tables:{self.seed}").random() < TABLES_SHARE
+        self.has_tables = self.with_tables or draws_tables
         self.nemesis: Nemesis | None = None
         self._tasks: list[asyncio.Task[None]] = []
         self.faulty = False  # while the nemesis is at work
@@ -218,6 +224,7 @@ class Swarm:
         with (
             cheap_passwords(),
             small_groups(),
+            small_steps(),
             Simulation(self.seed, debug=debug, skew_ms=self.shape.skew_ms, drift=drift) as simulation,
         ):
             try:
@@ -244,6 +251,7 @@ class Swarm:
             simulation, rng, self.names, self.running, self.plan,
             lambda victim, lasting_ms: self._chase(simulation, victim, lasting_ms), PORTS, self.topology,
         )  # fmt: skip
+        tables = self._start_table_clients(simulation, nemesis) if self.has_tables else None
         self._start_clients(simulation)
         serving = self.names
         if faults:
@@ -273,6 +281,8 @@ class Swarm:
         simulation.run(self._read_all(world, serving), SERVES_AGAIN_MS)
         if self.fleet:
             simulation.run(self.fleet.read_through(world, serving), SERVES_AGAIN_MS)
+        if tables:
+            simulation.run(tables.check(serving), SERVES_AGAIN_MS)
         simulation.run(self._compare(world, serving), SERVES_AGAIN_MS)
         simulation.run_until(SETTLED_MS)
         for name in serving:
@@ -281,6 +291,17 @@ class Swarm:
             check_history(series, history)
         if self.fleet:
             self.fleet.check()
+
+    def _start_table_clients(self, simulation: Simulation, nemesis: Nemesis) -> TableClients:
+        def crash(name: str) -> None:
+            if self.faulty and simulation.is_running(name):
+                nemesis.kinds["crash"](name, ())
+
+        tables = TableClients(simulation, self.running, self.partition)
+        simulation.run(tables.set_up(self.names[0]), FORMED_MS)
+        pauses = [self.plan.faults_ms / TABLE_BURSTS / 1000] * TABLE_BURSTS
+        self._tasks.append(simulation.spawn(tables.run(self.names, pauses, crash)))
+        return tables
 
     def _start_clients(self, simulation: Simulation) -> None:
         between_ms = self.shape.clients * self.plan.faults_ms * SPREAD / self.shape.operations
@@ -357,7 +378,8 @@ class Swarm:
         lines = [f"seed {self.seed}: {type(error).__name__}: {error}", f"shape: {self.shape}", f"plan: {self.plan}"]
         lines += ["what went wrong on purpose:", *(self.nemesis.said if self.nemesis else [])]
         lines += ["the last events:", *list(simulation.lines)[-LINES_SHOWN:]]
-        return "\n".join([*lines, f"repeat it with: {command('sim', self.seed, self.precision)}"])
+        target = "sim TABLES=1" if self.with_tables else "sim"
+        return "\n".join([*lines, f"repeat it with: {command(target, self.seed, self.precision)}"])
 
 
 def command(target: str, seed: int, precision: str) -> str:
@@ -365,6 +387,8 @@ def command(target: str, seed: int, precision: str) -> str:
     return f"make {target} SEED={seed}" + ("" if precision == "ms" else f" PRECISION={precision}")
 
 
-def run_seed(seed: int, precision: str = "ms", *, faults: bool = True, debug: bool = False) -> SwarmResult:
+def run_seed(
+    seed: int, precision: str = "ms", *, tables: bool = False, faults: bool = True, debug: bool = False
+) -> SwarmResult:
     """One seed, from empty disks to the verdict. Raises SwarmFailure."""
-    return Swarm(seed, precision).run(faults=faults, debug=debug)
+    return Swarm(seed, precision, tables).run(faults=faults, debug=debug)

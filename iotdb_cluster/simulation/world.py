@@ -335,6 +335,12 @@ class Simulation:
         task.add_done_callback(self._spawned_ended)
         return task
 
+    def spawn_on(self, name: str, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+        """Start a task inside a running node. It pauses with the node, and a crash cancels it."""
+        context = copy_context()
+        context.run(NODE_RUN.set, self.nodes[name].run)
+        return self.loop.create_task(coroutine, context=context)
+
     def _spawned_ended(self, task: asyncio.Task[Any]) -> None:
         self._spawned.pop(task, None)
         if not task.cancelled() and task.exception() is not None:

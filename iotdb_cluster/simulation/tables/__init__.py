@@ -1,0 +1,1 @@
+"""Tables in the simulation: `clients` run the workloads of `models` through `sessions`."""

@@ -1,0 +1,104 @@
+"""Runs the table workloads of a seed, and checks that the nodes finish all work that the statements began."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
+from itertools import count
+from unittest.mock import patch
+
+from iotdb_cluster.cluster.coordinator.tables import dropped_columns, statement_queue, steps
+from iotdb_cluster.cluster.node import Node
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.simulation.tables.models import MODELS, Model
+from iotdb_cluster.simulation.tables.sessions import TableSession
+from iotdb_cluster.simulation.world import Simulation
+from iotdb_cluster.tables.layout import REMAINDER, ROW_MARKER, measurement_name
+from iotdb_cluster.tables.parsing.parser import table_parser
+
+MODELS_PER_SEED = 2
+CLIENTS = 3  # run the same workload at the same time, so that their requests race
+REQUESTS_MAX = 3  # of one client in one burst
+CRASH_SHARE = 0.25  # of the bursts crash a coordinator
+CRASH_WITHIN_S = 0.15
+FINISHED_S = 30  # until abandoned work is completed or rolled back
+
+
+@contextmanager
+def small_steps() -> Iterator[None]:
+    """Lower the limits, so that statements on tiny tables have several steps and entries."""
+    with (
+        patch.multiple(steps, PATTERNS_PER_DELETE=2, ENTRY_BYTES=200),
+        patch.multiple(statement_queue, STEPS_PER_ENTRY=2),
+        patch.multiple(dropped_columns, SWEEP_INTERVAL_S=5),
+    ):
+        yield
+
+
+class TableClients:
+    """The table clients of a run. `nodes` has the latest start of each node."""
+
+    def __init__(self, simulation: Simulation, nodes: Mapping[str, Node], partition: int) -> None:
+        table_parser()  # a node that has to build it uses a worker, so a run would depend on earlier runs
+        self._simulation = simulation
+        self._nodes = nodes
+        self._rng = random.Random(f"table clients:{simulation.seed}")
+        self._models = [model(partition) for model in self._rng.sample(MODELS, MODELS_PER_SEED)]
+        self._events = count(1)
+
+    def _session(self, node: str) -> closing[TableSession]:
+        return closing(TableSession(self._simulation, self._nodes, node, self._events))
+
+    async def set_up(self, node: str) -> None:
+        with self._session(node) as session:
+            for statement in ("CREATE DATABASE plant", *(text for model in self._models for text in model.setup)):
+                if not (request := await session.execute(statement)).succeeded:
+                    raise AssertionError(f"a statement failed before the faults: {request}")
+
+    async def run(
+        self, names: Sequence[str], pauses_s: Iterable[float], crash: Callable[[str], None] | None = None
+    ) -> None:
+        """Run a burst of concurrent requests before each pause. Random faults rarely hit a statement, `crash` does."""
+        rng, clients = self._rng, []
+        for pause_s in pauses_s:
+            model, coordinators = rng.choice(self._models), rng.choices(names, k=CLIENTS)
+            clients += [self._simulation.spawn(self._burst(model, name)) for name in coordinators]
+            if crash is not None and rng.random() < CRASH_SHARE:
+                await asyncio.sleep(rng.uniform(0.0, CRASH_WITHIN_S))
+                crash(coordinators[0])
+            await asyncio.sleep(rng.uniform(0.0, 2.0) * pause_s)
+        await asyncio.gather(*clients)
+
+    async def _burst(self, model: Model, node: str) -> None:
+        with self._session(node) as session:
+            try:
+                for _ in range(self._rng.randint(1, REQUESTS_MAX)):
+                    await model.act(session, self._rng)
+            except CallerError as error:
+                self._simulation.trace(node, "fails a table query", int(error.code))
+
+    async def check(self, names: Sequence[str]) -> None:
+        """Raise AssertionError unless these nodes finish all work, and the tables agree with their models."""
+        for _ in range(FINISHED_S):
+            if not (unfinished := [work for name in names for work in _unfinished(self._nodes[name])]):
+                break
+            await asyncio.sleep(1)
+        else:
+            raise AssertionError(f"{FINISHED_S} s after the faults, {unfinished[0]}")
+        for model in self._models:
+            with self._session(self._rng.choice(names)) as session:
+                await model.check(session)
+
+
+def _unfinished(node: Node) -> Iterator[str]:
+    tables = {table.storage_path: table for table in node.context.meta.state.tables.all_tables()}
+    for machine in node.context.machines.values():
+        for number, tree in machine.data.trees().items():
+            if machine.data.statements(number):
+                yield f"{tree.storage_group} has open statements"
+            if (table := tables.get(tree.storage_group)) is not None:
+                defined = {ROW_MARKER, REMAINDER, *map(measurement_name, table.fields)}
+                if dropped := tree.measurement_names() - defined:
+                    yield f"{table.full_name} still has the dropped fields {sorted(dropped)}"

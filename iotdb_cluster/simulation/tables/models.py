@@ -1,0 +1,213 @@
+"""Workloads on tables. Each records its requests, and checks the tables against them when the faults have ended."""
+
+from __future__ import annotations
+
+import random
+from abc import ABC, abstractmethod
+from collections import Counter
+from itertools import combinations, count, product
+
+from iotdb_cluster.simulation.checker import check_history
+from iotdb_cluster.simulation.history import Action, Delete, History, Operation, Read, Write
+from iotdb_cluster.simulation.tables.sessions import Request, TableSession
+
+DEVICES = ("a", "b", "c", "d", "e")
+
+
+def _require(condition: bool, problem: str, *evidence: object) -> None:
+    if not condition:
+        raise AssertionError("\n".join([problem, *map(str, evidence)]))
+
+
+class Model(ABC):
+    """`partition` is the length of a time partition. The statements of `setup` run before the faults begin."""
+
+    setup: tuple[str, ...] = ()
+
+    def __init__(self, partition: int) -> None:
+        self._partition = partition
+        self._numbers = count(1)
+
+    @abstractmethod
+    async def act(self, session: TableSession, rng: random.Random) -> None:
+        """Send a random request. Raises CallerError if a query fails."""
+
+    @abstractmethod
+    async def check(self, session: TableSession) -> None:
+        """Raise AssertionError if the requests cannot explain the final content."""
+
+
+class Rows(Model):
+    """Each row is a linearizable register under INSERT, line protocol, DELETE and DELETE DEVICES."""
+
+    setup = ("CREATE TABLE plant.readings (k TAG, v DOUBLE)",)
+
+    def __init__(self, partition: int) -> None:
+        super().__init__(partition)
+        self._times = [cell * 2 * partition // 3 for cell in range(4)]
+        self._histories = {device: History(len(self._times), narrow=False) for device in DEVICES}
+
+    def _record(self, device: str, request: Request, action: Action) -> None:
+        returned = request.returned if request.succeeded else None
+        self._histories[device].operations.append(Operation(request.text, request.invoked, returned, action))
+
+    async def act(self, session: TableSession, rng: random.Random) -> None:
+        devices = rng.sample(DEVICES, rng.choice((1, 2, len(DEVICES))))
+        cells = rng.sample(range(len(self._times)), 2)
+        kind = rng.choice(("insert", "insert", "lines", "lines", "delete", "delete", "devices", "read", "read"))
+        if kind == "read":
+            await self._read(session)
+        elif kind in ("insert", "lines"):
+            rows = [(device, rng.choice(cells), float(next(self._numbers))) for device in devices]
+            if kind == "insert":
+                values = ", ".join(f"({self._times[cell]}, '{device}', {value})" for device, cell, value in rows)
+                request = await session.execute(f"INSERT INTO plant.readings VALUES {values}")
+            else:
+                lines = [f"readings,k={device} v={value} {self._times[cell]}" for device, cell, value in rows]
+                request = await session.write_lines("plant", "\n".join(lines))
+            for device, cell, value in rows:
+                self._record(device, request, Write(cell, value))
+        else:
+            where = f"WHERE k IN ({', '.join(map(repr, devices))})"
+            if kind == "delete":
+                times = " OR ".join(f"time = {self._times[cell]}" for cell in cells)
+                request = await session.execute(f"DELETE FROM plant.readings {where} AND ({times})")
+            else:
+                cells = list(range(len(self._times)))
+                request = await session.execute(f"DELETE DEVICES FROM plant.readings {where}")
+            for device, cell in product(devices, cells if request.may_take_effect else ()):
+                self._record(device, request, Delete(cell, cell))
+
+    async def _read(self, session: TableSession) -> None:
+        invoked = next(session.events)
+        rows = await session.select("SELECT k, time, v FROM plant.readings")
+        values = {(device, time): value for device, time, value in rows}
+        is_valid = len(values) == len(rows) and values.keys() <= set(product(DEVICES, self._times))
+        _require(is_valid and None not in values.values(), "a query returned rows that no client wrote", rows)
+        for device, history in self._histories.items():
+            read = Read(0, tuple(values.get((device, time)) for time in self._times))
+            history.operations.append(Operation(session.node, invoked, next(session.events), read))
+
+    async def check(self, session: TableSession) -> None:
+        await self._read(session)
+        for device, history in self._histories.items():
+            check_history(f"device {device} of plant.readings", history)
+
+
+class Updates(Model):
+    """Each UPDATE appends its number to an attribute of all devices, which thus shows the order of execution."""
+
+    setup = (
+        "CREATE TABLE plant.assets (k TAG, trail ATTRIBUTE)",
+        "INSERT INTO plant.assets VALUES " + ", ".join(f"(0, '{device}', '')" for device in DEVICES),
+    )
+
+    def __init__(self, partition: int) -> None:
+        super().__init__(partition)
+        self._updates: dict[str, Request] = {}
+
+    async def act(self, session: TableSession, rng: random.Random) -> None:
+        del rng
+        number = str(next(self._numbers))
+        self._updates[number] = await session.execute(f"UPDATE plant.assets SET trail = concat(trail, ' {number}')")
+
+    async def check(self, session: TableSession) -> None:
+        rows = await session.select("SELECT trail FROM plant.assets")
+        _require(rows == rows[:1] * len(DEVICES), "an UPDATE changed only some devices", rows)
+        trail = rows[0][0].split()
+        for number, update in self._updates.items():
+            executions = trail.count(number)
+            is_possible = update.succeeded <= executions <= update.may_take_effect
+            _require(is_possible, f"an UPDATE took effect {executions} times", update)
+        for first, second in combinations(map(self._updates.__getitem__, trail), 2):
+            _require(not second.precedes(first), "two UPDATEs took effect in the wrong order", first, second)
+
+
+class Deletes(Model):
+    """A batch of rows is inserted with an attribute, and then deleted by a statement of several steps."""
+
+    setup = ("CREATE TABLE plant.batches (batch TAG, k TAG, label ATTRIBUTE)",)
+
+    def __init__(self, partition: int) -> None:
+        super().__init__(partition)
+        self._deletes: dict[str, Request] = {}
+
+    async def act(self, session: TableSession, rng: random.Random) -> None:
+        batch, times = str(next(self._numbers)), [row * self._partition // 2 for row in range(3)]
+        values = ", ".join(f"({time}, '{batch}', 'd{time}', '{batch}')" for time in times)
+        if (await session.execute(f"INSERT INTO plant.batches VALUES {values}")).succeeded:
+            ranges = " OR ".join(f"time = {time}" for time in times)
+            by_time = f"DELETE FROM plant.batches WHERE batch = '{batch}' AND ({ranges})"
+            by_attribute = f"DELETE DEVICES FROM plant.batches WHERE label = '{batch}'"
+            self._deletes[batch] = await session.execute(rng.choice((by_time, by_attribute)))
+
+    async def check(self, session: TableSession) -> None:
+        rows = Counter(await session.select("SELECT batch, label FROM plant.batches"))
+        for batch, delete in self._deletes.items():
+            possible = (0,) if delete.succeeded else (0, 3) if delete.may_take_effect else (3,)
+            left = rows[batch, batch]
+            _require(left in possible, f"a delete left {left} of 3 rows", delete)
+            _require(not rows[batch, None], f"acknowledged rows of batch {batch} lack their attribute")
+
+
+class Renames(Model):
+    """Collectors write while the table and its field are renamed. Each value must be stored exactly once."""
+
+    setup = ("CREATE DATABASE rotated",)
+
+    def __init__(self, partition: int) -> None:
+        super().__init__(partition)
+        self._writes: dict[int, Request] = {}
+
+    async def act(self, session: TableSession, rng: random.Random) -> None:
+        number = next(self._numbers)
+        if rng.random() < 0.7:
+            line = f"events,k={rng.choice(DEVICES)} v={number} {number}"
+            self._writes[number] = await session.write_lines("rotated", line)
+        else:
+            change = rng.choice((f"TO events{number}", f"TO events{number}", f"COLUMN v TO v{number}"))
+            await session.execute(f"ALTER TABLE rotated.events RENAME {change}", may_be_rejected=True)
+
+    async def check(self, session: TableSession) -> None:
+        values: Counter[float] = Counter()
+        for table, *_ in await session.select("SHOW TABLES FROM rotated"):
+            rows = await session.select(f"SELECT * FROM rotated.{table}")
+            values.update(cell for row in rows for cell in row if isinstance(cell, float))
+        for number, write in self._writes.items():
+            _require(write.succeeded <= values[number] <= 1, f"a line is stored {values[number]} times", write)
+
+
+class Drops(Model):
+    """Collectors write while a field, the table or the database is dropped, and thereby create them again."""
+
+    def __init__(self, partition: int) -> None:
+        super().__init__(partition)
+        self._writes: dict[int, Request] = {}
+        self._drops: dict[str, list[Request]] = {"v": [], "w": []}  # by the field whose values they remove
+
+    async def act(self, session: TableSession, rng: random.Random) -> None:
+        if rng.random() < 0.7:
+            number = next(self._numbers)
+            line = f"samples,k={rng.choice(DEVICES)} v={number},w={number} {number}"
+            self._writes[number] = await session.write_lines("scratch", line)
+            return
+        column = "ALTER TABLE IF EXISTS scratch.samples DROP COLUMN IF EXISTS w"
+        others = "DROP TABLE IF EXISTS scratch.samples", "DROP DATABASE IF EXISTS scratch"
+        drop = await session.execute(column if rng.random() < 0.6 else rng.choice(others))
+        if drop.may_take_effect:
+            for field in ("w",) if drop.text == column else ("v", "w"):
+                self._drops[field].append(drop)
+
+    async def check(self, session: TableSession) -> None:
+        last = await session.write_lines("scratch", "samples,k=a v=0,w=0 0")
+        _require(last.succeeded, "a write failed after the faults", last)
+        for field, drops in self._drops.items():
+            values = {value for (value,) in await session.select(f"SELECT {field} FROM scratch.samples")}
+            for number, write in self._writes.items():
+                if any(drop.succeeded and write.precedes(drop) for drop in drops):
+                    _require(number not in values, f"a value of {field} survived a drop", write, *drops)
+                elif write.succeeded and all(drop.precedes(write) for drop in drops):
+                    _require(number in values, f"an acknowledged value of {field} is lost", write, *drops)
+
+
+MODELS = (Rows, Updates, Deletes, Renames, Drops)
