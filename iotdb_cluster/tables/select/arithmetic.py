@@ -82,13 +82,12 @@ def _shifted_date(symbol: str, day: Value, shift: Value, calendar: Calendar) -> 
         if 1 <= ordinal <= date.max.toordinal():
             return constant(date.fromordinal(ordinal), DATE)
     start = f"CAST({day.sql} {symbol} to_months({shift.months}) AS DATE)" if shift.months else day.sql
-    days = widened(shift, INT64).sql
-    if shift.type is DURATION:
-        fraction = failure("a DATE can only move by whole days: use CAST(... AS TIMESTAMP)")
-        days = bind(f"CASE WHEN n % {per_day} <> 0 THEN {fraction} ELSE n // {per_day} END", n=days)
+    fraction = failure("a DATE can only move by whole days: use CAST(... AS TIMESTAMP)")
+    days = f"CASE WHEN n % {per_day} <> 0 THEN {fraction} ELSE CAST(n // {per_day} AS INTEGER) END"
+    moved = bind(f"CASE WHEN d IS NOT NULL THEN d {symbol} {days} END", d=start, n=widened(shift, INT64).sql)
     outside = failure("the resulting DATE is outside the years 1 to 9999")
     checked = f"CASE WHEN d NOT BETWEEN DATE '{date.min}' AND DATE '{date.max}' THEN {outside} ELSE d END"
-    return computed(bind(checked, d=f"{start} {symbol} CAST({days} AS INTEGER)"), DATE)
+    return computed(bind(checked, d=moved), DATE)
 
 
 def _with_months(symbol: str, time: Value, duration: Value, calendar: Calendar) -> Value:
@@ -111,4 +110,5 @@ def negative(value: Value) -> Value:
     kind = value.type or INT32
     if value.constant is not None and (kind in FLOATS or fits(-value.constant, kind)):
         return constant(-value.constant, kind)
-    return Value(f"(-{widened(value, kind).sql})", kind, is_repeatable=value.is_repeatable)
+    minus = "-" if kind in FLOATS else "0 - "  # DuckDB's negation widens the least integer if it is a constant
+    return Value(f"({minus}{widened(value, kind).sql})", kind, is_repeatable=value.is_repeatable)

@@ -46,13 +46,17 @@ class Call:
     def sql(self) -> list[str]:
         return [value.sql for value in self.values]
 
-    def apply(self, function: str, *arguments: str, is_sorted: bool = False) -> str:
+    def filtered(self, argument: str) -> str:
+        """Return an argument that is null, and so skipped, in the rows that FILTER excludes.
+
+        DuckDB's own FILTER needs memory quadratic in the number of aggregates.
+        """
+        return f"CASE WHEN {self.filter} THEN {argument} END" if self.filter else argument
+
+    def apply(self, function: str, *arguments: str) -> str:
         """Return a call of one of DuckDB's aggregate or window functions with the modifiers of this call."""
-        if self.filter:
-            # Aggregates skip nulls. With FILTER, DuckDB needs memory quadratic in the number of aggregates.
-            arguments = (*arguments[:-1], f"CASE WHEN {self.filter} THEN {arguments[-1]} END")
-        inside = "DISTINCT " * self.distinct + ", ".join(arguments) + " IGNORE NULLS" * self.ignore_nulls
-        return f"{function}({inside}{f' ORDER BY {arguments[0]}' if is_sorted else ''}){self.over}"
+        inside = ", ".join(map(self.filtered, arguments))
+        return f"{function}({'DISTINCT ' * self.distinct}{inside}{' IGNORE NULLS' * self.ignore_nulls}){self.over}"
 
     def pick(self, side: str, value: str, *keys: str) -> Pick:
         return Pick(Ranking(side, tuple(dict.fromkeys(keys)), self.filter, self.over), value)

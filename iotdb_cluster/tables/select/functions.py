@@ -111,9 +111,9 @@ def _substring(call: Call) -> str:
         return f"CASE WHEN {start} IS NOT NULL THEN substring({text}, {clamped(start)}) END"
     end = clamped(f"CAST({start} AS HUGEINT) + {length[0]}")
     return (
-        f"CASE WHEN {length[0]} < 0 THEN {failure('the length of a substring must not be negative')} "
-        f"WHEN {start} IS NOT NULL AND {length[0]} IS NOT NULL "
-        f"THEN substring({text}, {clamped(start)}, CAST({end} AS BIGINT) - {clamped(start)}) END"
+        f"CASE WHEN {text} IS NULL OR {start} IS NULL OR {length[0]} IS NULL THEN NULL "
+        f"WHEN {length[0]} < 0 THEN {failure('the length of a substring must not be negative')} "
+        f"ELSE substring({text}, {clamped(start)}, CAST({end} AS BIGINT) - {clamped(start)}) END"
     )
 
 
@@ -153,8 +153,10 @@ def _count_distinct(call: Call) -> str:
 
 
 def _mode(call: Call) -> str:
+    if call.distinct or call.over:
+        return call.apply("min" if call.distinct else "mode", *call.sql)
     # DuckDB returns the first of several modes, so the order makes the result repeatable.
-    return call.apply("mode", call.sql[0], is_sorted=not call.over)
+    return f"mode() WITHIN GROUP (ORDER BY {call.filtered(call.sql[0])})"
 
 
 def _offset(name: str) -> Callable[[Call], str]:

@@ -42,6 +42,8 @@ COUNTS = {
     "n WHERE (v > w) IS NULL": 1,
 }
 QUERIES = {
+    "SELECT mode('a'), mode(7), mode(-w), mode(DISTINCT w) FROM n": [("a", 7, -30, 10)],
+    "SELECT substring(null, 1, -1), (SELECT CAST(null AS DATE)) + 1h": [(None, None)],
     "SELECT avg(nullif(temp, -999.9)) FROM m": [(pytest.approx(20.925),)],
     "SELECT (max(time) - min(time)) / 1h, max(time) - min(time) FROM m": [(3, 3 * HOUR)],
     "SELECT w*1000/8/2, w*2000/10/2, w/1000/50/20, w*2000-10-10, 3600/60/60, 2000/10/2*w FROM n WHERE time = 1":
@@ -70,7 +72,7 @@ ERRORS = {
     "SELECT DATE '2025-04-05' - 1h": "whole days", "SELECT DATE '2025-04-05' - 604800000": "outside the years",
     "SELECT CAST(1d AS DATE)": "cannot cast DURATION", "SELECT lag(v, 1h) OVER () FROM n": "cannot be DURATION",
     "SELECT sum(v) OVER (ORDER BY time ROWS 1h PRECEDING) FROM n": "duration with RANGE",
-    "SELECT lag(v, (SELECT -1)) OVER () FROM n": "must not be negative",
+    "SELECT lag(v, (SELECT -1)) OVER () FROM n": "must not be negative", "SELECT -(-2147483648)": "overflow",
 }
 # fmt: on
 
