@@ -15,16 +15,19 @@ from iotdb_cluster.common.request_ids import NO_REQUEST
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.meta import MetaState, NodeAddress, commands, portable
 from iotdb_cluster.tables import changes
-from iotdb_cluster.tables.catalog import Category, TableColumn, TreeSource
+from iotdb_cluster.tables.catalog import Category, DefaultPolicy, LineSource, TableColumn, TreeSource
 
 # To add a field to the meta state: carry it in `meta/portable.py`, give it a value in `populated` and list it here; or
 # add it to `portable.CLUSTER_SPECIFIC` with the reason.
 RESTORED = {
     "MetaState": "_storage_groups _auth _ttls _templates _continuous tables",
     "TableCatalog": "_databases _tables",
-    "Database": "name ttl_ms",
-    "Table": "database name columns id ttl_ms comment view next_column_id spelling has_truncated_times",
-    "TableColumn": "name type category id comment source spelling",
+    "Database": "name ttl_ms policies",
+    "DefaultPolicy": "database name ttl_ms",
+    "LineSource": "database policy measurement",
+    "Table": "database name columns id ttl_ms comment view next_column_id spelling has_truncated_times "
+    "line_source keeps_backslashes",
+    "TableColumn": "name type category id comment source spelling typed_weeks",
     "TreeSource": "prefix restrict",
     "TableGrants": "_scopes",
     "StorageGroups": "_by_path _nodes",
@@ -42,11 +45,14 @@ RESTORED = {
 QUERY = {"statement": "CREATE", "select": "SELECT", "zone": "UTC", "every": 10, "boundary": 3, "skips": 1, "done": 60}
 FIELD = TableColumn("flow", ClientType.DOUBLE, Category.FIELD, comment="l/s")
 VIEW_FIELD = TableColumn("flow", ClientType.DOUBLE, Category.FIELD, source="Flow")
+LINE_FIELD = TableColumn("flow", ClientType.DOUBLE, Category.FIELD, spelling="Flow", typed_weeks=(3, 4))
 TABLE_CHANGES = (
     changes.CreateDatabase("plant", 7_000),
     changes.CreateTable("plant", "pumps", (FIELD,), comment="all pumps"),
     changes.RecordLineSource("plant", table="pumps", measurement="Pumps", keys=("Flow",), has_truncated_times=True),
     changes.CreateTable("plant", "tree", (VIEW_FIELD,), view=TreeSource("root.plant", restrict=True)),
+    changes.CreateLineDatabase("plant", DefaultPolicy("Plant", "raw", 7_000)),
+    changes.DeclareLines("plant", "valves", 0, LineSource("Plant", "raw", "Valves"), (LINE_FIELD,), True, False),
 )
 DATABASES = ("root.plant", "root.fleet")
 
@@ -226,7 +232,7 @@ def test_dropping_all_databases_abandons_a_restore() -> None:
     for group in target.storage_groups(dropping=True, hidden=True):
         apply(target, commands.finish_drop(NO_REQUEST, group.id))
         states.append(target.restoring)
-    assert states == [True, True, False]
+    assert states == [True, True, True, False]
 
 
 @pytest.mark.parametrize(

@@ -9,20 +9,19 @@ import msgspec
 import numpy as np
 from msgspec import structs
 
-from iotdb_cluster.auth.table_privileges import Scope
 from iotdb_cluster.cli.import_export.import_session import ImportSession
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.columns import Array, ClientType
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import TABLES_MAX
-from iotdb_cluster.tables.catalog import DEFAULT_POLICY, Category, LineSource, TableColumn
+from iotdb_cluster.tables.catalog import Category, LineSource, TableColumn
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.information_schema import quoted_name
 from iotdb_cluster.tables.line_protocol import requests
-from iotdb_cluster.tables.line_protocol.escapes import legacy_name, with_legacy_escapes
+from iotdb_cluster.tables.line_protocol.escapes import with_legacy_escapes
 from iotdb_cluster.tables.line_protocol.fitting import fit, table_rows
 from iotdb_cluster.tables.line_protocol.lines import Lines, Rejections
-from iotdb_cluster.tables.line_protocol.targets import NEW_TABLE, Target
+from iotdb_cluster.tables.line_protocol.targets import Target, legacy_target
 from iotdb_cluster.tables.rows import TableRows
 
 ATTEMPTS_MAX = 12  # to fit lines to a table that other clients are changing
@@ -37,7 +36,7 @@ class LineTables:
     def __init__(self, session: ImportSession, precision: str, dry_run: bool) -> None:
         self._session, self._precision, self._dry_run = session, precision, dry_run
         self._targets = Cache[tuple[str, LineSource], Target]("line_targets", entries_max=TABLES_MAX)
-        self._owners: dict[Scope, LineSource] = {}  # if the server cannot record them
+        self._owners: dict[tuple[str, str], LineSource] = {}  # if the server cannot record them
 
     def create_database(self, name: str, policy: str) -> str | None:
         """Create a database with this default retention policy. Return the reason if the server refuses."""
@@ -102,11 +101,10 @@ class LineTables:
         return response.target
 
     def _described(self, database: str, source: LineSource) -> Target:
-        source = LineSource(source.database, source.policy or DEFAULT_POLICY, legacy_name(source.measurement))
-        scope = Scope(database, source.measurement.lower())
-        rows = self._session.query(f"DESC {'.'.join(map(quoted_name, scope))}")
+        target = legacy_target(database, source, self._precision)
+        rows = self._session.query(f"DESC {'.'.join(map(quoted_name, target.scope))}")
         columns = {
             name: TableColumn(name, ClientType[kind], Category[category])
             for name, kind, category in ([cell.decode() for cell in row] for row in rows)
         }
-        return Target(scope, source, columns or NEW_TABLE, self._precision, stores_apart=False, keeps_backslashes=False)
+        return structs.replace(target, columns=columns or target.columns)

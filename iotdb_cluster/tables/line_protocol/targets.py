@@ -11,7 +11,7 @@ from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MIN, TABLE_NAME_CHARS_MAX
 from iotdb_cluster.common.outcomes import limit_exceeded
-from iotdb_cluster.tables.catalog import TIME_COLUMN, Category, LineSource, Table, TableColumn
+from iotdb_cluster.tables.catalog import DEFAULT_POLICY, TIME_COLUMN, Category, LineSource, Table, TableColumn
 from iotdb_cluster.tables.errors import TableStatus, table_error
 from iotdb_cluster.tables.line_protocol.escapes import legacy_name
 
@@ -31,6 +31,13 @@ class Target(msgspec.Struct, frozen=True):
     stores_apart: bool = True  # the cluster's level allows names with suffixes
     keeps_backslashes: bool = True
     oldest: int = INT64_MIN  # the earliest time that the TTL admits
+
+
+def legacy_target(database: str, source: LineSource, precision: str) -> Target:
+    """Return the target that a server before release 0.4 uses, without its columns."""
+    source = LineSource(source.database, source.policy or DEFAULT_POLICY, legacy_name(source.measurement))
+    scope = Scope(database, source.measurement.lower())
+    return Target(scope, source, NEW_TABLE, precision, stores_apart=False, keeps_backslashes=False)
 
 
 def suffixed(name: str, suffix: object) -> str:
