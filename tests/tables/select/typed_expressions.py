@@ -5,7 +5,7 @@ from collections import defaultdict
 from collections.abc import Callable
 from datetime import date, datetime
 from functools import cache, partial
-from itertools import product
+from itertools import product, starmap
 from typing import NamedTuple
 
 import numpy as np
@@ -259,7 +259,7 @@ def rules_of(session):
     """Return the rules by result type and template."""
     rules = defaultdict(lambda: defaultdict(list))
     for family in (comparison_rules, choice_rules, number_rules, time_rules, text_rules, cast_rules):
-        for rule in map(Rule._make, family(session)):
+        for rule in starmap(Rule, family(session)):
             rules[rule.type][rule.template].append(rule)
     return rules
 
