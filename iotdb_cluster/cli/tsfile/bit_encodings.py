@@ -34,7 +34,9 @@ def decode_in_wasm(data: bytes, kind: DataType, encoding: int, count: int) -> Ar
     return np.frombuffer(cells, kind.dtype)
 
 
-class _Bits:
+class Bits:
+    """A position in a stream of bit fields."""
+
     def __init__(self, data: bytes) -> None:
         self._data = data + bytes(9)
         self._size = 8 * len(data)
@@ -66,7 +68,7 @@ def chimp(data: bytes, kind: DataType, count: int) -> Array:
     """Each value repeats a recent one, or is the XOR of a recent one and a field."""
     size = 8 * kind.width
     index_bits, length_bits = (7, 6) if size == 64 else (6, 5)
-    read = _Bits(data).read
+    read = Bits(data).read
     value, leading = read(size), 0
     values, recent = [value], [value] * (1 << index_bits)
     for number in range(1, count):
@@ -87,7 +89,7 @@ def chimp(data: bytes, kind: DataType, count: int) -> Array:
     return np.array(values, f"u{kind.width}").view(kind.dtype)
 
 
-def sprintz(data: bytes, kind: DataType, count: int) -> Array:
+def sprintz(data: bytes, kind: DataType, count: int, *, wide_products: bool = False) -> Array:
     """Blocks of nine values; the remainder of the page is in RLE or GORILLA."""
     cursor, firsts, positions, widths = Cursor(data), [], [], []
     blocks, remainder = divmod(count, _SPRINTZ_BLOCK)
@@ -103,7 +105,7 @@ def sprintz(data: bytes, kind: DataType, count: int) -> Array:
     codes = _fields(data, np.array(positions, np.int64) + field_widths * np.arange(8)[:, None], field_widths)
     codes = codes.astype(signed)
     errors = np.where(codes & 1, (codes + 1) // 2, -codes // 2)
-    values = _predict(np.array(firsts, f"u{kind.width}").view(signed), errors).view(kind.dtype)
+    values = _predict(np.array(firsts, f"u{kind.width}").view(signed), errors, wide_products).view(kind.dtype)
     if not remainder:
         return values
     if cursor.byte() != 0x80 | remainder:
@@ -112,12 +114,17 @@ def sprintz(data: bytes, kind: DataType, count: int) -> Array:
     return np.concatenate([values, decode_in_wasm(cursor.rest(), kind, encoding, remainder)])
 
 
-def _predict(firsts: Array, errors: Array) -> Array:
+def _predict(firsts: Array, errors: Array, wide_products: bool) -> Array:
     """Run the FIRE predictor in all blocks at once. `errors` has a column per block. Integers wrap around."""
     rate_shift, scale_shift = (3, 16) if firsts.itemsize == 8 else (2, 8)
     rows, delta, accumulator = [firsts], np.zeros_like(firsts), np.zeros(len(firsts), np.int32)
     for error in errors:
-        rows.append(rows[-1] + ((accumulator >> rate_shift) * delta >> scale_shift) + error)
+        rate = accumulator >> rate_shift
+        if wide_products:  # in two parts, so that the high bits are not lost before the shift
+            step = rate * (delta >> scale_shift) + (rate * (delta & (1 << scale_shift) - 1) >> scale_shift)
+        else:
+            step = rate * delta >> scale_shift
+        rows.append(rows[-1] + step + error)
         accumulator += np.where(error > 0, delta, -delta).astype(np.int32)
         delta = rows[-1] - rows[-2]
     return np.stack(rows, axis=1).ravel()
@@ -125,7 +132,7 @@ def _predict(firsts: Array, errors: Array) -> Array:
 
 def rlbe(data: bytes, kind: DataType, count: int) -> Array:
     """Blocks of differences, in runs of equal bit width."""
-    bits, size, blocks = _Bits(data), 8 * kind.width, []
+    bits, size, blocks = Bits(data), 8 * kind.width, []
     while count:
         left = bits.read(32)
         if not 0 < left <= count:
@@ -144,12 +151,12 @@ def rlbe(data: bytes, kind: DataType, count: int) -> Array:
         ranks = np.arange(lengths.sum()) - offsets_of(lengths)[:-1].repeat(lengths)
         widths = widths.repeat(lengths)
         differences = _fields(data, starts.repeat(lengths) + ranks * widths, widths)
-        differences[widths == size] ^= np.uint64(1 << size - 1)  # the full width implies the sign bit
+        differences[widths == size] |= np.uint64(1 << size - 1)  # the full width implies the sign bit
         blocks.append(differences.astype(f"u{kind.width}").view(kind.dtype).cumsum(dtype=kind.dtype))
     return np.concatenate(blocks)
 
 
-def _fibonacci(bits: _Bits, limit: int) -> int:
+def _fibonacci(bits: Bits, limit: int) -> int:
     """Read a number in Fibonacci coding, which ends with two set bits."""
     number, weight, next_weight, previous = 0, 1, 2, 0
     while not ((bit := bits.read(1)) and previous):

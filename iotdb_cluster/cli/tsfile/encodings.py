@@ -9,7 +9,8 @@ import numpy as np
 from iotdb_cluster.cli.tsfile import bit_encodings
 from iotdb_cluster.cli.tsfile.binary import Cursor, TsFileError, corrupt
 from iotdb_cluster.cli.tsfile.bit_encodings import decode_in_wasm
-from iotdb_cluster.cli.tsfile.statistics import Statistics
+from iotdb_cluster.cli.tsfile.camel import CAMEL, camel
+from iotdb_cluster.cli.tsfile.statistics import Statistics, values_match
 from iotdb_cluster.common.columns import Array, DataType, Encoding, TextColumn, Values
 
 _WASM = (Encoding.RLE, Encoding.TS_2DIFF, Encoding.GORILLA)
@@ -23,9 +24,17 @@ def decode_values(data: bytes, kind: DataType, encoding: int, statistics: Statis
     count = statistics.points
     if kind in _FLOATS and encoding in (Encoding.RLE, Encoding.TS_2DIFF):
         return _scaled_floats(data, kind, encoding, statistics)
-    if kind in _FLOATS and encoding == Encoding.RLBE:  # it stores rounded differences
-        error = 4 * count * float(np.finfo(kind.dtype).eps) * _magnitude(statistics)
-        return bit_encodings.rlbe(data, kind, count), error
+    if kind in _FLOATS and encoding == Encoding.RLBE:
+        return _rlbe_floats(data, kind, statistics)
+    if kind is DataType.DOUBLE and encoding == CAMEL:
+        # The encoder may round to an adjacent decimal. It garbles a page with NaN, which must fail the check.
+        magnitude = _magnitude(statistics)
+        return camel(data, count), math.ulp(magnitude) if math.isfinite(magnitude) else 0.0
+    if kind in (DataType.INT64, DataType.DOUBLE) and encoding == Encoding.SPRINTZ:
+        values = bit_encodings.sprintz(data, kind, count)
+        if not values_match(statistics, values):  # the predictor's product overflows in Java, but not in C++
+            values = bit_encodings.sprintz(data, kind, count, wide_products=True)
+        return values, 0.0
     if kind is not DataType.TEXT:
         return decode_numbers(data, kind, encoding, count), 0.0
     cursor = Cursor(data)
@@ -117,6 +126,18 @@ def _magnitude(statistics: Statistics) -> float:
     if not math.isfinite(statistics.total + statistics.minimum + statistics.maximum):
         return math.inf
     return float(max(abs(statistics.minimum), abs(statistics.maximum)))
+
+
+def _rlbe_floats(data: bytes, kind: DataType, statistics: Statistics) -> tuple[Array, float]:
+    """Decode differences of bit patterns, or the rounded differences of values that older writers store.
+
+    Both have the same encoding number, so only the statistics tell them apart.
+    """
+    count = statistics.points
+    exact = bit_encodings.rlbe(data, DataType.INT32 if kind.width == 4 else DataType.INT64, count).view(kind.dtype)
+    if values_match(statistics, exact):
+        return exact, 0.0
+    return bit_encodings.rlbe(data, kind, count), 4 * count * float(np.finfo(kind.dtype).eps) * _magnitude(statistics)
 
 
 def _scaled_floats(data: bytes, kind: DataType, encoding: int, statistics: Statistics) -> tuple[Array, float]:

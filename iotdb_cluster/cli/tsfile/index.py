@@ -157,7 +157,7 @@ class TsFile:
                 raise corrupt("the index has a device without a name or without series")
             if not self._occurs_before(b"\0" + entry.key, min(chunks[0].offset for chunks in series)):
                 raise corrupt(f"the device {segments} is in the index but not in the data")
-            yield number, Device(segments, series)
+            yield number, Device(segments, _with_roles(series))
 
     def _occurs_before(self, header: bytes, offset: int) -> bool:
         """A device's header directly precedes its first chunk, unless a merge has removed that chunk from the index."""
@@ -176,7 +176,7 @@ class TsFile:
         while not cursor.at_end:
             flags, name, code = cursor.byte(), cursor.string(), cursor.byte()
             role = flags & (TIME_COLUMN | VALUE_COLUMN)
-            kind = None if code == _VECTOR and role == TIME_COLUMN else type_of(code)
+            kind = None if code == _VECTOR and role in (0, TIME_COLUMN) else type_of(code)
             size = cursor.unsigned()
             whole = read_statistics(cursor, kind)
             listed, chunks = Cursor(cursor.take(size)), []
@@ -190,6 +190,16 @@ class TsFile:
             ):
                 raise corrupt(f"the index has an invalid list of chunks for {name!r}")
             yield chunks
+
+
+def _with_roles(series: list[list[Chunk]]) -> list[list[Chunk]]:
+    """Add the flags of an aligned device, which the C++ and Python libraries write only in the chunk headers."""
+    if not any(chunks[0].type is None and not chunks[0].role for chunks in series):
+        return series
+    return [
+        [chunk._replace(role=TIME_COLUMN if chunk.type is None else VALUE_COLUMN) for chunk in chunks]
+        for chunks in series
+    ]
 
 
 def _read_table_column(cursor: Cursor) -> TableColumn:

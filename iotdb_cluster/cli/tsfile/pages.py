@@ -13,6 +13,7 @@ import pyarrow as pa
 from iotdb_cluster.cli.tsfile.binary import Cursor, TsFileError, corrupt
 from iotdb_cluster.cli.tsfile.encodings import decode_numbers, decode_values
 from iotdb_cluster.cli.tsfile.index import BLOCK_BYTES_MAX, Chunk, TsFile
+from iotdb_cluster.cli.tsfile.lzo import unlzo
 from iotdb_cluster.cli.tsfile.statistics import Statistics, check_times, check_values, read_statistics
 from iotdb_cluster.common.columns import Column, Compressor, DataType, Encoding, Int64Array, spread
 from iotdb_cluster.rpc.decompression import inflate, unzstd
@@ -74,6 +75,7 @@ _DECOMPRESSORS: dict[int, Callable[[bytes, int], bytes]] = {
     Compressor.UNCOMPRESSED: lambda data, _: data,
     Compressor.SNAPPY: _unsnappy,
     Compressor.GZIP: inflate,
+    Compressor.LZO: unlzo,
     Compressor.LZ4: lz4.block.decompress,
     Compressor.ZSTD: unzstd,
     Compressor.LZMA2: _unxz,

@@ -96,6 +96,8 @@ class Reader:
             self._number, first = number, str(device.segments[0])
             if first in self.file.tables and first != "root" and not first.startswith("root."):
                 self._device = device.segments
+                while self._device[-1] is None:  # only the C++ and Python libraries store trailing null tags
+                    self._device = self._device[:-1]
             else:
                 self._device = ".".join(map(str, device.segments))
                 self._names = names_of(self._device)

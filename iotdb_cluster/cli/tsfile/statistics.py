@@ -60,16 +60,16 @@ def check_times(statistics: Statistics, times: Int64Array) -> None:
 
 def check_values(statistics: Statistics, values: Values, error: float = 0.0) -> None:
     """Compare the values of a page. `error` bounds what a lossy encoding may have changed in each of them."""
-    if statistics.first is None:
-        return
-    if isinstance(values, TextColumn):
-        matches = values[0] == statistics.first and values[-1] == statistics.last
-    elif values.dtype.kind == "f":
-        matches = _floats_match(statistics, values, error)
-    else:
-        matches = _integers_match(statistics, values)
-    if not matches:
+    if not values_match(statistics, values, error):
         raise _mismatch("values")
+
+
+def values_match(statistics: Statistics, values: Values, error: float = 0.0) -> bool:
+    if statistics.first is None:
+        return True
+    if isinstance(values, TextColumn):
+        return bool(values[0] == statistics.first and values[-1] == statistics.last)
+    return _floats_match(statistics, values, error) if values.dtype.kind == "f" else _integers_match(statistics, values)
 
 
 def _sum_matches(statistics: Statistics, values: Array, error: float) -> bool:
