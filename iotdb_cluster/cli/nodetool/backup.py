@@ -47,8 +47,11 @@ def restore(asker: Asker, directory: str) -> None:
     if "users" in result:  # older nodes do not report these
         counts = (f"{result[key]} {name}" for key, name in _RESTORED.items())
         lines.insert(0, f"restored {', '.join(counts)}")
-    if result.get("left_out"):
-        lines.append(f"skipped because they were created or deleted during the backup: {', '.join(result['left_out'])}")
+    if skipped := result.get("left_out"):
+        more = result.get("left_out_count", len(skipped)) - len(skipped)
+        names = ", ".join(skipped) + (f" and {more} more" if more else "")
+        lines.append(f"skipped because they were created or deleted during the backup: {names}")
+        lines.append("everything else written before the backup began is restored; send later writes again")
     asker.show(result, lines)
 
 

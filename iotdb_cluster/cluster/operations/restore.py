@@ -40,6 +40,8 @@ from iotdb_cluster.runtime.tasks import cancelled
 from iotdb_cluster.runtime.world import FileSystem, Pool, World, file_checksum, read_file
 from iotdb_cluster.schema import PathPattern, SchemaTree, SeriesSpec
 from iotdb_cluster.storage import UnitId, UnitReader, scan_devices
+from iotdb_cluster.tables.display import DisplayNames
+from iotdb_cluster.tables.layout import REMAINDER, ROW_MARKER
 
 STEP_MS = 60_000  # timeout of one command or insert
 SERIES_PER_STEP = 500  # keeps the event loop busy for some milliseconds
@@ -113,7 +115,9 @@ class Restore:
         finally:
             source.close()
         actual = await self._contents.digests()
-        unequal = sorted(path for path, digest in expected.items() if actual.get(path) != digest)
+        names = DisplayNames(source.meta.tables.all_tables())
+        skipped = await self._node.world.workers.run(_skipped_paths, points.left_out)
+        unequal = sorted(names.of(path) for path, digest in expected.items() if actual.get(path) != digest)
         unequal += await metadata.differences()
         if unequal:
             raise CorruptData(
@@ -127,8 +131,9 @@ class Restore:
             "series": series,
             "points": points.written,
             **metadata.counts(),
-            "equal": not points.left_out,
-            "left_out": sorted({f"{device}.{name}" for device, name, _ in points.left_out})[:LEFT_OUT_SHOWN_MAX],
+            "equal": True,  # a difference has raised above; skipped points are not part of the backup's content
+            "left_out": [names.of(path) for path in skipped[:LEFT_OUT_SHOWN_MAX]],
+            "left_out_count": len(skipped),
         }
 
     # --- the backup ---------------------------------------------------------------------------------------------------
@@ -212,6 +217,17 @@ class Restore:
                         raise error
                 job.done += len(specs)
         return total
+
+
+def _skipped_paths(columns: Collection[Column]) -> list[str]:
+    """Return the paths to report: the device of a table if all its rows were skipped, and otherwise the series."""
+    devices = {device for device, name, _ in columns if name == ROW_MARKER and is_table_path(device)}
+    series = {
+        f"{device}.{name}"
+        for device, name, _ in columns
+        if device not in devices and not (name == REMAINDER and is_table_path(device))
+    }
+    return sorted(devices | series)
 
 
 def _specs(tree: SchemaTree) -> Iterator[list[SeriesSpec]]:

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.cluster.maintenance import Contents
+from iotdb_cluster.cluster.operations.backup import Backup
 from iotdb_cluster.cluster.operations.restore_metadata import INCOMPLETE, MetadataRestore
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.meta import MetaState
@@ -123,6 +124,45 @@ def test_an_interrupted_restore_holds_expiry_and_queries_and_resumes(
         trial.until(lambda: progress(trial.state()) > progress(source))
         trial.until(lambda: "root.a.aged" not in stored_devices(trial))
         assert trial.run(client(trial).points("root.a.keep.v")) == {time: time + 0.5 for time in range(POINTS)}
+
+
+def test_devices_that_arrive_during_a_backup_do_not_fail_the_comparison(monkeypatch: pytest.MonkeyPatch) -> None:
+    weeks = [week * 604_800_000 for week in range(8)]  # spreads each device over the groups
+    tables = [f"plant.t{number}" for number in range(4)]  # some have their schema in a group that is copied early
+
+    def inserts(site: str) -> list[str]:
+        rows = ", ".join(f"({time}, '{site}', 1.5)" for time in weeks)
+        return [f"INSERT INTO {table} VALUES {rows}" for table in tables]
+
+    copy_group, copied, resumed = Backup._copy_group, [], asyncio.Event()
+
+    async def copy_and_pause(*arguments: Any) -> Any:
+        copied.append(await copy_group(*arguments))
+        if len(copied) == 2:
+            await resumed.wait()
+        return copied[-1]
+
+    monkeypatch.setattr(Backup, "_copy_group", copy_and_pause)
+    with Trial(1, nodes=3, **SETTINGS) as trial:
+        definitions = [f"CREATE TABLE {table} (site TAG, flow DOUBLE)" for table in tables]
+        execute(trial, "SET SQL_DIALECT = TABLE", "CREATE DATABASE plant", *definitions, *inserts("early"))
+        trial.ask(1, "backup", directory="/backup")
+        trial.until(lambda: len(copied) == 2)
+        execute(trial, "SET SQL_DIALECT = TABLE", *inserts("late"))
+        resumed.set()
+        while not trial.ask(1, "job")["ended"]:
+            trial.simulation.run_until(200)
+        files = dict(files_below(trial.disk(1), "/backup"))
+    with target_with(files) as trial:
+        result = run_job(trial, "restore")["result"]
+        assert result["equal"]
+        assert result["left_out_count"] == len(result["left_out"]) > 0
+        assert set(result["left_out"]) <= {f"{table} (site='late')" for table in tables}
+        session = client(trial)
+        trial.run(session.execute("SET SQL_DIALECT = TABLE"))
+        for table in tables:
+            rows = trial.run(session.select(f"SELECT flow FROM {table} WHERE site = 'early'"))
+            assert [row["flow"] for row in rows] == [1.5] * len(weeks)
 
 
 def test_missing_metadata_fails_the_verification(backup: Files, monkeypatch: pytest.MonkeyPatch) -> None:
