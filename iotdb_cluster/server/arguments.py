@@ -16,7 +16,7 @@ from iotdb_cluster.server.memory import default_memtable_mb
 USAGE = """usage: {name} [-s | -a [--replace NODE]] [printgc] [-c CONF_DIR] [-home DIR]
            [-cluster_rpc_ip HOST] [-internal_meta_port N] [-internal_data_port N] [-cluster_rpc_port N]
            [-seed_nodes LIST] [-default_replica_num N] [-nodetool_port N] [-web_port N] [--accept-loss]
-           [--processes N|auto]
+           [--processes N|auto] [--idle-if-refused]
        {name} -r IP META_PORT | host=NAME [-c CONF_DIR] [-seed_nodes LIST]
 
 Run one node in the foreground, or several with --processes, until Ctrl-C or SIGTERM.
@@ -27,6 +27,7 @@ Run one node in the foreground, or several with --processes, until Ctrl-C or SIG
   -a                 join a running cluster through the seed nodes
   --replace NODE     join as the replacement of the dead member with this identifier
   --accept-loss      start without the corrupt part of the log, or join without the data that only NODE had
+  --idle-if-refused  if the cluster has removed or refused the node, wait for SIGTERM before exiting with code 3
   -r IP META_PORT    remove a member, or with host=NAME a whole machine, as {remove} does
   -NAME VALUE        any other option overrides the property file key of that name
   -s, -sc, printgc   accepted and ignored"""
@@ -54,6 +55,7 @@ class Arguments:
     overrides: dict[str, str] = field(default_factory=dict)
     print_gc: bool = False
     accept_loss: bool = False
+    idle_if_refused: bool = False
     joins: bool = False
     replaces: int = 0
 
@@ -82,6 +84,8 @@ def parse_arguments(words: Sequence[str]) -> Arguments:
             found.print_gc = True
         elif word == "--accept-loss":
             found.accept_loss = True
+        elif word == "--idle-if-refused":
+            found.idle_if_refused = True
         elif word in ("-s", "-sc"):
             continue
         elif word == "-a":

@@ -14,8 +14,9 @@ import iotdb_cluster
 from iotdb_cluster.cluster.config import Loaded
 from iotdb_cluster.cluster.log.room import give_up_room
 from iotdb_cluster.runtime.world import RealFileSystem
+from iotdb_cluster.server import stop_signals
 from iotdb_cluster.server.arguments import Arguments
-from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DATA_UNUSABLE
+from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DATA_UNUSABLE, REFUSED
 from iotdb_cluster.server.homes import log_directory, pid_path, running_node, take_pid_file
 from iotdb_cluster.server.logs import start_logging
 
@@ -59,6 +60,9 @@ def run_in_home(arguments: Arguments, loaded: Loaded, run: Callable[[], int], pr
         _raise_limits()
     with pid_file:
         code = run()
+        if code == REFUSED and arguments.idle_if_refused and not process:
+            logger.warning("a restart cannot help; idling with all ports closed until stopped (--idle-if-refused)")
+            stop_signals.wait()
         pid_path(home, process).unlink(missing_ok=True)
     return code
 

@@ -11,6 +11,7 @@ from pathlib import Path
 STOPS = (signal.SIGINT, signal.SIGTERM)
 COMMAND_CHARS_MAX = 120
 _KERNEL = 0x80  # si_code of a signal that no process sent: Ctrl-C
+_received = threading.Event()
 
 
 def block() -> None:
@@ -20,7 +21,18 @@ def block() -> None:
 
 def watch(tell: Callable[[str], None]) -> None:
     """Call `tell`, on a thread, with the sender of the first one."""
-    threading.Thread(target=lambda: tell(_sender(signal.sigwaitinfo(STOPS))), name="signals", daemon=True).start()
+
+    def run() -> None:
+        info = signal.sigwaitinfo(STOPS)
+        _received.set()
+        tell(_sender(info))
+
+    threading.Thread(target=run, name="signals", daemon=True).start()
+
+
+def wait() -> None:
+    """Return when `watch` has received a signal."""
+    _received.wait()
 
 
 def _sender(info: signal.struct_siginfo) -> str:

@@ -15,6 +15,7 @@ from typing import Any
 import influxdb
 import paho.mqtt.publish
 import pytest
+import requests
 from iotdb.Session import Session
 from iotdb.utils.IoTDBConstants import TSDataType
 from prometheus_client.parser import text_string_to_metric_families
@@ -237,3 +238,34 @@ def test_three_machines_form_a_cluster_from_one_seed_list(machines: list[Machine
     assert machines[1].read() == list(range(30))
     os.killpg(machines[0].started[-1].pid, signal.SIGINT)  # as Ctrl-C does
     assert machines[0].started[-1].wait(WAIT_S) == 0
+
+
+def test_a_hung_process_fails_readiness_and_is_restarted(machines: list[Machine]) -> None:
+    machine = machines[0]
+    machine.configure(seed_nodes=machine.seed, default_replica_num=1, process_hang_timeout_ms=4_000)
+    machine.start("--processes", "2")
+    machine.wait_until_serving()
+    machine.write(range(10))
+
+    def status(path: str) -> int:
+        return requests.get(f"http://{machine.host}:{machine.web_port + 1}{path}", timeout=WAIT_S).status_code
+
+    healthy, hung = running_node(machine.home, 1), running_node(machine.home, 2)
+    os.kill(hung, signal.SIGSTOP)
+    assert [status(path) for path in ("/ready", "/health", "/ping")] == [503, 200, 200]
+    machine.wait_for("process 2 has not responded")
+    until(lambda: status("/ready") == 200, machine.log)
+    assert (running_node(machine.home, 1), is_alive(hung)) == (healthy, False)
+    assert machine.read() == list(range(10))
+
+
+def test_a_refused_node_can_idle_instead_of_exiting(machines: list[Machine]) -> None:
+    machine = machines[0]
+    machine.configure(seed_nodes=machine.seed, default_replica_num=3)
+    node = machine.start("--idle-if-refused")
+    machine.wait_for("idling with all ports closed")
+    with pytest.raises(ConnectionRefusedError):
+        socket.create_connection((machine.host, machine.web_port))
+    assert running_node(machine.home) == node.pid
+    node.terminate()
+    assert node.wait(WAIT_S) == 3

@@ -47,6 +47,7 @@ def reachable_ports(settings: Settings) -> set[int]:
         settings.address.client_port: settings.client_listen_host,
         settings.web_port: settings.web_listen_host,
         settings.mqtt_port: settings.mqtt_listen_host,
+        settings.influx_port: settings.influx_listen_host,
     }
     return {port for port, host in listeners.items() if host in ("", "0.0.0.0")}
 
@@ -64,7 +65,7 @@ def test_the_image_installs_the_lock_file_which_has_every_dependency() -> None:
 
 def test_the_exposed_ports_of_the_image_are_reachable(tmp_path: Path) -> None:
     settings = container_settings(json.loads(instructions("CMD")[0]), tmp_path)
-    assert reachable_ports(settings) == {55_560, 18_080, 1883}
+    assert reachable_ports(settings) == {55_560, 18_080, 1883, 8086}
     assert reachable_ports(settings) <= set(map(int, instructions("EXPOSE")[0].split()))
     assert settings.web_plain_passwords  # a browser on the host does not come from the container's loopback
 
@@ -93,3 +94,11 @@ def test_the_service_can_write_a_backup_that_outlives_it(target: str) -> None:
 @pytest.mark.parametrize("command", COMMANDS)
 def test_every_command_is_documented(command: str) -> None:
     assert f"`iotdb {command}`" in (ROOT / "docs/tools.md").read_text().partition("\n## ")[0]
+
+
+def test_failures_are_retried_without_limit_but_a_removed_node_is_not_restarted() -> None:
+    unit = (ROOT / "deploy/iotdb.service").read_text().splitlines()
+    assert {"StartLimitIntervalSec=0", "Restart=on-failure", "RestartPreventExitStatus=3"} <= set(unit)
+    for service in SERVICES.values():
+        assert service["restart"] == "unless-stopped"
+        assert parse_arguments([str(word) for word in service["command"][1:]]).idle_if_refused

@@ -24,6 +24,8 @@ from iotdb_cluster.server.processes.protocol import (
     Assignment,
     Listening,
     Message,
+    Ping,
+    decode,
     encode,
 )
 
@@ -49,12 +51,20 @@ class Link:
             self._control.sendall(encode(message))
 
     def watch(self, stop: Callable[[str], None], reload: Callable[[], None]) -> None:
-        """Call `reload` on request, and `stop` when the supervisor dies; both on a thread."""
+        """Call `reload` on request, and `stop` when the supervisor dies; both on a thread.
+
+        The running loop returns the supervisor's pings.
+        """
+        loop = asyncio.get_running_loop()
 
         def run() -> None:
             with suppress(ConnectionError), self._control.makefile("rb") as lines:
-                for _ in lines:  # the supervisor sends only `Reload`
-                    reload()
+                for line in lines:
+                    if isinstance(decode(line), Ping):
+                        with suppress(RuntimeError):  # the loop is closed: the process is about to exit
+                            loop.call_soon_threadsafe(self.send, Ping())
+                    else:
+                        reload()
             stop("the supervisor has died")
             time.sleep(STOP_S_MAX)
             os._exit(UNREACHABLE)  # nothing else would end a process whose event loop hangs

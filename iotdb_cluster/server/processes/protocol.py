@@ -62,7 +62,11 @@ class Reload(msgspec.Struct, tag=True):
     """A process has executed LOAD CONFIGURATION; the supervisor relays this to the others."""
 
 
-Message: TypeAlias = Listening | Serving | Reload
+class Ping(msgspec.Struct, tag=True):
+    """Sent by the supervisor, and returned by the process's event loop."""
+
+
+Message: TypeAlias = Listening | Serving | Reload | Ping
 _DECODER: msgspec.json.Decoder[Message] = msgspec.json.Decoder(Message)
 
 

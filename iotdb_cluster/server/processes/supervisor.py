@@ -27,12 +27,14 @@ from iotdb_cluster.server.processes.protocol import (
     Assignment,
     Listening,
     Message,
+    Ping,
     Serving,
     decode,
     encode,
 )
 from iotdb_cluster.server.processes.restarts import Exit, next_delay_s, should_restart
 from iotdb_cluster.server.processes.shared_port import SharedPort
+from iotdb_cluster.server.processes.watchdog import CHECK_INTERVAL_MS, ProcessActivity, Watchdog
 
 logger = logging.getLogger("iotdb_cluster.supervisor")
 
@@ -193,19 +195,37 @@ class Supervisor:
         logger.info("started process %d with pid %d", number, child.pid)
         if self._stop_code is not None:
             self._signal_all(signal.SIGTERM)
+        watchdog = Watchdog(self._machine.hang_timeout_ms)
+        watching = asyncio.create_task(self._kill_if_hung(number, child.pid, watchdog))
         with suppress(ConnectionError):
             while (line := await reader.readline()).endswith(b"\n"):
-                self._receive(number, decode(line))
+                if isinstance(message := decode(line), Ping):
+                    watchdog.responded()
+                else:
+                    self._receive(number, message)
         served = self._serving.pop(number, None) is not None
         del self._controls[number]
         for port in self._ports:
             self._set_listening(number, Listening(port, False))
         writer.close()
         code = await child.wait()
+        watching.cancel()
         del self._children[number]
         seconds, is_new = time.monotonic() - began, not self._inventory.has_identifier(number)
         timed_out = is_new and number != self._pioneer and 1000 * seconds >= self._machine.start_timeout_ms
         return Exit(code, seconds, served, assignment.joins and timed_out, is_new and not self._has_served)
+
+    async def _kill_if_hung(self, number: int, pid: int, watchdog: Watchdog) -> None:
+        activity = ProcessActivity(pid)
+        while self._machine.hang_timeout_ms and self._stop_code is None:
+            if not watchdog.silent_ms and number in self._controls:  # one ping at a time cannot fill the socket
+                self._controls[number].write(encode(Ping()))
+            if watchdog.is_hung(is_working=activity.is_working(), is_serving=number in self._serving):
+                logger.error("process %d has not responded for %d s; killing it", number, watchdog.silent_ms // 1000)
+                with suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGKILL)
+                return
+            await asyncio.sleep(CHECK_INTERVAL_MS / 1000)
 
     async def _spawn(self, assignment: Assignment, control: int) -> asyncio.subprocess.Process:
         channels = {port: shared.channel_of(assignment.number) for port, shared in self._ports.items()}
