@@ -62,12 +62,12 @@ class VerifiedPasswords:
         self._key = key
         self._known = Cache[bytes, bool]("verified_passwords", entries_max=VERIFIED_PASSWORDS_MAX)
 
-    def _mark(self, password: str, hashed: str) -> bytes:
+    def fingerprint(self, password: str, hashed: str) -> bytes:
         return hmac.digest(self._key, f"{hashed} {password}".encode("utf-8", "surrogatepass"), "sha256")
 
     def knows(self, password: str, hashed: str) -> bool:
         """Whether it was verified before."""
-        return len(password) <= PASSWORD_CHARS_MAX and bool(self._known.get(self._mark(password, hashed)))
+        return len(password) <= PASSWORD_CHARS_MAX and bool(self._known.get(self.fingerprint(password, hashed)))
 
     def verify(self, password: str, hashed: str) -> bool:
         """As `verify_password`."""
@@ -75,7 +75,7 @@ class VerifiedPasswords:
             return True
         if not verify_password(password, hashed):
             return False
-        self._known.put(self._mark(password, hashed), True)
+        self._known.put(self.fingerprint(password, hashed), True)
         return True
 
 

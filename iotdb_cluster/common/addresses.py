@@ -36,3 +36,15 @@ def read_place(text: str) -> tuple[str, tuple[int, ...]]:
         )
         raise ValueError(f"{hint}expected a host and ports from 1 to 65535")
     return host, tuple(map(int, ports))
+
+
+def client_host(address: str) -> str:
+    """Return what identifies the client at "host:port": an IPv4 address, or the /64 network of an IPv6 address."""
+    host = address.rpartition(":")[0].strip("[]")
+    if ":" not in host:
+        return host
+    try:
+        parsed = ipaddress.IPv6Address(host.partition("%")[0])
+    except ValueError:
+        return host
+    return str(parsed.ipv4_mapped or ipaddress.IPv6Network((parsed, 64), strict=False))

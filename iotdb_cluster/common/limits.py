@@ -47,7 +47,7 @@ COLUMN_DECODER_BYTES_MAX = 4 * MIB  # memory of a decoder of packed tablets that
 EXPANDED_TABLET_BYTES = 64 * MIB  # a compressed tablet may expand to this size, ...
 EXPANDED_TABLET_RATIO = 8  # ... or to so many times its own
 LARGE_TABLET_BYTES = 8 * MIB  # compressed tablets that expand to more are decoded one at a time
-RECEIVE_BYTES_MAX = 1 * GIB  # all incomplete frames of a node's clients together; over it the one that grows is ended
+RECEIVE_BYTES_MAX = 1 * GIB  # all incomplete frames on one port
 SESSIONS_PER_CONNECTION_MAX = 100  # stock clients open one
 PIPELINED_CALLS_MAX = 64  # whole frames of one client that wait for the one before them
 TLS_HANDSHAKE_MS_MAX = 10_000  # from the connection to the end of the handshake; then it is ended
@@ -75,10 +75,10 @@ CHECKUP_SYNCS_MAX = 50  # blocks that a checkup writes and syncs, one after anot
 CHECKUP_SYNC_MS_MAX = 1_000  # ... and no longer than this
 
 # --- web port ---------------------------------------------------------------------------------------------------------
-WEB_CONNECTIONS_MAX = 1_000  # further ones are ended at once
+WEB_CONNECTIONS_MAX = 1_000  # default of web_max_connections
 WEB_IDLE_MS_MAX = 30_000  # a connection on which no whole request arrives for so long is ended
 WEB_FIGURES_MS_MAX = 5_000  # a node that does not tell its figures within is not up
-WEB_CALLS_MAX = 32  # whose bodies are read, or that are carried out, at a time; others wait
+WEB_CALLS_MAX = 32  # default of web_max_requests
 WEB_BODY_BYTES_MAX = 32 * MIB  # before and after decompression
 WEB_SMALL_BODY_BYTES = 1 * MIB  # larger bodies are decoded, and larger results encoded, one at a time
 WEB_LARGE_BODIES_MAX = 4  # in memory at a time; others wait
@@ -90,7 +90,7 @@ WEB_ANSWER_MS_MAX = 300_000  # a client that has not taken its answer by then is
 WEB_ROWS_DEFAULT = 10_000  # the original's rest_query_default_row_size_limit; a call may name another number
 
 # --- MQTT port --------------------------------------------------------------------------------------------------------
-MQTT_CONNECTIONS_MAX = 1_000  # further ones are ended at once
+MQTT_CONNECTIONS_MAX = 1_000  # default of mqtt_max_connections
 MQTT_CONNECT_MS_MAX = 10_000  # from the connection to the end of its first packet
 MQTT_MESSAGES_OPEN_MAX = 100  # of one connection that are not stored yet; then no more are read from it
 MQTT_ROWS_TOGETHER = 200  # of one call: the node's loop is held no longer

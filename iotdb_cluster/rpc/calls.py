@@ -22,6 +22,7 @@ from iotdb_cluster.rpc.handler import (
     TemplateRequest,
 )
 from iotdb_cluster.rpc.idl import client
+from iotdb_cluster.rpc.port_limits import RESERVED_CONNECTIONS
 from iotdb_cluster.rpc.replies import EXECUTED, NOT_LOGGED_IN, never_400, status
 from iotdb_cluster.runtime.world import Workers
 
@@ -38,6 +39,11 @@ class Limits:
     connections_max: int
     frame_bytes_max: int
     tls_only: bool = False
+
+    @property
+    def reserved_connections(self) -> int:
+        """Connections beyond the limit, for logins in progress. The administrator may keep half of them."""
+        return min(self.connections_max // 4, RESERVED_CONNECTIONS)
 
 
 class Caller(Protocol):
@@ -63,6 +69,12 @@ class Caller(Protocol):
     def dialect(self, request: Any) -> Dialect:
         """Of the client that sent the request."""
         ...
+
+    def add_login(self, session: Session) -> None:
+        """Raises CallerError if the port is full."""
+        ...
+
+    def remove_login(self, session: Session) -> None: ...
 
     def now_ms(self) -> int: ...
 
@@ -167,13 +179,13 @@ async def _opened(caller: Caller, req: Any) -> Session:
     if model == "table":
         session.tables, session.dialect, session.sent_version = True, CURRENT_DIALECT, True
     session.require_open()
-    caller.logins[session.id] = Login(session)
+    caller.add_login(session)
     return session
 
 
 async def close_session(caller: Caller, req: Any) -> Any:
     login = login_of(caller, req.sessionId)
-    del caller.logins[login.session.id]
+    caller.remove_login(login.session)
     await login.close()
     return status(Status.SUCCESS)
 

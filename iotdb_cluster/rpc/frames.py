@@ -69,6 +69,11 @@ class Frames(asyncio.Protocol):
     def violated(self, reason: str) -> None:
         """The other side has violated the protocol; the connection is being closed."""
 
+    def partial_changed(self) -> None:
+        """An incomplete frame has grown or was completed."""
+        if self._partial and self._budget.used > self._budget.bytes_max:
+            self.end(f"the incomplete frames of all connections exceed {self._budget.bytes_max} bytes")
+
     # called by subclasses
 
     def send(self, *parts: bytes | bytearray | memoryview) -> None:
@@ -154,6 +159,7 @@ class Frames(asyncio.Protocol):
             if at == len(data) or self.closed:
                 return
         self._take_rest(data, at)
+        self.partial_changed()
 
     def _take_complete(self, data: bytes) -> int:
         """Pass on the complete frames at the start of the data; the offset after them."""
@@ -192,8 +198,6 @@ class Frames(asyncio.Protocol):
                 if not self.closed and at < len(data):
                     data = data[at:]
                     at = self._take_complete(data)
-            elif self._budget.used > self._budget.bytes_max:
-                self.end(f"the incomplete frames of all connections exceed {self._budget.bytes_max} bytes")
 
     def _too_long(self, length: int) -> None:
         signed = length - (1 << 32) if length >= 1 << 31 else length

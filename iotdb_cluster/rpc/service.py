@@ -8,6 +8,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
+from iotdb_cluster.common.addresses import client_host
 from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status
 from iotdb_cluster.common.limits import (
     ANSWER_BYTES_MAX,
@@ -20,6 +21,7 @@ from iotdb_cluster.common.limits import (
     FRAME_INLINE_BYTES_MAX,
     MIB,
     PIPELINED_CALLS_MAX,
+    RECEIVE_BYTES_MAX,
 )
 from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.rpc.accounts import SessionEnded
@@ -32,6 +34,7 @@ from iotdb_cluster.rpc.idl import client
 from iotdb_cluster.rpc.insert_calls import write
 from iotdb_cluster.rpc.inserts import HOT_CALLS, InsertDecoder
 from iotdb_cluster.rpc.methods import IGNORED, METHODS, NOT_SUPPORTED, WITHOUT_STATUS, Method, refused
+from iotdb_cluster.rpc.port_limits import LimitLog, SessionLimit, TransferBuffers
 from iotdb_cluster.rpc.replies import (
     INTERNAL_ERROR,
     NOT_LOGGED_IN,
@@ -48,13 +51,15 @@ from iotdb_cluster.rpc.tallies import PublishedMessages, Tallies, Tally
 from iotdb_cluster.rpc.values import Insert
 from iotdb_cluster.rpc.wire import Buffer, Malformed, Message, MessageKind, Wire, guarded, wire_of
 from iotdb_cluster.rpc.zones import canonical_zone, is_offset
-from iotdb_cluster.runtime.tasks import cancelled
+from iotdb_cluster.runtime.tasks import cancelled, completes
 from iotdb_cluster.runtime.tls import Tls, is_encrypted
 from iotdb_cluster.runtime.world import Pool, Server, World
 
 _log = logging.getLogger(__name__)
 T = TypeVar("T")
 CANCEL_BYTES_MAX = 256  # a cancelOperation is never longer
+REPLACEABLE_IDLE_S = 300  # a full port gives the place of such a connection to a new one
+DRAIN_POLL_MS = 1_000
 
 
 class _Connection(Frames):
@@ -105,11 +110,25 @@ class _Connection(Frames):
     def sessions(self) -> list[Session]:
         return self._service.sessions()
 
+    def add_login(self, session: Session) -> None:
+        limit = self.limits.connections_max
+        reserve = self.limits.reserved_connections // 2 if session.account.is_administrator else 0
+        owner = f"{session.user} at {client_host(self.address)}"
+        if not self._service.session_limit.log_in(self, owner, limit + reserve):
+            text = f"the node has reached max_concurrent_client_num ({limit}): close unused sessions or try again later"
+            raise CallerError(Status.NO_CONNECTION, text)
+        self._ended_dialects.clear()
+        self.logins[session.id] = Login(session)
+
+    def remove_login(self, session: Session) -> None:
+        del self.logins[session.id]
+        if not self.logins:
+            self._service.session_limit.log_out(self, client_host(self.address))
+
     def now_ms(self) -> int:
         return self._service.world.clock.wall_ms()
 
     def next_session_id(self) -> int:
-        self._ended_dialects.clear()
         return self._service.next_id("session")
 
     def next_statement_id(self) -> int:
@@ -139,7 +158,19 @@ class _Connection(Frames):
     def violated(self, reason: str) -> None:
         _log.info("closing the connection of client %s: %s", self.address, reason)
 
+    def evict(self) -> None:
+        self.closed = True
+        self.transport.abort()
+
+    def partial_changed(self) -> None:
+        self._report_buffers()
+
+    def _report_buffers(self) -> None:
+        unsent = self.transport.get_write_buffer_size() if self.stalled else 0
+        self._service.buffers.update(self, 0 if self.closed else len(self._partial) + unsent, self.address)
+
     def frame_received(self, frame: Buffer) -> None:
+        self._service.session_limit.logged_in.touch(self)
         if self._query_id and len(frame) <= CANCEL_BYTES_MAX:
             self._cancel_by(frame)
         self._waiting.append(frame)
@@ -150,6 +181,7 @@ class _Connection(Frames):
 
     def ended(self, error: Exception | None) -> None:  # noqa: ARG002 - the reason does not matter
         self._waiting.clear()
+        self._report_buffers()
         self._wake()
         if self._task is not None and self._in_query:
             self._task.cancel()  # its answer is no longer needed; writes are completed
@@ -174,7 +206,7 @@ class _Connection(Frames):
 
     def end_dropped_sessions(self) -> None:
         for login in [login for login in self.logins.values() if login.session.has_ended]:
-            del self.logins[login.session.id]
+            self.remove_login(login.session)
             self._ended_logins.append(login)
             self._ended_dialects[login.session.id] = login.session.dialect
             self.refusal = SessionEnded(f"user {login.session.user} was dropped")
@@ -229,7 +261,10 @@ class _Connection(Frames):
     async def _drain(self) -> None:
         try:
             async with asyncio.timeout(CLIENT_STALL_MS_MAX / 1000):
-                await self.drained()
+                while self.stalled:
+                    self._report_buffers()
+                    await completes(self.drained(), DRAIN_POLL_MS)
+                self._report_buffers()
         except TimeoutError:
             self.end(f"the client has not read its responses for {CLIENT_STALL_MS_MAX} ms")
 
@@ -265,6 +300,7 @@ class ClientService:
         frame_bytes_max: int = FRAME_BYTES_MAX,
         first_query_id: int = 0,
         on_failure: Callable[[Session, str, CallerError], None] = lambda *_: None,
+        buffer_bytes: int = RECEIVE_BYTES_MAX,
     ) -> None:
         """`on_failure` is told of calls that fail for their caller's sake: session, method, error."""
         self.limits = Limits(connections_max, frame_bytes_max)
@@ -272,6 +308,9 @@ class ClientService:
         self.world = world
         self.handler = handler
         self.budget = ReceiveBudget()
+        log = LimitLog("client")
+        self.session_limit = SessionLimit(log, "max_concurrent_client_num", REPLACEABLE_IDLE_S)
+        self.buffers = TransferBuffers(log, buffer_bytes, max(RECEIVE_BYTES_MAX, buffer_bytes))
         self.tallies = Tallies((*HOT_CALLS, *METHODS))
         self.published = PublishedMessages()
         self._past_traffic = (0, 0)  # of connections that have ended
@@ -334,15 +373,17 @@ class ClientService:
 
     def admit(self, connection: _Connection) -> str:
         """Why it is refused; empty where it is not."""
-        if len(self._connections) >= self.limits.connections_max:
-            return f"the limit of {self.limits.connections_max} client connections is reached"
         if self.world.network.crowded(connection.transport):
             return "the process is close to its open file limit: raise it (ulimit -n)"
+        capacity = self.limits.connections_max + self.limits.reserved_connections
+        if not self.session_limit.connect(connection, client_host(connection.address), capacity):
+            return f"the limit of {self.limits.connections_max} client connections is reached"
         self._connections[connection] = None
         return ""
 
     async def gone(self, connection: _Connection) -> None:
         """Close the sessions of a connection that has ended."""
+        self.session_limit.disconnect(connection)
         if connection in self._connections:
             del self._connections[connection]
             received, sent = self._past_traffic

@@ -204,9 +204,8 @@ def _open_ports(
         return
     from iotdb_cluster.server.mqtt.listener import start_mqtt
 
-    place = (settings.mqtt_listen_host, settings.mqtt_port)
     try:
-        yield start_mqtt(network, place, settings.mqtt_message_bytes_max, node, tls)
+        yield start_mqtt(network, settings, node, tls)
     except OSError as error:
         logger.warning("MQTT port %d: %s; the node runs without it", settings.mqtt_port, error)
 

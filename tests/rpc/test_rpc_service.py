@@ -657,6 +657,18 @@ async def test_too_many_connections(served: Any) -> None:
     assert (await first.call("executeStatement", query(first, "DROP"))).status.code == 200
 
 
+async def test_a_stalled_frame_gives_way_to_an_arriving_one(served: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("iotdb_cluster.rpc.port_limits.STALL_S", 0)
+    buffers = served.service.buffers
+    buffers.soft_bytes = limits.MIB
+    stalled, active = await served.connect(), await served.connect()
+    stalled.writer.write((2 * limits.MIB).to_bytes(4) + bytes(limits.MIB))
+    await served.settle(lambda: buffers.used_bytes == limits.MIB)
+    assert (await active.call("executeStatement", query(active, "DROP " + "x" * 2 * limits.MIB))).status.code == 200
+    assert await stalled.gone()
+    assert buffers.used_bytes == 0
+
+
 async def test_clients_are_refused_before_files_are(served: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     first = await served.connect()
     monkeypatch.setattr(resource, "getrlimit", lambda _: (first.writer.get_extra_info("socket").fileno(),) * 2)

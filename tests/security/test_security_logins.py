@@ -13,7 +13,8 @@ from iotdb.Session import Session
 from iotdb_cluster.auth import hash_password
 from iotdb_cluster.cluster.coordinator.access import logins
 from iotdb_cluster.cluster.coordinator.access.audit import Audit
-from iotdb_cluster.cluster.coordinator.access.logins import Logins, place_of
+from iotdb_cluster.cluster.coordinator.access.logins import Logins
+from iotdb_cluster.common.addresses import client_host
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.rpc.checker import decode, encode
 from iotdb_cluster.rpc.idl import client
@@ -119,6 +120,16 @@ async def test_nobody_waits_for_ever_behind_guesses(checked: Logins, monkeypatch
     await checked.check("root", "right", "10.0.0.1:3")
 
 
+async def test_clients_with_an_outdated_password_do_not_lock_out_their_address(checked: Logins) -> None:
+    outdated = [asyncio.create_task(checked.check("root", "old", "10.0.0.1:1")) for _ in range(200)]
+    await asyncio.sleep(0)
+    assert (await checked.check("root", "right", "10.0.0.1:2")).is_administrator
+    for login in outdated:
+        login.cancel()
+    await asyncio.gather(*outdated, return_exceptions=True)
+    assert checked.accepted == 1
+
+
 async def test_what_is_remembered_of_failures_has_a_limit(checked: Logins, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(logins, "FAILED_LOGINS_TRACKED_MAX", 10)
     await checked.check("root", "right", "10.0.0.1:5000")
@@ -147,4 +158,4 @@ async def test_what_is_remembered_of_failures_has_a_limit(checked: Logins, monke
     ],
 )
 def test_a_place_is_what_one_owner_has(address: str, place: str) -> None:
-    assert place_of(address) == place
+    assert client_host(address) == place

@@ -33,6 +33,7 @@ class ClientPort:
             settings.frame_bytes_max,
             first_query_id(node.id),
             audit.denied,
+            settings.client_buffer_bytes,
         )
 
     def reconfigure(self) -> None:

@@ -10,11 +10,10 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import asynccontextmanager
-from typing import Any, Protocol, TypeVar
-from weakref import WeakKeyDictionary
+from contextlib import AbstractAsyncContextManager
+from typing import Any, Protocol, TypeVar, cast
 
 from aiohttp import web
 
@@ -24,28 +23,26 @@ from iotdb_cluster.cluster.operations.metrics import Metric, not_serving
 from iotdb_cluster.common.addresses import place_text
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import (
-    WEB_ANSWER_MS_MAX,
-    WEB_BODY_MS_MAX,
-    WEB_CALLS_MAX,
-    WEB_CONNECTIONS_MAX,
     WEB_FIGURES_MS_MAX,
     WEB_IDLE_MS_MAX,
     WEB_SMALL_BODY_BYTES,
 )
 from iotdb_cluster.rpc.accounts import SessionEnded
 from iotdb_cluster.rpc.handler import Session
-from iotdb_cluster.runtime.tasks import shielded
+from iotdb_cluster.rpc.port_limits import LimitLog
 from iotdb_cluster.runtime.tls import Tls, is_encrypted
 from iotdb_cluster.runtime.world import Network
+from iotdb_cluster.server.http.admission import Admission, Workload, workload_of_route
+from iotdb_cluster.server.http.connections import HttpConnection, HttpConnections
 from iotdb_cluster.server.http.console_routes import Watched, add_console
 from iotdb_cluster.server.http.influx_routes import add_influx_api, add_influx_probes
 from iotdb_cluster.server.http.machine_metrics import MachineMetrics
 from iotdb_cluster.server.http.metrics import MetricsPage
 from iotdb_cluster.server.http.readiness import ReadinessProbe
-from iotdb_cluster.server.http.request_bodies import BodyReader
 from iotdb_cluster.server.http.rest import CALLS, LOGINS, PING, SUCCESS, Call, Clients, Refused, failure, login
+from iotdb_cluster.server.http.transfers import TransferBudget
 from iotdb_cluster.server.local_zone import machine_zone
-from iotdb_cluster.server.port_threads import STOP_S_MAX, NodeLoop, PortThread
+from iotdb_cluster.server.port_threads import STOP_S_MAX, NodeLoop, PortThread, uninterrupted
 
 logger = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -85,12 +82,14 @@ class _Site:
         self._node_loop = node_loop
         self._metrics = MetricsPage()
         self._zone = machine_zone()
-        self._places = asyncio.Semaphore(WEB_CALLS_MAX)
-        self._bodies = BodyReader(WEB_BODY_MS_MAX)
+        log = LimitLog("Influx" if is_influx else "web")
+        self.connections = HttpConnections(node.settings.web_connections_max, log)
+        self._admission = Admission(node.settings, self.connections, log)
+        self._responses = TransferBudget(node.settings.client_buffer_bytes, log)
         self._large_json = ThreadPoolExecutor(1, "web-json")  # large JSON takes many times its size while converted
-        self._sessions: WeakKeyDictionary[Any, tuple[str, Session]] = WeakKeyDictionary()  # by connection
         self.application = web.Application(middlewares=[_plainly])
         self.application.on_response_prepare.append(_without_versions)
+        self.application.on_response_prepare.append(self.connections.limit_keep_alive)
         router = self.application.router
         router.add_get("/ready", ReadinessProbe(lambda: node_loop.run(node.unready_reason())).respond)
         add_influx_api(router, self)
@@ -143,31 +142,26 @@ class _Site:
         return found
 
     async def session(self, request: web.Request, authorization: str | None) -> Session:
-        """As at the client port a login holds for its connection."""
-        if request.transport is None:
-            raise ConnectionResetError
-        peer = request.transport.get_extra_info("peername")
-        host, port = peer[:2] if isinstance(peer, tuple) else ("", 0)
+        """Log in, or reuse the connection's last login if it had the same credentials and they are still valid."""
+        connection = self.connections.of(request)
+        host, port = connection.peer
         if is_loopback(host) and _is_page_of_a_site(request):
             text = "open the console as http://127.0.0.1 with this port; a proxy must send that as Host"
             raise Refused(403, Status.NOT_LOGIN, text)
-        known = self._sessions.get(request.transport)
-        if known is not None and known[0] == authorization and not known[1].has_ended:
-            return known[1]
-        if not (is_loopback(host) or self._node.settings.web_plain_passwords or is_encrypted(request.transport)):
+        if connection.session and connection.authorization == authorization and not connection.session.has_ended:
+            return connection.session
+        if not (is_loopback(host) or self._node.settings.web_plain_passwords or is_encrypted(connection.transport)):
             text = (
                 "this port accepts passwords from other machines only over TLS: use https (or set web_plain_passwords)"
             )
             raise Refused(403, Status.NOT_LOGIN, text)
         session = await self._node_loop.run(login(self.clients(), authorization, place_text(host, port), self._zone))
-        self._sessions[request.transport] = (authorization or "", session)
+        connection.authorization, connection.session = authorization, session
         return session
 
-    @asynccontextmanager
-    async def body_of(self, request: web.Request) -> AsyncIterator[bytes]:
-        """Give the body. The block counts as one of the requests in progress."""
-        async with self._places, self._bodies.body_of(request) as body:
-            yield body
+    def body_of(self, request: web.Request) -> AbstractAsyncContextManager[bytes]:
+        """Yield the body of a write. The block counts as one of the requests in progress."""
+        return self._admission.admit(request, Workload.WRITE)
 
     async def on_node(self, work: Coroutine[Any, Any, T]) -> T:
         try:
@@ -186,15 +180,23 @@ class _Site:
             if request.content_type != _JSON:  # so that no page of another site can send it in its reader's name
                 text = f"send JSON (curl -H 'Content-Type: {_JSON}')"
                 raise Refused(415, Status.ILLEGAL_PARAMETER, text)
-            async with self.body_of(request) as body:
-                try:
-                    found = await self._carried_out(_route(request), call, clients, session, body)
-                except CallerError:
-                    raise
-                except Exception as error:
-                    text = clients.unexpected(error, f"answering {request.path}")
-                    raise CallerError(Status.INTERNAL_SERVER_ERROR, text) from None
-            return await _sent(request, found)
+            path = _route(request)
+            with self._responses.transfer(self.connections.of(request).client) as transfer:
+                async with self._admission.admit(request, workload_of_route(path, call.is_query)) as body:
+                    try:
+                        result = await self._carried_out(path, call, clients, session, body)
+                    except CallerError:
+                        raise
+                    except Exception as error:
+                        text = clients.unexpected(error, f"answering {request.path}")
+                        raise CallerError(Status.INTERNAL_SERVER_ERROR, text) from None
+                    await self._responses.reserve(transfer, len(result))
+                del body
+                if not transfer.reserved_bytes:
+                    return _answered(result)
+                response = web.StreamResponse(headers={"Content-Type": _JSON})
+                await self._responses.send(request, transfer, response, result)
+                return response
 
         return answer
 
@@ -208,7 +210,7 @@ class _Site:
             return await clients.counted(path, session, call.run(clients, session, asked))
 
         if not call.is_query:  # what has begun to be written is completed, also where the client goes
-            return call.write(await shielded(self.on_node(run())))
+            return call.write(await uninterrupted(self.on_node(run())))
         result = await self.on_node(run())
         return await self._converted(getattr(result, "nbytes", 0), call.write, result)
 
@@ -245,19 +247,6 @@ def _answered(body: bytes, status: int = 200) -> web.Response:
     return web.Response(status=status, body=body, headers={"Content-Type": _JSON, **(_REALM if status == 401 else {})})
 
 
-async def _sent(request: web.Request, body: bytes) -> web.StreamResponse:
-    """Send it within a time, which bounds how long its memory is needed."""
-    response = _answered(body)
-    try:
-        async with asyncio.timeout(WEB_ANSWER_MS_MAX / 1000):
-            await response.prepare(request)
-            await response.write_eof()
-    except TimeoutError:
-        if request.transport is not None:
-            request.transport.abort()
-    return response
-
-
 @web.middleware
 async def _plainly(request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]) -> Any:
     """Failures as the original's interface tells them: with a code and a message in JSON, most with status 200."""
@@ -269,7 +258,7 @@ async def _plainly(request: web.Request, handler: Callable[[web.Request], Awaita
         return _answered(failure(error))
     except web.HTTPNotFound:
         text = (
-            "not found; this port serves /console/, /metrics, /health, /ping, /rest/v2/query and more: see "
+            "not found; this port serves /console/, /metrics, /health, /ready, /ping, /rest/v2/query and more: see "
             "docs/rest.md\n"
         )
         return web.Response(status=404, text=text)
@@ -278,13 +267,6 @@ async def _plainly(request: web.Request, handler: Callable[[web.Request], Awaita
         response = _answered(failure(CallerError(Status.ILLEGAL_PARAMETER, text)), 405)
         response.headers["Allow"] = error.headers["Allow"]
         return response
-
-
-class _Ended(asyncio.Protocol):
-    """One connection too many."""
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        transport.close()
 
 
 class WebPort(PortThread):
@@ -312,17 +294,17 @@ class WebPort(PortThread):
         runner = web.AppRunner(
             site.application,
             access_log=None,
-            auto_decompress=False,  # `BodyReader` does it, off the event loop and within limits
+            auto_decompress=False,  # `Admission` does it, off the event loop and within limits
             handler_cancellation=True,
             keepalive_timeout=WEB_IDLE_MS_MAX / 1000,
             shutdown_timeout=STOP_S_MAX / 2,
         )
         await runner.setup()
         try:
+            http = cast(web.Server, runner.server)
 
             def connected() -> asyncio.BaseProtocol:
-                http = runner.server
-                return _Ended() if http is None or len(http.connections) >= WEB_CONNECTIONS_MAX else http()
+                return HttpConnection(site.connections, http())
 
             servers = [await self._network.listen(*self._place, connected, self._tls)]
             if self._machine is not None:

@@ -8,22 +8,23 @@ from __future__ import annotations
 import asyncio
 import itertools
 import logging
+import math
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import cast
 
-from iotdb_cluster.common.addresses import place_text
+from iotdb_cluster.common.addresses import client_host, place_text
 from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
 from iotdb_cluster.common.limits import (
     CLIENT_OUTPUT_BYTES_MAX,
     CLIENT_STALL_MS_MAX,
     KIB,
     MQTT_CONNECT_MS_MAX,
-    MQTT_CONNECTIONS_MAX,
     MQTT_MESSAGES_OPEN_MAX,
 )
 from iotdb_cluster.common.outcomes import outcome_of
 from iotdb_cluster.rpc.handler import Session
+from iotdb_cluster.rpc.port_limits import RESERVED_CONNECTIONS, LimitLog, SessionLimit, TransferBuffers
 from iotdb_cluster.runtime.tls import is_encrypted
 from iotdb_cluster.server.mqtt import packets
 from iotdb_cluster.server.mqtt.ingest import Ingest
@@ -36,14 +37,18 @@ HEADER_BYTES_MAX = 128 * KIB  # of a packet besides its payload: the topic, prop
 _LOGIN_REFUSALS = {Status.WRONG_LOGIN_PASSWORD: Reason.BAD_CREDENTIALS, Status.NO_PERMISSION: Reason.NOT_AUTHORIZED}
 
 
-@dataclass(slots=True)
 class Server:
     """What the connections of one port share."""
 
-    ingest: Ingest
-    message_bytes_max: int
-    sessions: Sessions[Connection] = field(default_factory=Sessions)
-    tasks: set[asyncio.Task[None]] = field(default_factory=set)
+    def __init__(self, ingest: Ingest, message_bytes_max: int, connections_max: int, buffer_bytes: int) -> None:
+        self.ingest = ingest
+        self.message_bytes_max = message_bytes_max
+        self.connections_max = connections_max
+        self.sessions = Sessions[Connection]()
+        self.tasks: set[asyncio.Task[None]] = set()
+        log = LimitLog("MQTT")
+        self.limit = SessionLimit(log, "mqtt_max_connections", math.inf)  # devices may be silent for any time
+        self.buffers = TransferBuffers(log, buffer_bytes, 2 * buffer_bytes)
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,25 +72,35 @@ class Connection(asyncio.Protocol):
         self._finished = asyncio.Event()
         self._version = Version.V3_1_1
         self._reading = True
+        self._is_accepted = False
         self._acknowledging = True  # until a message is skipped: acknowledgements must keep their order (MQTT-4.6.0-2)
         self._closing_reason: Reason | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
-        tasks = self._server.tasks
-        if len(tasks) >= MQTT_CONNECTIONS_MAX:
-            self._transport.abort()
-            return
+        server = self._server
         peer = transport.get_extra_info("peername") or ("", 0)
         self._address = place_text(*peer[:2])
-        task = asyncio.get_running_loop().create_task(self._serve())
-        tasks.add(task)
-        task.add_done_callback(tasks.discard)
+        if not server.limit.connect(self, client_host(self._address), server.connections_max + RESERVED_CONNECTIONS):
+            self._transport.abort()
+            return
+        self._task = asyncio.get_running_loop().create_task(self._serve())
+        server.tasks.add(self._task)
+        self._task.add_done_callback(server.tasks.discard)
+
+    def evict(self) -> None:
+        if self._is_accepted:
+            self._stop_reading(Reason.SERVER_BUSY)
+        else:
+            self._server.limit.disconnect(self)
+            self._transport.abort()
+            self._task.cancel()
 
     def data_received(self, data: bytes) -> None:
         if not self._reading:
             return
         self._buffer += data
+        self._server.limit.logged_in.touch(self)
         self._arrived.set()
         if len(self._buffer) > self._body_bytes_max + HEADER_BYTES_MAX:
             self._transport.pause_reading()
@@ -129,6 +144,7 @@ class Connection(asyncio.Protocol):
             logger.exception("unexpected failure on the MQTT connection of %s", self._address)
         finally:
             self._finished.set()
+            self._server.limit.disconnect(self)
             if self._transport.get_write_buffer_size():  # `close` would wait for a peer that may never read
                 self._transport.abort()
             else:
@@ -144,6 +160,7 @@ class Connection(asyncio.Protocol):
             packets.check_header(packet, self._version)
             connect = packets.read_connect(packet, self._version)
             session = await self._login(connect)
+            self._admit(session, connect.client_id)
         except ProtocolError as error:
             logger.info("refused the MQTT connection from %s: %s", self._address, error)
             self._send(packets.refuse(self._version, error.reason))
@@ -156,6 +173,16 @@ class Connection(asyncio.Protocol):
             replaced._stop_reading(Reason.SESSION_TAKEN_OVER)
             await replaced._finished.wait()  # its messages are older than those of this connection
         return _Client(client_id, session, state, connect.keep_alive_s)
+
+    def _admit(self, session: Session, client_id: str) -> None:
+        server, host = self._server, client_host(self._address)
+        replaced = server.sessions.owner(session.account.id, client_id)
+        if replaced is not None:  # a device can replace its own connection even if the port is full
+            server.limit.log_out(replaced, host)
+        if not server.limit.log_in(self, f"{session.user} at {host}", server.connections_max):
+            text = f"the node has reached mqtt_max_connections ({server.connections_max})"
+            raise ProtocolError(Reason.SERVER_UNAVAILABLE, text)
+        self._is_accepted = True
 
     async def _login(self, connect: packets.Connect) -> Session:
         encrypted = is_encrypted(self._transport)
@@ -173,6 +200,7 @@ class Connection(asyncio.Protocol):
             logger.warning("MQTT client %r at %s was disconnected: %s", client.id, self._address, error)
             self._closing_reason = error.reason
         finally:
+            client.state.persists &= not client.session.has_ended
             self._server.sessions.detach(client.state)
         if self._closing_reason is not None:
             self._send(packets.disconnect(self._version, self._closing_reason))
@@ -186,12 +214,15 @@ class Connection(asyncio.Protocol):
                     if self._buffer and timeout.when() is None:
                         timeout.reschedule(loop.time() + CLIENT_STALL_MS_MAX / 1000)
                     self._arrived.clear()
+                    self._server.buffers.update(self, len(self._buffer), self._address)
                     if not self._transport.is_closing():
                         self._transport.resume_reading()
                     await self._arrived.wait()
                 return packet
         except TimeoutError:
             raise ProtocolError(Reason.KEEP_ALIVE_TIMEOUT, "no complete packet arrived in time") from None
+        finally:
+            self._server.buffers.update(self, 0, self._address)
 
     # --- packets ------------------------------------------------------------------------------------------------------
 

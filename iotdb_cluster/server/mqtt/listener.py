@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
+from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.runtime.tls import Tls
 from iotdb_cluster.runtime.world import Network
 from iotdb_cluster.server.mqtt.connection import Connection, Server
@@ -13,14 +14,17 @@ from iotdb_cluster.server.port_threads import PortThread
 
 
 class MqttPort(PortThread):
-    def __init__(
-        self, network: Network, place: tuple[str, int], message_bytes_max: int, node: Node, tls: Tls | None
-    ) -> None:
+    def __init__(self, network: Network, settings: Settings, node: Node, tls: Tls | None) -> None:
         super().__init__("mqtt")
         self._network = network
-        self._place = place
+        self._place = settings.mqtt_listen_host, settings.mqtt_port
         self._tls = tls
-        self._server = Server(Ingest(node, self.node_loop.run), message_bytes_max)
+        self._server = Server(
+            Ingest(node, self.node_loop.run),
+            settings.mqtt_message_bytes_max,
+            settings.mqtt_connections_max,
+            settings.client_buffer_bytes,
+        )
 
     async def serve(self, listens: Callable[[], None], ended: asyncio.Event) -> None:
         listener = await self._network.listen(*self._place, lambda: Connection(self._server), self._tls)
@@ -33,10 +37,8 @@ class MqttPort(PortThread):
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-def start_mqtt(
-    network: Network, place: tuple[str, int], message_bytes_max: int, node: Node, tls: Tls | None = None
-) -> MqttPort:
-    """Serve at (host, port) until `close`; OSError if the port is taken. The running loop must be the node's."""
-    port = MqttPort(network, place, message_bytes_max, node, tls)
+def start_mqtt(network: Network, settings: Settings, node: Node, tls: Tls | None = None) -> MqttPort:
+    """Serve until `close`; OSError if the port is taken. The running loop must be the node's."""
+    port = MqttPort(network, settings, node, tls)
     port.start()
     return port

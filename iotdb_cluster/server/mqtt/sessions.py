@@ -8,7 +8,7 @@ from typing import Generic, TypeVar
 
 from iotdb_cluster.server.mqtt.packets import Connect, Publish
 
-SESSIONS_KEPT_MAX = 10_000  # without a connection; the oldest is dropped
+SESSIONS_KEPT_MAX = 10_000  # without a connection; the account with the most loses its oldest
 UNRELEASED_MAX = 100  # QoS 2 messages of a session that are recognized as duplicates; older ones are written again
 T = TypeVar("T")
 
@@ -21,7 +21,7 @@ def _digest(data: bytes) -> bytes:
 class SessionState(Generic[T]):
     """`unreleased`: payload digests of the QoS 2 messages that are stored and wait for PUBREL, by packet id."""
 
-    key: bytes
+    key: tuple[str, bytes]  # account, and digest of the client identifier
     owner: T | None
     persists: bool
     unreleased: dict[int, bytes] = field(default_factory=dict)
@@ -41,15 +41,21 @@ class Sessions(Generic[T]):
     """Sessions by account and client identifier, so that one user cannot disconnect the clients of another."""
 
     def __init__(self) -> None:
-        self._connected: dict[bytes, SessionState[T]] = {}
-        self._idle: dict[bytes, SessionState[T]] = {}
+        self._connected: dict[tuple[str, bytes], SessionState[T]] = {}
+        self._idle: dict[str, dict[bytes, SessionState[T]]] = {}
+        self._idle_count = 0
+
+    def owner(self, account: str, client_id: str) -> T | None:
+        """Return the connection that uses a client identifier."""
+        state = self._connected.get((account, _digest(client_id.encode())))
+        return None if state is None else state.owner
 
     def attach(
         self, connect: Connect, account: str, client_id: str, owner: T
     ) -> tuple[SessionState[T], bool, T | None]:
         """Return the session of a new connection, whether it is a resumed one, and the connection that it replaces."""
-        key = _digest(f"{account}\0{client_id}".encode())
-        previous = self._connected.get(key) or self._idle.pop(key, None)
+        key = account, _digest(client_id.encode())
+        previous = self._connected.get(key) or self._take_idle(*key)
         state = self._connected[key] = SessionState(key, owner, connect.persists)
         if previous is None:
             return state, False, None
@@ -65,6 +71,16 @@ class Sessions(Generic[T]):
             return
         del self._connected[state.key]
         if state.persists:
-            self._idle[state.key] = state
-            if len(self._idle) > SESSIONS_KEPT_MAX:
-                del self._idle[next(iter(self._idle))]
+            account, client = state.key
+            self._idle.setdefault(account, {})[client] = state
+            self._idle_count += 1
+            if self._idle_count > SESSIONS_KEPT_MAX:
+                self._take_idle(*next(iter(max(self._idle.values(), key=len).values())).key)
+
+    def _take_idle(self, account: str, client: bytes) -> SessionState[T] | None:
+        state = self._idle.get(account, {}).pop(client, None)
+        if state is not None:
+            self._idle_count -= 1
+            if not self._idle[account]:
+                del self._idle[account]
+        return state

@@ -134,10 +134,10 @@ def test_passwords_of_other_machines(processes: ModuleType, monkeypatch: pytest.
 
 
 def test_clients_that_keep_others_waiting(processes: ModuleType, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Who sends no whole request is disconnected, a body has a time, and there are only so many connections."""
+    """Incomplete request heads and bodies time out."""
     port = 18_080 + processes.free_offset()
-    for limit, value in (("WEB_IDLE_MS_MAX", 500), ("WEB_BODY_MS_MAX", 300), ("WEB_CONNECTIONS_MAX", 3)):
-        monkeypatch.setattr(f"iotdb_cluster.server.http.listener.{limit}", value)
+    monkeypatch.setattr("iotdb_cluster.server.http.listener.WEB_IDLE_MS_MAX", 500)
+    monkeypatch.setattr("iotdb_cluster.server.http.transfers.WEB_BODY_MS_MAX", 300)
 
     def connect(said: bytes = b"") -> socket.socket:
         made = ends.enter_context(socket.create_connection(("127.0.0.1", port), timeout=10))

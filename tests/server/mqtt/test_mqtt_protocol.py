@@ -293,7 +293,7 @@ async def test_a_login_without_a_quorum_is_unavailable_not_unauthorized() -> Non
     async def login(*_: object) -> None:
         raise CallerError(Status.CONSISTENCY_FAILURE, "no quorum")
 
-    server = Server(SimpleNamespace(login=login), 1_000)
+    server = Server(SimpleNamespace(login=login), 1_000, 10, 10_000)
     async with await asyncio.get_running_loop().create_server(lambda: Connection(server), "127.0.0.1") as listener:
         reader, writer = await asyncio.open_connection(*listener.sockets[0].getsockname())
         writer.write(connect())

@@ -3,18 +3,19 @@
 Attempts are counted for each user and address: what happens at one address costs nothing at another. Some attempts of
 such a pair are checked at a time. One that fails keeps its place, and waits for its answer, the longer the more have
 failed; further ones wait for a place, also with the right password, since an answer at once would be one to a guess.
+Repeating a wrong password is not a new guess and holds no place, so outdated clients do not lock out their neighbors.
 """
 
 from __future__ import annotations
 
 import asyncio
-import ipaddress
 import logging
 from typing import TypeAlias
 
-from iotdb_cluster.auth.passwords import VerifiedPasswords, account_id
+from iotdb_cluster.auth.passwords import PASSWORD_CHARS_MAX, VerifiedPasswords, account_id
 from iotdb_cluster.cluster.coordinator.access.audit import Audit
 from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.addresses import client_host
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import (
     FAILED_LOGINS_FORGOTTEN_MS,
@@ -32,6 +33,7 @@ from iotdb_cluster.runtime.world import Pool
 
 logger = logging.getLogger(__name__)
 
+WRONG_PASSWORDS_KEPT = 4  # per user and address
 _Who: TypeAlias = tuple[str, str]  # user and address
 
 
@@ -42,6 +44,7 @@ class _Attempts:
         self.places = asyncio.Semaphore(LOGINS_CHECKED_AT_ONCE)
         self.open = 0  # neither refused nor accepted yet
         self.failed = 0
+        self.wrong: tuple[bytes, ...] = ()  # fingerprints of the latest wrong passwords
         self.failed_ms = 0.0  # when the last one failed
 
     def pause_ms(self) -> float:
@@ -102,7 +105,7 @@ class Logins:
         return self._accounts[user]
 
     async def _check(self, user: str, password: str, hashed: str | None, address: str) -> None:
-        who = ("" if hashed is None else user, place_of(address))  # names that nobody has need no memory each
+        who = ("" if hashed is None else user, client_host(address))  # names that nobody has need no memory each
         attempts = self._attempts.get(who)
         if attempts is None:
             if hashed is not None and self._passwords.knows(password, hashed):
@@ -123,13 +126,17 @@ class Logins:
         except TimeoutError:
             text = f"too many failed logins for this user from {who[1]}: try again later"
             raise CallerError(Status.WRONG_LOGIN_PASSWORD, text) from None
-        pause_s = 0.0
+        held_s = 0.0
         try:
-            if hashed is not None and await self._is_right(password, hashed, who):
+            fingerprint = self._passwords.fingerprint(password[: PASSWORD_CHARS_MAX + 1], hashed or "")
+            if hashed is not None and fingerprint not in attempts.wrong and await self._is_right(password, hashed, who):
                 return
             pause_s = self._failed(attempts, who) / 1000
+            if fingerprint not in attempts.wrong:
+                attempts.wrong = (fingerprint, *attempts.wrong)[:WRONG_PASSWORDS_KEPT]
+                held_s = pause_s
         finally:  # the place stays taken where the client does not wait for its answer
-            asyncio.get_running_loop().call_later(pause_s, attempts.places.release)
+            asyncio.get_running_loop().call_later(held_s, attempts.places.release)
         await asyncio.sleep(pause_s)
         raise CallerError(Status.WRONG_LOGIN_PASSWORD, "Authentication failed.")
 
@@ -163,15 +170,3 @@ class Logins:
         if attempts.failed > FAILED_LOGINS_FREE and attempts.failed.bit_count() == 1:  # ever more rarely
             logger.warning("%d failed logins of %s from %s", attempts.failed, who[0] or "unknown users", who[1])
         return attempts.pause_ms()
-
-
-def place_of(address: str) -> str:
-    """What counts as one place: an IPv4 address, or the network of an IPv6 address, which its owner may vary."""
-    host = address.rpartition(":")[0].strip("[]")
-    try:
-        found = ipaddress.ip_address(host.partition("%")[0])
-    except ValueError:
-        return host
-    if isinstance(found, ipaddress.IPv4Address):
-        return str(found)
-    return str(found.ipv4_mapped or ipaddress.IPv6Network((found, 64), strict=False))

@@ -1,0 +1,177 @@
+"""Shares the connections and buffers of a port between its clients. Each object belongs to one event loop."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import OrderedDict
+from collections.abc import Hashable
+from typing import Protocol
+
+from iotdb_cluster.common.limits import KIB
+
+logger = logging.getLogger(__name__)
+
+LOG_INTERVAL_S = 60
+RESERVED_CONNECTIONS = 64  # beyond the limit of a port
+PROGRESS_BYTES = 64 * KIB  # a transfer must advance by this much to count as moving; smaller buffers are not tracked
+STALL_S = 5
+
+
+def _now_s() -> float:
+    return asyncio.get_running_loop().time()
+
+
+class Evictable(Protocol):
+    def evict(self) -> None:
+        """Close the connection without waiting for the client."""
+        ...
+
+
+class LimitLog:
+    """Warns that a port has reached a limit, at most once a minute for each consequence."""
+
+    def __init__(self, port: str) -> None:
+        self._port = port
+        self._logged_s: dict[tuple[str, str], float] = {}
+
+    def reached(self, key: str, consequence: str, client: object) -> None:
+        last_s = self._logged_s.get((key, consequence))
+        if last_s is None or _now_s() - last_s >= LOG_INTERVAL_S:
+            self._logged_s[key, consequence] = _now_s()
+            logger.warning("the %s port has reached %s: %s (client %s)", self._port, key, consequence, client)
+
+
+class ConnectionsByClient:
+    """Connections grouped by client, each group in the order of its last activity."""
+
+    def __init__(self) -> None:
+        self._clients: dict[Evictable, Hashable] = {}
+        self._groups: dict[Hashable, OrderedDict[Evictable, float]] = {}
+
+    def __len__(self) -> int:
+        return len(self._clients)
+
+    def __contains__(self, connection: Evictable) -> bool:
+        return connection in self._clients
+
+    def count(self, client: Hashable) -> int:
+        return len(self._groups.get(client, ()))
+
+    def add(self, connection: Evictable, client: Hashable) -> None:
+        self._clients[connection] = client
+        self._groups.setdefault(client, OrderedDict())[connection] = _now_s()
+
+    def touch(self, connection: Evictable) -> None:
+        if (client := self._clients.get(connection)) is not None:
+            group = self._groups[client]
+            group[connection] = _now_s()
+            group.move_to_end(connection)
+
+    def discard(self, connection: Evictable) -> None:
+        if (client := self._clients.pop(connection, None)) is not None:
+            del self._groups[client][connection]
+            if not self._groups[client]:
+                del self._groups[client]
+
+    def idle_s(self, client: Hashable) -> float:
+        """Return the longest time for which a connection of the client has been idle."""
+        return _now_s() - next(iter(self._groups[client].values()))
+
+    def largest_client(self) -> Hashable:
+        return max(self._groups, key=self.count)
+
+    def most_wasteful_client(self) -> Hashable:
+        """Return the client with the greatest product of connections and idle time."""
+        now_s = _now_s()
+        return max(self._groups.items(), key=lambda item: len(item[1]) * (now_s - next(iter(item[1].values()))))[0]
+
+    def evict(self, client: Hashable) -> None:
+        """Close the client's least recently active connection."""
+        connection = next(iter(self._groups[client]))
+        self.discard(connection)
+        connection.evict()
+
+
+class SessionLimit:
+    """Limits the connections of a port whose clients log in once and stay connected.
+
+    The limit applies at login, when the client is known. `key` names its setting. A connection that has been idle for
+    `idle_s_max` may be replaced by any client.
+    """
+
+    def __init__(self, log: LimitLog, key: str, idle_s_max: float) -> None:
+        self._log = log
+        self._key = key
+        self._idle_s_max = idle_s_max
+        self._anonymous = ConnectionsByClient()
+        self.logged_in = ConnectionsByClient()
+
+    def connect(self, connection: Evictable, host: str, capacity: int) -> bool:
+        """Return whether a new connection may try to log in. `capacity` includes the reserve."""
+        if len(self._anonymous) + len(self.logged_in) >= capacity:
+            if not self._anonymous:
+                self._log.reached(self._key, "refusing connections", host)
+                return False
+            victim = self._anonymous.most_wasteful_client()
+            self._log.reached(self._key, "closing connections that have not logged in", victim)
+            self._anonymous.evict(victim)
+        self._anonymous.add(connection, host)
+        return True
+
+    def log_in(self, connection: Evictable, client: str, limit: int) -> bool:
+        """Return whether the connection may stay. At the limit, it replaces one of a client that has more."""
+        if connection not in self._anonymous:
+            return connection in self.logged_in
+        if len(self.logged_in) >= limit:
+            largest = self.logged_in.largest_client()
+            is_unfair = self.logged_in.count(largest) > self.logged_in.count(client) + 1
+            if not is_unfair and self.logged_in.idle_s(largest) < self._idle_s_max:
+                self._log.reached(self._key, "refusing logins", client)
+                return False
+            self._log.reached(self._key, "closing connections of the client that has the most", largest)
+            self.logged_in.evict(largest)
+        self._anonymous.discard(connection)
+        self.logged_in.add(connection, client)
+        return True
+
+    def log_out(self, connection: Evictable, host: str) -> None:
+        if connection in self.logged_in:
+            self.logged_in.discard(connection)
+            self._anonymous.add(connection, host)
+
+    def disconnect(self, connection: Evictable) -> None:
+        self._anonymous.discard(connection)
+        self.logged_in.discard(connection)
+
+
+class TransferBuffers:
+    """Limits the memory of incomplete requests and unread responses.
+
+    Above `soft_bytes`, stalled connections are closed. Above `hard_bytes`, so are those that advanced least recently.
+    """
+
+    def __init__(self, log: LimitLog, soft_bytes: int, hard_bytes: int) -> None:
+        self._log = log
+        self.soft_bytes = soft_bytes
+        self._hard_bytes = hard_bytes
+        self._transfers = OrderedDict[Evictable, tuple[int, float, str]]()  # size, time of the last progress, address
+        self.used_bytes = 0
+
+    def update(self, connection: Evictable, size: int, address: str) -> None:
+        """Record how many bytes a connection buffers now."""
+        size -= size % PROGRESS_BYTES
+        previous = self._transfers[connection][0] if connection in self._transfers else 0
+        if size != previous:
+            self.used_bytes += size - previous
+            self._transfers.pop(connection, None)
+            if size:
+                self._transfers[connection] = size, _now_s(), address
+        while self.used_bytes > self.soft_bytes and len(self._transfers) > 1:
+            victim, (size, advanced_s, address) = next(iter(self._transfers.items()))
+            if self.used_bytes <= self._hard_bytes and _now_s() - advanced_s < STALL_S:
+                return
+            self._log.reached("client_buffer_memory_mb", "closing stalled connections", address)
+            del self._transfers[victim]
+            self.used_bytes -= size
+            victim.evict()

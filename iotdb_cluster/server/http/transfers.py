@@ -1,0 +1,161 @@
+"""Receives request bodies and sends responses within a memory budget that stalled clients cannot hold."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+
+from aiohttp import web
+
+from iotdb_cluster.common.errors import Status
+from iotdb_cluster.common.limits import WEB_ANSWER_MS_MAX, WEB_BODY_BYTES_MAX, WEB_BODY_MS_MAX, WEB_SMALL_BODY_BYTES
+from iotdb_cluster.rpc.port_limits import PROGRESS_BYTES, LimitLog
+from iotdb_cluster.runtime.tasks import cancelled
+from iotdb_cluster.server.http.request_bodies import too_large
+from iotdb_cluster.server.http.rest import Refused
+
+STALL_S = 2.0  # while others wait for memory, a transfer must advance by PROGRESS_BYTES in this time
+_KEY = "client_buffer_memory_mb"
+
+
+@dataclass(eq=False, slots=True)
+class Transfer:
+    client: str
+    reserved_bytes: int = 0
+
+
+class TransferBudget:
+    """Memory for bodies in transit. Those up to `PROGRESS_BYTES` are bounded by the connection limit instead.
+
+    Large bodies leave a quarter of the budget to small ones, and one client's take at most half. One transfer of each
+    kind may exceed the budget, because partial uploads could otherwise wait for each other forever.
+    """
+
+    def __init__(self, size: int, log: LimitLog) -> None:
+        self._size = size
+        self._log = log
+        self._used = 0
+        self._by_client = Counter[str]()
+        self._overdrafts: dict[bool, Transfer] = {}  # by whether the body is large
+        self._released = asyncio.Event()
+        self._waiting = 0
+
+    @contextmanager
+    def transfer(self, client: str) -> Iterator[Transfer]:
+        """Yield a transfer whose memory is released at the end of the block."""
+        transfer = Transfer(client)
+        try:
+            yield transfer
+        finally:
+            if transfer.reserved_bytes:
+                self._resize(transfer, 0)
+                self._end_overdraft(transfer, is_large=False)
+                self._end_overdraft(transfer, is_large=True)
+                self._wake()
+
+    async def reserve(self, transfer: Transfer, size: int) -> None:
+        """Wait until the transfer may hold `size` bytes in total."""
+        if size <= PROGRESS_BYTES:
+            return
+        is_large = size > WEB_SMALL_BODY_BYTES
+        while not self._fits(transfer, size) and self._overdrafts.setdefault(is_large, transfer) is not transfer:
+            self._log.reached(_KEY, "transfers wait for memory", transfer.client)
+            self._waiting += 1
+            try:
+                await self._released.wait()
+            finally:
+                self._waiting -= 1
+        self._resize(transfer, size)
+        if is_large:
+            self._end_overdraft(transfer, is_large=False)
+
+    def _fits(self, transfer: Transfer, size: int) -> bool:
+        more = size - transfer.reserved_bytes
+        if size <= WEB_SMALL_BODY_BYTES:
+            return self._used + more <= self._size
+        return self._used + more <= self._size * 3 // 4 and self._by_client[transfer.client] + more <= self._size // 2
+
+    def _resize(self, transfer: Transfer, size: int) -> None:
+        self._used += size - transfer.reserved_bytes
+        self._by_client[transfer.client] += size - transfer.reserved_bytes
+        transfer.reserved_bytes = size
+        if not self._by_client[transfer.client]:
+            del self._by_client[transfer.client]
+
+    def _end_overdraft(self, transfer: Transfer, *, is_large: bool) -> None:
+        if self._overdrafts.get(is_large) is transfer:
+            del self._overdrafts[is_large]
+            self._wake()
+
+    def _wake(self) -> None:
+        self._released.set()
+        self._released.clear()
+
+    def _must_yield(self, stalled: Transfer) -> bool:
+        if not (self._waiting and stalled.reserved_bytes):
+            return False
+        self._log.reached(_KEY, "ending stalled transfers", stalled.client)
+        return True
+
+    async def receive(self, request: web.Request, transfer: Transfer) -> bytes:
+        """Return the body as it was sent. Raises Refused."""
+        if (request.content_length or 0) > WEB_BODY_BYTES_MAX:
+            raise too_large()
+        loop = asyncio.get_running_loop()
+        parts: list[bytes] = []
+        size, remaining_s = 0, WEB_BODY_MS_MAX / 1000  # waiting for memory does not count
+        while not request.content.at_eof():
+            goal, began_s = size + PROGRESS_BYTES, loop.time()
+            try:
+                async with asyncio.timeout(min(STALL_S, remaining_s)):
+                    while size < goal and (part := await request.content.readany()):
+                        parts.append(part)
+                        size += len(part)
+            except TimeoutError:
+                if remaining_s <= STALL_S:
+                    text = f"the body did not arrive within {WEB_BODY_MS_MAX / 1000:.0f} s"
+                    raise Refused(408, Status.TIME_OUT, text) from None
+                if self._must_yield(transfer):
+                    text = "the upload stalled while other requests needed its memory: send it again"
+                    raise Refused(408, Status.TIME_OUT, text) from None
+            except web.RequestPayloadError:
+                text = "the body is not valid HTTP: check its chunked encoding"
+                raise Refused(400, Status.ILLEGAL_PARAMETER, text) from None
+            if size > WEB_BODY_BYTES_MAX:
+                raise too_large()
+            remaining_s -= loop.time() - began_s
+            await self.reserve(transfer, size)
+        return b"".join(parts)
+
+    async def send(self, request: web.Request, transfer: Transfer, response: web.StreamResponse, body: bytes) -> None:
+        """Send a response whose memory is reserved. Disconnect a client that reads too slowly."""
+        sent = 0
+
+        async def write() -> None:
+            nonlocal sent
+            response.content_length = len(body)
+            await response.prepare(request)
+            while sent < len(body):
+                await response.write(body[sent : sent + PROGRESS_BYTES])
+                sent += PROGRESS_BYTES
+            await response.write_eof()
+
+        writing = asyncio.create_task(write())
+        try:
+            for _ in range(int(WEB_ANSWER_MS_MAX / 1000 / STALL_S)):
+                before = sent
+                await asyncio.wait([writing], timeout=STALL_S)
+                if writing.done():
+                    writing.result()
+                    return
+                if sent == before and self._must_yield(transfer):
+                    break
+        except ConnectionError:
+            return  # the client has disconnected
+        finally:
+            await cancelled(writing)
+        if request.transport is not None:
+            request.transport.abort()
