@@ -38,14 +38,16 @@ def small_steps() -> Iterator[None]:
 
 
 class TableClients:
-    """The table clients of a run. `nodes` has the latest start of each node."""
+    """The table clients of a run. `nodes` has the latest start of each node. By default the seed draws `models`."""
 
-    def __init__(self, simulation: Simulation, nodes: Mapping[str, Node], partition: int) -> None:
+    def __init__(
+        self, simulation: Simulation, nodes: Mapping[str, Node], partition: int, models: Sequence[type[Model]] = ()
+    ) -> None:
         table_parser()  # a node that has to build it uses a worker, so a run would depend on earlier runs
         self._simulation = simulation
         self._nodes = nodes
         self._rng = random.Random(f"table clients:{simulation.seed}")
-        self._models = [model(partition) for model in self._rng.sample(MODELS, MODELS_PER_SEED)]
+        self._models = [model(partition) for model in models or self._rng.sample(MODELS, MODELS_PER_SEED)]
         self._events = count(1)
 
     def _session(self, node: str) -> closing[TableSession]:
@@ -58,14 +60,18 @@ class TableClients:
                     raise AssertionError(f"a statement failed before the faults: {request}")
 
     async def run(
-        self, names: Sequence[str], pauses_s: Iterable[float], crash: Callable[[str], None] | None = None
+        self,
+        names: Sequence[str],
+        pauses_s: Iterable[float],
+        crash: Callable[[str], None] | None = None,
+        crash_share: float = CRASH_SHARE,
     ) -> None:
         """Run a burst of concurrent requests before each pause. Random faults rarely hit a statement, `crash` does."""
         rng, clients = self._rng, []
         for pause_s in pauses_s:
             model, coordinators = rng.choice(self._models), rng.choices(names, k=CLIENTS)
             clients += [self._simulation.spawn(self._burst(model, name)) for name in coordinators]
-            if crash is not None and rng.random() < CRASH_SHARE:
+            if crash is not None and rng.random() < crash_share:
                 await asyncio.sleep(rng.uniform(0.0, CRASH_WITHIN_S))
                 crash(coordinators[0])
             await asyncio.sleep(rng.uniform(0.0, 2.0) * pause_s)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
 from abc import ABC, abstractmethod
 from collections import Counter
@@ -12,6 +13,7 @@ from iotdb_cluster.simulation.history import Action, Delete, History, Operation,
 from iotdb_cluster.simulation.tables.sessions import Request, TableSession
 
 DEVICES = ("a", "b", "c", "d", "e")
+CENTURY_MS = 100 * 365 * 86_400_000  # no row expires under this TTL, but devices without rows do
 
 
 def _require(condition: bool, problem: str, *evidence: object) -> None:
@@ -40,7 +42,7 @@ class Model(ABC):
 class Rows(Model):
     """Each row is a linearizable register under INSERT, line protocol, DELETE and DELETE DEVICES."""
 
-    setup = ("CREATE TABLE plant.readings (k TAG, v DOUBLE)",)
+    setup = (f"CREATE TABLE plant.readings (k TAG, v DOUBLE) WITH (TTL={CENTURY_MS})",)
 
     def __init__(self, partition: int) -> None:
         super().__init__(partition)
@@ -210,4 +212,26 @@ class Drops(Model):
                     _require(number in values, f"an acknowledged value of {field} is lost", write, *drops)
 
 
-MODELS = (Rows, Updates, Deletes, Renames, Drops)
+class Churn(Model):
+    """Devices and partitions are emptied and written again, while the cleanup removes the empty ones."""
+
+    setup = (f"CREATE TABLE plant.pods (k TAG, v DOUBLE) WITH (TTL={CENTURY_MS})",)
+
+    def __init__(self, partition: int) -> None:
+        super().__init__(partition)
+        self._kept: dict[int, Request] = {}  # by time
+
+    async def act(self, session: TableSession, rng: random.Random) -> None:
+        start = next(self._numbers) * self._partition
+        await session.write_lines("plant", f"pods,k=p{start} v=0 {start}")
+        await session.execute(f"DELETE FROM plant.pods WHERE time = {start}")
+        await asyncio.sleep(rng.uniform(0.0, 0.5))
+        self._kept[start + 1] = await session.write_lines("plant", f"pods,k=p{start} v=1 {start + 1}")
+
+    async def check(self, session: TableSession) -> None:
+        rows = set(await session.select("SELECT time, k, v FROM plant.pods"))
+        for time, write in self._kept.items():
+            _require((time, f"p{time - 1}", 1.0) in rows or not write.succeeded, "an acknowledged row is lost", write)
+
+
+MODELS = (Rows, Churn, Updates, Deletes, Renames, Drops)

@@ -1,0 +1,55 @@
+"""Each table workload of the simulation by itself, with far more races and coordinator crashes than a seed has."""
+
+import asyncio
+
+import pytest
+
+from iotdb_cluster.cluster.node import Node
+from iotdb_cluster.runtime.world import World
+from iotdb_cluster.simulation.nodes import NAMES, PARTITION_MS, node_settings, shard_settings, until_serving
+from iotdb_cluster.simulation.swarm import cheap_passwords
+from iotdb_cluster.simulation.tables.clients import TableClients, small_steps
+from iotdb_cluster.simulation.tables.models import MODELS, Churn, Model
+from iotdb_cluster.simulation.world import Main, Simulation
+
+
+def run_workload(model: type[Model], seed: int, bursts: int = 8) -> None:
+    nodes: dict[str, Node] = {}
+    starts: list[Node] = []
+
+    def main_of(name: str) -> Main:
+        async def main(world: World) -> None:
+            interval_ms = 50 if model is Churn else 1_000
+            nodes[name] = Node(
+                world, node_settings(name, cleanup_interval_ms=interval_ms, **shard_settings(seed, name))
+            )
+            starts.append(nodes[name])
+            await nodes[name].run()
+
+        return main
+
+    def crash(name: str) -> None:
+        if all(map(simulation.is_running, NAMES)):
+            simulation.crash(name)
+            asyncio.get_running_loop().call_later(0.2, simulation.restart, name)
+
+    with cheap_passwords(), small_steps(), Simulation(seed, debug=False) as simulation:
+        for name in NAMES:
+            simulation.add_node(name, main_of(name))
+        simulation.run(until_serving(simulation.world("client")))
+        clients = TableClients(simulation, nodes, PARTITION_MS, [model])
+        simulation.run(clients.set_up(NAMES[0]))
+        simulation.run(clients.run(NAMES, [0.2] * bursts))
+        simulation.run(clients.run(NAMES, [1.5] * (bursts // 2), crash, crash_share=1))
+        simulation.run(until_serving(simulation.world("client")))
+        simulation.run(clients.check(NAMES))
+    assert len(starts) > len(NAMES)
+    if model is Churn:
+        cleanups = [node.maintenance.cleanup for node in starts if node.built]
+        assert any(cleanup.retired_partitions for cleanup in cleanups)
+        assert any(cleanup.removed_devices for cleanup in cleanups)
+
+
+@pytest.mark.parametrize("model", MODELS)
+def test_a_workload_agrees_with_its_model(model: type[Model]) -> None:
+    run_workload(model, seed=1)
