@@ -49,7 +49,7 @@ LAYERS: dict[str, set[str]] = {
         "tables.errors",
         WORLD,
     },
-    "cli.import_export.files": {"schema", "sql"},
+    "cli.import_export.files": {"schema", "sql", "tables.catalog"},
     "cli": {
         "server",
         "cluster",

@@ -1,4 +1,4 @@
-"""The names and types that the series of a device have on the server, or will get from a template."""
+"""The names and types that exist on the server: series, those that a template will create, and columns of tables."""
 
 from __future__ import annotations
 
@@ -6,11 +6,12 @@ import threading
 from collections.abc import Mapping
 from functools import cached_property
 
-from iotdb_cluster.cli.import_export.import_session import ImportSession
+from iotdb_cluster.cli.import_export.import_session import ImportSession, quoted
 from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.schema import split_device
 from iotdb_cluster.sql.names import shown_path
 from iotdb_cluster.sql.request_names import parse_path
+from iotdb_cluster.tables.catalog import Category, TableColumn
 
 Series = Mapping[str, tuple[str, ClientType]]  # measurement or alias -> (measurement, type)
 
@@ -18,8 +19,8 @@ Series = Mapping[str, tuple[str, ClientType]]  # measurement or alias -> (measur
 class Catalog:
     """Queries each device once. A user who may not read the schema sees nothing; see `learn`."""
 
-    def __init__(self, session: ImportSession) -> None:
-        self._session = session
+    def __init__(self, session: ImportSession, table_session: ImportSession) -> None:
+        self.session, self.table_session = session, table_session
         self._lock = threading.Lock()
         self._devices: dict[str, Series] = {}
 
@@ -29,6 +30,14 @@ class Catalog:
                 self._devices[device] = {**self._template_series(device), **self._existing_series(device)}
             return self._devices[device]
 
+    def columns(self, database: str, table: str) -> dict[str, TableColumn]:
+        """Return the columns by name; none if the table does not exist or the user has no privilege on it."""
+        rows = self.table_session.query(f"DESC {quoted(database.lower())}.{quoted(table.lower())}")
+        return {
+            name: TableColumn(name, ClientType[kind], Category[category])
+            for name, kind, category in ([cell.decode() for cell in row] for row in rows)
+        }
+
     def learn(self, device: str, measurement: str, kind: ClientType) -> None:
         """Record a type that the server named when it rejected a value."""
         series = self(device)
@@ -37,7 +46,7 @@ class Catalog:
 
     def _existing_series(self, device: str) -> Series:
         series = {}
-        for path, alias, _, kind, *_ in self._session.query(f"SHOW TIMESERIES {shown_path(device)}.*"):
+        for path, alias, _, kind, *_ in self.session.query(f"SHOW TIMESERIES {shown_path(device)}.*"):
             name = split_device(parse_path(path.decode()))[1]
             series[name] = name, ClientType[kind.decode()]
             if alias:
@@ -51,12 +60,12 @@ class Catalog:
     def _templates(self) -> dict[str, Series]:
         """The series of each template, by the paths that it is set on."""
         templates: dict[str, Series] = {}
-        for (name,) in self._session.query("SHOW DEVICE TEMPLATES"):
-            quoted = "`" + name.decode().replace("`", "``") + "`"
+        for (name,) in self.session.query("SHOW DEVICE TEMPLATES"):
+            template = "`" + name.decode().replace("`", "``") + "`"
             series = {}
-            for node, kind, *_ in self._session.query(f"SHOW NODES IN DEVICE TEMPLATE {quoted}"):
+            for node, kind, *_ in self.session.query(f"SHOW NODES IN DEVICE TEMPLATE {template}"):
                 measurement = parse_path(node.decode())
                 series[measurement] = measurement, ClientType[kind.decode()]
-            for (path,) in self._session.query(f"SHOW PATHS SET DEVICE TEMPLATE {quoted}"):
+            for (path,) in self.session.query(f"SHOW PATHS SET DEVICE TEMPLATE {template}"):
                 templates[parse_path(path.decode())] = series
         return templates

@@ -1,12 +1,12 @@
-"""`iotdb import FILE...`: rows of files into series."""
+"""`iotdb import FILE...`: rows of files into series or tables."""
 
 from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 from thriftpy2.thrift import TApplicationException
@@ -19,11 +19,6 @@ from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE, INTERRUPTED, UNREACHABLE
 from iotdb_cluster.server.local_zone import machine_zone, zone_of
 
-if TYPE_CHECKING:
-    from iotdb_cluster.cli.import_export.files.options import Options
-
-TARGET_OPTIONS = ("source_version", "database", "table")  # the others say how to read a file
-LINE_PROTOCOL_SUFFIXES = (".lp", ".line")
 RESUME = "run the same command again to resume"
 
 
@@ -73,6 +68,8 @@ def progress_bar(title: str, size: int) -> Iterator[Callable[[int], None]]:
     multiple=True,
     help="Column with each row's device, or a tag of --table; can be repeated.",
 )
+@click.option("--file-tag", "file_tags", multiple=True, metavar="NAME[=REGEX]", help="Tag from each file's name.")
+@click.option("--sheet-tag", "sheet_tags", multiple=True, metavar="NAME[=REGEX]", help="Tag from each sheet's name.")
 @click.option("--measurement-column", help="Column with the quantity that each row measures.")
 @click.option("--wide", is_flag=True, help="Do not detect tag columns: store every column as a series.")
 @click.option("--time", help="Time column, or several separated by commas, such as date,clock.")
@@ -118,13 +115,16 @@ def import_command(
     user: str,
     password: str,
     compact: bool,
-    **as_given: object,
+    **as_given: Any,
 ) -> None:
     """Import CSV, JSON, Parquet, .xlsx, TsFile or line protocol. FILE can be a folder, or - for standard input."""
-    from iotdb_cluster.cli.import_export.files import TIME_FORMATS, Options, Unclear  # slow to load
-    from iotdb_cluster.cli.import_export.import_tsfiles import import_if_tsfiles
-    from iotdb_cluster.cli.import_export.importer import Screen, import_files
+    from iotdb_cluster.cli.import_export.files import TIME_FORMATS, Options, Screen, Unclear  # slow to load
+    from iotdb_cluster.cli.import_export.files.inputs import LINE_PROTOCOL_SUFFIXES
+    from iotdb_cluster.cli.import_export.importer import import_files
 
+    has_lines = as_given["device"] is None and any(name.lower().endswith(LINE_PROTOCOL_SUFFIXES) for name in files)
+    if as_given["database"] is None and (as_given["table"] is not None or has_lines):
+        raise click.UsageError("tables and line protocol need --database; --device stores line protocol in the tree")
     if time_format not in (None, *TIME_FORMATS) and "%" not in str(time_format):
         raise click.BadParameter(
             f"{time_format}: expected one of {', '.join(TIME_FORMATS)}", param_hint="--time-format"
@@ -140,8 +140,6 @@ def import_command(
         first = connect()
         precision = first.properties.timestampPrecision
         first.close()
-        if (good := import_if_tsfiles(connect, screen, precision, click.get_current_context())) is not None:
-            sys.exit(DONE if good else BAD_ARGUMENTS)
         options = Options(
             time=tuple(time.split(",")) if time else (),
             time_format=time_format,
@@ -153,12 +151,12 @@ def import_command(
             types=_types(types),
             rename=_pairs(rename, "--rename"),
             precision=precision,
-            **{key: value for key, value in as_given.items() if key not in TARGET_OPTIONS},  # type: ignore[arg-type]
+            server=f"{host}:{port}",
+            **as_given,
         )
-        if (good := _import_if_tables(connect, options, click.get_current_context().params)) is None:
-            good = import_files(
-                connect, files, options, screen, dry_run=dry_run, state_directory=state, retry_s=retry_seconds
-            )
+        good = import_files(
+            connect, files, options, screen, dry_run=dry_run, state_directory=state, retry_s=retry_seconds
+        )
     except (Unclear, Refused, OSError) as error:
         click.echo(str(error), err=True)
         sys.exit(BAD_ARGUMENTS)
@@ -171,29 +169,12 @@ def import_command(
     sys.exit(DONE if good else BAD_ARGUMENTS)
 
 
-def _import_if_tables(connect: Callable[[], Connection], options: Options, given: dict[str, Any]) -> bool | None:
-    """Import into tables if the options name a database, and return whether all was stored. Otherwise return None."""
-    database, table, files = given["database"], given["table"], given["files"]
-    if database is None:
-        if table is not None or any(Path(name).suffix.lower() in LINE_PROTOCOL_SUFFIXES for name in files):
-            raise click.UsageError("tables and line protocol need --database")
-        return None
-    from iotdb_cluster.cli.import_export.import_lines import import_line_files  # slow to load
-    from iotdb_cluster.cli.import_export.import_tables import import_table_files
-    from iotdb_cluster.cli.import_export.table_writer import TableWriter
-
-    with closing(TableWriter(connect, given["retry_seconds"])) as writer:
-        if table is None:
-            return import_line_files(writer, database.lower(), files, options, _say, given["dry_run"])
-        return import_table_files(writer, (database.lower(), table.lower()), files, options, _say, given["dry_run"])
-
-
 def import_path(
     connect: Callable[[], Connection], path: str, precision: str, zone: str, say: Callable[..., None]
 ) -> bool:
     """Run the shell's `import`, and return whether every value was stored."""
-    from iotdb_cluster.cli.import_export.files import Options, Unclear
-    from iotdb_cluster.cli.import_export.importer import Screen, import_files
+    from iotdb_cluster.cli.import_export.files import Options, Screen, Unclear
+    from iotdb_cluster.cli.import_export.importer import import_files
 
     try:
         return import_files(

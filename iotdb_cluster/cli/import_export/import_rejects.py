@@ -23,6 +23,7 @@ class RejectedRows:
         self.reasons_path = folder / f"{source.file_name}.failed.reasons"
         self.first: list[str] = []
         self._header = header
+        self._context = ""
         self._mode = "a" if append else "w"
         self._files: tuple[IO[str], IO[str]] | None = None
 
@@ -36,7 +37,11 @@ class RejectedRows:
             )
             if self._header and not self._files[0].tell():
                 self._files[0].write(self._header + "\n")
-        self._files[0].writelines(refusal.record + "\n" for refusal in refused)
+        for refusal in refused:
+            if refusal.context != self._context:
+                self._context = refusal.context
+                self._files[0].write(refusal.context)
+            self._files[0].write(refusal.record + "\n")
         self._files[1].writelines(refusal.reason + "\n" for refusal in refused)
         for file in self._files:
             file.flush()  # before the saved position moves past these rows

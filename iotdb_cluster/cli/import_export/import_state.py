@@ -10,10 +10,12 @@ from pathlib import Path
 
 from iotdb_cluster.cli.import_export.files import Counts
 
+TSFILE_POSITIONS = 1 << 32  # a position in a set of TsFiles is the file number times this, plus the device number
+
 
 @dataclass(slots=True)
 class Progress:
-    """The first `parts` parts of a file are stored or rejected."""
+    """The batches of an input before the position `parts` are stored or rejected."""
 
     parts: int = 0
     rows: int = 0  # that are stored completely
@@ -21,19 +23,18 @@ class Progress:
     counts: Counts = field(default_factory=Counts)
     done: bool = False
 
-    def add(self, rows: int, refused: int, counts: Counts) -> None:
-        """Count the next part."""
-        self.parts, self.counts = self.parts + 1, self.counts + counts
+    def add(self, position: int, rows: int, refused: int, counts: Counts) -> None:
+        """Count the next batch."""
+        self.parts, self.counts = position + 1, self.counts + counts
         self.rows, self.refused = self.rows + rows, self.refused + refused
 
 
 class ImportState:
-    """`key` says what was asked for: another command, or a changed file, begins at the beginning."""
+    """A resume file. Its progress is ignored if it was saved with another `key`."""
 
-    def __init__(self, path: Path, source: Path, key: str) -> None:
-        found = source.stat()
+    def __init__(self, path: Path, key: str) -> None:
         self._path = path
-        self._key = hashlib.sha256(f"{found.st_size} {found.st_mtime_ns} {key}".encode()).hexdigest()
+        self._key = hashlib.sha256(os.fsencode(key)).hexdigest()
         self.progress = self._read()
 
     def _read(self) -> Progress:
@@ -43,6 +44,8 @@ class ImportState:
             stored = json.loads(self._path.read_text())
             if stored["key"] != self._key:
                 return Progress()
+            if "files" in stored:  # saved for TsFiles before release 0.4
+                return Progress(stored["files"] * TSFILE_POSITIONS + stored["devices"], refused=stored["errors"])
             return Progress(**stored["progress"] | {"counts": Counts(**stored["progress"]["counts"])})
         except (ValueError, KeyError, TypeError):  # not ours, or cut short by a power cut
             return Progress()

@@ -1,72 +1,46 @@
-"""Runs an import: plans and checks all files first, then sends one after the other."""
+"""The import driver for all formats and both models: checks, sends, counts, writes rejected rows and resumes."""
 
 from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import AbstractContextManager, ExitStack, closing, nullcontext
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
+from itertools import groupby
 from pathlib import Path
 
 from iotdb_cluster.cli.client.connection import Connection
-from iotdb_cluster.cli.import_export.files import (
-    Batch,
-    Counts,
-    NoRecords,
-    Options,
-    Overwrites,
-    Part,
-    Plan,
-    Source,
-    Unclear,
-    agreed,
-    ahead,
-    check_rounding,
-    converted,
-    describe,
-    explain,
-    plan_of,
-    sources_of,
-)
+from iotdb_cluster.cli.import_export.files import Counts, Input, Options, Overwrites, Scan, Screen, Unclear, explain
+from iotdb_cluster.cli.import_export.files.batch import Batch, Rejection, TableTablet
 from iotdb_cluster.cli.import_export.import_catalog import Catalog
+from iotdb_cluster.cli.import_export.import_planner import plan_inputs
 from iotdb_cluster.cli.import_export.import_rejects import RejectedRows
 from iotdb_cluster.cli.import_export.import_session import RETRY_S_DEFAULT, ImportSession, Unconfirmed
 from iotdb_cluster.cli.import_export.import_state import ImportState, Progress, state_path
-from iotdb_cluster.cli.import_export.tablets import Rejection, TabletSender
-from iotdb_cluster.common.columns import Tablet, only_device
+from iotdb_cluster.cli.import_export.tablets import TabletSender
+from iotdb_cluster.common.columns import only_device
 
 SAVE_EVERY_S = 1.0
 
 
 @dataclass(frozen=True, slots=True)
-class Screen:
-    """What the user sees: lines, and on a terminal a progress bar."""
-
-    say: Callable[..., None]
-    bar: Callable[[str, int], AbstractContextManager[Callable[[int], None]]] | None = None
-
-    def reading(self, source: Source, activity: str = "") -> AbstractContextManager[Callable[[int], None]]:
-        """Return a context whose value takes the number of bytes read."""
-        title = f"{source.title}: {activity}" if activity else source.title
-        return nullcontext(lambda _: None) if self.bar is None else self.bar(title, source.size)
-
-
-@dataclass(frozen=True, slots=True)
 class _Command:
-    """What the files of one command share. `resender` has its own connection, so it can run between responses."""
+    """What the inputs of one command share. `resender` has its own connection, so it can run between responses."""
 
     sender: TabletSender
     resender: TabletSender
     catalog: Catalog
     overwrites: Overwrites
     screen: Screen
-    last_wins: bool
+    options: Options
+    dry_run: bool
 
 
 def import_files(
     connect: Callable[[], Connection],
-    names: Iterable[str],
+    names: Sequence[str],
     options: Options,
     screen: Screen,
     *,
@@ -80,156 +54,159 @@ def import_files(
     Raises Unclear before anything is written, and Unconfirmed if the import stops and can be resumed.
     """
     with ExitStack() as stack:
-        reads, writes, rewrites = sessions = [ImportSession(connect, retry_s) for _ in range(3)]
-        for session in sessions:
+        reads, writes, rewrites = (ImportSession(connect, retry_s) for _ in range(3))
+        catalog = Catalog(reads, ImportSession(connect, retry_s, tables=True))
+        for session in (reads, writes, rewrites, catalog.table_session):
             stack.callback(session.disconnect)
-        catalog = Catalog(reads)
-        plans = _plans(sources_of(names, options.sheet), options, screen)
-        check_rounding(plans, catalog)
-        overwrites = stack.enter_context(closing(Overwrites(plans, catalog)))
-        overwrites.search(lambda plan: screen.reading(plan.source, "checking for repeated times"))
+        inputs = plan_inputs(names, options, catalog, screen)
+        overwrites = stack.enter_context(closing(Overwrites(inputs, last_wins=options.last_wins)))
+        overwrites.search(screen)
         if overwrites.example is not None and not options.last_wins:
-            raise Unclear(explain(overwrites.example, overwrites.conflicts))
-        for plan in plans:
-            if dry_run or not (quiet and plan.is_plain):
-                screen.say(*describe(plan, catalog))
+            raise Unclear(explain(overwrites.example, overwrites.conflicts, options))
+        for planned in inputs:
+            if dry_run or not (quiet and planned.is_plain):
+                screen.say(*planned.describe())
         if options.last_wins and (count := overwrites.conflicts + overwrites.duplicates):
             screen.say(f"--last-wins excludes {count:,} values that a later value of the same series and time replaces")
         elif overwrites.duplicates:
             screen.say(
                 f"{overwrites.duplicates:,} values are exact duplicates: each counts as stored but adds no point"
             )
+        command = _Command(TabletSender(writes), TabletSender(rewrites), catalog, overwrites, screen, options, dry_run)
         if dry_run:
+            results = [_Run(command, planned, None).run() for planned in inputs if planned.scans_in_dry_run]
             screen.say("Nothing was written (--dry-run)")
-            return True
-        command = _Command(TabletSender(writes), TabletSender(rewrites), catalog, overwrites, screen, options.last_wins)
-        key = repr((options, [plan.source.title for plan in plans]))  # the other files affect names and types
-        states = [_state(plan.source, key, state_directory) for plan in plans]
-        results = [_Run(command, number, plan, states[number]).run() for number, plan in enumerate(plans)]
+            return not any(result.refused for result in results)
+        # The other files affect names and types.
+        key = repr((options, [planned.title for planned in inputs])) + options.resume_suffix
+        states = [_state(planned, key, state_directory, screen) for planned in inputs]
+        results = [_Run(command, planned, state).run() for planned, state in zip(inputs, states, strict=True)]
         for state in filter(None, states):
             state.remove()
         if len(results) > 1:
-            screen.say(f"Total of {len(results)} tables: {sum((result.counts for result in results), Counts())}")
+            screen.say(f"Total of {len(results)} inputs: {sum((result.counts for result in results), Counts())}")
         return not any(result.refused for result in results)
 
 
-def _plans(sources: Sequence[Source], options: Options, screen: Screen) -> list[Plan]:
-    plans = []
-    for source in sources:
-        try:
-            with screen.reading(source, "analysing") as progress:
-                plans.append(plan_of(source, options, progress))
-        except Unclear as error:
-            if len(sources) == 1:
-                raise
-            if isinstance(error, NoRecords):
-                screen.say(f"{source.title}: skipped: {error}")
-                continue
-            hint = " (--sheet NAME imports one sheet only)" if source.sheet else ""
-            raise Unclear(f"{source.title}: {error}{hint}") from None
-    if not plans:
-        raise NoRecords("No records!")
-    return agreed(plans)
-
-
-def _state(source: Source, key: str, directory: Path | None) -> ImportState | None:
+def _state(planned: Input, key: str, directory: Path | None, screen: Screen) -> ImportState | None:
     """Return None if the input cannot be read again, or the state cannot be written."""
+    source = planned.source
     if source.stdin:
         return None
     path = state_path(source.path.with_name(source.file_name), directory)
-    return ImportState(path, source.path, key) if os.access(path.parent, os.W_OK) else None
+    if not os.access(path.parent, os.W_OK):
+        screen.say(f"{path.parent} is read-only; use --state FOLDER to make this import resumable")
+        return None
+    return ImportState(path, planned.resume_key(key))
 
 
 class _Run:
-    """The import of one file. Only parts for which the server has given all its final responses are counted."""
+    """The import of one input. Only batches for which the server has given all its final responses are counted."""
 
-    def __init__(self, command: _Command, number: int, plan: Plan, state: ImportState | None) -> None:
-        self._command, self._number, self._plan, self._state = command, number, plan, state
+    def __init__(self, command: _Command, planned: Input, state: ImportState | None) -> None:
+        self._command, self._input, self._state = command, planned, state
         self._say = command.screen.say
         self._progress = Progress() if state is None else state.progress
-        self._rejected = RejectedRows(plan.source, plan.layout.head, append=self._progress.refused > 0)
+        self._rejected = None
+        if planned.header is not None:
+            self._rejected = RejectedRows(planned.source, planned.header, append=self._progress.refused > 0)
         self._series: set[tuple[str, str]] = set()
         self._saved = time.monotonic()
 
     def run(self) -> Progress:
-        progress, title = self._progress, self._plan.source.title
+        progress, planned = self._progress, self._input
         if progress.done:
-            self._say(f"{title}: already imported before the interruption")
+            self._say(f"{planned.title}: already imported before the interruption")
         elif progress.parts:
-            self._say(f"{title}: resuming after {progress.rows + progress.refused:,} rows")
+            self._say(planned.resume_message(progress.parts, progress.rows + progress.refused))
         began, before = time.monotonic(), progress.counts.stored
         try:
             if not progress.done:
-                self._send_all()
+                with self._command.screen.reading(planned) as advance:
+                    for batch, rejections in self._send(Scan(advance, progress.parts, None, not self._command.dry_run)):
+                        self._count(*self._with_server_types(batch, rejections))
+                progress.done = True
         except Unconfirmed:
-            self._say(f"{title}: stopped after {progress.rows + progress.refused:,} of {self._plan.rows:,} rows")
+            self._say(f"{planned.title}: stopped after {progress.rows + progress.refused:,} {planned.record_name}")
             raise
         finally:
-            self._rejected.close()
+            if self._rejected is not None:
+                self._rejected.close()
             if self._state is not None:
                 self._state.save()
         self._summarize(time.monotonic() - began, progress.counts.stored - before)
         return progress
 
-    def _convert(self, part: Part) -> Batch:
+    def _send(self, scan: Scan) -> Iterator[tuple[Batch, list[Rejection]]]:
         command = self._command
-        replaced = command.overwrites.replaced(self._number, part.line) if command.last_wins else None
-        return converted(self._plan, part, command.catalog, replaced)
-
-    def _send_all(self) -> None:
-        with self._command.screen.reading(self._plan.source) as advance:
-            done = self._progress.parts
-            parts = (part for number, part in enumerate(self._plan.parts(advance)) if number >= done)
-            batches = ((batch, batch.tablets) for _, batch in ahead(parts, self._convert))
-            for batch, rejections in self._command.sender.send(batches):
-                self._count(*self._with_server_types(batch, rejections))
-        self._progress.done = True
+        batches = (command.overwrites.apply(self._input, batch) for batch in self._input.batches(scan))
+        # `send` returns when all its tablets are confirmed, so a retry cannot replace a value of a later generation.
+        for _, generation in groupby(batches, lambda batch: batch.generation):
+            yield from command.sender.send((batch, batch.tablets if scan.writes else []) for batch in generation)
 
     def _with_server_types(self, batch: Batch, rejections: list[Rejection]) -> tuple[Batch, list[Rejection]]:
-        """Convert and send a part again if the server has other types than the catalog showed."""
+        """Convert and send a batch again if the server has other types than the catalog showed."""
         mismatches = [(rejection, kind) for rejection in rejections if (kind := rejection.series_type) is not None]
-        if not mismatches:
+        if not mismatches or batch.convert_again is None:
             return batch, rejections
         for rejection, kind in mismatches:
             tablet = batch.tablets[rejection.tablet]
             self._command.catalog.learn(only_device(tablet), tablet.shape.measurements[rejection.column], kind)
-        batch = self._convert(batch.part)
+        batch = self._command.overwrites.apply(self._input, batch.convert_again())
         (result,) = self._command.resender.send([(batch, batch.tablets)])
         return result
 
     def _count(self, batch: Batch, rejections: list[Rejection]) -> None:
-        rejected: dict[tuple[int, int], int] = {}
-        for tablet, column, rows, reason, _ in rejections:
-            batch.reject(tablet, rows, reason)
-            rejected[tablet, column] = rejected.get((tablet, column), 0) + len(rows)
-        for number, tablet_sent in enumerate(batch.tablets):
-            self._series.update(_stored_series(tablet_sent, number, rejected))
-        progress, refused = self._progress, batch.refused
-        self._rejected.add(refused)
-        progress.add(batch.rows - len(refused), len(refused), batch.counts)
+        for rejection in rejections:
+            batch.reject(rejection)
+        refused = batch.refused
+        if self._rejected is not None:
+            self._rejected.add(refused)
+            self._series.update(_stored_series(batch, rejections))
+        elif refused:
+            self._say(*(refusal.reason for refusal in refused))
+        self._progress.add(batch.position, batch.rows - len(refused), len(refused), batch.counts)
         if self._state is not None and time.monotonic() - self._saved > SAVE_EVERY_S:
             self._state.save()
             self._saved = time.monotonic()
 
     def _summarize(self, seconds: float, stored_now: int) -> None:
-        progress, rejected = self._progress, self._rejected
+        progress, rejected, planned, dry_run = self._progress, self._rejected, self._input, self._command.dry_run
+        speed = f"in {seconds:.1f} s ({stored_now / max(seconds, 1e-3):,.0f} points/s)"
+        for remark in planned.remarks():
+            self._say(remark)
+        if rejected is None:
+            self._say(f"{planned.title}: {stored_now:,} points {'read' if dry_run else 'stored'} {speed}")
+            if progress.refused:
+                self._say(f"{progress.refused:,} errors; older values remain visible where newer ones are missing")
+            return
+        total, records = progress.rows + progress.refused, planned.record_name
         if progress.refused:
             self._say(*rejected.first)
             if progress.refused > len(rejected.first):
                 self._say(f"... and {progress.refused - len(rejected.first)} more")
             self._say(f"Rows that were not imported are in {rejected.path}, the reasons in {rejected.reasons_path}")
-            self._say(f"{progress.rows} of {progress.rows + progress.refused} rows were imported")
+        if dry_run:
+            self._say(f"{planned.title}: {progress.rows:,} of {total:,} {records} are valid")
+            return
+        if self._command.options.database is not None:
+            self._say(f"{planned.title}: {progress.rows:,} of {total:,} {records} were imported {speed}")
         else:
-            self._say("Import completely!")
-        devices = len({device for device, _ in self._series})
-        self._say(
-            f"{progress.rows:,} rows: {progress.counts.stored:,} points, {len(self._series):,} series of {devices:,} "
-            f"devices, in {seconds:.1f} s ({stored_now / max(seconds, 1e-3):,.0f} points/s)",
-            str(progress.counts),
-        )
+            devices = len({device for device, _ in self._series})
+            self._say(
+                f"{progress.rows} of {total} {records} were imported" if progress.refused else "Import completely!",
+                f"{progress.rows:,} {records}: {progress.counts.stored:,} points, {len(self._series):,} series of "
+                f"{devices:,} devices, {speed}",
+            )
+        self._say(str(progress.counts))
 
 
-def _stored_series(tablet: Tablet, number: int, rejected: dict[tuple[int, int], int]) -> Iterator[tuple[str, str]]:
-    for index, (name, column) in enumerate(zip(tablet.shape.measurements, tablet.columns, strict=True)):
-        if (number, index) not in rejected or rejected[number, index] < column.mask().sum():
-            yield only_device(tablet), name
+def _stored_series(batch: Batch, rejections: list[Rejection]) -> Iterator[tuple[str, str]]:
+    """Yield the device and the measurement of each series of the tree that received a value."""
+    rejected = Counter[tuple[int, int]]()
+    for rejection in rejections:
+        rejected[rejection.tablet, rejection.column] += len(rejection.rows)
+    for number, tablet in enumerate(batch.tablets):
+        for index, name in () if isinstance(tablet, TableTablet) else enumerate(tablet.shape.measurements):
+            if (number, index) not in rejected or rejected[number, index] < tablet.columns[index].mask().sum():
+                yield only_device(tablet), name

@@ -8,19 +8,29 @@ from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, Generic, TypeVar
 
 import numpy as np
 
 from iotdb_cluster.cli.client.connection import Refused, first_bad
+from iotdb_cluster.cli.import_export.files.batch import (
+    ALL_COLUMNS,
+    Rejection,
+    TableTablet,
+    tag_indexes,
+    take_columns,
+    take_rows,
+    value_indexes,
+)
 from iotdb_cluster.cli.import_export.import_session import CONNECTION_ERRORS, ImportSession
-from iotdb_cluster.common.columns import ClientType, Column, Int64Array, RowBatch, Tablet, client_shape, only_device
+from iotdb_cluster.common.columns import ClientType, Column, Int64Array, RowBatch, Tablet, only_device
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import KIB, TABLET_COLUMNS_MAX
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.rpc.idl import client
 from iotdb_cluster.rpc.results import pack_cells
 from iotdb_cluster.sql.names import needs_backquotes, shown_node, shown_path
+from iotdb_cluster.tables.errors import TableStatus
 
 SHARED_REQUEST_BYTES_MAX, SHARED_REQUEST_TABLETS_MAX = 512 * KIB, 2_000  # of a request with several tablets
 TABLET_BYTES_MAX = 2_048 * KIB
@@ -29,6 +39,9 @@ _TABLET_FIELDS = ("deviceId", "measurements", "values", "timestamps", "types", "
 _OUT_OF_TTL = CURRENT_DIALECT.status.code(CallerError(Status.OUT_OF_TTL, ""))
 _OTHER_ALIGNMENT = CURRENT_DIALECT.status.code(CallerError(Status.ALIGNED_TIMESERIES_ERROR, ""))
 _TYPE_MISMATCH = re.compile(r"is not consistent, registered type (\w+), inserting type \w+")
+_COLUMN_ERRORS = (TableStatus.TYPE_MISMATCH, TableStatus.CATEGORY_MISMATCH, TableStatus.COLUMN_NOT_EXIST)
+_COMMON_ERRORS = (*_COLUMN_ERRORS, _OUT_OF_TTL, CURRENT_DIALECT.status.code(CallerError(Status.NO_PERMISSION, "")))
+PROBED_ROWS_MAX = 64  # rows of a table that must fail alike before any other error is assumed for all rows
 _Tag = TypeVar("_Tag")
 
 
@@ -38,28 +51,13 @@ class AlignedTablet(Tablet):
     __slots__ = ()
 
 
-class Rejection(NamedTuple):
-    """Values that the server rejects permanently. `series_type` is set if the reason is their type."""
-
-    tablet: int
-    column: int
-    rows: Int64Array
-    reason: str
-    series_type: ClientType | None
-
-
-def count_points(tablet: Tablet) -> int:
-    return sum(len(tablet) if each.valid is None else int(np.count_nonzero(each.valid)) for each in tablet.columns)
-
-
 def split_rows(tablet: Tablet) -> Iterator[Tablet]:
     """Yield a tablet in parts that each fit a request."""
     if len(tablet) == 1 or RowBatch(tablet.times, tablet.columns).nbytes <= TABLET_BYTES_MAX:
         yield tablet
         return
     for rows in (slice(len(tablet) // 2), slice(len(tablet) // 2, None)):
-        columns = [column[rows] for column in tablet.columns]
-        yield from split_rows(type(tablet)(tablet.device, tablet.shape, tablet.times[rows], columns))
+        yield from split_rows(take_rows(tablet, rows))
 
 
 def _nulls(columns: list[Column], rows: int) -> bytes:
@@ -89,30 +87,51 @@ def _measurement(node: str) -> str:
 def request_of(session: int, tablet: Tablet, *, aligned: bool = False) -> Any:
     """Return the insertTablet request, with names as the current dialect writes them. A BLOB holds raw bytes."""
     values = [pack_cells(Column(column.type, column.values)) for column in tablet.columns]
-    return client().TSInsertTabletReq(
+    is_table = isinstance(tablet, TableTablet)
+    request = client().TSInsertTabletReq(
         session,
-        shown_path(only_device(tablet)),
-        [_measurement(node) for node in tablet.shape.measurements],
+        tablet.device if is_table else shown_path(only_device(tablet)),
+        [name if is_table else _measurement(name) for name in tablet.shape.measurements],
         b"".join([*values, _nulls(tablet.columns, len(tablet))]),
         np.ascontiguousarray(tablet.times, ">i8").tobytes(),
         [int(kind) for kind in tablet.shape.client_types],
         len(tablet),
         aligned,
     )
+    if isinstance(tablet, TableTablet):
+        request.writeToTable, request.columnCategories = True, list(map(int, tablet.categories))
+    return request
 
 
 @dataclass(slots=True)
 class _Group(Generic[_Tag]):
-    """Tablets that are reported together. `open` is the number without a final response."""
+    """Tablets that are reported together, split to fit requests. `open` is the number without a final response."""
 
     tag: _Tag
-    tablets: Sequence[Tablet]
-    open: int
+    tablets: list[Tablet] = field(default_factory=list)
+    sources: list[tuple[int, int]] = field(default_factory=list)  # the caller's tablet, and the first row in it
+    open: int = 0
     rejections: list[Rejection] = field(default_factory=list)
+
+    def add(self, number: int, tablet: Tablet) -> None:
+        first_row = 0
+        for piece in split_rows(tablet) if isinstance(tablet, TableTablet) else (tablet,):
+            self.tablets.append(piece)
+            self.sources.append((number, first_row))
+            self.open, first_row = self.open + 1, first_row + len(piece)
+
+    def reject(self, index: int, column: int, rows: Int64Array, reason: str) -> None:
+        number, first_row = self.sources[index]
+        mismatch = _TYPE_MISMATCH.search(reason)
+        kind = ClientType.__members__.get(mismatch[1]) if mismatch else None
+        self.rejections.append(Rejection(number, column, rows + first_row, reason, kind))
 
 
 class TabletSender:
-    """A retry can change the order of tablets, so they must not have different values for one series and time."""
+    """Writes to the tree and to tables, and creates a missing database of tables.
+
+    A retry can change the order of tablets, so they must not have different values for one series and time.
+    """
 
     def __init__(self, session: ImportSession) -> None:
         self._session = session
@@ -132,9 +151,16 @@ class TabletSender:
                 yield group.tag, group.rejections
 
         for tag, tablets in groups:
-            waiting.append(group := _Group(tag, tablets, len(tablets)))
-            for indexes in self._requests(tablets):
-                self._put(group, indexes)
+            waiting.append(group := _Group(tag))
+            for number, tablet in enumerate(tablets):
+                group.add(number, tablet)
+            for indexes in self._requests(group.tablets):
+                first = group.tablets[indexes[0]]
+                if reason := self._use(first.database if isinstance(first, TableTablet) else None):
+                    group.reject(indexes[0], ALL_COLUMNS, np.arange(len(first)), reason)
+                    group.open -= 1
+                else:
+                    self._put(group, indexes)
                 yield from complete()
             while len(waiting) > AHEAD and self._in_flight:  # groups without tablets must not pile up
                 self._take()
@@ -143,13 +169,23 @@ class TabletSender:
             self._take()
             yield from complete()
 
+    def _use(self, database: str | None) -> str | None:
+        if database == self._session.database:
+            return None
+        while self._in_flight:
+            self._take()
+        return self._session.use(database)
+
     def _is_aligned(self, tablet: Tablet) -> bool:
         return isinstance(tablet, AlignedTablet) != (tablet.device in self._other_alignment)
 
     def _requests(self, tablets: Sequence[Tablet]) -> Iterator[list[int]]:
-        """Yield the numbers of the tablets of each request. Small tablets with the same alignment share one."""
+        """Yield the numbers of the tablets of each request. Small tree tablets of one alignment share a request."""
         pending: dict[bool, tuple[list[int], int]] = {}
         for index, tablet in enumerate(tablets):
+            if isinstance(tablet, TableTablet):
+                yield [index]
+                continue
             aligned, size = self._is_aligned(tablet), RowBatch(tablet.times, tablet.columns).nbytes
             indexes, total = pending.get(aligned, ([], 0))
             if indexes and (total + size > SHARED_REQUEST_BYTES_MAX or len(indexes) == SHARED_REQUEST_TABLETS_MAX):
@@ -187,7 +223,8 @@ class TabletSender:
                 group, indexes = self._in_flight[0]
                 status = first_bad(self._session.connection.receive(_method(indexes)), CURRENT_DIALECT)
                 self._in_flight.popleft()
-                if status is not None:
+                # Later rows of a table are repeated too, because the last value of an attribute must win.
+                if status is not None or (failed and self._session.database):
                     failed.append((group, indexes))
                     continue
                 group.open -= len(indexes)
@@ -220,13 +257,29 @@ class TabletSender:
         (tablet,) = tablets
         if self._insert(tablet) is None:
             return
-        for column in range(len(tablet.columns)):
-            rows = np.flatnonzero(tablet.columns[column].mask())
-            for rejected, status in self._rejected(tablet, column, rows[np.argsort(tablet.times[rows])]):
-                mismatch = _TYPE_MISMATCH.search(status.message or "")
-                kind = ClientType.__members__.get(mismatch[1]) if mismatch else None
-                reason = f"{status.code}: {status.message}"
-                group.rejections.append(Rejection(indexes[0], column, rejected, reason, kind))
+        order = np.argsort(tablet.times, kind="stable")
+        if not isinstance(tablet, TableTablet):
+            self._resend_columns(group, indexes[0], order)
+            return
+        for rows, status in self._rejected(tablet, order):
+            if status.code in _COLUMN_ERRORS:
+                self._resend_columns(group, indexes[0], rows)
+            else:
+                group.reject(indexes[0], ALL_COLUMNS, rows, f"{status.code}: {status.message}")
+
+    def _resend_columns(self, group: _Group[Any], index: int, rows: Int64Array) -> None:
+        tablet = group.tablets[index]
+        tags, is_empty = tag_indexes(tablet), np.ones(len(rows), np.bool_)
+        pieces = []
+        for column in value_indexes(tablet):
+            has_value = tablet.columns[column].mask()[rows]
+            is_empty &= ~has_value
+            pieces.append((column, [*tags, column], has_value))
+        if isinstance(tablet, TableTablet):
+            pieces.append((ALL_COLUMNS, tags, is_empty))
+        for column, sent, mask in pieces:
+            for rejected, status in self._rejected(take_columns(tablet, sent), rows[mask]):
+                group.reject(index, column, rejected, f"{status.code}: {status.message}")
 
     def _insert(self, tablet: Tablet) -> Any:
         def request(session: int) -> Any:
@@ -238,12 +291,11 @@ class TabletSender:
             status = self._session.write(_method([tablet]), request)
         return status
 
-    def _rejected(self, tablet: Tablet, column: int, rows: Int64Array) -> Iterator[tuple[Int64Array, Any]]:
-        """Yield the rejected ones among these rows of a column, which are sorted by time, with their status."""
-        shape = client_shape((tablet.shape.measurements[column],), (tablet.shape.client_types[column],))
+    def _rejected(self, tablet: Tablet, rows: Int64Array) -> Iterator[tuple[Int64Array, Any]]:
+        """Yield the rejected ones among these rows, which are sorted by time, with their status."""
 
         def insert(some: Int64Array) -> Any:
-            return self._insert(type(tablet)(tablet.device, shape, tablet.times[some], [tablet.columns[column][some]]))
+            return self._insert(take_rows(tablet, some))
 
         def fails_alike(index: int) -> bool:
             alone = insert(rows[index : index + 1])
@@ -253,13 +305,14 @@ class TabletSender:
         if status is None:
             return
         count = 0
-        if len(rows) == 1 or (fails_alike(0) and fails_alike(len(rows) - 1)):
-            count = len(rows)  # the cause is the series, not a value
+        probes = PROBED_ROWS_MAX if isinstance(tablet, TableTablet) and status.code not in _COMMON_ERRORS else 2
+        if len(rows) == 1 or all(map(fails_alike, np.unique(np.linspace(0, len(rows) - 1, probes).astype(int)))):
+            count = len(rows)  # the cause is the series or table, not a value
         elif status.code == _OUT_OF_TTL:
             count = bisect_left(range(len(rows)), True, key=lambda index: not fails_alike(index))
         if count:
             yield rows[:count], status
-            yield from self._rejected(tablet, column, rows[count:])
+            yield from self._rejected(tablet, rows[count:])
         else:
-            yield from self._rejected(tablet, column, rows[: len(rows) // 2])
-            yield from self._rejected(tablet, column, rows[len(rows) // 2 :])
+            yield from self._rejected(tablet, rows[: len(rows) // 2])
+            yield from self._rejected(tablet, rows[len(rows) // 2 :])

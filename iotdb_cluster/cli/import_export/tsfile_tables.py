@@ -1,43 +1,102 @@
-"""Collects the blocks of a TsFile's table devices into tablets of many devices."""
+"""Plans the tables of TsFiles, and collects the blocks of their devices into tablets of many devices."""
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
 
 import numpy as np
 
-from iotdb_cluster.cli.tsfile.index import FIELD, TAG, TableColumn
+from iotdb_cluster.cli.import_export.files.batch import TableTablet
+from iotdb_cluster.cli.import_export.files.table_plan import Columns, numbered_names, time_name
+from iotdb_cluster.cli.tsfile import index
 from iotdb_cluster.cli.tsfile.reader import Block
-from iotdb_cluster.common.columns import Column, DataType, Int64Array, concat_columns
+from iotdb_cluster.common.columns import ClientType, Column, DataType, as_type, concat_columns
+from iotdb_cluster.dialects import CURRENT_DIALECT
+from iotdb_cluster.schema import takes
+from iotdb_cluster.schema.inference import common_type
+from iotdb_cluster.tables.catalog import Category, TableColumn
+
+
+@dataclass(eq=False)
+class TableSchema:
+    """One table, as the server and all files of the command define it."""
+
+    database: str
+    name: str
+    existing: Columns
+    columns: dict[str, TableColumn] = field(default_factory=dict)  # by their names in the files
+    unnamed_tags: set[str] = field(default_factory=set)
+    _tag_lists: dict[tuple[str, ...], None] = field(default_factory=dict)
+
+    def add(self, columns: Sequence[index.TableColumn]) -> tuple[str, ...]:
+        """Add the definition from one file, and return the names of its tags."""
+        for name, kind, category in columns:
+            if category not in (index.TAG, index.FIELD, index.ATTRIBUTE):
+                continue
+            if (old := self.columns.get(name)) is None:
+                used = [time_name(self.existing), *(column.name for column in self.columns.values())]
+                self.columns[name] = TableColumn(numbered_names([name], used)[0], kind, Category(category))
+            elif all(takes(wider := common_type({old.type, kind}), own, CURRENT_DIALECT) for own in (old.type, kind)):
+                self.columns[name] = TableColumn(old.name, wider, old.category)
+        tags = tuple(self.columns[column.name].name for column in columns if column.category == index.TAG)
+        self._tag_lists[tags] = None
+        return tags
+
+    def tag_names(self, own: tuple[str, ...], count: int) -> tuple[str, ...]:
+        """Extend a file's tags to `count`. IoTDB does not record a tag that was added while the file was open."""
+        stored = tuple(name for name, column in self.existing.items() if column.category is Category.TAG)
+        for tags in (*self._tag_lists, stored):
+            if len(own) < count and tags[: len(own)] == own:
+                own = tags[:count]
+        unnamed = [f"tag_{number + 1}" for number in range(len(own), count)]
+        unnamed = numbered_names(unnamed, [*own, *(column.name for column in self.columns.values())])
+        self.unnamed_tags.update(unnamed)
+        return (*own, *unnamed)
+
+    def field_column(self, name: str, kind: ClientType) -> TableColumn:
+        """Return the column as which values of this type are sent."""
+        if name not in self.columns:
+            self.add([index.TableColumn(name, kind, index.FIELD)])
+        column = self.columns[name]
+        widens = column.name not in self.existing and kind.kept.width and takes(column.type, kind, CURRENT_DIALECT)
+        return TableColumn(column.name, column.type if widens else kind, Category.FIELD)
+
+
+_Shape = tuple[TableSchema, tuple[str, ...], tuple[tuple[str, ClientType], ...]]  # a table, its tags and the fields
 
 
 class TableRows:
-    """`cells` is the size of what has been added since the last `take`."""
+    """Blocks whose `device` is a table name followed by tags."""
 
-    def __init__(self, schemas: Mapping[str, list[TableColumn]]) -> None:
-        self._tags = {name: [each for each in schema if each.category == TAG] for name, schema in schemas.items()}
-        self._blocks: dict[tuple[str, tuple[TableColumn, ...]], list[Block]] = defaultdict(list)
-        self.cells = 0
+    def __init__(self) -> None:
+        self._blocks: dict[_Shape, list[Block]] = defaultdict(list)
+        self._completed: set[TableSchema] = set()
 
-    def fits(self, block: Block) -> bool:
-        """Return whether the table has a column for each tag of the block's device."""
-        return len(block.device) - 1 <= len(self._tags[str(block.device[0])])
+    def add(self, table: TableSchema, tags: tuple[str, ...], block: Block) -> None:
+        self._blocks[table, tags, tuple((name, kind) for name, kind, _ in block.fields)].append(block)
 
-    def add(self, block: Block) -> None:
-        fields = tuple(TableColumn(name, kind, FIELD) for name, kind, _ in block.fields)
-        self._blocks[str(block.device[0]), fields].append(block)
-        self.cells += len(block.times) * (len(fields) + len(block.device))
-
-    def take(self) -> Iterator[tuple[str, list[TableColumn], Int64Array, list[Column]]]:
-        """Yield the table, the columns, the times and the cells of each tablet."""
-        pending, self._blocks, self.cells = self._blocks, defaultdict(list), 0
-        for (table, fields), blocks in pending.items():
-            owners = np.arange(len(blocks)).repeat([len(block.times) for block in blocks])
-            tags = [  # a device ID has no trailing nulls
-                Column.of(DataType.TEXT, [(block.device[at:] or [None])[0] for block in blocks])[owners]
-                for at in range(1, len(self._tags[table]) + 1)
-            ]
-            values = [concat_columns([block.fields[at].column for block in blocks]) for at in range(len(fields))]
+    def take(self) -> Iterator[TableTablet]:
+        pending, self._blocks = self._blocks, defaultdict(list)
+        for (table, own_tags, fields), blocks in pending.items():
             times = np.concatenate([block.times for block in blocks])
-            yield table, [*self._tags[table], *fields], times, [*tags, *values]
+            owners = np.arange(len(blocks)).repeat([len(block.times) for block in blocks])
+            tags = table.tag_names(own_tags, max(len(block.device) for block in blocks) - 1)
+            schema = [TableColumn(name, ClientType.STRING, Category.TAG) for name in tags]
+            columns = [  # a device ID has no trailing nulls
+                Column.of(DataType.TEXT, [(block.device[level:] or [None])[0] for block in blocks])[owners]
+                for level in range(1, len(tags) + 1)
+            ]
+            for number, (name, kind) in enumerate(fields):
+                schema.append(table.field_column(name, kind))
+                values = concat_columns([block.fields[number].column for block in blocks])
+                columns.append(as_type(values, kind, schema[-1].type))
+            if table not in self._completed:  # one row of nulls creates all columns, in the order of the files
+                self._completed.add(table)
+                first_row = {column: cells[:1] for column, cells in zip(schema[: len(tags)], columns, strict=False)}
+                new = [column for column in table.columns.values() if column.name not in (*table.existing, *tags)]
+                first_row |= {column: Column.nulls(column.type.kept, 1) for column in new}
+                if new:
+                    yield TableTablet.of(table.database, table.name, [*first_row], times[:1], [*first_row.values()])
+            yield TableTablet.of(table.database, table.name, schema, times, columns)

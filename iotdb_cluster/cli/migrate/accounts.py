@@ -8,7 +8,7 @@ from contextlib import closing
 from typing import Any, NamedTuple
 
 from iotdb_cluster.cli.client.connection import Connection, Refused
-from iotdb_cluster.cli.import_export.table_writer import quoted
+from iotdb_cluster.cli.import_export.import_session import quoted
 from iotdb_cluster.cli.migrate.batches import Endpoints
 from iotdb_cluster.cli.migrate.servers import Server, backquoted, first_cell
 from iotdb_cluster.cli.migrate.state import State

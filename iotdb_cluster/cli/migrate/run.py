@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, closing
+from contextlib import AbstractContextManager, ExitStack
 from dataclasses import asdict, dataclass
 from itertools import islice
 
 from iotdb_cluster.cli.client.connection import Connection, Refused
-from iotdb_cluster.cli.import_export.table_writer import TableWriter
+from iotdb_cluster.cli.import_export.import_session import ImportSession
 from iotdb_cluster.cli.migrate.accounts import AccountCopy
 from iotdb_cluster.cli.migrate.batches import Endpoints, device_batches, plan_batches
 from iotdb_cluster.cli.migrate.inventory import Selection, list_source
@@ -66,7 +66,7 @@ class Migration:
     ) -> None:
         self._endpoints, self._connect, self._options, self._state = endpoints, connect, options, state
         self._tables = tables
-        self._table_writer = TableWriter(endpoints.reader.connect, options.sync.retry_s)
+        self._table_session = ImportSession(endpoints.reader.connect, options.sync.retry_s, tables=True)
         self._totals = Totals(**state.get("totals", {}))
 
     def run(self, say: Callable[[str], None], bar: Bar) -> bool:
@@ -77,7 +77,8 @@ class Migration:
         else:
             say("Resuming an interrupted migration")
         began, before = time.monotonic(), self._totals.copied
-        with closing(self._table_writer), bar() as show:
+        with ExitStack() as stack, bar() as show:
+            stack.callback(self._table_session.disconnect)
             points = self._count(show) if options.dry_run else self._copy(show)
         seconds, totals = time.monotonic() - began, self._totals
         if options.dry_run:
@@ -125,7 +126,7 @@ class Migration:
     def _batches(self) -> Iterator[Batch]:
         yield from device_batches(self._state, self._endpoints)
         for table in map(Table._make, self._state.get("tables")):
-            yield TableBatch(self._tables, self._table_writer, table)
+            yield TableBatch(self._tables, self._table_session, table)
 
     def _series(self) -> int:
         columns = sum(len(table.columns) + 1 for table in map(Table._make, self._state.get("tables")))

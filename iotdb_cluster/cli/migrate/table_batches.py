@@ -8,16 +8,16 @@ from dataclasses import dataclass, field
 import numpy as np
 
 from iotdb_cluster.cli.client.connection import Refused
-from iotdb_cluster.cli.import_export.table_writer import TableWriter, quoted
+from iotdb_cluster.cli.import_export.files.batch import TableTablet
+from iotdb_cluster.cli.import_export.import_session import ImportSession, quoted
+from iotdb_cluster.cli.import_export.tablets import TabletSender
 from iotdb_cluster.cli.migrate.batches import Endpoints, joined_pages
 from iotdb_cluster.cli.migrate.checksums import Rows, mix, value_bits
 from iotdb_cluster.cli.migrate.sync import Span, Summary
 from iotdb_cluster.cli.migrate.table_schema import Table
-from iotdb_cluster.cli.tsfile.index import ATTRIBUTE, FIELD, TAG, TableColumn
 from iotdb_cluster.common.columns import BoolArray, ClientType
 from iotdb_cluster.common.errors import Status
-
-_CATEGORIES = {"TAG": TAG, "FIELD": FIELD, "ATTRIBUTE": ATTRIBUTE}
+from iotdb_cluster.tables.catalog import Category, TableColumn
 
 
 @dataclass(slots=True)
@@ -25,7 +25,7 @@ class TableBatch:
     """Implements `sync.Batch` with a single device: the tags are part of each row's key. Column 0 is the time."""
 
     endpoints: Endpoints
-    writer: TableWriter
+    session: ImportSession
     table: Table
     wanted: BoolArray = field(init=False)
     ttl_ms: int = field(init=False)
@@ -67,10 +67,12 @@ class TableBatch:
 
     def write(self, pages: Iterable[Rows]) -> dict[tuple[int, int], str]:
         table, reasons = self.table, {}
-        schema = [TableColumn(name, ClientType[kind], _CATEGORIES[category]) for name, kind, category in table.columns]
+        schema = [TableColumn(name, ClientType[kind], Category[category]) for name, kind, category in table.columns]
         for rows in pages:
-            if reason := self.writer.write(table.database, table.name, schema, rows.times, rows.columns[1:]):
-                reasons = {(0, column): reason for column in range(len(rows.columns))}
+            tablet = TableTablet.of(table.database, table.name, schema, rows.times, rows.columns[1:])
+            ((_, rejections),) = TabletSender(self.session).send([(None, [tablet])])
+            if rejections:
+                reasons = {(0, column): rejections[0].reason for column in range(len(rows.columns))}
         return reasons
 
     def delete(self, series: BoolArray, span: Span) -> None:

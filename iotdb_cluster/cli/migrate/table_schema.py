@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from iotdb_cluster.cli.client.connection import Refused
-from iotdb_cluster.cli.import_export.table_writer import quoted
+from iotdb_cluster.cli.import_export.import_session import quoted
 from iotdb_cluster.cli.migrate.batches import Endpoints
 from iotdb_cluster.cli.migrate.inventory import Selection
 from iotdb_cluster.cli.migrate.servers import Server, backquoted, first_cell

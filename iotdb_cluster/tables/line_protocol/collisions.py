@@ -1,7 +1,7 @@
-"""Rejects lines that would overwrite a point of the same request or import; see also `stored_rows`.
+"""Rejects lines that would overwrite a point of the same request; see also `stored_rows`.
 
-Each point gets a 64-bit fingerprint: the upper bits identify its cell in the table, and the lower bits its variant, the
-nanoseconds cut off its timestamp. Two points collide if they have the same cell and different variants.
+Each point gets a 64-bit hash of its cell in the table, and a variant: the nanoseconds cut off its timestamp. Two points
+collide if they have the same cell and different variants.
 """
 
 from __future__ import annotations
@@ -10,13 +10,9 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Array, BoolArray, offsets_of
+from iotdb_cluster.common.columns import Array, offsets_of
 from iotdb_cluster.tables.errors import time_collision
 from iotdb_cluster.tables.line_protocol.lines import Lines, Rejections
-
-_VARIANT_BITS = 20  # enough for the nanoseconds of a millisecond
-_VARIANT_MASK = (1 << _VARIANT_BITS) - 1
-RECENT_POINTS_MAX = 1 << _VARIANT_BITS  # 8 MiB
 
 
 def _mixed(values: Array) -> Array:
@@ -47,26 +43,6 @@ class _Fingerprints:
 def reject_collisions(parsed: Sequence[Lines], rejections: Rejections) -> None:
     """Reject the later line of each collision within one request."""
     _reject_within(parsed, list(map(_Fingerprints, parsed)), rejections)
-
-
-class Collisions:
-    """Finds every collision within one call, and collisions with recent calls as far as a fixed-size cache reaches."""
-
-    def __init__(self) -> None:
-        self._recent = np.zeros(RECENT_POINTS_MAX, np.int64)  # indexed by the lower bits of a cell
-
-    def reject(self, parsed: Sequence[Lines], rejections: Rejections) -> None:
-        """Reject the later line of each collision."""
-        prints = list(map(_Fingerprints, parsed))
-        for lines, own in zip(parsed, prints, strict=True):
-            difference = self._recent.take(own.cells & _VARIANT_MASK) ^ (own.cells & ~_VARIANT_MASK | own.variants)
-            if (collides := (difference > 0) & (difference <= _VARIANT_MASK)).any():
-                lines.reject(own.rows[collides], time_collision(), rejections)
-        _reject_within(parsed, prints, rejections)
-        for lines, own in zip(parsed, prints, strict=True):
-            kept: slice | BoolArray = slice(None) if lines.accepted.all() else lines.accepted[own.rows]
-            cells = own.cells[kept]
-            self._recent[cells & _VARIANT_MASK] = cells & ~_VARIANT_MASK | own.variants[kept]
 
 
 def _reject_within(parsed: Sequence[Lines], prints: Sequence[_Fingerprints], rejections: Rejections) -> None:

@@ -40,6 +40,11 @@ def legacy_target(database: str, source: LineSource, precision: str) -> Target:
     return Target(scope, source, NEW_TABLE, precision, stores_apart=False, keeps_backslashes=False)
 
 
+def table_scope(database: str, table: str) -> Scope:
+    """Return the identifier of a table, for clients, which do not import `auth`."""
+    return Scope(database, table)
+
+
 def suffixed(name: str, suffix: object) -> str:
     ending = f"__{suffix}".lower()[: TABLE_NAME_CHARS_MAX // 2]
     return name[: TABLE_NAME_CHARS_MAX - len(ending)] + ending

@@ -1,7 +1,7 @@
 """Imports a file without a server, and one node for the tests that need one."""
 
 from collections.abc import Callable, Iterator
-from contextlib import closing, nullcontext
+from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import ModuleType
@@ -13,13 +13,12 @@ from iotdb_cluster.cli.import_export.files import (
     Counts,
     Options,
     Overwrites,
+    Scan,
+    Screen,
     Unclear,
-    agreed,
-    check_rounding,
-    converted,
+    column_inputs,
     explain,
     nothing_known,
-    plan_of,
     sources_of,
 )
 from iotdb_cluster.common.columns import ClientType
@@ -42,16 +41,15 @@ class Loaded:
 
 def _load(paths: list[Path], options: Options) -> Loaded:
     loaded = Loaded()
-    plans = agreed([plan_of(source, options) for source in sources_of(map(str, paths), options.sheet)])
-    check_rounding(plans, nothing_known)
-    with closing(Overwrites(plans, nothing_known)) as overwrites:
-        overwrites.search(lambda _: nullcontext(lambda _: None))
+    screen = Screen(print)
+    inputs = column_inputs(sources_of(map(str, paths), options.sheet), options, screen, nothing_known)
+    with closing(Overwrites(inputs, last_wins=options.last_wins)) as overwrites:
+        overwrites.search(screen)
         if overwrites.example is not None and not options.last_wins:
-            raise Unclear(explain(overwrites.example, overwrites.conflicts))
-        for number, plan in enumerate(plans):
-            for part in plan.parts():
-                replaced = overwrites.replaced(number, part.line) if options.last_wins else None
-                batch = converted(plan, part, nothing_known, replaced)
+            raise Unclear(explain(overwrites.example, overwrites.conflicts, options))
+        for planned in inputs:
+            for batch in planned.batches(Scan()):
+                overwrites.apply(planned, batch)
                 loaded.counts += batch.counts
                 loaded.reasons += [refusal.reason for refusal in batch.refused]
                 for tablet in batch.tablets:

@@ -1,6 +1,6 @@
 """What is decided about files as people have them; each case is a kind."""
 
-from contextlib import closing, nullcontext
+from contextlib import closing
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -13,8 +13,11 @@ from iotdb_cluster.cli.import_export.files import (
     Counts,
     Options,
     Overwrites,
+    Scan,
+    Screen,
     Source,
     Unclear,
+    column_inputs,
     converted,
     explain,
     nothing_known,
@@ -30,12 +33,13 @@ def read(tmp_path: Path, content: str | bytes, name: str = FILE, **options: Any)
     """(series -> [(time in UTC, value)], the batch) of a small file."""
     path = tmp_path / name
     path.write_bytes(content.encode() if isinstance(content, str) else content)
-    plan = plan_of(Source(path, name), Options(**options))
-    with closing(Overwrites([plan], nothing_known)) as overwrites:
-        overwrites.search(lambda _: nullcontext(lambda _: None))
+    chosen, screen = Options(**options), Screen(print)
+    inputs = column_inputs([Source(path, name)], chosen, screen, nothing_known)
+    with closing(Overwrites(inputs, last_wins=chosen.last_wins)) as overwrites:
+        overwrites.search(screen)
         if overwrites.example is not None:
-            raise Unclear(explain(overwrites.example, overwrites.conflicts))
-    (batch,) = (converted(plan, block, lambda _: {}) for block in plan.parts())
+            raise Unclear(explain(overwrites.example, overwrites.conflicts, chosen))
+    (batch,) = inputs[0].batches(Scan())
     series = {}
     for tablet in batch.tablets:
         times = [datetime.fromtimestamp(time / 1000, UTC).isoformat()[:16] for time in tablet.times.tolist()]

@@ -11,7 +11,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from iotdb_cluster.cli.client.connection import Connection, Login, Refused
-from iotdb_cluster.cli.import_export import import_tsfiles
+from iotdb_cluster.cli.import_export import tsfile_input
 from iotdb_cluster.cli.import_export.import_command import import_command
 from iotdb_cluster.dialects import V1_0
 
@@ -71,14 +71,14 @@ def test_newer_files_win_also_after_an_interruption(
     write("sequence", "1-20-0-0", dict.fromkeys(range(1, 9), 1.0))
     write("unsequence", "1-9-0-0", {2: 2.0, 3: 2.0, 4: 2.0}, {4: 2.5})
     Path(f"{write('unsequence', '1-10-0-0', {3: 3.0, 5: 3.0})}.mods").write_text("DELETION,root.site.a.*.s,9999,5,5\n")
-    tablets, calls = import_tsfiles.block_tablets, iter(range(1_000))
+    tablets, calls = tsfile_input.block_tablets, iter(range(1_000))
 
     def interrupt(*arguments: Any) -> Any:
         if next(calls) == 14:
             raise KeyboardInterrupt
         return tablets(*arguments)
 
-    monkeypatch.setattr(import_tsfiles, "block_tablets", interrupt)
+    monkeypatch.setattr(tsfile_input, "block_tablets", interrupt)
     assert run(node, tmp_path / "data").exit_code == 130
     result = run(node, tmp_path / "data")
     assert (result.exit_code, "Resuming after 1 of 3 files" in result.output) == (0, True), result.output

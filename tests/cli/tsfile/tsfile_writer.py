@@ -1,4 +1,4 @@
-"""Writes TsFiles of format 3 with DOUBLE series in PLAIN encoding, independently of the reader."""
+"""Writes TsFiles with DOUBLE series in PLAIN encoding, independently of the reader."""
 
 import struct
 from collections.abc import Mapping, Sequence
@@ -6,6 +6,7 @@ from itertools import pairwise
 from pathlib import Path
 
 Points = Mapping[int, float]
+Device = str | tuple[str, ...]  # a path, or a table and its tags
 
 
 def varint(value: int) -> bytes:
@@ -38,17 +39,38 @@ def _chunk(name: str, points: Points, page_points: int) -> bytes:
     return bytes([1 if len(pages) > 1 else 5]) + string(name) + varint(len(body)) + b"\4\0\0" + body
 
 
-def _node(entries: Sequence[tuple[str, int]], end: int, kind: int) -> bytes:
-    listed = b"".join(string(name) + struct.pack(">q", offset) for name, offset in entries)
+def _key(name: Device) -> bytes:
+    return string(name) if isinstance(name, str) else varint(len(name)) + b"".join(map(string, name))
+
+
+def _schema(tags: Sequence[str], fields: Sequence[str]) -> bytes:
+    columns = [*((name.encode(), 11, 0) for name in tags), *((name.encode(), 4, 1) for name in fields)]
+    return varint(len(columns)) + b"".join(
+        struct.pack(f">i{len(name)}sB2xii", len(name), name, kind, 0, category) for name, kind, category in columns
+    )
+
+
+def _node(entries: Sequence[tuple[Device, int]], end: int, kind: int) -> bytes:
+    listed = b"".join(_key(name) + struct.pack(">q", offset) for name, offset in entries)
     return varint(len(entries)) + listed + struct.pack(">qB", end, kind)
 
 
-def write_tsfile(path: Path, chunks: Sequence[tuple[str, str, Points]], page_points: int = 3) -> list[int]:
-    """Write (device, measurement, points) in this order. Return the offsets of the chunks."""
-    data, offsets = bytearray(b"TsFile\3"), []
-    index: dict[str, dict[str, list[tuple[int, Points]]]] = {}
+def write_tsfile(
+    path: Path,
+    chunks: Sequence[tuple[Device, str, Points]],
+    page_points: int = 3,
+    *,
+    tags: Sequence[str] = (),
+    fields: Sequence[str] = (),
+) -> list[int]:
+    """Write (device, measurement, points) in this order. Return the offsets of the chunks.
+
+    With `fields`, the file has format 4 and one table; otherwise it has format 3.
+    """
+    data, offsets = bytearray(b"TsFile\4" if fields else b"TsFile\3"), []
+    index: dict[Device, dict[str, list[tuple[int, Points]]]] = {}
     for device, name, points in chunks:
-        data += b"\0" + string(device)
+        data += b"\0" + _key(device)
         offsets.append(len(data))
         index.setdefault(device, {}).setdefault(name, []).append((len(data), dict(sorted(points.items()))))
         data += _chunk(name, points, page_points)
@@ -67,7 +89,11 @@ def write_tsfile(path: Path, chunks: Sequence[tuple[str, str, Points]], page_poi
     for device, leaf in leaves.items():
         devices.append((device, len(data)))
         data += leaf
-    footer = _node(devices, len(data), 1) + struct.pack(">q", index_start)
+    footer = _node(devices, len(data), 1)
+    if fields:
+        table = varint(1) + string(chunks[0][0][0])
+        footer = table + footer + table + _schema(tags, fields)
+    footer += struct.pack(">q", index_start)
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_bytes(data + footer + struct.pack(">i", len(footer)) + b"TsFile")
     return offsets

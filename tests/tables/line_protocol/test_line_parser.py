@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from iotdb_cluster.auth.table_privileges import Scope
 from iotdb_cluster.common.outcomes import exceeds_limit
 from iotdb_cluster.tables.catalog import Category, LineSource
-from iotdb_cluster.tables.line_protocol.collisions import Collisions
+from iotdb_cluster.tables.line_protocol.collisions import reject_collisions
 from iotdb_cluster.tables.line_protocol.escapes import with_legacy_escapes
 from iotdb_cluster.tables.line_protocol.fitting import fit, table_rows
 from iotdb_cluster.tables.line_protocol.lines import Rejections
@@ -253,11 +253,9 @@ def test_exact_timestamps_are_not_truncated() -> None:
         ("m,t=x A=2 2000001", False),
     ],
 )
-@pytest.mark.parametrize("together", [True, False])
-def test_distinct_points_do_not_overwrite_each_other(second: str, collides: bool, together: bool) -> None:
-    collisions, rejections, first = Collisions(), Rejections(), "m,t=x a=1 1000000\n"
-    for body in [first + second] * 2 if together else [first, "\n" + second, first]:
-        collisions.reject(parse(body.encode(), Clock(1, "ms", NOW), rejections), rejections)
+def test_distinct_points_do_not_overwrite_each_other(second: str, collides: bool) -> None:
+    rejections, body = Rejections(), f"m,t=x a=1 1000000\n{second}"
+    reject_collisions(parse(body.encode(), Clock(1, "ms", NOW), rejections), rejections)
     assert set(numbers_of(rejections)) == ({2} if collides else set())
 
 

@@ -10,46 +10,61 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from iotdb_cluster.cli.import_export.files.batch import destination_name, tag_indexes
 from iotdb_cluster.cli.import_export.files.describe import time_text
+from iotdb_cluster.cli.import_export.files.options import Options
 from iotdb_cluster.cli.import_export.files.overwrites import Conflict, Location
 from iotdb_cluster.cli.import_export.files.plan import Plan
+from iotdb_cluster.cli.import_export.files.planned_input import Cell, Scan
 from iotdb_cluster.cli.import_export.files.records import Cells, unmarked
 from iotdb_cluster.cli.import_export.files.tags import is_value_name, tag_texts
-from iotdb_cluster.sql.names import shown_path
 
 CANDIDATES_MAX = 12  # columns that are tried as tags, alone and in pairs
 
 
-def explain(conflict: Conflict, count: int) -> str:
+def explain(conflict: Conflict, count: int, options: Options) -> str:
     """Return one line that names an example, its cause and the options."""
-    first, second = conflict.first, conflict.second
-    (cells, line), (other_cells, other_line) = _read(first), _read(second)
-    plan, precision = first.plan, first.plan.clock.rule.precision
-    if second.plan is plan:
-        where = f"{plan.source.title}, lines {line} and {other_line},"
-        times = [
-            unmarked(plan.clock.columns.texts(part))[at.row].as_py()
-            for part, at in ((cells, first), (other_cells, second))
-        ]
-        cause = _cause(plan, [cells] if first.part == second.part else [cells, other_cells], times)
+    first = _read(conflict.first)
+    is_same_batch = conflict.first[:2] == conflict.second[:2]
+    second = first._replace(row=conflict.second.row) if is_same_batch else _read(conflict.second)
+    line, other_line = (cell.batch.refusal(cell.row, "").line for cell in (first, second))
+    where = f"{first.input.title}, line {line}, and {second.input.title}, line {other_line},"
+    if second.input is first.input:
+        where = f"{first.input.title}, lines {line} and {other_line},"
+        cause = first.input.conflict_cause(first, second)
+    elif second.input.source.path == first.input.source.path:
+        cause = "use --sheet-tag NAME to keep the sheets apart, --sheet to import only one"
     else:
-        where = f"{plan.source.title}, line {line}, and {second.plan.source.title}, line {other_line},"
-        cause = "import the files with different values of --device"
+        cause = "use --file-tag NAME to keep the files apart"
+        if options.database is None:
+            cause += ", import them with different values of --device"
     return (
         f"{count:,} {'value' if count == 1 else 'values'} would be overwritten, so nothing was written: "
-        f"{where} give {shown_path(conflict.series)} "
-        f"different values at the same time, {time_text(conflict.time, precision)}; "
+        f"{where} give {_series_name(first, conflict.first.target)} "
+        f"different values at the same time, {time_text(conflict.time, options.precision)}; "
         f"{cause}, or use --last-wins to keep only the last value"
     )
 
 
-def _read(location: Location) -> tuple[Cells, int]:
-    part = next(part for part in location.plan.parts() if part.line == location.part)
-    cells = part.cells(location.plan.layout.width)
-    return cells, part.record(cells.record_of(location.row))[0]
+def _read(location: Location) -> Cell:
+    return Cell(location.input, next(location.input.batches(Scan(start=location.position))), location.row)
 
 
-def _cause(plan: Plan, parts: Sequence[Cells], times: Sequence[str]) -> str:
+def _series_name(cell: Cell, target: int) -> str:
+    pairs = zip(cell.batch.tablets, cell.batch.origins, strict=True)
+    tablet, origin = next(pair for pair in pairs if target in pair[1].targets and cell.row in pair[1].rows)
+    row = np.flatnonzero(origin.rows == cell.row)
+    tags = [
+        f"{tablet.shape.measurements[index]}={value.decode(errors='replace')!r}"
+        for index in tag_indexes(tablet)
+        if (value := tablet.columns[index][row].tolist()[0]) is not None
+    ]
+    return destination_name(tablet, origin.targets.index(target)) + (f" ({', '.join(tags)})" if tags else "")
+
+
+def likely_cause(plan: Plan, first: tuple[Cells, int], second: tuple[Cells, int]) -> str:
+    """Return why two rows of one file, each given with the cells of its part, have the same series and time."""
+    times = [unmarked(plan.clock.columns.texts(cells))[row].as_py() for cells, row in (first, second)]
     if times[0] != times[1]:
         precision = plan.clock.rule.precision
         is_close = times[0].partition(".")[0] == times[1].partition(".")[0] or all(map(str.isdigit, times))
@@ -59,11 +74,12 @@ def _cause(plan: Plan, parts: Sequence[Cells], times: Sequence[str]) -> str:
                 "use a cluster with a finer timestamp_precision"
             )
         return f"{times[0]} and {times[1]} are the same instant at this precision ({precision}): check --zone"
-    places = _distinguishing(plan, parts)
+    places = _distinguishing(plan, [first[0]] if first[0] is second[0] else [first[0], second[0]])
     if not places:
         return "no column distinguishes the rows: correct the times"
     names = [plan.layout.names[place] for place in places]
-    advice = " ".join(f"--device-column '{plan.layout.names[place]}'" for place in (*plan.tags.devices, *places))
+    option = "--device-column" if plan.into is None else "--tag"
+    advice = " ".join(f"{option} '{plan.layout.names[place]}'" for place in (*plan.tags.devices, *places))
     return f"{' and '.join(names)} {'tell' if len(names) > 1 else 'tells'} the rows apart: use {advice}"
 
 

@@ -3,91 +3,65 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from itertools import pairwise
-from typing import NamedTuple
 
 import numpy as np
+import pyarrow as pa
 import pyarrow.compute as pc
 
+from iotdb_cluster.cli.import_export.files.batch import Batch, Origin, Refusal, TableTablet, take_rows
 from iotdb_cluster.cli.import_export.files.cells import typed_cells
-from iotdb_cluster.cli.import_export.files.counts import Counts
-from iotdb_cluster.cli.import_export.files.plan import Destination, Known, Plan
-from iotdb_cluster.cli.import_export.files.records import Cells, unmarked
+from iotdb_cluster.cli.import_export.files.plan import Destination, Known, Plan, TargetTable
+from iotdb_cluster.cli.import_export.files.records import Cells, quoted, unmarked
 from iotdb_cluster.cli.import_export.files.tables import Part
 from iotdb_cluster.cli.import_export.files.tags import Groups, group_rows
 from iotdb_cluster.cli.import_export.files.values import flags, trimmed
-from iotdb_cluster.common.columns import BoolArray, ClientType, Column, Int64Array, Tablet, client_shape
+from iotdb_cluster.common.columns import (
+    BoolArray,
+    ClientType,
+    Column,
+    DataType,
+    Int64Array,
+    Tablet,
+    TextColumn,
+    client_shape,
+)
 from iotdb_cluster.common.errors import check
 from iotdb_cluster.common.limits import INSERTED_TIME_MS_MAX
 from iotdb_cluster.common.precision import PER_MS
-from iotdb_cluster.sql.names import shown_path
 
 TABLET_ROWS = 250_000
 TABLET_COLUMNS = 1_000
 REASON_CELL_CHARS_MAX = 200
-# The values of a part that a later value replaces: row numbers, by target number.
-Replaced = dict[int, Int64Array]
 
 
-class Refusal(NamedTuple):
-    """A record of which at least one value is not stored."""
-
-    line: int
-    reason: str
-    record: str
-
-
-class Origin(NamedTuple):
-    """Where the values of a tablet come from: its rows in the part, and the target of each column."""
-
-    rows: Int64Array
-    targets: tuple[int, ...]
-
-
-@dataclass(slots=True)
-class Batch:
-    """The tablets of a part. `counts.stored` assumes that the server accepts them; `reject` corrects it."""
+@dataclass(kw_only=True)
+class PartBatch(Batch):
+    """A batch from a file of rows and columns."""
 
     part: Part
     cells: Cells
-    is_refused: BoolArray
-    rows: int = 0  # that are not blank
-    counts: Counts = field(default_factory=Counts)
-    tablets: list[Tablet] = field(default_factory=list)
-    origins: list[Origin] = field(default_factory=list)
-    _refusals: dict[int, Refusal] = field(default_factory=dict)
 
-    @property
-    def refused(self) -> list[Refusal]:
-        """The refused records in the order of the file, each with its first reason."""
-        return sorted((self._refusals[record] for record in sorted(self._refusals)), key=lambda refusal: refusal.line)
+    def refusal(self, row: int, reason: str) -> Refusal:
+        return self.record_refusal(self.cells.record_of(row), reason)
 
-    def refuse_record(self, record: int, reason: str) -> None:
+    def record_refusal(self, record: int, reason: str) -> Refusal:
         line, text = self.part.record(record)
-        self._refusals[record] = Refusal(line, f"Line '{line}'{reason}", text)
-
-    def refuse_rows(self, rows: Int64Array, reason: Callable[[int], str]) -> None:
-        """`reason` gives the text that follows the line number, for a row."""
-        for row in rows[~self.is_refused[rows]].tolist():
-            self.refuse_record(self.cells.record_of(row), reason(row))
-        self.is_refused[rows] = True
-
-    def reject(self, tablet: int, rows: Int64Array, reason: str) -> None:
-        """Record that the server permanently rejected these non-null values of a tablet."""
-        self.counts.stored -= len(rows)
-        self.counts.rejected += len(rows)
-        self.refuse_rows(self.origins[tablet].rows[rows], lambda _: f": {reason}")
+        return Refusal(line, f"Line '{line}'{reason}", text)
 
 
-def converted(plan: Plan, part: Part, known: Known, replaced: Replaced | None = None) -> Batch:
+def converted(plan: Plan, part: Part, known: Known) -> PartBatch:
     """Convert a part. A row with an invalid time, tag or value is refused as a whole."""
     cells = part.cells(plan.layout.width)
-    batch = Batch(part, cells, np.zeros(len(cells.columns[0]), np.bool_))
+    batch = PartBatch(part=part, cells=cells, is_refused=np.zeros(len(cells.columns[0]), np.bool_))
     groups = group_rows(cells, plan.tags.places, formulas=plan.formulas)
     times, has_time, _ = plan.clock.read(cells, groups, plan.positions.get(part.line, {}))
-    present = np.ones(len(times), np.bool_) if has_time.all() else ~blank_rows(cells)
-    refuse_times(plan, batch, times, has_time, present)
+    present = np.ones(len(times), np.bool_) if has_time.all() else ~_blank_rows(cells)
+    _refuse_times(plan, batch, times, has_time, present)
+    tags = {}
+    if plan.into is not None:
+        tags, groups = _table_tags(plan, plan.into, cells, groups), _by_measurement(plan, cells)
     routes = [plan.destinations(key, known) for key in groups.keys]
     untagged = np.array([route is None for route in routes], np.bool_)[groups.codes]
     names = ", ".join(plan.layout.names[place] for place in plan.tags.places)
@@ -98,8 +72,6 @@ def converted(plan: Plan, part: Part, known: Known, replaced: Replaced | None = 
     columns, filled = _columns(plan, batch, groups, routes, untagged)
     kept = present & ~batch.is_refused
     _count(plan, batch, present, filled)
-    for target, rows in (replaced or {}).items():
-        _drop_replaced(batch, columns, target, rows[kept[rows] & filled[target][rows]])
     order = np.flatnonzero(kept)
     if len(routes) > 1:
         order = order[np.argsort(groups.codes[order], kind="stable")]
@@ -109,14 +81,18 @@ def converted(plan: Plan, part: Part, known: Known, replaced: Replaced | None = 
         for destination in routes[groups.codes[order[start]]] or ():
             by_device.setdefault(destination.device, []).append(destination)
         for destinations in by_device.values():
-            _add_tablets(batch, destinations, times, columns, order[start:stop])
+            if plan.into is None:
+                _add_tablets(batch, destinations, times, columns, order[start:stop])
+            else:
+                values = [columns[destination.target, destination.kind] for destination in destinations]
+                _add_table_rows(batch, plan.into, destinations, times, tags, values, order[start:stop])
     check(
         batch.counts.is_balanced, "the value counts from line %d onward are inconsistent: %s", part.line, batch.counts
     )
     return batch
 
 
-def blank_rows(cells: Cells) -> BoolArray:
+def _blank_rows(cells: Cells) -> BoolArray:
     """Find rows in which every cell is empty, as spreadsheets leave them below a table."""
     blank = np.ones(len(cells.columns[0]), np.bool_)
     for column in cells.columns:
@@ -124,24 +100,24 @@ def blank_rows(cells: Cells) -> BoolArray:
     return blank
 
 
-def cell_texts(column: object) -> Callable[[int], str]:
+def _cell_texts(column: object) -> Callable[[int], str]:
     """Return a function that gives a cell as one short line for a message."""
     texts = unmarked(column)
     return lambda row: repr((texts[row].as_py() or "")[:REASON_CELL_CHARS_MAX])
 
 
-def refuse_times(plan: Plan, batch: Batch, times: Int64Array, has_time: BoolArray, present: BoolArray) -> None:
+def _refuse_times(plan: Plan, batch: PartBatch, times: Int64Array, has_time: BoolArray, present: BoolArray) -> None:
     # The server would reject a whole tablet for one time beyond its limit.
     is_late = has_time & (times > min(INSERTED_TIME_MS_MAX * PER_MS[plan.clock.rule.precision], np.iinfo(np.int64).max))
     rows = np.flatnonzero((~has_time & present) | is_late)
     if len(rows):
-        text, title = cell_texts(plan.clock.columns.texts(batch.cells)), " ".join(plan.clock.columns.names)
+        text, title = _cell_texts(plan.clock.columns.texts(batch.cells)), " ".join(plan.clock.columns.names)
         problems = "is not a time", "is later than the server accepts (the year 2286)"
         batch.refuse_rows(rows, lambda row: f", column '{title}': {text(row)} {problems[int(is_late[row])]}")
 
 
 def _columns(
-    plan: Plan, batch: Batch, groups: Groups, routes: Sequence[list[Destination] | None], untagged: BoolArray
+    plan: Plan, batch: PartBatch, groups: Groups, routes: Sequence[list[Destination] | None], untagged: BoolArray
 ) -> tuple[dict[tuple[int, ClientType], Column], list[BoolArray]]:
     """Convert each target to every type that its series have. Also return which of its cells are not empty."""
     series: dict[tuple[int, ClientType], dict[int, Destination]] = {}
@@ -162,23 +138,23 @@ def _columns(
             rows = np.isin(groups.codes, list(destinations))
             wrong, is_filled = wrong & rows, is_filled & rows
         if wrong.any():
-            batch.refuse_rows(np.flatnonzero(wrong), _conversion_reason(cell_texts(cells), groups, destinations))
+            batch.refuse_rows(np.flatnonzero(wrong), _conversion_reason(plan, _cell_texts(cells), groups, destinations))
         columns[index, kind] = column
         filled[index] |= is_filled
     return columns, filled
 
 
 def _conversion_reason(
-    text: Callable[[int], str], groups: Groups, destinations: dict[int, Destination]
+    plan: Plan, text: Callable[[int], str], groups: Groups, destinations: dict[int, Destination]
 ) -> Callable[[int], str]:
     def reason(row: int) -> str:
-        _, device, measurement, kind = destinations[int(groups.codes[row])]
-        return f", column '{shown_path(f'{device}.{measurement}')}': {text(row)} can't convert to '{kind.name}'"
+        destination = destinations[int(groups.codes[row])]
+        return f", column '{plan.shown(destination)}': {text(row)} can't convert to '{destination.kind.name}'"
 
     return reason
 
 
-def _count(plan: Plan, batch: Batch, present: BoolArray, filled: Sequence[BoolArray]) -> None:
+def _count(plan: Plan, batch: PartBatch, present: BoolArray, filled: Sequence[BoolArray]) -> None:
     """Count everything but the stored values, which are counted in the tablets."""
     counts, rows = batch.counts, int(np.count_nonzero(present))
     batch.rows = rows + len(batch.cells.broken)
@@ -192,17 +168,44 @@ def _count(plan: Plan, batch: Batch, present: BoolArray, filled: Sequence[BoolAr
         counts.empty += rows - excluded
     other_columns = plan.layout.width - len(plan.targets) - len(plan.excluded)
     for record, fields, reason in batch.cells.broken:
-        batch.refuse_record(record, f": {reason}")
+        batch.refusals.append(batch.record_refusal(record, f": {reason}"))
         counts.read += max(1, fields - other_columns)
         counts.rejected += max(1, fields - other_columns)
 
 
-def _drop_replaced(batch: Batch, columns: dict[tuple[int, ClientType], Column], target: int, rows: Int64Array) -> None:
-    batch.counts.excluded += len(rows)
-    for (index, _), column in columns.items():
-        if index == target:
-            column.valid = column.mask().copy()
-            column.valid[rows] = False
+def _by_measurement(plan: Plan, cells: Cells) -> Groups:
+    """Group rows regardless of their device, because all devices of a table have the same columns."""
+    devices = len(plan.tags.devices)
+    keys, codes = group_rows(cells, plan.tags.places[devices:], formulas=plan.formulas)
+    return Groups([("",) * devices + key for key in keys], codes)
+
+
+def _table_tags(plan: Plan, into: TargetTable, cells: Cells, groups: Groups) -> dict[str, Column]:
+    tags = {
+        name: Column(DataType.TEXT, TextColumn.full(len(groups.codes), value.encode(errors="replace")))
+        for name, value in into.name_tags.items()
+    }
+    for index, (name, place) in enumerate(zip(into.tags, plan.tags.devices, strict=True)):
+        column = tags[name] = Column.of(DataType.TEXT, [key[index] or None for key in groups.keys])[groups.codes]
+        texts = cells.columns[place]
+        if column.valid is not None and pa.types.is_string(texts.type) and (in_quotes := quoted(texts)) is not None:
+            column.valid |= flags(in_quotes)  # "" is not null
+    return tags
+
+
+def _add_table_rows(
+    batch: Batch,
+    into: TargetTable,
+    destinations: Sequence[Destination],
+    times: Int64Array,
+    tags: dict[str, Column],
+    values: list[Column],
+    rows: Int64Array,
+) -> None:
+    schema = [into.columns[name] for name in (*tags, *(destination.measurement for destination in destinations))]
+    tablet = TableTablet.of(into.database, into.name, schema, times, [*tags.values(), *values])
+    targets = (-1,) * len(tags) + tuple(destination.target for destination in destinations)
+    batch.add(tablet if len(rows) == len(times) else take_rows(tablet, rows), Origin(rows, targets))
 
 
 def _add_tablets(

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta
 from itertools import islice
 
 from iotdb_cluster.cli.import_export.files.convert import converted
 from iotdb_cluster.cli.import_export.files.names import named
 from iotdb_cluster.cli.import_export.files.plan import Known, Plan
+from iotdb_cluster.cli.import_export.files.tags import Key
 from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.sql.names import shown_path
@@ -40,7 +42,10 @@ def describe(plan: Plan, known: Known) -> list[str]:
         f"{plan.source.title}: {plan.rows:,} rows, {', '.join(how)}",
         f"  time: {' and '.join(plan.clock.columns.names)}{zone}: {', '.join(times)} ...",
     ]
-    if plan.tags.devices:
+    if plan.into is not None:
+        tags = [*(f"{name} = {value!r}" for name, value in plan.into.name_tags.items()), *plan.into.tags]
+        lines.append(f"  table: {plan.into.database}.{plan.into.name}; tags: {', '.join(tags) or 'none'}")
+    elif plan.tags.devices:
         columns = ", ".join(names[place] for place in plan.tags.devices)
         lines.append(f"  device: from {columns}, below {shown_path(plan.prefix)} unless it is a path")
     if plan.tags.quantity is not None:
@@ -50,19 +55,28 @@ def describe(plan: Plan, known: Known) -> list[str]:
         for tablet in tablets
         for name, column in zip(tablet.shape.measurements, tablet.columns, strict=True)
     }
-    series = (destination for key in plan.keys for destination in plan.destinations(key, known) or ())
-    for index, device, measurement, kind in islice(series, SERIES_SHOWN_MAX):
-        target, path = plan.targets[index], shown_path(f"{device}.{measurement}")
+    keys: Iterable[Key] = plan.keys
+    if plan.into is not None:
+        keys = {key[len(plan.tags.devices) :]: key for key in keys}.values()
+    series = (destination for key in keys for destination in plan.destinations(key, known) or ())
+    for destination in islice(series, SERIES_SHOWN_MAX):
+        index, device, measurement, kind = destination
+        target, path = plan.targets[index], plan.shown(destination)
         cells = ", ".join(_shown(cell, kind) for cell in values.get((device, measurement), ()))
         unit = f" (without {target.reading.unit})" if target.reading.unit else ""
         is_renamed = plan.tags.quantity is None and not path.endswith(named(target.header).text)
         lines.append(f"  {path} {kind.name}{unit}: {cells}{f'  <- {target.header}' if is_renamed else ''}")
     if more := sum(1 for _ in series):
         lines.append(f"  ... and {more:,} more")
+    created = () if plan.into is None else plan.into.columns
     unused = {
         **plan.redundant,
         **dict.fromkeys(plan.excluded, "excluded by --rename"),
-        **{target.place: "no values" for target in plan.targets if target.kind is None},
+        **{
+            target.place: "no values"
+            for target in plan.targets
+            if target.kind is None and target.measurement not in created
+        },
     }
     return lines + [f"  skipped: {names[place] or f'column {place + 1}'}, {why}" for place, why in unused.items()]
 

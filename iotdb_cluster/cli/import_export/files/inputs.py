@@ -13,11 +13,15 @@ from iotdb_cluster.cli.import_export.files.formats.workbooks import is_workbook,
 from iotdb_cluster.cli.import_export.files.options import Unclear
 from iotdb_cluster.cli.import_export.files.sources import Source, TemporaryCopy
 
+LINE_PROTOCOL_SUFFIXES = (".lp", ".line")
 _COMPRESSED = (".gz", ".zst", ".bz2", ".xz")
 
 
-def sources_of(names: Iterable[str], sheet: str | None = None) -> list[Source]:
-    """Expand names: `-` is standard input, a folder means all data files below it, a workbook all its sheets."""
+def sources_of(names: Iterable[str], sheet: str | None = None, *, line_protocol: bool = False) -> list[Source]:
+    """Expand names: `-` is standard input, a folder means all data files below it, a workbook all its sheets.
+
+    `line_protocol` includes such files in a folder that also has other data files.
+    """
     files: list[Source] = []
     for name in names:
         path = Path(name)
@@ -27,7 +31,10 @@ def sources_of(names: Iterable[str], sheet: str | None = None) -> list[Source]:
                 shutil.copyfileobj(piped, file, 1 << 20)
             files.append(Source(copy.path, "stdin", stdin=copy))
         elif path.is_dir():
-            inside = [child for child in sorted(path.rglob("*")) if child.is_file() and _is_data(child.name)]
+            children = [child for child in sorted(path.rglob("*")) if child.is_file()]
+            suffixes = data_suffixes() + (LINE_PROTOCOL_SUFFIXES if line_protocol else ())
+            inside = [child for child in children if has_suffix(child.name, suffixes)]
+            inside = inside or [child for child in children if has_suffix(child.name, LINE_PROTOCOL_SUFFIXES)]
             if not inside:
                 raise Unclear(
                     f"{name}: this folder has no file with one of the extensions {', '.join(data_suffixes())}"
@@ -53,17 +60,18 @@ def _sheets(file: Source, wanted: str | None) -> list[Source]:
     return [replace(file, sheet=sheet) for sheet in sheets if wanted in (None, sheet)]
 
 
-def _is_data(name: str) -> bool:
+def has_suffix(name: str, suffixes: tuple[str, ...]) -> bool:
+    """Return whether a file is not hidden and has one of these extensions, possibly before that of a compressor."""
     name = name.lower()
     for ending in _COMPRESSED:
         name = name.removesuffix(ending)
-    return name.endswith(data_suffixes()) and not name.startswith((".", "~$"))  # ~$ is Excel's lock file
+    return name.endswith(suffixes) and not name.startswith((".", "~$"))  # ~$ is Excel's lock file
 
 
 def stem_of(source: Source) -> str:
     """Return the name without its folder and extensions. A file of rejected rows has the stem of its origin."""
     stem = Path(source.name).name
-    for endings in ((".failed",), _COMPRESSED, data_suffixes()):
+    for endings in ((".failed",), _COMPRESSED, data_suffixes() + LINE_PROTOCOL_SUFFIXES):
         for ending in endings:
             if stem.lower().endswith(ending) and len(stem) > len(ending):
                 stem = stem[: -len(ending)]

@@ -43,6 +43,19 @@ class Options:
     rename: Mapping[str, str] = field(default_factory=dict)  # column -> measurement or path; "" excludes it
     last_wins: bool = False  # of several values for one series and time
     precision: str = "ms"  # of the server
+    # Resume files of earlier releases contain a hash of the repr, so later fields are not part of it.
+    database: str | None = field(default=None, repr=False)  # None imports into the tree
+    table: str | None = field(default=None, repr=False)
+    file_tags: tuple[str, ...] = field(default=(), repr=False)  # NAME or NAME=PATTERN
+    sheet_tags: tuple[str, ...] = field(default=(), repr=False)
+    source_version: str | None = field(default=None, repr=False)  # of the IoTDB that wrote the TsFiles
+    server: str = field(default="", repr=False)  # HOST:PORT
+
+    @property
+    def resume_suffix(self) -> str:
+        """The fields outside the repr that decide where values are stored; empty if none is set."""
+        fields = self.database, self.table, self.file_tags, self.sheet_tags
+        return repr((self.server, *fields)) if any(fields) else ""
 
 
 TIME_FORMATS = ("s", "ms", "us", "ns", "excel", "day-first", "month-first")

@@ -8,34 +8,37 @@ temporary files, so memory does not grow with the input.
 from __future__ import annotations
 
 import tempfile
-from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import AbstractContextManager
+from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Any, NamedTuple, TypeAlias
+from typing import NamedTuple
 
-import mmh3
 import numpy as np
 
-from iotdb_cluster.cli.import_export.files.ahead import ahead
-from iotdb_cluster.cli.import_export.files.convert import Batch, Replaced, converted
-from iotdb_cluster.cli.import_export.files.options import Unclear
-from iotdb_cluster.cli.import_export.files.plan import Known, Plan, keys_by_device
-from iotdb_cluster.cli.import_export.files.tables import Progress
-from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, TextColumn, only_device
-from iotdb_cluster.sql.names import shown_path
+from iotdb_cluster.cli.import_export.files.batch import Batch, Origin, value_indexes
+from iotdb_cluster.cli.import_export.files.hashes import device_hashes, name_hash, value_hashes
+from iotdb_cluster.cli.import_export.files.planned_input import Input, Scan, Screen
+from iotdb_cluster.common.columns import Array, BoolArray, Tablet
 
 BUCKET_RECORDS = 1_000_000  # sorted in memory at once, on average
 BUFFERED_RECORDS_MAX = 500_000
-# `part` numbers the parts of all files in order. In the first pass, `series` is a device.
-_RECORD = np.dtype([("series", "u4"), ("time", "i8"), ("part", "u4"), ("row", "u4"), ("target", "u4"), ("hash", "u8")])
-Reading: TypeAlias = Callable[[Plan], AbstractContextManager[Progress]]
+# `part` numbers the batches of all inputs in order. `series` is a hash; in the first pass, that of a device.
+_RECORD = np.dtype(
+    {
+        "names": ["series", "time", "part", "row", "target", "remainder", "hash"],
+        "formats": ["u8", "i8", "u4", "u4", "u4", "u4", "u8"],
+    }
+)
+_COLLISION = (
+    "after truncation to the server's precision, it would overwrite a point with another timestamp: "
+    "use a cluster with a finer timestamp_precision, or --last-wins"
+)
 
 
 class Location(NamedTuple):
-    """A cell: `part` is the first line of its part."""
+    """A cell in the batch at `position`."""
 
-    plan: Plan
-    part: int
+    input: Input
+    position: int
     row: int
     target: int
 
@@ -43,7 +46,6 @@ class Location(NamedTuple):
 class Conflict(NamedTuple):
     """Two different values for one series and time."""
 
-    series: str
     time: int
     first: Location
     second: Location
@@ -99,12 +101,13 @@ class _Buckets:
 class Overwrites:
     """The result of the search. Close it to remove its temporary files."""
 
-    def __init__(self, plans: Sequence[Plan], known: Known) -> None:
-        self._plans, self._known = plans, known
+    def __init__(self, inputs: Sequence[Input], *, last_wins: bool) -> None:
+        self._inputs = [planned for planned in inputs if planned.may_overwrite]
+        self._last_wins = last_wins
         self._directory = tempfile.TemporaryDirectory(prefix="iotdb-import-")
-        self._replaced = _Buckets(Path(self._directory.name), "replaced")
-        self._parts: dict[tuple[int, int], int] = {}  # (plan number, first line) -> part number
-        self._names: dict[str, int] = {}
+        self._removed = _Buckets(Path(self._directory.name), "removed")
+        self._parts: dict[Input, dict[int, int]] = {planned: {} for planned in inputs}  # position -> part number
+        self._positions: list[tuple[Input, int]] = []  # by part number
         self.conflicts = 0  # values that a different value replaces
         self.duplicates = 0  # values that an equal value replaces
         self.example: Conflict | None = None
@@ -112,127 +115,94 @@ class Overwrites:
     def close(self) -> None:
         self._directory.cleanup()
 
-    def replaced(self, plan: int, line: int) -> Replaced:
-        """Return the values of a part for which a later value has the same series and time."""
-        records = self._replaced.read(self._parts.get((plan, line), -1))
-        rows = records["row"].astype(np.int64)
-        return {target: rows[records["target"] == target] for target in np.unique(records["target"]).tolist()}
+    def apply(self, planned: Input, batch: Batch) -> Batch:
+        """Remove the values that `--last-wins` replaces or, without it, the rows whose truncated times collide."""
+        records = self._removed.read(self._parts[planned].get(batch.position, -1))
+        if len(records) and self._last_wins:
+            batch.exclude(records["row"].astype(np.int64), records["target"].astype(np.int64))
+        elif len(records):
+            batch.remove_rows(records["row"].astype(np.int64), _COLLISION)
+        return batch
 
-    def search(self, reading: Reading) -> None:
-        """`reading` shows the progress of a pass over a file."""
-        suspects = _suspect_plans(self._plans, self._known)
+    def search(self, screen: Screen) -> None:
         directory = Path(self._directory.name)
         rows, shared, values = (_Buckets(directory, name) for name in ("rows", "shared", "values"))
-        expected = sum(plan.rows * len({target.device for target in plan.targets}) for plan in self._plans)
-        for part, batch in self._batches(suspects, reading, None):
-            for records in self._row_records(part, batch):
-                rows.add_by_hash(records, expected)
+        expected = sum(planned.device_rows for planned in self._inputs)
+        for part, tablet, origin, _ in self._tablets(screen, None):
+            records = _row_records(part, tablet, origin)
+            records["target"] = len(value_indexes(tablet))
+            rows.add_by_hash(records, expected)
         expected = 0
         for records, has_next in rows.sorted_runs():
             records = records[has_next | np.roll(has_next, 1)]
             shared.add(records, records["part"])
             expected += int(records["target"].sum())
         shared.flush()
-        self._names.clear()
-        for part, batch in self._batches(suspects if shared.numbers else (), reading, shared.numbers):
-            is_shared = np.zeros(len(batch.is_refused), np.bool_)
-            is_shared[shared.read(part)["row"]] = True
-            for records in self._value_records(part, batch, is_shared):
+        for part, tablet, origin, is_shared in self._tablets(screen, shared):
+            for records in _value_records(part, tablet, origin, is_shared):
                 values.add_by_hash(records, expected)
         self._compare(values)
 
-    def _batches(
-        self, numbers: Collection[int], reading: Reading, only: Collection[int] | None
-    ) -> Iterator[tuple[int, Batch]]:
-        for number in sorted(numbers):
-            plan = self._plans[number]
-            with reading(plan) as progress:
-                parts = (
-                    (self._parts.setdefault((number, part.line), len(self._parts)), part)
-                    for part in plan.parts(progress)
-                )
-
-                def convert(item: tuple[int, Any], plan: Plan = plan) -> Batch:
-                    return converted(plan, item[1], self._known)
-
-                for (part, _), batch in ahead((item for item in parts if only is None or item[0] in only), convert):
-                    yield part, batch
-
-    def _records(self, name: str, times: Int64Array, part: int, rows: Int64Array, target: int) -> Array:
-        records = np.zeros(len(rows), _RECORD)
-        records["series"] = self._names.setdefault(name, len(self._names))
-        records["time"], records["part"], records["row"], records["target"] = times, part, rows, target
-        return records
-
-    def _row_records(self, part: int, batch: Batch) -> Iterator[Array]:
-        """Here `target` holds the number of values in the row."""
-        for tablet, origin in zip(batch.tablets, batch.origins, strict=True):
-            yield self._records(only_device(tablet), tablet.times, part, origin.rows, len(origin.targets))
-
-    def _value_records(self, part: int, batch: Batch, is_shared: BoolArray) -> Iterator[Array]:
-        for tablet, origin in zip(batch.tablets, batch.origins, strict=True):
-            shared = is_shared[origin.rows]
-            for name, column, target in zip(tablet.shape.measurements, tablet.columns, origin.targets, strict=True):
-                rows = np.flatnonzero(shared & column.mask())
-                if len(rows):
-                    path = f"{tablet.device}.{name}"
-                    records = self._records(path, tablet.times[rows], part, origin.rows[rows], target)
-                    records["hash"] = _hashes(column[rows])
-                    yield records
+    def _tablets(self, screen: Screen, chosen: _Buckets | None) -> Iterator[tuple[int, Tablet, Origin, BoolArray]]:
+        """Yield the tablets that have `chosen` rows (None: all rows), with their part and a mask of those rows."""
+        for planned in self._inputs:
+            parts = self._parts[planned]
+            only = None if chosen is None else {position for position, part in parts.items() if part in chosen.numbers}
+            if only == set():
+                continue
+            with screen.reading(planned, "checking for repeated times") as progress:
+                for batch in planned.batches(Scan(progress, only=only)):
+                    is_chosen = np.full(len(batch.is_refused), chosen is None)
+                    if chosen is None:
+                        parts[batch.position] = len(self._positions)
+                        self._positions.append((planned, batch.position))
+                    else:
+                        is_chosen[chosen.read(parts[batch.position])["row"]] = True
+                    for tablet, origin in zip(batch.tablets, batch.origins, strict=True):
+                        if (mask := is_chosen[origin.rows]).any():
+                            yield parts[batch.position], tablet, origin, mask
 
     def _compare(self, values: _Buckets) -> None:
         pair = None
         for records, has_next in values.sorted_runs():
             # Two keys can name one series, so the order of the tablets is not always that of the rows.
-            run = np.cumsum(~np.roll(has_next, 1))
+            is_first = ~np.roll(has_next, 1)
+            run = np.cumsum(is_first) - 1
             records = records[np.lexsort((records["row"], records["part"], run))]
+            removed = has_next if self._last_wins else records["remainder"] != records["remainder"][is_first][run]
+            self._removed.add(records[removed], records["part"][removed])
+            if not self._last_wins and removed.any():
+                records, has_next = records[~removed], np.diff(run[~removed], append=-1) == 0
             differs = has_next & (records["hash"] != np.roll(records["hash"], -1))
             self.conflicts += int(np.count_nonzero(differs))
             self.duplicates += int(np.count_nonzero(has_next & ~differs))
-            self._replaced.add(records[has_next], records["part"][has_next])
             if differs.any():
                 indexes = np.flatnonzero(differs)
-                index = indexes[np.lexsort((records["row"][indexes], records["part"][indexes]))[0]]
+                index = indexes[np.lexsort([records[name][indexes] for name in ("target", "row", "part")])[0]]
                 if pair is None or records[["part", "row"]][index].item() < pair[["part", "row"]][0].item():
                     pair = records[index : index + 2].copy()
-        self._replaced.flush()
+        self._removed.flush()
         if pair is not None:
-            parts = list(self._parts)
-            first, second = (
-                Location(self._plans[parts[part][0]], parts[part][1], row, target)
-                for _, _, part, row, target, _ in pair.tolist()
-            )
-            self.example = Conflict(list(self._names)[pair["series"][0]], int(pair["time"][0]), first, second)
+            cells: list[tuple[int, int, int]] = pair[["part", "row", "target"]].tolist()
+            first, second = (Location(*self._positions[part], row, target) for part, row, target in cells)
+            self.example = Conflict(int(pair["time"][0]), first, second)
 
 
-def _hashes(column: Column) -> Array:
-    values = column.values
-    if isinstance(values, TextColumn):
-        return np.fromiter((mmh3.hash64(text, signed=False)[0] for text in values.tolist()), np.uint64, len(values))
-    return np.ascontiguousarray(values).view(f"u{values.itemsize}").astype(np.uint64)
+def _row_records(part: int, tablet: Tablet, origin: Origin) -> Array:
+    records = np.zeros(len(tablet), _RECORD)
+    records["series"], records["time"] = device_hashes(tablet), tablet.times
+    records["part"], records["row"] = part, origin.rows
+    if origin.remainders is not None:
+        records["remainder"] = origin.remainders
+    return records
 
 
-def _suspect_plans(plans: Sequence[Plan], known: Known) -> set[int]:
-    """Return the numbers of the plans for which the survey could not rule out an overwrite."""
-    suspects = {number for number, plan in enumerate(plans) if not plan.has_unique_times}
-    for device, writers in keys_by_device(plans, known).items():
-        latest: dict[str, tuple[int, int]] = {}  # measurement -> the highest time so far, and its plan
-        for number, key in sorted(writers, key=lambda writer: plans[writer[0]].keys[writer[1]].low):
-            plan = plans[number]
-            columns: dict[str, int] = {}
-            low, high, *_ = plan.keys[key]
-            for target, parent, name, _ in plan.destinations(key, known) or ():
-                if parent != device:
-                    continue
-                if columns.setdefault(name, target) != target:
-                    if plan.targets[columns[name]].measurement == plan.targets[target].measurement:
-                        continue  # an export has one column per type of a measurement, and each device uses one
-                    headers = " and ".join(plan.targets[index].header for index in (columns[name], target))
-                    raise Unclear(
-                        f"{plan.source.title}: columns {headers} are both the series {shown_path(f'{device}.{name}')}: "
-                        "use --rename to rename or exclude one"
-                    )
-                if name in latest and latest[name][0] >= low:
-                    suspects |= {number, latest[name][1]}
-                latest[name] = max(latest.get(name, (high, number)), (high, number))
-    return suspects
+def _value_records(part: int, tablet: Tablet, origin: Origin, is_shared: BoolArray) -> Iterator[Array]:
+    row_records = _row_records(part, tablet, origin)
+    for index in value_indexes(tablet):
+        column = tablet.columns[index]
+        if len(rows := np.flatnonzero(is_shared & column.mask())):
+            records = row_records[rows]
+            records["series"] += name_hash(tablet.shape.measurements[index])
+            records["target"], records["hash"] = origin.targets[index], value_hashes(column[rows])
+            yield records

@@ -1,4 +1,4 @@
-"""The plan of an import: how a file is read, and which series each of its cells goes to."""
+"""The plan of an import: how a file is read, and which series or column each of its cells goes to."""
 
 from __future__ import annotations
 
@@ -19,6 +19,7 @@ from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.schema import join_path, split_device
 from iotdb_cluster.schema.inference import common_type
 from iotdb_cluster.sql.names import shown_path
+from iotdb_cluster.tables.catalog import TableColumn
 
 # What the server knows about a device: measurement or alias -> (measurement, type).
 Known: TypeAlias = Callable[[str], Mapping[str, tuple[str, ClientType]]]
@@ -61,6 +62,16 @@ class KeyFacts(NamedTuple):
     rounded: Mapping[int, str]  # by target: a cell that a double would change, unless the user chose such a type
 
 
+class TargetTable(NamedTuple):
+    """The table that a file goes to. `columns` are those that exist and those that the command's files add."""
+
+    database: str
+    name: str
+    tags: tuple[str, ...]  # the table's column for each of `Plan.tags.devices`
+    name_tags: Mapping[str, str]  # the values of the tags that come from the name of the file or sheet
+    columns: Mapping[str, TableColumn]
+
+
 @dataclass(frozen=True, slots=True)
 class Plan:
     """Everything that was decided about a file before its first row is written."""
@@ -80,6 +91,7 @@ class Plan:
     has_unique_times: bool  # proven for every key
     is_plain: bool  # nothing had to be guessed
     formulas: bool
+    into: TargetTable | None = None  # None is the tree
     nodes: Mapping[str, str] = field(default_factory=dict)  # of each tag
     agreed_kinds: Mapping[tuple[str, str], ClientType] = field(default_factory=dict)  # by device and measurement
 
@@ -92,6 +104,8 @@ class Plan:
 
     def destinations(self, key: Key, known: Known) -> list[Destination] | None:
         """Return the series of a key, with the names and types that exist on the server. None: a tag is missing."""
+        if self.into is not None:
+            return self._table_destinations(self.into, key)
         route = self._route(self.tags.names_in(key), known)
         if route is None:
             return None
@@ -110,6 +124,28 @@ class Plan:
             if kind is not None:
                 destinations.append(Destination(index, parent, measurement, kind))
         return destinations
+
+    def column_name(self, key: Key, target: Target) -> str:
+        """Return the column of the table that gets a target's cells; "" if the key names no measurement."""
+        if self.tags.quantity is None:
+            return target.measurement
+        quantity = self.nodes.get(key[len(self.tags.devices)], "")
+        return f"{quantity}_{target.measurement}" if quantity and len(self.targets) > 1 else quantity
+
+    def _table_destinations(self, into: TargetTable, key: Key) -> list[Destination] | None:
+        names = [self.column_name(key, target) for target in self.targets]
+        if "" in names:
+            return None
+        return [
+            Destination(index, into.name, name, into.columns[name].type)
+            for index, name in enumerate(names)
+            if name in into.columns
+        ]
+
+    def shown(self, destination: Destination) -> str:
+        """Return the name of a series or column for a message."""
+        name = f"{destination.device}.{destination.measurement}"
+        return shown_path(name) if self.into is None else f"{self.into.database}.{name}"
 
     def _route(self, tags: Key, known: Known) -> tuple[str, tuple[str, str] | None] | None:
         """Return the device of these tags, and the exact and the simple node of their quantity."""
@@ -146,14 +182,18 @@ def check_rounding(plans: Sequence[Plan], known: Known) -> None:
     """Raise Unclear if a number would lose digits in the series that it goes to."""
     affected = [(plan, key, facts) for plan in plans for key, facts in plan.keys.items() if facts.rounded]
     for plan, key, facts in affected:
-        for index, device, measurement, kind in plan.destinations(key, known) or ():
+        for destination in plan.destinations(key, known) or ():
+            index, device, measurement, kind = destination
             if index in facts.rounded and kind in FLOATING_TYPES:
-                target, path = plan.targets[index], shown_path(f"{device}.{measurement}")
+                target, path = plan.targets[index], plan.shown(destination)
                 column = target.header or target.place + 1
-                elsewhere = " in a new series (--device or --rename)" if measurement in known(device) else ""
+                noun, elsewhere = "column", " in a new column"
+                if plan.into is None:
+                    noun = "series"
+                    elsewhere = " in a new series (--device or --rename)" if measurement in known(device) else ""
                 raise Unclear(
                     f"{plan.source.title}, column {column}: {facts.rounded[index]} would be rounded in the {kind.name} "
-                    f"series {path}: use --type '{column}=TEXT' to keep all digits{elsewhere}, "
+                    f"{noun} {path}: use --type '{column}=TEXT' to keep all digits{elsewhere}, "
                     f"or --type '{column}={kind.name}' to round it"
                 )
 
@@ -173,3 +213,29 @@ def agreed(plans: Sequence[Plan]) -> list[Plan]:
                     kinds.setdefault(destination.measurement, set()).add(destination.kind)
         common |= {(device, name): common_type(types) for name, types in kinds.items() if len(types) > 1}
     return [replace(plan, agreed_kinds=common) for plan in plans]
+
+
+def overlapping_in_tree(plans: Sequence[Plan], known: Known) -> set[int]:
+    """Return the numbers of the plans for which the survey could not rule out an overwrite."""
+    suspects = {number for number, plan in enumerate(plans) if not plan.has_unique_times}
+    for device, writers in keys_by_device(plans, known).items():
+        latest: dict[str, tuple[int, int]] = {}  # measurement -> the highest time so far, and its plan
+        for number, key in sorted(writers, key=lambda writer: plans[writer[0]].keys[writer[1]].low):
+            plan = plans[number]
+            columns: dict[str, int] = {}
+            low, high, *_ = plan.keys[key]
+            for target, parent, name, _ in plan.destinations(key, known) or ():
+                if parent != device:
+                    continue
+                if columns.setdefault(name, target) != target:
+                    if plan.targets[columns[name]].measurement == plan.targets[target].measurement:
+                        continue  # an export has one column per type of a measurement, and each device uses one
+                    headers = " and ".join(plan.targets[index].header for index in (columns[name], target))
+                    raise Unclear(
+                        f"{plan.source.title}: columns {headers} are both the series {shown_path(f'{device}.{name}')}: "
+                        "use --rename to rename or exclude one"
+                    )
+                if name in latest and latest[name][0] >= low:
+                    suspects |= {number, latest[name][1]}
+                latest[name] = max(latest.get(name, (high, number)), (high, number))
+    return suspects

@@ -14,14 +14,16 @@ from iotdb_cluster.cli.import_export.files.formats.delimited import BackslashQuo
 from iotdb_cluster.cli.import_export.files.formats.registry import table_of
 from iotdb_cluster.cli.import_export.files.inputs import stem_of
 from iotdb_cluster.cli.import_export.files.layout import Layout
+from iotdb_cluster.cli.import_export.files.name_tags import name_tags
 from iotdb_cluster.cli.import_export.files.names import named
 from iotdb_cluster.cli.import_export.files.options import NoRecords, Options, Unclear
 from iotdb_cluster.cli.import_export.files.paths import distinct, exact_node, is_series_path, path_of, simple_node
-from iotdb_cluster.cli.import_export.files.plan import FLOATING_TYPES, KeyFacts, Plan, Target, agreed
+from iotdb_cluster.cli.import_export.files.plan import FLOATING_TYPES, KeyFacts, Plan, Target, TargetTable, agreed
 from iotdb_cluster.cli.import_export.files.repeats import possible_repeats
 from iotdb_cluster.cli.import_export.files.roles import is_as_exported, looks_of, place_of, time_places
 from iotdb_cluster.cli.import_export.files.sources import READ_ERRORS, Source
 from iotdb_cluster.cli.import_export.files.survey import Survey
+from iotdb_cluster.cli.import_export.files.table_plan import Columns, column_names, table_tag_columns, table_time_places
 from iotdb_cluster.cli.import_export.files.tables import Progress, Table
 from iotdb_cluster.cli.import_export.files.tag_types import TagTypes
 from iotdb_cluster.cli.import_export.files.tags import TagColumns, is_value_name, suspected_tags, tag_columns
@@ -35,13 +37,22 @@ from iotdb_cluster.schema.inference import WHOLE_COLUMN_RULES, ValueClass, serie
 _PASSES_MAX = 4  # over a file whose numbers or times turn out to be written differently from its first part
 
 
-def plan_of(source: Source, options: Options, progress: Progress = lambda _: None) -> Plan:
-    """Read the file, usually once. Raise Unclear if it is ambiguous or unreadable."""
+def plan_of(
+    source: Source, options: Options, progress: Progress = lambda _: None, existing: Columns | None = None
+) -> Plan:
+    """Read the file, usually once. Raise Unclear if it is ambiguous or unreadable.
+
+    `existing` are the columns of `options.table`; None plans for the tree.
+    """
+
+    def plan(file: InputFile) -> Plan:
+        return _Planner.of(table_of(file), options, existing).plan(source, progress)
+
     try:
         try:
-            return _Planner.of(table_of(InputFile(source, options)), options).plan(source, progress)
+            return plan(InputFile(source, options))
         except BackslashQuotes:
-            return _Planner.of(table_of(InputFile(source, options, backslashes=True)), options).plan(source, progress)
+            return plan(InputFile(source, options, backslashes=True))
     except (*READ_ERRORS, UnicodeDecodeError) as error:
         raise Unclear(f"the file cannot be read: {error}") from None
 
@@ -56,25 +67,39 @@ class _Planner:
     tags: TagColumns
     values: tuple[int, ...]
     renamed: dict[int, str]  # "" excludes the column
-    types: dict[int, ClientType]
+    types: dict[int, ClientType]  # from --type
+    columns: dict[int, str] | None  # the names in the target table; None for the tree
+    stored_types: dict[int, ClientType]  # of the columns that the target table has
 
     @classmethod
-    def of(cls, table: Table, options: Options) -> _Planner:
+    def of(cls, table: Table, options: Options, existing: Columns | None) -> _Planner:
         layout, names = table.layout, table.layout.names
         if not layout.sample:
             raise NoRecords("No records!")
-        places = time_places(layout, looks_of(layout), options)
-        check_times(layout, places, options)
         renamed = {place_of(header, names, "--rename"): name for header, name in options.rename.items()}
         types = {place_of(header, names, "--type"): kind for header, kind in options.types.items() if header != "*"}
+        if existing is None:
+            places = time_places(layout, looks_of(layout), options)
+        else:
+            places = table_time_places(layout, renamed, existing, options)
+        check_times(layout, places, options)
         free = [place for place in range(layout.width) if place not in places and renamed.get(place) != ""]
-        tags = tag_columns(table, free, options)
+        columns, stored = None, {}
+        if existing is None:
+            tags = tag_columns(table, free, options)
+        else:
+            columns = column_names(layout, renamed, places, existing)
+            tags = table_tag_columns(table, {place: columns[place] for place in free}, existing, options)
+            if tags.quantity is None:
+                stored = {place: existing[name].type for place, name in columns.items() if name in existing}
+            options = replace(options, wide=True)
         values = [place for place in free if place not in tags.places]
         zone = None
         if not is_as_exported(names) and needs_zone(layout, places):
-            zone = zone_place(layout, [place for place in values if place not in renamed and place not in types])
+            zone = zone_place(layout, sorted(set(values) - {*renamed, *types, *stored}))
         time = TimeColumns(places, tuple(names[place] for place in places), zone, "" if zone is None else names[zone])
-        return cls(table, options, time, tags, tuple(place for place in values if place != zone), renamed, types)
+        values = [place for place in values if place != zone]
+        return cls(table, options, time, tags, tuple(values), renamed, types, columns, stored)
 
     @property
     def layout(self) -> Layout:
@@ -93,7 +118,7 @@ class _Planner:
         self._check_suspects(survey)
         if self._decimal is None:
             _check_decimals(survey)
-        prefix = _prefix(source, self.options)
+        prefix = device_prefix(source, self.options)
         targets = self._targets(survey, "" if self.tags.places else prefix)
         keys = self._keys(survey, targets)
         if not any(
@@ -118,7 +143,11 @@ class _Planner:
             self.as_exported and self.table.is_standard,
             self.formulas,
         )
-        return agreed([plan])[0]
+        if self.columns is None:
+            return agreed([plan])[0]
+        database, table = str(self.options.database).lower(), str(self.options.table).lower()
+        tags = tuple(self.columns[place] for place in self.tags.devices)
+        return replace(plan, into=TargetTable(database, table, tags, name_tags(source, self.options), {}))
 
     # --- surveys ------------------------------------------------------------------------------------------------------
 
@@ -146,7 +175,7 @@ class _Planner:
 
     def _survey(self, readings: dict[int, Reading], clock: Clock | None) -> Survey:
         names, tags = self.layout.names, self.tags
-        untouched = [place for place in self.values if place not in self.renamed and place not in self.types]
+        untouched = sorted(set(self.values) - {*self.renamed, *self.types, *self.stored_types})
         is_narrow = bool(tags.places) and not self.as_exported
         per_key = [
             place
@@ -183,6 +212,9 @@ class _Planner:
     # --- series -------------------------------------------------------------------------------------------------------
 
     def _declared(self, place: int) -> ClientType | None:
+        return self.stored_types.get(place, self._requested(place))
+
+    def _requested(self, place: int) -> ClientType | None:
         sources = self.types.get(place), named(self.layout.names[place]).declared, self.options.types.get("*")
         return next((kind for kind in sources if kind is not None), None)
 
@@ -220,13 +252,17 @@ class _Planner:
                 continue
             text = self.renamed.get(place) or named(header).text or f"column_{place + 1}"
             parent, measurement, exact = device, simple_node(text), exact_node(text)
-            if device and is_series_path(text):
+            if self.columns is not None:
+                parent, measurement, exact = "", self.columns[place], self.columns[place]
+            elif device and is_series_path(text):
                 parent, measurement = split_device(path_of(text) or "")
                 exact = measurement
             elif self.as_exported and text.isidentifier():
                 measurement = exact
             reading = replace(survey.readings[place], quotes_tell=quotes_tell)
             targets.append(Target(place, header, parent, measurement, exact, kind, reading))
+        if self.columns is not None:
+            return targets
         return _with_shared_names(targets) if self.as_exported and not device else _with_distinct_names(targets)
 
     def _keys(self, survey: Survey, targets: Sequence[Target]) -> dict[tuple[str, ...], KeyFacts]:
@@ -236,7 +272,7 @@ class _Planner:
             for place in survey.tag_types
         }
         rounded: dict[int, dict[int, str]] = {}
-        checked = {t.place: index for index, t in enumerate(targets) if self._declared(t.place) not in FLOATING_TYPES}
+        checked = {t.place: index for index, t in enumerate(targets) if self._requested(t.place) not in FLOATING_TYPES}
         for (number, place), cell in survey.rounded.items():
             if place in checked:
                 rounded.setdefault(number, {})[checked[place]] = cell
@@ -271,13 +307,18 @@ def _stray_words(column: str, where: str, count: int, cells: int, words: Sequenc
     )
 
 
-def _prefix(source: Source, options: Options) -> str:
+def device_prefix(source: Source, options: Options) -> str:
+    """Return the path below which a file is stored in the tree. Each tag from a name is one level."""
+    levels = [exact_node(tag) for tag in name_tags(source, options).values()]
     if options.device is None:
-        return join_path([ROOT, *(simple_node(name) for name in (stem_of(source), source.sheet) if name)])
+        if options.file_tags:
+            return join_path([ROOT, *levels])
+        sheet = levels or [simple_node(source.sheet)] * bool(source.sheet)
+        return join_path([ROOT, simple_node(stem_of(source)), *sheet])
     path = path_of(options.device)
     if path is None and options.device != ROOT:
         raise Unclear(f"--device {options.device}: expected a path such as root.plant.boiler")
-    return path or ROOT
+    return join_path([path or ROOT, *levels])
 
 
 def _with_distinct_names(targets: Sequence[Target]) -> list[Target]:

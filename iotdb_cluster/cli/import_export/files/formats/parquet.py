@@ -48,7 +48,17 @@ def _open(input_file: InputFile) -> Table:
     if first is None:
         raise NoRecords("No records!")
     names = [_header(field, column) for field, column in zip(schema, first.columns, strict=True)]
-    return Table(typed_layout(names, first), parts, ("Parquet",), is_standard=True, is_typed=True, decimal=".")
+    types = tuple(_schema_type(field.type) for field in schema)
+    layout = typed_layout(names, first)
+    return Table(layout, parts, ("Parquet",), is_standard=True, is_typed=True, decimal=".", schema_types=types)
+
+
+def _schema_type(kind: Any) -> ClientType:
+    if pa.types.is_integer(kind) or pa.types.is_duration(kind):
+        return ClientType.INT32 if kind == pa.int32() else ClientType.INT64
+    if pa.types.is_floating(kind) or pa.types.is_decimal(kind):
+        return ClientType.FLOAT if kind == pa.float32() else ClientType.DOUBLE
+    return ClientType.BOOLEAN if pa.types.is_boolean(kind) else ClientType.TEXT
 
 
 def _without_lists(column: Any) -> Any:

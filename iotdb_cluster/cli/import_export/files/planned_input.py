@@ -1,0 +1,89 @@
+"""The interface between the formats and the import driver."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Container, Iterator
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from iotdb_cluster.cli.import_export.files.batch import Batch
+from iotdb_cluster.cli.import_export.files.sources import Source
+from iotdb_cluster.cli.import_export.files.tables import Progress
+
+
+@dataclass(frozen=True, slots=True)
+class Screen:
+    """What the user sees: lines, and on a terminal a progress bar."""
+
+    say: Callable[..., None]
+    bar: Callable[[str, int], AbstractContextManager[Progress]] | None = None
+
+    def reading(self, source: Source | Input, activity: str = "") -> AbstractContextManager[Progress]:
+        """Return a context whose value takes the number of bytes read."""
+        title = f"{source.title}: {activity}" if activity else source.title
+        return nullcontext(lambda _: None) if self.bar is None else self.bar(title, source.size)
+
+
+class Scan(NamedTuple):
+    """One pass over the batches of an input. Only a pass that `writes` may change the schema on the server."""
+
+    progress: Progress = lambda _: None
+    start: int = 0
+    only: Container[int] | None = None
+    writes: bool = False
+
+    def includes(self, position: int) -> bool:
+        return position >= self.start and (self.only is None or position in self.only)
+
+
+class Cell(NamedTuple):
+    """A value of an input. `row` is a row of the batch."""
+
+    input: Input
+    batch: Batch
+    row: int
+
+
+class Input(ABC):
+    """A file, a sheet or a set of TsFiles whose names and types are decided. Every scan cuts it at the same places."""
+
+    source: Source
+    header: str | None = ""  # the start of FILE.failed; None if the format has no records to write there
+    record_name = "rows"
+    device_rows = 0  # an estimate of the rows in all tablets
+    may_overwrite = False  # planning could not rule out that one of its values shares a series and time with another
+    is_plain = False  # nothing had to be guessed
+    scans_in_dry_run = False
+
+    @property
+    def title(self) -> str:
+        return self.source.title
+
+    @property
+    def size(self) -> int:
+        return self.source.size
+
+    @abstractmethod
+    def batches(self, scan: Scan) -> Iterator[Batch]: ...
+
+    @abstractmethod
+    def describe(self) -> list[str]:
+        """Return the plan, as lines for the user."""
+
+    def remarks(self) -> list[str]:
+        """Return what the user should know about the last scan."""
+        return []
+
+    def conflict_cause(self, _first: Cell, _second: Cell, /) -> str:
+        """Return the likely reason why two of its values have the same series and time, and the remedy."""
+        return "correct the times or the tags"
+
+    def resume_key(self, command: str, /) -> str:
+        """Return the text that must be unchanged for a saved position to be valid."""
+        status = self.source.path.stat()
+        return f"{status.st_size} {status.st_mtime_ns} {command}"
+
+    def resume_message(self, _position: int, records: int, /) -> str:
+        return f"{self.title}: resuming after {records:,} {self.record_name}"

@@ -1,0 +1,190 @@
+"""The first pass over line protocol: chunks, retention policies, the unit of the times, field types and repeats."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+import numpy as np
+
+from iotdb_cluster.cli.import_export.files import Options, Source, Unclear
+from iotdb_cluster.cli.import_export.files.hashes import RepeatedHashes, mixed, name_hash, string_hashes
+from iotdb_cluster.cli.import_export.files.name_tags import name_tags
+from iotdb_cluster.cli.import_export.files.sources import READ_ERRORS, unpacked
+from iotdb_cluster.cli.import_export.files.tables import Progress
+from iotdb_cluster.common.columns import Array, ClientType, Int64Array
+from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.precision import PER_SECOND
+from iotdb_cluster.tables.catalog import DEFAULT_POLICY
+from iotdb_cluster.tables.line_protocol.lines import Key, Lines, Rejections
+from iotdb_cluster.tables.line_protocol.parser import CHUNK_BYTES, Clock, parse_chunk
+
+BUFFER_BYTES = CHUNK_BYTES + 4 * MIB  # a string with line breaks can extend a chunk by the difference
+UNITS_NS = {"s": 10**9, "ms": 10**6, "us": 10**3, "ns": 1}
+_UNSCALED = Clock(1, "ns", None)
+_RECENT_S = 10**9, 22 * 10**8  # 2001 to 2039
+_PLAUSIBLE_S = 10**8, 10**10  # 1973 to 2286
+_BOM = b"\xef\xbb\xbf"
+# What `influx_inspect export` writes besides points.
+_NAME = rb'("(?>[^"\\\n]|\\.)*+"|[^\s"=;]++)'
+_DIRECTIVE = re.compile(
+    rb"(?:# CONTEXT-(DATABASE|RETENTION-POLICY):([^\n]*)"
+    rb"|CREATE DATABASE %b(?: WITH[^\n=]*?(?: NAME %b)?)?;?[ \r]*"
+    rb"|CREATE RETENTION POLICY [^\n=]*)(?:\n|\Z)" % (_NAME, _NAME)
+)
+_NEXT_DIRECTIVE = re.compile(rb"\n(?:# CONTEXT-|CREATE )")
+
+
+class Context(NamedTuple):
+    """The database and the retention policy that an export names for its lines; "" if it names none."""
+
+    database: str = ""
+    policy: str = ""
+
+    @property
+    def directives(self) -> str:
+        return f"# CONTEXT-DATABASE:{self.database}\n# CONTEXT-RETENTION-POLICY:{self.policy}\n" if any(self) else ""
+
+
+class Chunk(NamedTuple):
+    """Whole points of one context. `offset` counts decompressed bytes."""
+
+    offset: int
+    size: int
+    first_line: int
+    context: Context
+
+
+@dataclass
+class LineFile:
+    source: Source
+    chunks: list[Chunk] = field(default_factory=list)
+    points: int = 0
+    unit: str = "ns"
+
+
+class LineSurvey:
+    """What the files of one command contain. Close it to remove its temporary file."""
+
+    def __init__(self, options: Options) -> None:
+        self._options = options
+        self._cells = RepeatedHashes()
+        self._has_all_cells = True
+        self.keys: dict[str, dict[Key, None]] = {}  # by measurement, in order of appearance
+        self.long_integers: set[tuple[str, str]] = set()  # measurements and fields that DOUBLE could round
+        self.databases: dict[str, None] = {}
+        self.default_policies: dict[str, str] = {}  # by database
+
+    def close(self) -> None:
+        self._cells.close()
+
+    def may_overwrite(self) -> bool:
+        return not self._has_all_cells or self._cells.any()
+
+    def policy(self, context: Context) -> str:
+        return context.policy or self.default_policies.get(context.database, DEFAULT_POLICY)
+
+    def read(self, source: Source, progress: Progress) -> LineFile:
+        file, units, guess = LineFile(source), _UnitEvidence(), self._options.time_format
+        tags = tuple(name_tags(source, self._options).items())
+        for chunk, parsed in self._chunks(source, progress):
+            file.chunks.append(chunk)
+            if parsed and self._options.time_format is None:
+                units.add(np.concatenate([lines.times for lines in parsed]))
+            for lines in parsed:
+                guess = guess or units.likeliest()
+                file.points += len(lines.numbers)
+                self._add(lines, name_hash(tags, self.policy(chunk.context), lines.measurement), guess)
+        file.unit = self._options.time_format or units.unit(source)
+        self._has_all_cells &= guess in (None, file.unit)
+        return file
+
+    def _add(self, lines: Lines, table: np.uint64, unit: str) -> None:
+        self.keys.setdefault(lines.measurement, {}).update(dict.fromkeys(lines.keys))
+        if (is_integer := np.array([key.type is ClientType.INT64 for key in lines.keys])).any():
+            is_long = is_integer.take(lines.columns) & (np.abs(lines.values) > 2**53)
+            self.long_integers |= {
+                (lines.measurement, lines.keys[key].name) for key in np.unique(lines.columns[is_long])
+            }
+        stored_ns = 10**9 // PER_SECOND[self._options.precision]
+        times = lines.times // max(stored_ns // UNITS_NS[unit], 1) * max(UNITS_NS[unit] // stored_ns, 1)
+        self._cells.add(_cell_hashes(lines, mixed(times.view(np.uint64) + table)))
+
+    def _chunks(self, source: Source, progress: Progress) -> Iterator[tuple[Chunk, list[Lines]]]:
+        file, raw = unpacked(source.path)
+        buffer, offset, start, line, context = b"", 0, 0, 1, Context()  # `buffer` begins at `offset` of the file
+        with file, raw:
+            while True:
+                try:
+                    if len(buffer) - start < BUFFER_BYTES and (more := file.read(BUFFER_BYTES)):
+                        buffer, offset = b"".join((buffer[start:], more, file.readline())), offset + start
+                        start = len(_BOM) if line == 1 and buffer.startswith(_BOM) else 0
+                        progress(raw.tell())
+                except READ_ERRORS as error:
+                    raise Unclear(f"{source.title} cannot be read after line {line - 1}: {error}") from None
+                if start == len(buffer):
+                    return
+                if directive := _DIRECTIVE.match(buffer, start):
+                    context, start, line = self._follow(directive, context), directive.end(), line + 1
+                    continue
+                following = _NEXT_DIRECTIVE.search(buffer, start, start + CHUNK_BYTES + len("# CONTEXT-"))
+                size, rejections = CHUNK_BYTES if following is None else following.start() - start, Rejections()
+                parsed, end, line_count = parse_chunk(buffer, start, _UNSCALED, rejections, line, size)
+                if line == 1 and rejections and not parsed and b"=" not in buffer[:end]:
+                    raise Unclear(f"{source.title} is not line protocol: for other formats, name a table with --table")
+                if parsed or rejections:
+                    yield Chunk(offset + start, end - start, line, context), parsed
+                start, line = end, line + line_count
+
+    def _follow(self, directive: re.Match[bytes], context: Context) -> Context:
+        kind, name, database, policy = (_unquoted(text) for text in directive.groups(b""))
+        if policy:
+            self.default_policies.setdefault(database, policy)
+        if kind == "DATABASE":
+            self.databases[name] = None
+            return context._replace(database=name)
+        return context._replace(policy=name) if kind else context
+
+
+def _unquoted(name: bytes) -> str:
+    text = name.decode(errors="backslashreplace").strip()
+    return re.sub(r"\\(.)", r"\1", text[1:-1]) if len(text) > 1 and text[0] == text[-1] == '"' else text
+
+
+def _cell_hashes(lines: Lines, row_hashes: Array) -> Array:
+    """Return a hash of the series and time of each field value, given one of each line's table and time."""
+    is_tag = lines.is_tag()
+    tags, fields = np.flatnonzero(is_tag), np.flatnonzero(~is_tag)
+    names = np.array([name_hash(key.name) for key in lines.keys])
+    tag_hashes = string_hashes(lines.strings(lines.values.take(tags))) + names.take(lines.columns.take(tags))
+    np.add.at(row_hashes, lines.rows.take(tags), mixed(tag_hashes))
+    hashes: Array = row_hashes.take(lines.rows.take(fields)) + names.take(lines.columns.take(fields))
+    return hashes
+
+
+class _UnitEvidence:
+    """Counts, for each unit, the timestamps that would be a recent or at least a plausible date."""
+
+    def __init__(self) -> None:
+        self._recent, self._plausible = Counter[str](), Counter[str]()
+
+    def add(self, times: Int64Array) -> None:
+        for unit, unit_ns in UNITS_NS.items():
+            seconds = times // (10**9 // unit_ns)
+            self._recent[unit] += int(np.count_nonzero((seconds >= _RECENT_S[0]) & (seconds < _RECENT_S[1])))
+            seconds = np.abs(seconds)
+            self._plausible[unit] += int(np.count_nonzero((seconds >= _PLAUSIBLE_S[0]) & (seconds < _PLAUSIBLE_S[1])))
+
+    def likeliest(self) -> str:
+        return max(reversed(UNITS_NS), key=lambda unit: (self._recent[unit], self._plausible[unit]))
+
+    def unit(self, source: Source) -> str:
+        if len(units := +self._recent) > 1:
+            raise Unclear(
+                f"{source.title} seems to have timestamps in {' and '.join(units)}: split the file, "
+                f"or use --time-format {self.likeliest()} to read all of them in one unit"
+            )
+        return self.likeliest()

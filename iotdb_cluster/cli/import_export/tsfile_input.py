@@ -1,0 +1,246 @@
+"""Reads TsFiles as one input. They are read oldest first, and newer values replace older ones as they do in IoTDB."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from dataclasses import dataclass
+from pathlib import Path
+
+import numpy as np
+
+from iotdb_cluster.cli.import_export.files import Input, Options, Scan, Source, Unclear
+from iotdb_cluster.cli.import_export.files.batch import Batch, Refusal, Rejection, count_points, destination_name
+from iotdb_cluster.cli.import_export.files.paths import exact_node
+from iotdb_cluster.cli.import_export.files.planning import device_prefix
+from iotdb_cluster.cli.import_export.import_catalog import Catalog
+from iotdb_cluster.cli.import_export.import_state import TSFILE_POSITIONS
+from iotdb_cluster.cli.import_export.tablets import AlignedTablet, split_rows
+from iotdb_cluster.cli.import_export.tree_rows import device_path
+from iotdb_cluster.cli.import_export.tsfile_tables import TableRows, TableSchema
+from iotdb_cluster.cli.tsfile.binary import TsFileError
+from iotdb_cluster.cli.tsfile.deletions import SUFFIXES
+from iotdb_cluster.cli.tsfile.directory import INTERNAL_DATABASES, DataFile
+from iotdb_cluster.cli.tsfile.index import FIELD, TAG, TableColumn, TsFile
+from iotdb_cluster.cli.tsfile.paths import internal_node, internal_path, split_nodes
+from iotdb_cluster.cli.tsfile.reader import Block, Reader
+from iotdb_cluster.common.columns import ClientType, Tablet, client_shape
+from iotdb_cluster.dialects import dialect_of_release
+from iotdb_cluster.sql.names import shown_path
+
+BATCH_CELLS_MAX, BATCH_TABLETS_MAX = 100_000, 2_000
+_TREE = ""  # instead of a table name: the devices of the tree, which `--table` stores with their path as a tag
+_DEVICE_TAG = TableColumn("device", ClientType.STRING, TAG)
+# The options that do not apply, by field of `Options`.
+_TEXT_OPTIONS = {
+    "device_columns": "--device-column",
+    "zone_given": "--zone",
+    "nulls": "--null",
+    "types": "--type",
+    "file_tags": "--file-tag",
+    "sheet_tags": "--sheet-tag",
+} | {
+    name: "--" + name.replace("_", "-")
+    for name in (
+        *("measurement_column", "wide", "time", "time_format", "separator", "decimal", "encoding", "quoting"),
+        *("formula_escape", "sheet", "skip_rows", "names", "rename"),
+    )
+}
+
+
+def block_tablets(block: Block, device: str) -> Iterator[Tablet]:
+    names, types, columns = zip(*block.fields, strict=True)
+    shape = client_shape(tuple(map(internal_node if isinstance(block.device, str) else exact_node, names)), types)
+    return split_rows((AlignedTablet if block.is_aligned else Tablet)(device, shape, block.times, list(columns)))
+
+
+@dataclass(kw_only=True)
+class _FileBatch(Batch):
+    """A TsFile has no records, so an error names the file and the series."""
+
+    path: Path
+
+    def report(self, message: str) -> None:
+        self.refusals.append(Refusal(0, f"Not imported: {self.path}: {message}", ""))
+
+    def _refuse_rejected(self, rejection: Rejection, points: int) -> None:
+        name = destination_name(self.tablets[rejection.tablet], rejection.column)
+        self.report(f"{points:,} points of {name}: {rejection.reason}")
+
+
+class TsFileInput(Input):
+    """Checks the footer of every file when it is created. `first_name` is where the resume file goes."""
+
+    header = None
+    scans_in_dry_run = True
+
+    def __init__(self, files: list[DataFile], first_name: Path, options: Options, catalog: Catalog) -> None:
+        for name, option in _TEXT_OPTIONS.items():
+            if getattr(options, name) != getattr(Options(), name):
+                raise Unclear(f"{option} does not apply to TsFiles, which define their own names, types and times")
+        self.source = Source(Path(os.path.abspath(first_name)), str(first_name))
+        self._files = [file for file in files if file.database not in INTERNAL_DATABASES]
+        self._skipped = len(files) - len(self._files)
+        self._options, self._catalog = options, catalog
+        self._prefix = None if options.device is None else device_prefix(self.source, options)
+        self._schemas: dict[tuple[str, str], TableSchema] = {}  # by database and name in the files
+        self._tables: list[dict[str, tuple[TableSchema, tuple[str, ...]]]] = []  # of each file, with its tags
+        self._time_range: list[int] = []
+        failures: list[str] = []
+        for file in self._files:
+            try:
+                with closing(self._open(file, failures.append)) as reader:
+                    self._plan_tables(file, reader.file)
+            except TsFileError as error:
+                failures.append(f"{file.path}: {error}")
+        if failures:
+            raise Unclear("\n".join([*failures, "Nothing was written. Repair or remove these files."]))
+        if options.table is not None and len(self._schemas) > 1:
+            raise Unclear("the files have several tables: omit --table to keep their names")
+        self._sizes = [file.path.stat().st_size for file in self._files]
+
+    def _open(self, file: DataFile, report: Callable[[str], None]) -> Reader:
+        version = self._options.source_version
+        dialect = None if version is None else dialect_of_release(version)
+        try:
+            return Reader(file.path, report, None if dialect is None else not dialect.exact_patterns)
+        except FileNotFoundError:
+            raise Unclear(
+                f"{file.path} has disappeared; stop IoTDB, which compacts its files, and import again"
+            ) from None
+
+    def _plan_tables(self, file: DataFile, index: TsFile) -> None:
+        tables = {name: columns for name, columns in index.tables.items() if name.split(".")[0] != "root"}
+        self._tables.append({})
+        if self._prefix is not None:
+            if not tables:
+                raise Unclear(f"--device does not apply to {file.path}, whose devices have their own paths")
+            return
+        if self._options.table is not None and not tables:
+            series = {
+                (chunks[0].name, chunks[0].type): None for _, device in index.devices() for chunks in device.series
+            }
+            tables[_TREE] = [
+                _DEVICE_TAG,
+                *(TableColumn(name, kind, FIELD) for name, kind in series if kind is not None),
+            ]
+            if any(name == _DEVICE_TAG.name for name, _ in series):
+                raise Unclear(f"{file.path} has a measurement named like the tag `device`: import it into the tree")
+        database = (self._options.database or file.database or "").lower()
+        if tables and not database:
+            raise Unclear(f"{file.path} has tables; use --database to specify which database they belong to")
+        for name, columns in tables.items():
+            if (database, name) not in self._schemas:
+                table = (self._options.table or name).lower()
+                self._schemas[database, name] = TableSchema(database, table, self._catalog.columns(database, table))
+            schema = self._schemas[database, name]
+            self._tables[-1][name] = schema, schema.add(columns)
+
+    @property
+    def title(self) -> str:
+        return f"{len(self._files):,} TsFiles"
+
+    @property
+    def size(self) -> int:
+        return sum(self._sizes)
+
+    def describe(self) -> list[str]:
+        return [f"Skipping {self._skipped:,} files of IoTDB's internal databases"] if self._skipped else []
+
+    def remarks(self) -> list[str]:
+        lines = [
+            f"The files do not name a tag of {table.database}.{table.name}, so its column is {tag}; "
+            "to choose the name, create the table with all its tags before the import"
+            for table in self._schemas.values()
+            for tag in sorted(table.unnamed_tags)
+        ]
+        if self._time_range:
+            precision = self._options.precision
+            first, last = np.datetime_as_string(np.array(self._time_range).view(f"M8[{precision}]"), "s")
+            lines.append(f"Times range from {first} to {last} UTC in the server's precision ({precision})")
+        return lines
+
+    def resume_key(self, _command: str) -> str:
+        options = self._options
+        targets = filter(None, (options.table, options.device))
+        key = repr((options.server, options.source_version, options.database, *targets))
+        paths = (Path(f"{file.path.resolve()}{suffix}") for file in self._files for suffix in ("", *SUFFIXES))
+        return key + "".join(
+            f"{path} {path.stat().st_size} {path.stat().st_mtime_ns}\n" for path in paths if path.exists()
+        )
+
+    def resume_message(self, position: int, _records: int) -> str:
+        return f"Resuming after {position // TSFILE_POSITIONS:,} of {len(self._files):,} files"
+
+    def batches(self, scan: Scan) -> Iterator[Batch]:
+        if scan.writes and self._options.table is None:
+            self._create_databases()
+        first_file, first_device = divmod(scan.start, TSFILE_POSITIONS)
+        bytes_done = sum(self._sizes[:first_file])
+        for number in range(first_file, len(self._files)):
+            for batch, bytes_read in self._file_batches(number, first_device if number == first_file else 0):
+                scan.progress(bytes_done + bytes_read)
+                yield batch
+            bytes_done += self._sizes[number]
+
+    def _create_databases(self) -> None:
+        """Create the databases of a data directory, because a write creates one on the first level only."""
+        for name in dict.fromkeys(file.database for file in self._files):
+            if name is not None and name.startswith("root."):
+                # If this is refused, the database or an overlapping one exists, or the writes report the reason.
+                self._catalog.session.execute(f"CREATE DATABASE {shown_path(internal_path(name))}")
+
+    def _file_batches(self, number: int, first_device: int) -> Iterator[tuple[Batch, int]]:
+        """Yield each batch of a file with the number of bytes read."""
+        file, tables, start = self._files[number], self._tables[number], number * TSFILE_POSITIONS
+        batch, rows = _FileBatch(path=file.path, generation=start), TableRows()
+        cells, device, path = 0, -1, ""
+
+        def finished(next_device: int) -> tuple[Batch, int]:
+            batch.tablets += rows.take()
+            batch.position = start + next_device - 1
+            batch.counts.read = batch.counts.stored = sum(map(count_points, batch.tablets))
+            return batch, reader.bytes_read
+
+        def report(message: str) -> None:
+            batch.report(message)
+
+        try:
+            reader = self._open(file, report)
+        except TsFileError as error:
+            raise Unclear(f"{file.path} has changed during the import: {error}") from None
+        try:
+            for block in reader.blocks(first_device):
+                is_full = cells >= BATCH_CELLS_MAX or len(batch.tablets) + len(batch.refusals) >= BATCH_TABLETS_MAX
+                if is_full or start + block.generation != batch.generation:
+                    yield finished(block.device_number)
+                    batch, cells = _FileBatch(path=file.path, generation=start + block.generation), 0
+                is_tree = isinstance(block.device, str)
+                if table := tables.get(_TREE if is_tree else str(block.device[0])):
+                    rows.add(*table, block._replace(device=(_TREE, str(block.device))) if is_tree else block)
+                    cells += len(block.times) * (len(table[1]) + 1)
+                else:
+                    if block.device_number != device:
+                        device, path = block.device_number, self._path(block, report)
+                    if not path or not block.fields:
+                        continue
+                    batch.tablets += block_tablets(block, path)
+                batch.rows += len(block.times)
+                cells += len(block.times) * len(block.fields)
+                times = [*self._time_range, block.times.item(0), block.times.item(-1)]
+                self._time_range = [min(times), max(times)]
+        except TsFileError as error:
+            report(f"the rest of the file: {error}")
+        finally:
+            reader.close()
+        yield finished(TSFILE_POSITIONS)
+
+    def _path(self, block: Block, report: Callable[[str], None]) -> str:
+        """Return the path of a block's device; "" if it cannot be imported."""
+        if not isinstance(block.device, str):
+            return device_path(str(self._prefix), str(block.device[0]), block.device[1:])
+        if block.device.startswith("root.") and ".".join(filter(None, split_nodes(block.device))) == block.device:
+            return internal_path(block.device)
+        report(f"device {block.device!r}: its name is not a path below root")
+        return ""

@@ -1,0 +1,436 @@
+"""`iotdb import` into a real node: one contract for every format and target, then what is specific to each."""
+
+import json
+import os
+import runpy
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from dataclasses import dataclass
+from hashlib import sha256
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import openpyxl
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+from click.testing import CliRunner, Result
+
+from iotdb_cluster.cli.client.connection import Connection, Disconnected, Login
+from iotdb_cluster.cli.import_export import line_survey, tablets, tsfile_input
+from iotdb_cluster.cli.import_export.files import Options, Screen, hashes, records
+from iotdb_cluster.cli.import_export.files.formats import parquet
+from iotdb_cluster.cli.import_export.files.formats.registry import all_formats
+from iotdb_cluster.cli.import_export.import_command import import_command
+from iotdb_cluster.cli.import_export.importer import import_files
+from iotdb_cluster.dialects import V1_0
+
+write_tsfile = runpy.run_path(str(Path(__file__).parents[1] / "tsfile" / "tsfile_writer.py"))["write_tsfile"]
+T0, DAY = 1_741_939_200_000, 86_400_000  # 2025-03-14T08:00Z
+NS = T0 * 10**6
+DATABASES = count()
+Rows = list[tuple[int, str, float]]  # time, site, v
+
+
+def fetch(connection: Connection, query: str) -> list[tuple[Any, ...]]:
+    return [
+        tuple(cell.decode() if isinstance(cell, bytes) else cell for cell in row)
+        for page in connection.execute(query).pages()
+        for row in zip(*(column.cells.tolist() for column in page.columns), strict=True)
+    ]
+
+
+@dataclass
+class Database:
+    """A name that no other test uses, in both models."""
+
+    name: str
+    tree: Connection
+    tables: Connection
+
+    def run(self, *words: object, code: int = 0) -> Result:
+        arguments = ["-p", str(self.tree.port), "--retry-seconds", "20", *map(str, words)]
+        result = CliRunner().invoke(import_command, arguments, catch_exceptions=False)
+        assert result.exit_code == code, result.output
+        return result
+
+    def load(self, *words: object, code: int = 0) -> str:
+        return self.run("--database", self.name, *words, code=code).output
+
+    def load_table(self, *words: object, code: int = 0) -> str:
+        return self.load("--table", "m", *words, code=code)
+
+    def create(self, definition: str) -> None:
+        self.tables.execute(f"CREATE DATABASE {self.name}")
+        self.tables.execute(f"CREATE TABLE {self.name}.m {definition}")
+
+    def select(self, columns: str, table: str = "m") -> list[tuple[Any, ...]]:
+        return fetch(self.tables, f"SELECT {columns} FROM {self.name}.{table} ORDER BY {columns}")
+
+    def types(self) -> dict[str, str]:
+        return {name: kind for name, kind, _ in fetch(self.tables, f"DESC {self.name}.m") if name != "time"}
+
+    def exists(self) -> bool:
+        names = [row[0] for model in (self.tree, self.tables) for row in fetch(model, "SHOW DATABASES")]
+        return self.name in names or f"root.{self.name}" in names
+
+
+@pytest.fixture(scope="module")
+def connections(port: str) -> Iterator[tuple[Connection, Connection]]:
+    login = Login("127.0.0.1", int(port), "root", "root", "+00:00")
+    with closing(login.connect(V1_0)) as tree, closing(login.connect(V1_0, True)) as tables:
+        yield tree, tables
+
+
+@pytest.fixture
+def db(connections: tuple[Connection, Connection], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Database:
+    monkeypatch.chdir(tmp_path)
+    return Database(f"db{next(DATABASES)}", *connections)
+
+
+def text(name: str, *lines: str) -> str:
+    Path(name).write_text("".join(f"{line}\n" for line in lines))
+    return name
+
+
+def workbook(name: str, **sheets: list[Any]) -> str:
+    book = openpyxl.Workbook()
+    for title, rows in sheets.items():
+        sheet = book.create_sheet(title)
+        for row in rows:
+            sheet.append(row)
+    book.save(name)
+    return name
+
+
+# --- the contract -----------------------------------------------------------------------------------------------------
+
+
+def _objects(rows: Rows) -> list[dict[str, Any]]:
+    return [{"time": at, "site": site, "v": v} for at, site, v in rows]
+
+
+def _chunks(rows: Rows) -> list[Any]:
+    sites = sorted({site for _, site, _ in rows})
+    return [(("m", site), "v", {at: v for at, other, v in rows if other == site}) for site in sites]
+
+
+WRITERS: dict[str, Callable[[str, Rows], object]] = {
+    "csv": lambda name, rows: text(name, "time,site,v", *(f"{at},{site},{v}" for at, site, v in rows)),
+    "jsonl": lambda name, rows: text(name, *map(json.dumps, _objects(rows))),
+    "parquet": lambda name, rows: pq.write_table(pa.Table.from_pylist(_objects(rows)), name),
+    "xlsx": lambda name, rows: workbook(name, log=[("time", "site", "v"), *rows]),
+    "flux.csv": lambda name, rows: text(
+        name,
+        "#datatype,dateTime:number,double,string,string,string",
+        ",_time,_value,_field,_measurement,site",
+        *(f",{at},{v},v,m,{site}" for at, site, v in rows),
+    ),
+    "lp": lambda name, rows: text(name, *(f"m,site={site} v={v} {at}000000" for at, site, v in rows)),
+    "tsfile": lambda name, rows: write_tsfile(Path(name), _chunks(rows), tags=["site"], fields=["v"]),
+}
+
+
+@dataclass
+class Case:
+    """Imports rows of one format into the table `m`, or into the series `m.<site>.v`."""
+
+    db: Database
+    format: str
+    target: str
+
+    def file(self, stem: str, rows: Rows) -> str:
+        WRITERS[self.format](f"{stem}.{self.format}", rows)
+        return f"{stem}.{self.format}"
+
+    def run(self, *words: object, code: int = 0) -> str:
+        has_tags = self.format in ("flux.csv", "lp", "tsfile")
+        words = words if has_tags else ("--tag", "site", *words)
+        if self.target == "table":
+            return self.db.load_table(*words, code=code)
+        return self.db.run("--device", f"root.{self.db.name}{'' if has_tags else '.m'}", *words, code=code).output
+
+    def stored(self) -> Rows:
+        if self.target == "table":
+            return self.db.select("time, site, v")
+        return sorted(
+            (at, device.rpartition(".")[2], v)
+            for device, *_ in fetch(self.db.tree, f"SHOW DEVICES root.{self.db.name}.m.*")
+            for at, v in fetch(self.db.tree, f"SELECT v FROM {device}")
+        )
+
+    def summary(self, stored: int, rejected: int = 0, excluded: int = 0) -> str:
+        if self.format == "tsfile":
+            return f" {stored + excluded} points stored"
+        read = stored + rejected + excluded
+        return f"{read} values read = {stored} stored + 0 empty + {rejected} rejected + {excluded} excluded"
+
+
+@pytest.fixture(params=[f"{name}-{target}" for name in WRITERS for target in ("tree", "table")])
+def case(request: pytest.FixtureRequest, db: Database) -> Case:
+    return Case(db, *request.param.split("-"))
+
+
+def test_the_contract_covers_every_format() -> None:
+    assert len(WRITERS.keys() - {"lp", "tsfile"}) == len(all_formats())
+
+
+def test_types_and_overwrites_are_checked_across_files(case: Case) -> None:
+    first = case.file("first", [(T0, "a", 1), (T0, "b", 2), (T0 + 1, "a", 3)])
+    second = case.file("second", [(T0, "a", 1), (T0, "b", 0.4)])
+    if case.format != "tsfile":  # TsFiles have a precedence
+        message = case.run(first, second, code=1)
+        line = {"csv": 3, "xlsx": 3, "flux.csv": 4}.get(case.format, 2)
+        assert f"1 value would be overwritten, so nothing was written: {first}, line {line}, and {second}" in message
+    assert "Nothing was written" in case.run(first, second, "--last-wins", "--dry-run")
+    assert not case.db.exists()
+    assert case.summary(3, excluded=2) in case.run(first, second, "--last-wins")
+    assert case.stored() == [(T0, "a", 1), (T0, "b", 0.4), (T0 + 1, "a", 3)]
+    duplicate = case.file("third", [(T0, "b", 0.4), (T0 + 2, "b", 5.5)])
+    assert case.summary(4) in case.run(second, duplicate)
+    assert case.stored() == [(T0, "a", 1), (T0, "b", 0.4), (T0 + 1, "a", 3), (T0 + 2, "b", 5.5)]
+
+
+def test_only_the_rows_that_the_server_rejects_are_reported(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tablets, "TABLET_BYTES_MAX", 150)
+    db, now = case.db, int(time.time()) * 1000
+    if case.target == "table":
+        db.create(f"(site TAG) WITH (TTL={DAY})")
+    else:
+        db.tree.execute(f"CREATE DATABASE root.{db.name}")
+        db.tree.execute(f"SET TTL TO root.{db.name} {DAY}")
+    rows = [(now - age, "a", index + 0.5) for index, age in enumerate([3, 2 * DAY, 2, 1, 3 * DAY, 0])]
+    file = case.file("aging", rows)
+    assert case.summary(4, rejected=2) in case.run(file, code=1)
+    assert case.stored() == [rows[0], rows[2], rows[3], rows[5]]
+    if case.format != "tsfile":
+        failed = Path(f"{file}.failed").read_text()
+        assert [row for row in rows if str(row[0]) in failed] == [rows[1], rows[4]]
+
+
+def test_an_import_resumes_and_retries(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(records, "BLOCK_BYTES", 100)
+    monkeypatch.setattr(parquet, "BATCH_ROWS", 4)
+    monkeypatch.setattr(line_survey, "CHUNK_BYTES", 100)
+    monkeypatch.setattr(tsfile_input, "BATCH_CELLS_MAX", 1)
+    monkeypatch.setattr(tablets, "AHEAD", 1)
+    rows = [(T0 + index, f"s{index // 6}", index + 0.5) for index in range(18)]
+    files = case.file("first", rows[:2]), case.file("second", rows[2:])
+    send, sent, failures = Connection.send, set(), [True] * 100
+
+    def lose_last_row(connection: Connection, method: str, *arguments: Any) -> None:
+        if method.startswith("insertTablet"):
+            packed = arguments[0].timestamps if method == "insertTablet" else b"".join(arguments[0].timestampsList)
+            sent.update(times := np.frombuffer(packed, ">i8").tolist())
+            if rows[-1][0] in times and failures and failures.pop():
+                raise Disconnected("the server closed the connection")
+        send(connection, method, *arguments)
+
+    monkeypatch.setattr(Connection, "send", lose_last_row)
+    assert "run the same command again" in case.run(*files, "--retry-seconds", 0, code=2)
+    sent.clear()
+    del failures[2:]
+    output = case.run(*files)
+    assert (case.stored(), failures, sorted(path.name for path in Path().iterdir())) == (rows, [], [*files])
+    assert min(sent) >= T0 + (2 if case.format == "jsonl" else 8)  # this JSON file is one batch
+    assert case.summary(len(sent) if case.format == "tsfile" else 18) in output
+
+
+def test_resume_files_of_the_previous_release(db: Database) -> None:
+    file = text("old.csv", f"Time,root.{db.name}.d.v", "1,1")
+    os.utime(file, ns=(7, 7))
+    key = (
+        f"{Path(file).stat().st_size} 7 (Options(device=None, device_columns=(), measurement_column=None, wide=False, "
+        "time=(), time_format=None, zone=datetime.timezone.utc, zone_name='UTC', zone_given=False, separator=None, "
+        "decimal=None, encoding=None, quoting=None, formula_escape=True, sheet=None, skip_rows=None, names=(), "
+        "nulls=(), types={}, rename={}, last_wins=False, precision='ms'), ['old.csv'])"
+    )
+    progress = {"parts": 1, "rows": 1, "refused": 0, "counts": {"read": 1, "stored": 1}, "done": False}
+    text(".old.csv.import-state", json.dumps({"key": sha256(key.encode()).hexdigest(), "progress": progress}))
+    assert import_files(lambda: db.tree.open_another(V1_0), [file], Options(), Screen(print))
+    assert not db.exists()
+
+    path = Path("old.tsfile").resolve()
+    write_tsfile(path, [(f"root.{db.name}.{device}", "v", {1: 1.5}) for device in "ab"])
+    key = f"('127.0.0.1:{db.tree.port}', None, None){path} {path.stat().st_size} {path.stat().st_mtime_ns}\n"
+    position = {"key": sha256(key.encode()).hexdigest(), "files": 0, "devices": 1, "errors": 0}
+    text(".old.tsfile.import-state", json.dumps(position))
+    db.run(path)
+    assert fetch(db.tree, f"SELECT v FROM root.{db.name}.* ALIGN BY DEVICE") == [(1, f"root.{db.name}.b", 1.5)]
+
+
+# --- rows and columns into a table ------------------------------------------------------------------------------------
+
+
+def test_tags_from_the_names_of_sheets(db: Database) -> None:
+    header = "time", "v"
+    book = workbook("hall.xlsx", notes=[["Read me"]], p1=[header, (T0, 1.5)], p2=[header, (T0, 2.5), ("soon", 3.5)])
+    assert "--sheet-tag" in db.load_table(book, code=1)
+    assert not db.exists()
+    tags = "--sheet-tag", "pump", "--file-tag", "site"
+    assert "hall.xlsx [notes]: skipped" in db.load_table(book, *tags, code=1)
+    failed = Path("hall.xlsx.p2.failed")
+    failed.write_text(failed.read_text().replace("soon", str(T0 + 1)))
+    db.load_table(failed, *tags)
+    assert db.select("site, pump, v") == [("hall", "p1", 1.5), ("hall", "p2", 2.5), ("hall", "p2", 3.5)]
+
+
+@pytest.mark.parametrize(("suffix", "content"), [("csv", f"time,v\n{T0},{{}}"), ("lp", f"m v={{}} {NS}")])
+def test_tags_from_the_names_of_files(db: Database, suffix: str, content: str) -> None:
+    files = text(f"north_1.{suffix}", content.format(20.5)), text(f"south_1.{suffix}", content.format(99.5))
+    assert "--file-tag" in db.load_table(*files, code=1)
+    assert "would be overwritten" in db.load_table(*files, "--file-tag", r"site=\d", code=1)
+    assert "does not match" in db.load_table(*files, "--file-tag", "site=north", code=1)
+    db.load_table(*files, "--file-tag", "site=(.*)_")
+    assert db.select("site, v") == [("north", 20.5), ("south", 99.5)]
+    db.run(*files, "--file-tag", "site", "--device", f"root.{db.name}")
+    assert fetch(db.tree, f"SELECT ** FROM root.{db.name}.south_1") == [(T0, 99.5)]
+
+
+def test_a_device_does_not_depend_on_the_order_of_its_tags(db: Database) -> None:
+    db.create("(a TAG, b TAG, c TAG)")
+    first = text("first.csv", "time,a,b,v", f"{T0},x,y,1")
+    assert ".m.v (a='x', b='y')" in db.load_table(first, text("same.csv", "time,c,b,a,v", f"{T0},,y,x,2"), code=1)
+    db.load_table(first, text("other.csv", "time,c,b,a,v", f"{T0},,x,y,2", f'{T0},"",y,x,3'))
+    assert db.select("v, a, b, c") == [(1, "x", "y", None), (2, "y", "x", None), (3, "x", "y", "")]
+
+
+@pytest.mark.parametrize(
+    ("header", "row", "expected"),
+    [
+        ("Date,Time,v", "2025-03-14,08:00,1.5", {"v": 1.5}),
+        ("timestamp,time,v", "2025-03-14 08:00,,1.5", {"v": 1.5}),
+        ("time,e,,E,e_2", f"{T0},1,2,3,4", {"e": 1, "column_3": 2, "e_3": 3, "e_2": 4}),
+        ("time,v,time", f"{T0},1,2", {"v": 1, "time_2": 2}),
+    ],
+)
+def test_the_plan_is_the_same_once_the_table_exists(db: Database, header: str, row: str, expected: dict) -> None:
+    for _ in range(2):
+        db.load_table(text("f.csv", header, row), "--zone", "UTC")
+        assert list(db.types()) == list(expected)
+        assert db.select(", ".join(["time", *expected])) == [(T0, *expected.values())]
+
+
+def test_a_conflict_names_its_lines_and_the_missing_tag(db: Database) -> None:
+    file = text("f.csv", "time,site,v", f"{T0},a,1.5", f"{T0 + 1},a,2.5", f"{T0},a,1.5")
+    assert "2 values are exact duplicates" in db.load_table(file)
+    assert db.select("time, v") == [(T0, 1.5), (T0 + 1, 2.5)]
+    message = db.load_table(text("g.csv", "time,line,v", f"{T0},a,1.5", f"{T0},b,2.5"), code=1)
+    assert "g.csv, lines 2 and 3," in message
+    assert "use --tag 'line'" in message
+
+
+def test_a_measurement_column_becomes_columns(db: Database) -> None:
+    file = text("f.csv", "time,what,value", f"{T0},temp,1.5", f"{T0},door,open", f"{T0},,3", f"{T0},unused,")
+    db.load_table(file, "--measurement-column", "what", code=1)
+    assert db.select("temp, door") == [(1.5, "open")]
+    assert Path("f.csv.failed").read_text() == f"time,what,value\n{T0},,3\n"
+
+
+def test_parquet_columns_without_values_are_created(db: Database) -> None:
+    nulls = {"f": pa.nulls(1, pa.float32()), "ok": pa.nulls(1, pa.bool_()), "s": pa.nulls(1, pa.string())}
+    pq.write_table(pa.table({"time": [T0], "v": [1.5], **nulls}), "f.parquet")
+    db.load_table("f.parquet")
+    assert db.types() == {"v": "DOUBLE", "f": "FLOAT", "ok": "BOOLEAN", "s": "TEXT"}
+    assert db.select("v, f, ok, s") == [(1.5, None, None, None)]
+
+
+# --- TsFiles ----------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("named_by", ["nothing", "table", "file"])
+def test_a_tag_that_the_schema_of_a_tsfile_lacks(db: Database, named_by: str) -> None:
+    chunks = [(("m", "a"), "v", {1: 1.5}), (("m", "a", "x"), "v", {1: 2.5})]
+    write_tsfile(Path("data/1.tsfile"), chunks, tags=["site"], fields=["v", "unused"])
+    if named_by == "table":
+        db.create("(site TAG, unit TAG)")
+    elif named_by == "file":
+        write_tsfile(Path("data/2.tsfile"), chunks[:1], tags=["site", "unit"], fields=["v"])
+    assert ("its column is tag_2" in db.load("data")) == (named_by == "nothing")
+    tag = "tag_2" if named_by == "nothing" else "unit"
+    assert db.select(f"v, site, {tag}, unused") == [(1.5, "a", None, None), (2.5, "a", "x", None)]
+
+
+def test_a_tree_tsfile_into_a_table_with_one_mismatched_column(db: Database) -> None:
+    db.create("(ok BOOLEAN)")
+    write_tsfile(Path("f.tsfile"), [("root.a.d", name, {1: v}) for name, v in [("v", 1.5), ("V", 2.5), ("ok", 1.0)]])
+    output = db.load_table("f.tsfile", code=1)
+    assert f"1 points of {db.name}.m.ok: 507" in output
+    assert "2 points stored" in output
+    assert db.select("device, v, v_2, ok") == [("root.a.d", 1.5, 2.5, None)]
+
+
+# --- line protocol ----------------------------------------------------------------------------------------------------
+
+
+def test_an_export_keeps_policies_and_databases_apart(db: Database) -> None:
+    lines = ["# DDL", "CREATE DATABASE plant WITH NAME raw", 'CREATE DATABASE "a b" WITH NAME raw', "# DML"]
+    for database, policy, value in [("plant", "raw", 70), ("plant", "hourly", 75), ("a b", "raw", 5)]:
+        lines += [f"# CONTEXT-DATABASE:{database}", f"# CONTEXT-RETENTION-POLICY:{policy}", f"m v={value} {NS}"]
+        lines += [f"m v=?{value + 1} {NS + 10**9}"] * (value != 70)
+    output = db.load(text("f.lp", *lines), code=1)
+    assert "3 of 5 lines were imported" in output
+    assert f"plant/hourly/m is stored in {db.name}.m__hourly" in output
+    db.load(text("f.lp.failed", Path("f.lp.failed").read_text().replace("?", "")))
+    assert [db.select("v", table) for table in ("m", "m__hourly", "m__2")] == [[(70,)], [(75,), (76,)], [(5,), (6,)]]
+
+
+def test_the_unit_of_timestamps_is_detected_for_each_file(db: Database) -> None:
+    lines = [f"m v={power} {(T0 // 1000 + power) * 10**power}" for power in (0, 3, 6, 9)]
+    assert "--time-format" in db.load(text("mixed.lp", *lines), code=1)
+    assert "would be overwritten" in db.load(text("s.lp", lines[0]), text("ns.lp", f"m v=1 {NS}"), code=1)
+    db.load(*(text(f"{index}.lp", line) for index, line in enumerate(lines)))
+    assert db.select("time, v") == [(T0 + 1000 * power, power) for power in (0, 3, 6, 9)]
+
+
+def test_clashing_names_are_stored_and_can_be_renamed(db: Database) -> None:
+    file = text("f.lp", f"m,status=ok status=1i,time=2i,b=3,B=4,x=5 {NS}", f"m x=6 {NS}")
+    assert "status__field" in db.load(file)
+    assert db.select("x, status, status__field, time__field, b, b__2")[0] == (5, "ok", 1, 2, 3, 4)
+    output = db.load(file, *(f"--rename={pair}" for pair in ("m=n", "status=code", "time=took", "B=c", "x=")))
+    assert "6 values read = 4 stored + 0 empty + 0 rejected + 2 excluded" in output
+    assert db.select("status, code, took, b, c", "n") == [("ok", 1, 2, 3, 4)]
+    assert "Line 1: --rename gives two values" in db.load(file, "--rename", "B=b", code=1)
+    assert "6 excluded" in db.load(file, "--rename", "m=")
+    assert "no measurement, tag or field" in db.load(file, "--rename", "y=z", code=1)
+
+
+@pytest.mark.parametrize("chunk_bytes", [1, 1_000])
+def test_a_rejected_point_keeps_its_line_breaks(
+    db: Database, monkeypatch: pytest.MonkeyPatch, chunk_bytes: int
+) -> None:
+    monkeypatch.setattr(line_survey, "CHUNK_BYTES", chunk_bytes)
+    point = f'm v="a\n# CONTEXT-RETENTION-POLICY:x\n\nb" {NS + 10**9}'
+    db.load(text("f.lp", f"\ufeffm v=1 {NS}", point, f"m v=2 {NS + 2 * 10**9}"), code=1)
+    assert (Path("f.lp.failed").read_text(), db.select("v")) == (f"{point}\n", [(1,), (2,)])
+
+
+def test_a_field_with_integers_and_floats_becomes_double(db: Database) -> None:
+    later = (T0 + 90 * DAY) * 10**6
+    db.load(text("a.lp", f"m v=19i,n={2**53 + 1}i {NS}"), text("b.lp", f"m v=19.5,n=0.5 {later}"))
+    assert db.select("v, n, n__double") == [(19, 2**53 + 1, None), (19.5, None, 0.5)]
+
+
+@pytest.mark.parametrize("chunk_bytes", [1, 1_000])
+def test_a_truncated_time_does_not_overwrite_another_point(
+    db: Database, monkeypatch: pytest.MonkeyPatch, chunk_bytes: int
+) -> None:
+    monkeypatch.setattr(line_survey, "CHUNK_BYTES", chunk_bytes)
+    file = text("f.lp", f"m v=1 {NS + 1}", f"m v=2 {NS + 2}", f"m w=3 {NS + 3}")
+    assert "3 values read = 2 stored + 0 empty + 1 rejected" in db.load(file, code=1)
+    assert (Path("f.lp.failed").read_text(), db.select("v, w")) == (f"m v=2 {NS + 2}\n", [(1, 3)])
+    db.load(file, "--last-wins")
+    assert db.select("v, w") == [(2, 3)]
+
+
+@pytest.mark.parametrize("repeated", [[], [0], [1 << 63], [2**64 - 1]])
+def test_repeated_hashes_are_found_across_runs(monkeypatch: pytest.MonkeyPatch, repeated: list[int]) -> None:
+    monkeypatch.setattr(hashes, "RUN_HASHES_MAX", 10)
+    values = np.array([2**64 - 1, *range(0, 2**64, 2**58), *repeated], np.uint64)
+    with closing(hashes.RepeatedHashes()) as seen:
+        for part in np.array_split(values, 11):
+            seen.add(part)
+        assert seen.any() == bool(repeated)
