@@ -103,10 +103,32 @@ class MatchSets:
 
 @dataclass(frozen=True, slots=True)
 class ListTableDevices:
-    """-> `table_listing.TableListing`: the devices at or below these disjoint paths in a table's storage group."""
+    """-> `table_listing.TableListing`: a page of the devices at or below these disjoint paths of a table.
+
+    It starts after the device `after` of the first path. If there may be `counted_from` or more devices, and that is
+    not 0, the response may have only their count. With `named`, the paths are the devices, and the page has the first.
+    """
 
     storage_path: str
     prefixes: tuple[str, ...]
+    after: str = ""
+    counted_from: int = 0
+    named: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class ListLiveDevices:
+    """-> (devices, whether more follow): a sorted page of those after `after` that have rows in [low, high].
+
+    It follows a `ListTableDevices` with the same prefixes. The response is None if there are about `enough` or more.
+    """
+
+    database_id: int
+    prefixes: tuple[str, ...]
+    low: int
+    high: int
+    after: str
+    enough: int | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -496,6 +518,7 @@ Request: TypeAlias = (
     MatchSeries
     | MatchSets
     | ListTableDevices
+    | ListLiveDevices
     | MatchDevices
     | ListStorageGroups
     | MatchChildren

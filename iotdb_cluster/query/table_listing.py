@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass, field
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field, replace
+from itertools import chain
 from typing import Any
 
 import numpy as np
 
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.query.device_sets import DEVICE_BYTES
+from iotdb_cluster.query.requests import ListTableDevices
 
 ATTRIBUTE_BYTES = 100  # of one value, besides its characters
 
@@ -26,17 +28,35 @@ class TableListing:
     devices: list[str]
     attribute_numbers: Int64Array
     attributes: list[dict[str, str]]
+    size: int = 0  # in bytes, without `decoded`
+    following: ListTableDevices | None = None  # requests the next page
+    unlisted: int = 0  # an upper bound of the number of devices, if they were only counted
+    is_shared: bool = False  # it comes from the node's cache
     decoded: dict[Any, Any] = field(default_factory=dict)
 
     @classmethod
-    def of(cls, database_id: int, response: Sequence[Any]) -> TableListing:
-        version, pages, numbers, attributes = response
-        devices = [device for page in pages for device in page.split("\n")]
-        numbered = np.array(numbers, np.int64) if numbers else np.zeros(len(devices), np.int64)
-        return cls(database_id, version, devices, numbered, list(map(dict, attributes)))
+    def of_paths(cls, database_id: int, devices: list[str]) -> TableListing:
+        """Return a listing without attributes."""
+        size = DEVICE_BYTES * len(devices) + sum(map(len, devices))
+        return cls(database_id, "", devices, np.zeros(len(devices), np.int64), [{}], size)
+
+    @classmethod
+    def of(cls, database_id: int, request: ListTableDevices, response: Sequence[Any] | int) -> TableListing:
+        if isinstance(response, int):
+            return replace(cls.of_paths(database_id, []), unlisted=response)
+        version, lines, numbers, attributes, *unfinished = response
+        paths = cls.of_paths(database_id, split_lines(lines))
+        following = None
+        if unfinished:
+            following = ListTableDevices(request.storage_path, request.prefixes[unfinished[0] :], paths.devices[-1])
+        numbered = np.array(numbers, np.int64) if numbers else paths.attribute_numbers
+        size = paths.size + sum([ATTRIBUTE_BYTES + len(value) for pairs in attributes for _, value in pairs])
+        return cls(database_id, version, paths.devices, numbered, list(map(dict, attributes)), size, following)
 
     def estimated_bytes(self) -> int:
         """Return its size once all tags and attributes are decoded."""
-        values = [value for attributes in self.attributes for value in attributes.values()]
-        paths = DEVICE_BYTES * len(self.devices) + 2 * sum(map(len, self.devices))
-        return paths + ATTRIBUTE_BYTES * len(values) + 2 * sum(map(len, values))
+        return 2 * self.size - DEVICE_BYTES * len(self.devices)
+
+
+def split_lines(strings: Iterable[str]) -> list[str]:
+    return list(chain.from_iterable(string.split("\n") for string in strings))

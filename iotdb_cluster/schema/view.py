@@ -10,7 +10,7 @@ from itertools import chain, islice
 from iotdb_cluster.common.limits import PATH_NODES_MAX, TABLE_ATTRIBUTE_BYTES_MAX
 from iotdb_cluster.schema.checkpoint import encode_schema
 from iotdb_cluster.schema.choice import EVERYTHING, Aliases, Choice
-from iotdb_cluster.schema.device_index import PAGE_DEVICES_MAX, DeviceIndex
+from iotdb_cluster.schema.device_index import PAGE_DEVICES_MAX, DeviceIndex, Page
 from iotdb_cluster.schema.device_patterns import (
     ANY_NODE,
     DevicePattern,
@@ -26,7 +26,7 @@ from iotdb_cluster.schema.measurement_sets import LabelSet, MeasurementSet
 from iotdb_cluster.schema.paths import PathPattern, join_path, split_path
 from iotdb_cluster.schema.selection import Selection
 from iotdb_cluster.schema.series import Series
-from iotdb_cluster.schema.series_scan import Memo, SelectedSet, SeriesScan
+from iotdb_cluster.schema.series_scan import SelectedSet, SeriesScan
 
 CACHED_SELECTIONS_MAX = 16  # results of `select_sets` per version; each takes 8 bytes per device
 CACHED_DEVICES_MIN = 32  # smaller results are not worth caching
@@ -109,17 +109,13 @@ class SchemaView:
         """Return an upper bound of the number of devices at or below these paths, without reading them."""
         return sum([self._index.candidates(DevicePattern(prefix, (), True)) for prefix in prefixes])
 
-    def attributes_below(self, prefixes: Sequence[str], measurement: str) -> tuple[list[str], list[int], list[Pairs]]:
-        """Return (devices at or below these disjoint paths, the number of each one's attributes, those attributes)."""
-        distinct: Memo[Pairs, int] = Memo(lambda _: len(distinct))
-        numbers: Memo[LabelSet, int] = Memo(lambda labels: distinct[labels.items.get(measurement, ((), ()))[1]])
-        devices: list[str] = []
-        numbered: list[int] = []
-        for prefix in prefixes:
-            for page in self._index.scan(DevicePattern(prefix, (), True)):
-                devices += page.paths
-                numbered += map(numbers.__getitem__, page.labels)
-        return devices, numbered, list(distinct)
+    def pages_below(self, prefix: str, after: str = "") -> Iterator[Page]:
+        """Yield the devices at or below a path that sort after `after`."""
+        return self._index.scan(DevicePattern(prefix, (), True), (after and after + "\0", None))
+
+    def labels(self, device: str) -> LabelSet:
+        """Return the tags and attributes of a device's series."""
+        return self._index.get(device)[1]
 
     def measurement_names(self) -> set[str]:
         """Return the names of the measurements of all devices."""

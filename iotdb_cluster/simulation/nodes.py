@@ -69,10 +69,11 @@ def node_settings(name: str, founders: Iterable[str] = NAMES, **changes: Any) ->
 
 def shard_settings(seed: int, name: str) -> dict[str, Any]:
     """Return settings under which most runs divide even tiny databases. Nodes propose different layouts."""
+    cleanup = {"cleanup_interval_ms": 200} if seed % 2 else {}  # partitions are retired between a delete and a write
     if random.Random(f"shards:{seed}").random() >= SHARDED_SHARE:
-        return {}
+        return cleanup
     rng = random.Random(f"shards:{seed}:{name}")
-    return {"partition_shards": rng.choice((0, 2, 3, 5)), "shard_min_devices": rng.choice((1, 1, 2))}
+    return {"partition_shards": rng.choice((0, 2, 3, 5)), "shard_min_devices": rng.choice((1, 1, 2)), **cleanup}
 
 
 @contextmanager

@@ -5,19 +5,22 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
+from functools import cache
 
 import numpy as np
 import pyarrow as pa
 from msgspec import structs
 
 from iotdb_cluster.common.columns import ClientType, DataType
-from iotdb_cluster.query.device_sets import Fleet, MeasurementSet
-from iotdb_cluster.query.requests import ListTableDevices, MatchSets, Measurement, Steps
+from iotdb_cluster.common.limits import INT64_MIN
+from iotdb_cluster.query.budget import Reservation
+from iotdb_cluster.query.device_sets import DEVICE_BYTES, Fleet, MeasurementSet
+from iotdb_cluster.query.requests import ListLiveDevices, ListTableDevices, MatchSets, Measurement, Steps
 from iotdb_cluster.query.table_listing import TableListing
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.schema import split_path
 from iotdb_cluster.tables.arrays import array_of, integers, to_arrow
-from iotdb_cluster.tables.catalog import Category, Table, TreeSource
+from iotdb_cluster.tables.catalog import Category, Table, TableColumn, TreeSource
 from iotdb_cluster.tables.layout import (
     DEVICE_CHARS_MAX,
     ROW_MARKER,
@@ -26,11 +29,15 @@ from iotdb_cluster.tables.layout import (
     measurement_name,
     tag_node,
 )
-from iotdb_cluster.tables.scans import DeviceList
+from iotdb_cluster.tables.scans import DeviceFilter, DeviceList
 from iotdb_cluster.tables.views import device_patterns, node_value, source_types
 
 PREFIXES_MAX = 1_000  # combinations of values of the first tags that narrow a listing of a table, ...
 VIEW_PREFIXES_MAX = 32  # ... and of a view
+SEARCHED_DEVICES_MIN = 10_000  # from this many devices on, a query asks the shards which of them have rows
+IDLE_DEVICES_MAX = 75_000  # a query accepts so many without rows in order to use the schema's cached list
+NAMED_DEVICES_MAX = 5_000  # whose attributes are requested at once
+UNSHARED_DEVICE_BYTES = 32  # of a query, for a device whose name is in the node's cache
 _LABELS = (Category.TAG, Category.ATTRIBUTE)
 _PLAIN_VALUE = re.compile(r"[\w\- ]+", re.ASCII)  # a node of the tree has this value only if it is spelled the same
 
@@ -51,31 +58,103 @@ def _prefixes(
     return prefixes, depth
 
 
-def table_devices(table: Table, tags: Mapping[str, Collection[str]], visible_from: int) -> Steps[DeviceList]:
-    """List a table's devices. They share one set: a series that a device lacks is read as nulls."""
-    prefixes, _ = _prefixes(table.storage_path, table, tags, tag_node, PREFIXES_MAX)
-    listing: TableListing = yield ListTableDevices(table.storage_path, tuple(prefixes))
-    fields = [Measurement(measurement_name(field), field.type.kept, field.type.name) for field in table.fields]
-    measurements = (Measurement(ROW_MARKER, DataType.BOOLEAN, "BOOLEAN"), *fields)
-    members = MeasurementSet(measurements, (), table.storage_path, listing.database_id, visible_from)
-    zeros = np.zeros(len(listing.devices), np.int64)
-    return DeviceList(table, _labels(table, listing), Fleet(listing.devices, zeros, zeros, [members], frozenset()))
+def table_devices(table: Table, wanted: DeviceFilter, visible_from: int) -> Steps[DeviceList]:
+    """List the devices of a table for a scan, and charge the list to the query until it ends."""
+    prefixes = tuple(_prefixes(table.storage_path, table, wanted.tags, tag_node, PREFIXES_MAX)[0])
+    pages = _Pages(table, wanted.columns)
+    page: TableListing = yield ListTableDevices(table.storage_path, prefixes, counted_from=SEARCHED_DEVICES_MIN)
+    pages.add(page)
+    request = page.following
+    if count := page.unlisted:
+        enough = count - max(count // 10, min(count * 3 // 4, IDLE_DEVICES_MAX))
+        live = ListLiveDevices(page.database_id, prefixes, max(wanted.low, visible_from), wanted.high, "", enough)
+        if not (yield from pages.add_live(live)):
+            request = ListTableDevices(table.storage_path, prefixes)
+    while request is not None:
+        pages.add(page := (yield request))
+        request = page.following
+    return pages.joined(page.database_id, visible_from)
 
 
-def _labels(table: Table, listing: TableListing) -> dict[str, pa.Array]:
-    decoded, columns = listing.decoded, [column for column in table.columns if column.category in _LABELS]
-    if not listing.devices:
-        return {column.name: array_of([], ClientType.STRING) for column in columns}
-    if any(tag.id not in decoded for tag in table.tags):
-        paths = SplitPaths(listing.devices)
-        for position, tag in enumerate(interruptible(table.tags)):
-            decoded[tag.id] = to_arrow(paths.tag(position), ClientType.STRING)
-    for attribute in interruptible(table.attributes):
-        if attribute.id not in decoded:
-            key = attribute_key(attribute)
-            distinct = array_of([values.get(key) for values in listing.attributes], ClientType.STRING)
-            decoded[attribute.id] = distinct.take(integers(listing.attribute_numbers))
-    return {column.name: decoded[column.id] for column in columns}
+def device_page(table: Table, request: ListTableDevices | None) -> Steps[tuple[DeviceList, ListTableDevices | None]]:
+    """Return a page of all devices, with or without rows, and the request for the next. None requests the first."""
+    if table.view is not None:
+        return (yield from view_devices(table, table.view, {}, INT64_MIN)), None
+    page: TableListing = yield request or ListTableDevices(table.storage_path, (table.storage_path,))
+    pages = _Pages(table, table.by_name)
+    pages.add(page)
+    return pages.joined(page.database_id, INT64_MIN), page.following
+
+
+def device_count(table: Table) -> Steps[int]:
+    """Count all devices of a table that is not a view."""
+    page: TableListing = yield ListTableDevices(table.storage_path, (table.storage_path,), counted_from=1)
+    return page.unlisted or len(page.devices)
+
+
+class _Pages:
+    """Collects listings with some of their tags and attributes, within the query's memory budget."""
+
+    def __init__(self, table: Table, columns: Collection[str]) -> None:
+        self._table = table
+        self._labels: dict[TableColumn, list[pa.Array]] = {
+            column: [] for column in table.columns if column.category in _LABELS and column.name in columns
+        }
+        self._devices: list[str] = []
+        self._held = Reservation("the devices of a table")
+        self._shared_bytes = 0
+
+    def add(self, page: TableListing) -> None:
+        if not page.devices:
+            return
+        self._held.add(page.size)
+        self._devices += page.devices
+        if page.is_shared:
+            self._shared_bytes += page.size - UNSHARED_DEVICE_BYTES * len(page.devices)
+        paths = cache(lambda: SplitPaths(page.devices))
+        for column, arrays in interruptible(self._labels.items()):
+            if column.id not in page.decoded and column.category is Category.TAG:
+                page.decoded[column.id] = to_arrow(paths().tag(self._table.tags.index(column)), ClientType.STRING)
+            elif column.id not in page.decoded:
+                key = attribute_key(column)
+                distinct = array_of([values.get(key) for values in page.attributes], ClientType.STRING)
+                page.decoded[column.id] = distinct.take(integers(page.attribute_numbers))
+            arrays.append(page.decoded[column.id])
+            self._held.add(arrays[-1].get_total_buffer_size())
+
+    def add_live(self, request: ListLiveDevices) -> Steps[bool]:
+        """Add the devices that have rows. Return False, with nothing added, if there are `request.enough` of them."""
+        while (response := (yield request)) is not None:
+            devices, more = response
+            if any(column.category is Category.ATTRIBUTE for column in self._labels):
+                yield from self._add_with_attributes(devices)
+            else:
+                self.add(TableListing.of_paths(request.database_id, devices))
+            if not more:
+                return True
+            request = replace(request, after=devices[-1], enough=None)
+        return False
+
+    def _add_with_attributes(self, devices: list[str]) -> Steps[None]:
+        start = 0
+        while names := tuple(devices[start : start + NAMED_DEVICES_MAX]):
+            self.add(page := (yield ListTableDevices(self._table.storage_path, names, named=True)))
+            start += len(page.devices)
+
+    def joined(self, database_id: int, visible_from: int) -> DeviceList:
+        """Return all devices. They share one set: a series that a device lacks is read as nulls."""
+        table, labels = self._table, {}
+        for column, arrays in self._labels.items():
+            labels[column.name] = (
+                arrays[0] if len(arrays) == 1 else pa.concat_arrays(arrays or [array_of([], ClientType.STRING)])
+            )
+            arrays.clear()
+        self._held.add(-self._shared_bytes)  # otherwise concurrent queries would each pay for the same names
+        fields = [Measurement(measurement_name(field), field.type.kept, field.type.name) for field in table.fields]
+        measurements = (Measurement(ROW_MARKER, DataType.BOOLEAN, "BOOLEAN"), *fields)
+        members = MeasurementSet(measurements, (), table.storage_path, database_id, visible_from)
+        zeros = np.zeros(len(self._devices), np.int64)
+        return DeviceList(table, labels, Fleet(self._devices, zeros, zeros, [members], frozenset()))
 
 
 def view_devices(
@@ -87,6 +166,7 @@ def view_devices(
     )
     patterns = device_patterns(prefixes, len(view.tags) - depth, source.restrict)
     fleet: Fleet = yield MatchSets((patterns,))
+    Reservation("the devices of a view", DEVICE_BYTES * len(fleet) + 2 * sum(map(len, fleet.devices)))
     wanted = {(field.source, kind.name) for field in view.fields for kind in source_types(field)}
     numbers: dict[MeasurementSet, int] = {}
     renumbered = np.full(len(fleet.sets), -1)

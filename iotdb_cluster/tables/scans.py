@@ -19,9 +19,19 @@ from iotdb_cluster.query.requests import Needs, Steps
 from iotdb_cluster.tables.catalog import Table
 
 
+@dataclass(frozen=True, slots=True)
+class DeviceFilter:
+    """A scan needs the devices with rows in [low, high] whose `tags` have one of these values, and only `columns`."""
+
+    tags: Mapping[str, Collection[str]]
+    columns: Collection[str]
+    low: int = INT64_MIN
+    high: int = INT64_MAX
+
+
 @dataclass(frozen=True, slots=True, eq=False)
 class DeviceList:
-    """Devices of a table. `labels` has a large_string array for each tag and attribute, in the table's order.
+    """Devices of a table. `labels` has a large_string array for each wanted tag and attribute, in the table's order.
 
     Only the reader uses `fleet`.
     """
@@ -114,8 +124,8 @@ class TableReader(Protocol):
         """Return a table that the user may SELECT from; None is the session's database. Raises CallerError."""
         ...
 
-    def devices(self, table: Table, tags: Mapping[str, Collection[str]]) -> Steps[DeviceList]:
-        """Return the devices of a table or view. Those whose tag has none of its values in `tags` may be left out."""
+    def devices(self, table: Table, wanted: DeviceFilter) -> Steps[DeviceList]:
+        """Return the wanted devices of a table or view, and possibly others."""
         ...
 
     def scan(self, request: RowScan | AggregateScan | LatestScan) -> BatchCursor: ...

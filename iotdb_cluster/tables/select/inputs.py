@@ -15,7 +15,15 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.tables.arrays import from_arrow, to_arrow
-from iotdb_cluster.tables.scans import AggregateScan, BatchCursor, DeviceList, LatestScan, RowScan, TableReader
+from iotdb_cluster.tables.scans import (
+    AggregateScan,
+    BatchCursor,
+    DeviceFilter,
+    DeviceList,
+    LatestScan,
+    RowScan,
+    TableReader,
+)
 from iotdb_cluster.tables.select.engine import Connection, Input
 from iotdb_cluster.tables.select.plans import Partials, ScanPlan
 from iotdb_cluster.tables.select.types import BOOLEAN, INT64, STRING
@@ -111,7 +119,9 @@ def open_input(plan: ScanPlan, reader: TableReader, connection: Connection) -> R
         rows = yield ClusterRead(reader.system_rows(table), inline=True)
         return _opened(plan, 0, lambda: _Rows(rows), columns, {})
     tags = {tag.name: plan.choices[tag.name] for tag in table.tags if tag.name in plan.choices}
-    devices = _selected((yield ClusterRead(reader.devices(table, tags))), plan, connection)
+    tested = [label for test in plan.device_tests for label in test.labels.values()]
+    wanted = DeviceFilter(tags, {*columns.values(), *plan.choices, *tested}, plan.low, plan.high)
+    devices = _selected((yield ClusterRead(reader.devices(table, wanted))), plan, connection)
     is_empty = plan.low > plan.high or not len(devices)
     low, high = (0, 0) if is_empty else (plan.low, plan.high)
     request: RowScan | AggregateScan | LatestScan

@@ -1,6 +1,8 @@
-"""Results whose rows are all in memory."""
+"""Results whose rows are in memory, all at once or page by page."""
 
 from __future__ import annotations
+
+from collections.abc import AsyncIterator
 
 from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
 from iotdb_cluster.query import Header
@@ -54,3 +56,31 @@ class BufferedResult:
 
     async def close(self) -> None:
         """There is nothing to release."""
+
+
+class PagedResult(BufferedResult):
+    """A result set that holds one page, and computes the next when a fetch needs it."""
+
+    def __init__(self, first: BufferedResult, pages: AsyncIterator[BufferedResult]) -> None:
+        self.header, self.rows, self._rest = first.header, first.rows, first._rest
+        self._pages: AsyncIterator[BufferedResult] | None = pages
+
+    @property
+    def done(self) -> bool:
+        return self._rest is None and self._pages is None
+
+    async def fetch(self, rows: int) -> RowBatch | None:
+        await self._refill()
+        batch = await super().fetch(rows)
+        await self._refill()  # lets the last batch report the end
+        return batch
+
+    async def _refill(self) -> None:
+        while self._rest is None and self._pages is not None:
+            if (page := await anext(self._pages, None)) is None:
+                self._pages = None
+            else:
+                self._rest = page._rest
+
+    async def close(self) -> None:
+        self._rest = self._pages = None

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TypeVar
 
+from iotdb_cluster.cluster.coordinator.read.revalidation import is_still_valid
 from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Answer, Deadline, Method, messages, packed
-from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, StaleSchema, Status
+from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.query import codec
 from iotdb_cluster.query.budget import shortage_key
 from iotdb_cluster.query.requests import Request
@@ -79,14 +81,29 @@ class Owners:
                 body = self._packed(share, part, consistency)
             return node, await self._node.calls.call(node, method, body, within)
 
+        try:
+            return await self.when_memory_allows(share.owner, attempt)
+        except StaleSchema:
+            share = replace(share, schema_epoch=INT64_MAX)
+            node, response = await self.when_memory_allows(share.owner, attempt)
+            if await is_still_valid(self._node, share.group, part(), self.deadline):
+                return node, response
+            if isinstance(response, messages.Cursor):
+                await self._node.calls.ask_each(
+                    [node], messages.SCAN_CLOSE, messages.Cursors([response.cursor]), self.deadline
+                )
+            raise
+
+    async def when_memory_allows(self, owner: int, attempt: Callable[[int, Deadline, str], Awaitable[T]]) -> T:
+        """As `at_leader`, with a few retries while that node is short of query memory."""
         for pause_ms in SHORTAGE_PAUSES_MS:
             try:
-                return await self.at_leader(share.owner, attempt)
+                return await self.at_leader(owner, attempt)
             except CallerError as error:
                 if not shortage_key(error):
                     raise
             await asyncio.sleep(pause_ms / 1000)
-        return await self.at_leader(share.owner, attempt)
+        return await self.at_leader(owner, attempt)
 
     def _packed(self, share: Share, part: Callable[[], Request], consistency: str) -> bytes:
         asked = messages.ReadPoints(

@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any
 
 from msgspec import structs
 
 from iotdb_cluster.auth import AuthState
+from iotdb_cluster.cluster.coordinator.read.live_devices import list_live_devices
 from iotdb_cluster.cluster.coordinator.read.owners import MID_TIMEOUT_MS, SERIES_INLINE_MAX, Owners, Share
 from iotdb_cluster.cluster.coordinator.read.scans import Scan, ScanContext, close_scans
 from iotdb_cluster.cluster.coordinator.read.selections import HANDLERS as SELECTIONS
@@ -27,6 +28,7 @@ from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MAX, MIB
 from iotdb_cluster.common.packing import typed
+from iotdb_cluster.meta import LIFECYCLE_LEVEL
 from iotdb_cluster.query import codec
 from iotdb_cluster.query.device_pages import Page, merge_scans, parts_by_database
 from iotdb_cluster.query.device_sets import DatabaseSets, Fleet, SelectedSets, flat_patterns, fleet_of
@@ -45,6 +47,7 @@ from iotdb_cluster.query.requests import (
     FlushTasksInfo,
     IsTag,
     Last,
+    ListLiveDevices,
     ListQueries,
     ListStorageGroups,
     ListTableDevices,
@@ -77,6 +80,7 @@ SET_WEIGHT = 300  # ... where a set or TTL rule counts as so many devices
 ROUTED_INLINE_MAX = 10_000  # devices that are divided by shard on the event loop, with the same weight of a set
 PARTS_INLINE_MAX = 50  # pages that are decoded on the event loop
 TABLE_LISTINGS_BYTES_MAX = 64 * MIB  # cached devices of tables, about 300,000
+LISTING_PAGE_CHARS = 4 * MIB
 TABLE_LISTINGS_MAX = 4_096
 PATTERNS_INLINE_MAX = 200  # patterns that are looked up before yielding to the event loop
 
@@ -91,7 +95,7 @@ class ReadServices:
     flushing: Callable[[Deadline], Awaitable[FlushTasksInfo]]  # of all nodes
     merging: Callable[[], list[MergeInfo]]  # of this node
     write: Callable[[Write, Deadline], Awaitable[None]]
-    table_listings: Cache[tuple[int, tuple[str, ...]], TableListing] = field(
+    table_listings: Cache[tuple[int, tuple[str, ...], str], TableListing] = field(
         default_factory=lambda: Cache(
             "table_devices", entries_max=TABLE_LISTINGS_MAX, bytes_max=TABLE_LISTINGS_BYTES_MAX
         )
@@ -270,20 +274,35 @@ class StatementReads:
     async def _list_table_devices(self, request: ListTableDevices) -> TableListing:
         group = self._s.catalog.table_storage(request.storage_path)
         self._groups[group.id] = group
-        cache, key = self._s.table_listings, (group.id, request.prefixes)
-        cached = cache.get(key)
-        version = "" if cached is None else cached.version
-        (response,) = await self.ask([group], "table devices", patterns=request.prefixes, key=version)
+        cache, key = self._s.table_listings, (group.id, request.prefixes, request.after)
+        cached = None if request.named else cache.get(key)
+        (response,) = await self.ask(
+            [group],
+            "named table devices" if request.named else "table devices",
+            patterns=request.prefixes,
+            key="" if cached is None else cached.version,
+            **self._paging(request),
+        )
         if cached is not None and response is None:
             return cached
 
         def decoded() -> TableListing:
-            listing = TableListing.of(group.id, response)
-            cache.put(key, listing, listing.estimated_bytes())
+            listing = TableListing.of(group.id, request, response)
+            if not (request.named or listing.unlisted):
+                cache.put(key, replace(listing, is_shared=True), listing.estimated_bytes())
             return listing
 
-        is_small = sum(map(len, response[1])) <= DECODE_INLINE_BYTES
+        is_small = isinstance(response, int) or sum(map(len, response[1])) <= DECODE_INLINE_BYTES
         return decoded() if is_small else await self._node.world.workers.run(decoded, pool=Pool.LONG)
+
+    def _paging(self, request: ListTableDevices) -> dict[str, Any]:
+        if self._node.meta.state.level < LIFECYCLE_LEVEL:
+            return {}
+        return {"pattern": request.after, "limit": LISTING_PAGE_CHARS, "level": request.counted_from}
+
+    async def _list_live_devices(self, request: ListLiveDevices) -> tuple[list[str], bool] | None:
+        route = self._directory(request.database_id, request.low, request.high).all()
+        return await list_live_devices(self._node, self._owners, self._shares(request.database_id, route), request)
 
     async def _match_devices(self, request: MatchDevices) -> list[DeviceInfo]:
         groups = self._touched(PathPattern.parse(request.pattern))
@@ -531,6 +550,7 @@ _HANDLERS: dict[type, Any] = {
     MatchSeries: StatementReads._match_series,
     MatchSets: StatementReads._match_sets,
     ListTableDevices: StatementReads._list_table_devices,
+    ListLiveDevices: StatementReads._list_live_devices,
     ScanDevices: StatementReads._read_devices,
     AggregateDevices: StatementReads._read_devices,
     MatchDevices: StatementReads._match_devices,

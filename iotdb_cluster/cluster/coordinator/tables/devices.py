@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from msgspec import structs
 
 from iotdb_cluster.auth.table_privileges import TablePrivilege
-from iotdb_cluster.cluster.coordinator.read.buffered_result import BufferedResult
+from iotdb_cluster.cluster.coordinator.read.buffered_result import BufferedResult, PagedResult
 from iotdb_cluster.cluster.coordinator.read.queries import StatementCall, advance
 from iotdb_cluster.cluster.coordinator.read.reads import ReadServices, StatementReads
 from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 DROP_CHECK_MS = 1_000  # to find out whether a statement failed because its table was dropped
 _ALL_TIMES = (INT64_MIN, INT64_MAX)
-_READER = "iotdb_cluster.cluster.coordinator.tables.reader"
+_LISTINGS = "iotdb_cluster.tables.devices"
 
 
 def _strings(array: Any) -> Column:
@@ -89,36 +89,63 @@ class TableDevices:
         result: T = value
         return result
 
-    async def _listed(self, call: StatementCall, table: Table, *, latest: bool) -> DeviceList:
+    async def _listings(self, table: Table) -> Any:
         if table.is_system:
             raise semantic_error(f"'{table.full_name}' has no devices: use SELECT")
-        module = await self._node.world.workers.run(import_module, _READER, pool=Pool.LONG)  # loads Arrow
-        reader = module.table_reader(self._node, call.session, self._node.world.clock.wall_ms())
-        devices: DeviceList = await self.read_schema(call, reader.devices(table, {}), latest=latest)
-        if latest and table.attributes:
-            # An attribute that was dropped meanwhile reads as null, so a condition would select the wrong devices.
-            await self._node.meta.barrier(self._deadline())
-            ids = {column.id for column in current_definition(self._node, table).columns}
-            if any(column.id not in ids for column in table.attributes):
-                remaining = tuple(column for column in table.columns if column.id in ids)
-                return await self._listed(call, structs.replace(table, columns=remaining), latest=True)
-        return devices
+        return await self._node.world.workers.run(import_module, _LISTINGS, pool=Pool.LONG)  # loads Arrow
 
-    async def _selected(self, call: StatementCall, table: Table, where: str | None, *, latest: bool) -> DeviceList:
-        devices = await self._listed(call, table, latest=latest)
-        if where is None:
-            return devices
-        positions, _ = await self._queries.evaluate(call, devices, where, ())
-        return await self._node.world.workers.run(devices.take, positions, pool=Pool.SHORT)
+    async def _listed(self, call: StatementCall, table: Table, *, latest: bool) -> AsyncIterator[DeviceList]:
+        """Yield all devices, in at least one page."""
+        listings, request = await self._listings(table), None
+        while True:
+            devices, following = await self.read_schema(call, listings.device_page(table, request), latest=latest)
+            if latest and table.attributes:
+                # An attribute that was dropped meanwhile reads as null, so a condition would select the wrong devices.
+                await self._node.meta.barrier(self._deadline())
+                ids = {column.id for column in current_definition(self._node, table).columns}
+                if any(column.id not in ids for column in table.attributes):
+                    table = structs.replace(
+                        table, columns=tuple(column for column in table.columns if column.id in ids)
+                    )
+                    continue
+            yield devices
+            if (request := following) is None:
+                return
+
+    async def _selected(
+        self, call: StatementCall, table: Table, where: str | None, *, latest: bool
+    ) -> AsyncIterator[DeviceList]:
+        async for devices in self._listed(call, table, latest=latest):
+            if where is None:
+                yield devices
+            else:
+                positions, _ = await self._queries.evaluate(call, devices, where, ())
+                yield await self._node.world.workers.run(devices.take, positions, pool=Pool.SHORT)
+
+    async def _count(self, call: StatementCall, table: Table, where: str | None, *, latest: bool) -> int:
+        if where is None and table.view is None:
+            return int(await self.read_schema(call, (await self._listings(table)).device_count(table), latest=latest))
+        return sum([len(devices) async for devices in self._selected(call, table, where, latest=latest)])
 
     async def show(self, call: StatementCall, statement: st.ShowDevices | st.CountDevices) -> BufferedResult:
         table = TableAccess(self._node, call.session.user).table(statement.table, TablePrivilege.SELECT)
-        devices = await self._selected(call, table, statement.where, latest=False)
         if isinstance(statement, st.CountDevices):
-            return rows_result("count(devices):INT64", [(len(devices),)])
-        rows = slice(statement.offset, None if statement.limit is None else statement.offset + statement.limit)
-        columns = [(name, ClientType.STRING, _strings(values)[rows]) for name, values in devices.labels.items()]
-        return columns_result(columns, len(range(len(devices))[rows]) if columns else 0)
+            count = await self._count(call, table, statement.where, latest=False)
+            return rows_result("count(devices):INT64", [(count,)])
+        pages = self._shown(call, table, statement)
+        return PagedResult(await anext(pages), pages)
+
+    async def _shown(
+        self, call: StatementCall, table: Table, statement: st.ShowDevices
+    ) -> AsyncIterator[BufferedResult]:
+        start, stop = statement.offset, INT64_MAX if statement.limit is None else statement.offset + statement.limit
+        async for devices in self._selected(call, table, statement.where, latest=False):
+            rows = slice(min(start, len(devices)), min(stop, len(devices)))
+            columns = [(name, ClientType.STRING, _strings(values)[rows]) for name, values in devices.labels.items()]
+            yield columns_result(columns, rows.stop - rows.start if columns else 0)
+            start, stop = start - rows.start, stop - rows.stop
+            if not stop:
+                return
 
     @asynccontextmanager
     async def _storage(self, table: Table) -> AsyncIterator[StorageGroupRef]:
@@ -140,9 +167,14 @@ class TableDevices:
         async with self._storage(table) as group:
             await self._queue.execute(group, partial(self._plan_update, call, table, statement))
 
-    async def _plan_update(self, call: StatementCall, table: Table, statement: st.Update) -> Iterable[Step]:
+    async def _plan_update(
+        self, call: StatementCall, table: Table, statement: st.Update
+    ) -> AsyncIterator[Iterable[Step]]:
+        async for devices in self._listed(call, table, latest=True):
+            yield await self._update_steps(call, devices, statement)
+
+    async def _update_steps(self, call: StatementCall, devices: DeviceList, statement: st.Update) -> Iterable[Step]:
         names, expressions = zip(*statement.assignments, strict=True)
-        devices = await self._listed(call, table, latest=True)
         table = devices.table
         _check_assignments(table, statement)
         positions, results = await self._queries.evaluate(call, devices, statement.where, expressions)
@@ -159,8 +191,8 @@ class TableDevices:
         ranges = await self._ranges(table, statement.where, context)
         steps = list(range_steps(ranges, self._node.partition_interval))
 
-        async def plan() -> Iterable[Step]:
-            return steps
+        async def plan() -> AsyncIterator[Iterable[Step]]:
+            yield steps
 
         async with self._storage(table) as group:
             if len(steps) == 1:  # the schema slot completes a single intent by itself
@@ -182,15 +214,17 @@ class TableDevices:
         table = TableAccess(self._node, call.session.user).stored_table(statement.table, TablePrivilege.DELETE)
         count = 0
 
-        async def plan() -> Iterable[Step]:
+        async def plan() -> AsyncIterator[Iterable[Step]]:
             nonlocal count
-            devices = await self._selected(call, table, statement.where, latest=True)
-            count = len(devices)
             try:  # a few patterns are much cheaper to apply than one for each device
                 ranges = await self._ranges(table, statement.where, context)
-            except CallerError:  # the condition is valid, but patterns cannot express it
-                return delete_steps(IntentKind.TIMESERIES, map(device_pattern, devices.fleet.devices))
-            return delete_steps(IntentKind.TIMESERIES, ranges.get(_ALL_TIMES, []) if count else [])
+            except CallerError:  # patterns cannot express the condition; evaluating it reports an invalid one
+                async for devices in self._selected(call, table, statement.where, latest=True):
+                    count += len(devices)
+                    yield delete_steps(IntentKind.TIMESERIES, map(device_pattern, devices.fleet.devices))
+            else:
+                count = await self._count(call, table, statement.where, latest=True)
+                yield delete_steps(IntentKind.TIMESERIES, ranges.get(_ALL_TIMES, []) if count else [])
 
         async with self._storage(table) as group:
             await self._queue.execute(group, plan)

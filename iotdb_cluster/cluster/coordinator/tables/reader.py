@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
-
 import pyarrow as pa
 
 from iotdb_cluster.auth.table_privileges import Scope, TablePrivilege
@@ -19,7 +17,15 @@ from iotdb_cluster.tables.devices import table_devices, view_devices
 from iotdb_cluster.tables.errors import no_database_selected
 from iotdb_cluster.tables.information_schema import Row, rows_about
 from iotdb_cluster.tables.row_scans import RowCursor
-from iotdb_cluster.tables.scans import AggregateScan, BatchCursor, DeviceList, LatestScan, RowScan, TableReader
+from iotdb_cluster.tables.scans import (
+    AggregateScan,
+    BatchCursor,
+    DeviceFilter,
+    DeviceList,
+    LatestScan,
+    RowScan,
+    TableReader,
+)
 from iotdb_cluster.tables.state_scans import AggregateCursor, LatestCursor
 
 
@@ -41,11 +47,11 @@ class _Reader:
             raise no_database_selected()
         return self._access.table(Scope(database, name), TablePrivilege.SELECT)
 
-    def devices(self, table: Table, tags: Mapping[str, Collection[str]]) -> Steps[DeviceList]:
+    def devices(self, table: Table, wanted: DeviceFilter) -> Steps[DeviceList]:
         visible_from = max(INT64_MIN, self._node.valid_from(self._now_ms, table.ttl_ms))
         if table.view is None:
-            return table_devices(table, tags, visible_from)
-        return view_devices(table, table.view, tags, visible_from)
+            return table_devices(table, wanted, visible_from)
+        return view_devices(table, table.view, wanted.tags, visible_from)
 
     def scan(self, request: RowScan | AggregateScan | LatestScan) -> BatchCursor:
         if isinstance(request, RowScan):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable
 from typing import TypeAlias
 from weakref import WeakValueDictionary
 
@@ -29,11 +29,12 @@ STEP_BYTES_MAX = ENTRY_BYTES_MAX // STEPS_PER_ENTRY - KIB
 RENEWAL_MS = STATEMENT_LEASE_MS / 5
 STEP_WAIT_MS = 100  # is added to the write timeout for each step
 
-Planner: TypeAlias = Callable[[], Awaitable[Iterable[Step]]]
+Planner: TypeAlias = Callable[[], AsyncIterator[Iterable[Step]]]
 
 
-def _encoded(steps: Iterable[Step]) -> list[str]:
-    encoded, size = [], 0
+def _encoded(steps: Iterable[Step], size: int) -> list[str]:
+    """Encode further steps of a statement whose earlier ones have `size` bytes."""
+    encoded = []
     for step in map(encode_step, steps):
         encoded.append(step)
         size += len(step)
@@ -59,7 +60,7 @@ class StatementQueue:
         return self._node.deadline(self._node.settings.write_timeout_ms + steps * STEP_WAIT_MS)
 
     async def execute(self, group: StorageGroupRef, plan: Planner) -> None:
-        """Call `plan` when all earlier statements have ended, and run all or none of the steps that it returns.
+        """Call `plan` when all earlier statements have ended, and run all or none of the steps that it yields.
 
         The steps are iterated on a worker thread. After any CallerError but OutcomeUnknown, nothing has changed.
         """
@@ -78,7 +79,10 @@ class StatementQueue:
             lock.release()
 
     async def _planned(self, plan: Planner) -> list[str]:
-        return await self._node.world.workers.run(_encoded, await plan(), pool=Pool.SHORT)
+        encoded: list[str] = []
+        async for steps in plan():
+            encoded += await self._node.world.workers.run(_encoded, steps, sum(map(len, encoded)), pool=Pool.SHORT)
+        return encoded
 
     async def _run_queued(self, group: StorageGroupRef, plan: Planner, deadline: Deadline) -> None:
         try:

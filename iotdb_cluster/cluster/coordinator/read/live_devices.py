@@ -1,0 +1,44 @@
+"""Asks the owners of a table's shards which devices have rows in a time range."""
+
+from __future__ import annotations
+
+import asyncio
+from bisect import bisect_right
+from collections.abc import Sequence
+from functools import partial
+
+from iotdb_cluster.cluster.coordinator.read.owners import Owners, Share
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import LIVE_DEVICES, Deadline, DevicePage, FindLiveDevices
+from iotdb_cluster.common.shard_keys import key_bucket
+from iotdb_cluster.query.requests import ListLiveDevices
+from iotdb_cluster.query.table_listing import split_lines
+from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.storage.device_names import sorted_union
+
+
+async def list_live_devices(
+    node: NodeContext, owners: Owners, shares: Sequence[Share], request: ListLiveDevices
+) -> tuple[list[str], bool] | None:
+    """Return the response to `request` from the shards in `shares`."""
+    buckets = len({key_bucket(key) for share in shares for key, _, _ in share.units})
+
+    async def attempt(share: Share, member: int, deadline: Deadline, consistency: str) -> DevicePage:
+        prefixes = () if request.prefixes == (share.group.path,) else request.prefixes
+        enough = request.enough and request.enough // min(buckets, len(shares))
+        wanted = request.low, request.high, prefixes, request.after, enough
+        message = FindLiveDevices(share.owner, share.group.id, share.units, consistency, *wanted)
+        return await node.calls.call(member, LIVE_DEVICES, message, deadline)
+
+    pages = await asyncio.gather(*(owners.when_memory_allows(share.owner, partial(attempt, share)) for share in shares))
+    if any(page.has_enough for page in pages):
+        return None
+    return await node.world.workers.run(_merged, pages, pool=Pool.LONG)
+
+
+def _merged(pages: Sequence[DevicePage]) -> tuple[list[str], bool]:
+    """Merge the pages up to the earliest end of an incomplete one."""
+    lists = [split_lines(page.lines) for page in pages]
+    end = min((devices[-1] for devices, page in zip(lists, pages, strict=True) if page.more), default=None)
+    merged = lists[0] if len(lists) == 1 else sorted_union(lists)
+    return (merged, False) if end is None else (merged[: bisect_right(merged, end)], True)

@@ -1,0 +1,140 @@
+"""Queries list only the devices with rows in their range, page by page, and survive the deletion of devices."""
+
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from iotdb_cluster.cluster.coordinator.read.reads import StatementReads
+from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.query.requests import OpenScan, ScanDevices
+from iotdb_cluster.simulation.nodes import small_groups
+from iotdb_cluster.tables import devices as listings
+from tests.cluster.trial import Trial
+from tests.simulation.test_simulation_fast_path import set_fast_path
+from tests.tables.sessions import ATTRIBUTE, FIELD, TAG, SqlSession
+
+STRING = ClientType.STRING
+COLUMNS = [("site", STRING, TAG), ("k", STRING, TAG), ("a", STRING, ATTRIBUTE), ("v", ClientType.INT64, FIELD)]
+
+
+@pytest.fixture(scope="module")
+def trial() -> Iterator[Trial]:
+    sizes = {"memtable_flush_bytes": 64 * MIB, "log_segment_bytes": 8 * MIB, "log_bytes_max": 64 * MIB}
+    with Trial(1, nodes=2, replication=1, shard_min_devices=2, **sizes) as trial:
+        yield trial
+
+
+@pytest.fixture
+def sql(trial: Trial, monkeypatch: pytest.MonkeyPatch) -> Iterator[SqlSession]:
+    monkeypatch.setattr(listings, "SEARCHED_DEVICES_MIN", 10)
+    monkeypatch.setattr(listings, "NAMED_DEVICES_MAX", 3)
+    monkeypatch.setattr("iotdb_cluster.schema.device_index.PAGE_DEVICES_MAX", 64)
+    monkeypatch.setattr("iotdb_cluster.cluster.coordinator.read.reads.LISTING_PAGE_CHARS", 500)
+    monkeypatch.setattr("iotdb_cluster.cluster.serving.census.PAGE_CHARS", 50)
+    monkeypatch.setattr("iotdb_cluster.tables.row_scans.FIRST_DEVICES", 2)
+    sql = SqlSession(trial)
+    sql("CREATE DATABASE plant")
+    yield sql
+    sql("DROP DATABASE plant")
+
+
+def churn(count: int, padding: str = "") -> list[tuple[Any, ...]]:
+    """Return rows of devices that each exist for a moment. Every tenth has enough for a row group."""
+    return [
+        (10 * number + tick, ("s", "s-1", "t")[number % 3], f"k{number:03}{padding}", f"a{number % 7}", number)
+        for number in range(count)
+        for tick in range(1 if number % 10 else 8)
+    ]
+
+
+def test_a_query_lists_the_devices_with_rows_in_its_range(sql: SqlSession, monkeypatch: pytest.MonkeyPatch) -> None:
+    rows, listed, joined = churn(300), [], listings._Pages.joined
+
+    def recording(*arguments: Any) -> Any:
+        listed.append(joined(*arguments))
+        return listed[-1]
+
+    def check() -> None:
+        for low, high in ((900, 1_099), (2_950, 9_000), (5_000, 6_000)):
+            expected = [row for row in rows if low <= row[0] <= high]
+            query = f"SELECT time, site, k, a, v FROM m WHERE time BETWEEN {low} AND {high}"
+            assert sorted(sql(query)) == expected
+            assert len(listed[-1]) == len({row[2] for row in expected})
+            assert sorted(sql(f"{query} AND site = 's'")) == [row for row in expected if row[1] == "s"]
+        assert sql("SELECT sum(v) FROM m WHERE site IN ('s', 's-1') AND a <> 'a0'") == [
+            (sum(row[4] for row in rows if row[1] != "t" and row[3] != "a0"),)
+        ]
+
+    monkeypatch.setattr(listings._Pages, "joined", recording)
+    sql.insert("m", COLUMNS, rows)
+    sql("DELETE FROM m WHERE k = 'k095'")
+    rows = [row for row in rows if row[2] != "k095"]
+    check()
+    with small_groups():
+        sql("FLUSH")
+    check()
+    sql("DELETE FROM m WHERE time >= 903 AND time < 1030")
+    rows = [row for row in rows if not 903 <= row[0] < 1_030]
+    check()
+
+
+def test_device_lists_count_against_the_budget(trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch) -> None:
+    sql.insert("m", COLUMNS, churn(300, "x" * 15_000))
+    monkeypatch.setattr(trial.nodes[1].context.settings, "query_memory_bytes", 4 * MIB)
+    with pytest.raises(CallerError, match="memory for the devices of a table"):
+        sql("SELECT count(*) FROM m")
+    assert sql("SELECT count(*) FROM m WHERE time >= 2950") == [(5,)]
+    assert sql("COUNT DEVICES FROM m") == [(300,)]
+
+
+def test_device_statements_cover_all_pages(sql: SqlSession) -> None:
+    sql.insert("m", COLUMNS, rows := churn(200))
+    devices = sql("SHOW DEVICES FROM m")
+    assert sorted(devices) == sorted({row[1:4] for row in rows})
+    others = [device for device in devices if device[2] != "a1"]
+    assert sql("SHOW DEVICES FROM m WHERE a <> 'a1' OFFSET 70 LIMIT 80") == others[70:150]
+    sql("UPDATE m SET a = 'gone' WHERE a = 'a1'")
+    assert sql("COUNT DEVICES FROM m WHERE a <> 'gone'") == [(len(others),)]
+    assert sql("DELETE DEVICES FROM m WHERE a = 'gone'") == [(str(200 - len(others)),)]
+    assert sql("SHOW DEVICES FROM m") == others
+
+
+def interfere(monkeypatch: pytest.MonkeyPatch, session: SqlSession, statements: list[list[str]]) -> None:
+    """Execute the next statements before each read of points, and allow no second plan, as for an open result."""
+    read = StatementReads.answer
+
+    async def interrupted(self: StatementReads, request: Any) -> Any:
+        for statement in statements.pop(0) if statements and isinstance(request, ScanDevices | OpenScan) else ():
+            await session.rows(statement)
+        return await read(self, request)
+
+    monkeypatch.setattr(StatementReads, "answer", interrupted)
+    monkeypatch.setattr("iotdb_cluster.cluster.coordinator.read.queries.REPLANS_MAX", 1)
+
+
+def test_deleting_devices_does_not_fail_a_query(trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch) -> None:
+    sql.insert("m", COLUMNS, rows := churn(30))
+    statements = [[f"DELETE DEVICES FROM m WHERE k = '{tag}'"] for tag in ("k003", "k002", "k005")]
+    interfere(monkeypatch, SqlSession(trial, 2), statements)
+    expected = [row for row in rows if row[1] != "t" and row[2] != "k003"]
+    assert sorted(sql("SELECT time, site, k, a, v FROM m WHERE site <> 't'")) == expected
+    assert not statements
+    statements.append(["ALTER TABLE m DROP COLUMN v"])
+    with pytest.raises(CallerError, match="run the query again"):
+        sql("SELECT v FROM m")
+
+
+def test_a_tree_query_fails_only_if_its_series_changes_type(trial: Trial, monkeypatch: pytest.MonkeyPatch) -> None:
+    tree = SqlSession(trial, tables=False)
+    set_fast_path(monkeypatch, works=False)
+    for device in "ab":
+        tree(f"CREATE TIMESERIES root.t.{device}.s INT32")
+        tree(f"INSERT INTO root.t.{device} (time, s) VALUES (1, 7)")
+    recreation = ["DELETE TIMESERIES root.t.a.s", "CREATE TIMESERIES root.t.a.s DATE"]
+    interfere(monkeypatch, SqlSession(trial, 2, tables=False), [["DELETE TIMESERIES root.t.b.s"], recreation])
+    assert tree("SELECT s FROM root.t.a") == [(7,)]
+    with pytest.raises(CallerError, match="run the query again"):
+        tree("SELECT s FROM root.t.a WHERE time > 0")
