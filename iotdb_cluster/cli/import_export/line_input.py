@@ -146,7 +146,10 @@ class _LineInput(Input):
 
     def _parse(self, batch: _LineBatch) -> tuple[list[Lines], Rejections]:
         rejections, chunk = Rejections(), batch.chunk
-        parsed, _, line_count = parse_chunk(batch.text, 0, self._clock, rejections, chunk.first_line, chunk.size)
+        if (parsed := self._file.take_parsed(chunk, self._clock)) is None:
+            parsed, _, line_count = parse_chunk(batch.text, 0, self._clock, rejections, chunk.first_line, chunk.size)
+        else:
+            line_count = max(int(lines.numbers[-1]) for lines in parsed) - chunk.first_line + 1
         batch.is_refused = np.zeros(line_count, np.bool_)
         return sorted(parsed, key=lambda lines: lines.numbers[0]), rejections
 

@@ -23,6 +23,7 @@ from iotdb_cluster.tables.line_protocol.lines import Key, Lines, Rejections
 from iotdb_cluster.tables.line_protocol.parser import CHUNK_BYTES, Clock, parse_chunk
 
 BUFFER_BYTES = CHUNK_BYTES + 4 * MIB  # a string with line breaks can extend a chunk by the difference
+KEPT_BYTES_MAX = 128 * MIB  # of parsed lines that are kept, so that the write pass need not parse them again
 UNITS_NS = {"s": 10**9, "ms": 10**6, "us": 10**3, "ns": 1}
 _UNSCALED = Clock(1, "ns", None)
 _RECENT_S = 10**9, 22 * 10**8  # 2001 to 2039
@@ -64,6 +65,16 @@ class LineFile:
     chunks: list[Chunk] = field(default_factory=list)
     points: int = 0
     unit: str = "ns"
+    kept: dict[Chunk, list[Lines]] = field(default_factory=dict)  # without invalid lines; the times are as written
+
+    def take_parsed(self, chunk: Chunk, clock: Clock) -> list[Lines] | None:
+        """Return the lines of a chunk with converted times, or None if it must be parsed again."""
+        parsed, limit = self.kept.pop(chunk, None), _RECENT_S[1] * 10**9 // clock.unit_ns
+        if parsed is None or any(lines.times.min() < 0 or lines.times.max() > limit for lines in parsed):
+            return None
+        for lines in parsed:
+            lines.times, lines.remainders = np.divmod(lines.times * clock.unit_ns, clock.stored_unit_ns)
+        return parsed
 
 
 class LineSurvey:
@@ -73,6 +84,7 @@ class LineSurvey:
         self._options = options
         self._cells = RepeatedHashes()
         self._has_all_cells = True
+        self._parsed_bytes = 0
         self.keys: dict[str, dict[Key, None]] = {}  # by measurement, in order of appearance
         self.long_integers: set[tuple[str, str]] = set()  # measurements and fields that DOUBLE could round
         self.databases: dict[str, None] = {}
@@ -90,8 +102,11 @@ class LineSurvey:
     def read(self, source: Source, progress: Progress) -> LineFile:
         file, units, guess = LineFile(source), _UnitEvidence(), self._options.time_format
         tags = tuple(name_tags(source, self._options).items())
-        for chunk, parsed in self._chunks(source, progress):
+        for chunk, parsed, is_valid in self._chunks(source, progress):
             file.chunks.append(chunk)
+            self._parsed_bytes += _size(parsed)
+            if is_valid and self._parsed_bytes <= KEPT_BYTES_MAX:
+                file.kept[chunk] = parsed
             if parsed and self._options.time_format is None:
                 units.add(np.concatenate([lines.times for lines in parsed]))
             for lines in parsed:
@@ -113,7 +128,7 @@ class LineSurvey:
         times = lines.times // max(stored_ns // UNITS_NS[unit], 1) * max(UNITS_NS[unit] // stored_ns, 1)
         self._cells.add(_cell_hashes(lines, mixed(times.view(np.uint64) + table)))
 
-    def _chunks(self, source: Source, progress: Progress) -> Iterator[tuple[Chunk, list[Lines]]]:
+    def _chunks(self, source: Source, progress: Progress) -> Iterator[tuple[Chunk, list[Lines], bool]]:
         file, raw = unpacked(source.path)
         buffer, offset, start, line, context = b"", 0, 0, 1, Context()  # `buffer` begins at `offset` of the file
         with file, raw:
@@ -136,7 +151,7 @@ class LineSurvey:
                 if line == 1 and rejections and not parsed and b"=" not in buffer[:end]:
                     raise Unclear(f"{source.title} is not line protocol: for other formats, name a table with --table")
                 if parsed or rejections:
-                    yield Chunk(offset + start, end - start, line, context), parsed
+                    yield Chunk(offset + start, end - start, line, context), parsed, not rejections
                 start, line = end, line + line_count
 
     def _follow(self, directive: re.Match[bytes], context: Context) -> Context:
@@ -147,6 +162,12 @@ class LineSurvey:
             self.databases[name] = None
             return context._replace(database=name)
         return context._replace(policy=name) if kind else context
+
+
+def _size(parsed: list[Lines]) -> int:
+    """Estimate the memory of a parsed chunk. Its measurements share one text."""
+    arrays = sum(1_000 + 150 * len(lines.keys) + 25 * len(lines.times) + 16 * len(lines.values) for lines in parsed)
+    return arrays + (len(parsed[0].data) if parsed else 0)
 
 
 def _unquoted(name: bytes) -> str:

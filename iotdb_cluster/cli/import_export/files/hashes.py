@@ -32,7 +32,8 @@ def string_hashes(strings: TextColumn) -> Array:
     buffers = [None, pa.py_buffer(np.ascontiguousarray(strings.offsets, np.int64)), pa.py_buffer(strings.data)]
     encoded = pa.Array.from_buffers(pa.large_binary(), len(strings), buffers).dictionary_encode()
     hashes = np.fromiter(map(hash, encoded.dictionary.to_pylist()), np.int64).view(np.uint64)
-    return hashes.take(np.asarray(encoded.indices))
+    # Arrow's own conversion to NumPy loads pandas, which takes half a second.
+    return hashes.take(np.frombuffer(encoded.indices.buffers()[1] or b"", np.int32, len(strings)))
 
 
 def value_hashes(column: Column) -> Array:
