@@ -26,6 +26,7 @@ BATCH_BYTES = 4 * MIB  # of the result; a fetch returns fewer rows rather than m
 FETCH_BYTES_MAX = 3 * BATCH_BYTES
 BATCH_ROWS_MAX = 16_384
 COLUMN_PLAN_BYTES = 8 * KIB
+EXPRESSION_PLAN_BYTES = 2_500  # for each pair of parentheses in the generated SQL
 SMALL_DATA_BYTES = 8 * MIB
 BUFFERED_BYTES_MAX = 128 * MIB  # of one vector that leaves a sort or a hash table, which DuckDB's limit bounds
 
@@ -59,6 +60,7 @@ class Footprint:
         self._width = max(len(query.columns), sum(len(opened.schema) for opened in inputs.values()))
         self._strings: dict[str, _Strings] = {}
         self._built = Reservation("the strings that it computes")
+        self._plan = Reservation("its expressions and literals", EXPRESSION_PLAN_BYTES * query.sql.count("("))
         self._vectors = Reservation("its columns", self._width * (COLUMN_PLAN_BYTES + 8 * self._vector_rows))
         for opened in inputs.values():
             for batch in opened.ahead:

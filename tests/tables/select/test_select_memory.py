@@ -51,3 +51,9 @@ def test_wide_rows_are_sorted_and_numbered(query):
     first, last = (0, *range(1_000)), (1, *range(1, 1_001))
     assert query("SELECT * FROM wide ORDER BY time DESC LIMIT 1") == [last]
     assert sorted(query("SELECT *, rank() OVER (ORDER BY f7 DESC) FROM wide")) == [(*first, 2), (*last, 1)]
+
+
+def test_a_plan_beyond_the_budget_is_refused_before_it_is_built(query):
+    assert query(f"SELECT count(*) FROM doc WHERE v IN {tuple(range(500))}") == [(ROWS,)]
+    with pytest.raises(CallerError, match="32 MiB of memory for its expressions"):
+        query(f"SELECT count(*) FROM doc WHERE v IN {tuple(range(10_000))}")
