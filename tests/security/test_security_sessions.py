@@ -114,13 +114,13 @@ def test_a_node_that_learns_of_the_new_user_by_snapshot_ends_the_sessions(monkey
             with pytest.raises(SessionEnded):
                 await anna.rows("CREATE DATABASE stolen")
 
-        with monkeypatch.context() as partition:
-            partition.setattr(trial.nodes[3]._replicas, "receive", lambda *_: None)
-            trial.simulation.run_until(3_000)
-            in_flight = trial.simulation.spawn(create_database())
-            for statement in ("DROP USER anna", "CREATE USER anna 'secret'", "GRANT ALL TO USER anna"):
-                root(statement)
-            trial.simulation.run_until(5_000)
+        trial.simulation.network.partition([node_name(1), node_name(2)], [node_name(3)])
+        trial.simulation.run_until(3_000)
+        in_flight = trial.simulation.spawn(create_database())
+        for statement in ("DROP USER anna", "CREATE USER anna 'secret'", "GRANT ALL TO USER anna"):
+            root(statement)
+        trial.simulation.run_until(5_000)
+        trial.simulation.network.heal()
         trial.until(in_flight.done)
         in_flight.result()
         assert meta.state is not replaced
