@@ -12,6 +12,7 @@ from iotdb_cluster.cli.migrate.state import State
 from iotdb_cluster.cli.tsfile.directory import INTERNAL_DATABASES
 from iotdb_cluster.cli.tsfile.paths import PathPattern, internal_node, internal_path, names_of, split_nodes
 from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.sql.names import shown_path
 
 # An SQL condition: the device is the path ?1 or is below it. A slash is the character after a dot.
 AT_OR_BELOW = "(device = ?1 OR device > ?1 || '.' AND device < ?1 || '/')"
@@ -67,7 +68,7 @@ def _record(row: dict[str, Any]) -> tuple[Any, ...]:
 
 def list_source(source: Server, selection: Selection, state: State) -> list[str]:
     """Fill the tables `series` and `aligned`. Return the selected databases as the source spells them."""
-    state.clear("series", "aligned")
+    state.clear("series", "aligned", "listed")
     databases = []
     for database in filter(selection.may_reach, list_databases(source)):
         before = state.db.total_changes
@@ -77,6 +78,7 @@ def list_source(source: Server, selection: Selection, state: State) -> list[str]
             state.error(f"database {database}: its series cannot be listed: {error}")
         if selection.covers(database) or state.db.total_changes > before:
             databases.append(database)
+    state.db.execute("INSERT INTO listed SELECT device, name FROM series")
     return databases
 
 
@@ -97,6 +99,16 @@ def _list_database(source: Server, database: str, selection: Selection, state: S
         for pattern in (source.path(database), source.below(database)):
             rows = (row for row in source.rows(f"SHOW DEVICES {pattern}") if str(row["isaligned"]).lower() == "true")
             state.db.executemany("REPLACE INTO aligned VALUES (?)", ((internal_path(first_cell(row)),) for row in rows))
+
+
+def report_target_only(target: Server, databases: Sequence[str], selection: Selection, state: State) -> None:
+    """Report the selected databases and series that the source lacks. Both servers must have been listed."""
+    rows = state.db.execute("SELECT device, name FROM existing EXCEPT SELECT device, name FROM listed")
+    paths = (shown_path(f"{device}.{name}") for device, name in rows)
+    state.target_only("series", filter(selection.covers, paths), "DELETE TIMESERIES")
+    copied = set(map(internal_path, databases))
+    others = (name for name in list_databases(target) if internal_path(name) not in copied)
+    state.target_only("databases", filter(selection.covers, others), "DROP DATABASE")
 
 
 def list_target(target: Server, databases: Sequence[str], state: State) -> None:

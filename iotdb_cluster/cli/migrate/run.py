@@ -6,18 +6,19 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack
 from dataclasses import asdict, dataclass
-from itertools import islice
+from itertools import islice, starmap
 
 from iotdb_cluster.cli.client.connection import Connection, Refused
-from iotdb_cluster.cli.import_export.import_session import ImportSession
+from iotdb_cluster.cli.import_export.import_session import ImportSession, retrying
 from iotdb_cluster.cli.migrate.accounts import AccountCopy
 from iotdb_cluster.cli.migrate.batches import Endpoints, device_batches, plan_batches
-from iotdb_cluster.cli.migrate.inventory import Selection, list_source
+from iotdb_cluster.cli.migrate.inventory import Selection, list_source, report_target_only
 from iotdb_cluster.cli.migrate.schema import SchemaCopy
-from iotdb_cluster.cli.migrate.servers import Server, first_cell, retrying
+from iotdb_cluster.cli.migrate.servers import Server, first_cell
 from iotdb_cluster.cli.migrate.state import State
 from iotdb_cluster.cli.migrate.sync import EARLIEST, Batch, Sync, SyncOptions, Totals
 from iotdb_cluster.cli.migrate.table_batches import TableBatch
+from iotdb_cluster.cli.migrate.table_devices import DeviceSync
 from iotdb_cluster.cli.migrate.table_schema import Table, copy_table_schema
 from iotdb_cluster.cli.migrate.ttls import copy_ttls, source_ttls
 from iotdb_cluster.dialects import Dialect
@@ -92,6 +93,8 @@ class Migration:
                 say(f"{totals.skipped:,} points were compared by count only; --quick misses overwritten values")
         for line in state.report(errors=False):
             say(f"Not copied: {line}")
+        for (line,) in state.db.execute("SELECT text FROM target_only"):
+            say(f"Only on the target: {line}")
         for line in state.report(errors=True):
             say(f"Failed: {line}")
         errors = state.count("SELECT 1 FROM report WHERE is_error")
@@ -102,7 +105,7 @@ class Migration:
     def _prepare(self, say: Callable[[str], None]) -> None:
         """List the source, and copy everything except the points."""
         (source, reader, target), state, options = self._endpoints, self._state, self._options
-        state.clear("report")
+        state.clear("report", "target_only")
         databases = list_source(source, Selection(options.paths), state)
         ttls = source_ttls(source, databases, options.sync.precision, state)
         devices, series = state.count("SELECT DISTINCT device FROM series"), state.count("SELECT 1 FROM series")
@@ -116,7 +119,10 @@ class Migration:
         _note_features(source, state)
         if not options.dry_run:
             SchemaCopy(source, reader, target, state).run(databases)
+            report_target_only(reader, databases, Selection(options.paths), state)
             copy_ttls(ttls, reader, target, state)
+            for table in tables:
+                DeviceSync(self._tables, table, options.sync, state).run()
         if options.users:
             AccountCopy(self._endpoints, self._tables if tables else None, self._connect, state).run(options.dry_run)
         plan_batches(state, ttls)
@@ -125,11 +131,11 @@ class Migration:
 
     def _batches(self) -> Iterator[Batch]:
         yield from device_batches(self._state, self._endpoints)
-        for table in map(Table._make, self._state.get("tables")):
+        for table in starmap(Table, self._state.get("tables")):
             yield TableBatch(self._tables, self._table_session, table)
 
     def _series(self) -> int:
-        columns = sum(len(table.columns) + 1 for table in map(Table._make, self._state.get("tables")))
+        columns = sum(len(table.columns) + 1 for table in starmap(Table, self._state.get("tables")))
         return max(self._state.count("SELECT 1 FROM series") + columns, 1)
 
     def _count(self, show: Callable[[float, int], None]) -> int:

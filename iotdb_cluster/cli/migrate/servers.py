@@ -1,51 +1,44 @@
-"""Queries the source or the target in its own dialect, and retries after connection failures."""
+"""Queries the source or the target in its own dialect."""
 
 from __future__ import annotations
 
 import re
-import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from iotdb_cluster.cli.client.connection import Connection, Refused, ResultPage, Results
-from iotdb_cluster.cli.import_export.import_session import CONNECTION_ERRORS, Unconfirmed, is_refusal
+from iotdb_cluster.cli.import_export.import_session import CONNECTION_ERRORS, Session, Unavailable, is_refusal
 from iotdb_cluster.cli.tsfile.paths import name_of, split_nodes
 from iotdb_cluster.dialects import CURRENT_DIALECT, Dialect, dialect_of_release, with_older_login
 
 QUERY_S_MAX = 1_800
 FETCH_ROWS = 20_000
-_FIRST_PAUSE_S, _PAUSE_S_MAX = 0.2, 5.0
 _PLAIN_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
-_Result = TypeVar("_Result")
 
 
-class Unavailable(Exception):
-    """A request failed for a reason that may pass."""
-
-
-class Server:
-    """A session that reconnects on demand. Requests raise Refused or Unavailable."""
+class Server(Session):
+    """A session for long queries. Requests raise Refused or Unavailable."""
 
     def __init__(self, title: str, connect: Callable[[], Connection], dialect: Dialect, *, is_source: bool) -> None:
         self.title, self.dialect, self.is_source = title, dialect, is_source
         self.connect = connect
-        self._connection: Connection | None = None
+        super().__init__(self._open)
+
+    def _open(self) -> Connection:
+        connection = self.connect()
+        connection.socket.settimeout(QUERY_S_MAX)
+        connection.fetch_rows, connection.timeout_ms = FETCH_ROWS, 1_000 * QUERY_S_MAX
+        connection.cancels_queries = False
+        return connection
 
     def close(self) -> None:
-        if self._connection is not None:
-            self._connection.abandon()
-            self._connection = None
+        self.disconnect()
 
     @contextmanager
     def _session(self) -> Iterator[Connection]:
         try:
-            if self._connection is None:
-                self._connection = self.connect()
-                self._connection.socket.settimeout(QUERY_S_MAX)
-                self._connection.fetch_rows, self._connection.timeout_ms = FETCH_ROWS, 1_000 * QUERY_S_MAX
-                self._connection.cancels_queries = False
-            yield self._connection
+            yield self.connection
         except CONNECTION_ERRORS as error:
             self.close()
             raise Unavailable(f"{self.title}: {error}") from error
@@ -61,10 +54,10 @@ class Server:
             if isinstance(results, Results):
                 yield from results.pages()
 
-    def rows(self, query: str) -> Iterator[dict[str, Any]]:
-        """Yield rows by lowercase column name, with decoded strings."""
+    def rows(self, query: str, *, exact_names: bool = False) -> Iterator[dict[str, Any]]:
+        """Yield rows with decoded strings, by column name: trimmed and in lower case, unless `exact_names`."""
         for page in self.pages(query):
-            names = [column.name.strip().lower() for column in page.columns]
+            names = [column.name if exact_names else column.name.strip().lower() for column in page.columns]
             columns = [
                 [cell.decode(errors="replace") if isinstance(cell, bytes) else cell for cell in column.cells.tolist()]
                 for column in page.columns
@@ -103,20 +96,6 @@ def first_cell(row: dict[str, Any]) -> Any:
 
 def backquoted(name: str) -> str:
     return "`" + name.replace("`", "``") + "`"
-
-
-def retrying(action: Callable[[], _Result], retry_s: float) -> _Result:
-    """Repeat an action while a server is unavailable. Raises Unconfirmed `retry_s` seconds after the first failure."""
-    deadline, pause = None, _FIRST_PAUSE_S
-    while True:
-        try:
-            return action()
-        except Unavailable as error:
-            deadline = deadline or time.monotonic() + retry_s
-            if time.monotonic() >= deadline:
-                raise Unconfirmed(f"{error} (retried for {retry_s:g} s)") from error
-        time.sleep(pause)
-        pause = min(2 * pause, _PAUSE_S_MAX)
 
 
 def dialect_of_version(version: str) -> Dialect:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import json
 import sqlite3
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
 from iotdb_cluster.server.exit_codes import CommandFailed
 
+NAMES_SHOWN_MAX = 20
 _APPLICATION_ID = 0x496F_4D31
 _SERIES = (
     "device, name, source_device, source_name, type, encoding, compressor, alias, tags, attributes, "
@@ -23,6 +25,10 @@ _TABLES = {
     "templated": "device PRIMARY KEY",
     "parts": "ttl, shape, device, source_device, PRIMARY KEY (ttl, shape, device)",
     "accounts": "kind, name, PRIMARY KEY (kind, name)",  # created by this migration
+    "source_devices": "tags PRIMARY KEY, attributes",  # of one table
+    "target_devices": "tags PRIMARY KEY, attributes",
+    "listed": "device, name, PRIMARY KEY (device, name)",  # `series` before those that fail are removed
+    "target_only": "text PRIMARY KEY",  # lines of the report
     "report": "is_error, text, PRIMARY KEY (is_error, text)",
 }
 
@@ -73,6 +79,15 @@ class State:
     def error(self, text: str) -> None:
         """Record something that should have been copied."""
         self.db.execute("REPLACE INTO report VALUES (1, ?)", (text,))
+
+    def target_only(self, kind: str, names: Iterable[str], statement: str) -> None:
+        """Record objects that the source lacks. They are kept, because they may never have come from the source."""
+        remaining = iter(names)
+        if shown := ", ".join(islice(remaining, NAMES_SHOWN_MAX)):
+            if more := sum(1 for _ in remaining):
+                shown += f" and {more:,} more"
+            text = f"{kind}: {shown}; if they were removed on the source, use {statement} on the target"
+            self.db.execute("REPLACE INTO target_only VALUES (?)", (text,))
 
     def report(self, *, errors: bool) -> Iterator[str]:
         return (text for (text,) in self.db.execute("SELECT text FROM report WHERE is_error = ?", (errors,)))

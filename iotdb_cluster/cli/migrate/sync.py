@@ -15,8 +15,8 @@ from typing import NamedTuple, Protocol, Self
 import numpy as np
 
 from iotdb_cluster.cli.client.connection import Refused
+from iotdb_cluster.cli.import_export.import_session import retrying
 from iotdb_cluster.cli.migrate.checksums import Checksums, Rows
-from iotdb_cluster.cli.migrate.servers import retrying
 from iotdb_cluster.cli.migrate.state import State
 from iotdb_cluster.common.columns import BoolArray, Int64Array
 from iotdb_cluster.common.precision import from_ms
@@ -211,7 +211,8 @@ class Sync:
                 reason = "the checksums differ"
             else:
                 reason = f"the source has {ours:,} points and the target {theirs:,}"
-                reason += "; --delete removes those that only the target has" * (theirs > ours)
+                if theirs > ours and not self._options.delete:
+                    reason += "; --delete removes those that only the target has"
             self._state.error(f"points of {batch.name(device, column)} from {span.start} to {span.end}: {reason}")
         return int(read.counts[~failed].sum())
 

@@ -13,6 +13,7 @@ from iotdb_cluster.cli.import_export.import_session import ImportSession, quoted
 from iotdb_cluster.cli.import_export.tablets import TabletSender
 from iotdb_cluster.cli.migrate.batches import Endpoints, joined_pages
 from iotdb_cluster.cli.migrate.checksums import Rows, mix, value_bits
+from iotdb_cluster.cli.migrate.servers import first_cell
 from iotdb_cluster.cli.migrate.sync import Span, Summary
 from iotdb_cluster.cli.migrate.table_schema import Table
 from iotdb_cluster.common.columns import BoolArray, ClientType
@@ -34,13 +35,14 @@ class TableBatch:
         self.wanted, self.ttl_ms = np.ones((1, len(self.table.columns) + 1), np.bool_), self.table.ttl_ms
 
     def name(self, _device: int, column: int) -> str:
-        return f"{self.table.database}.{self.table.name}.{self.table.columns[column - 1][0] if column else 'time'}"
+        return f"{self.table.title}.{self.table.columns[column - 1][0] if column else self.table.time_column}"
 
     def of(self, _devices: BoolArray) -> TableBatch:
         return self
 
     def _columns(self, source: bool) -> list[str]:
-        return [quoted(self.table.time_column if source else "time"), *(quoted(each[0]) for each in self.table.columns)]
+        time = self.table.time_column if source else self.table.target_time_column
+        return [quoted(time), *(quoted(each[0]) for each in self.table.columns)]
 
     def summarize(self, span: Span, *, source: bool) -> Summary:
         server = self.endpoints.source if source else self.endpoints.reader
@@ -76,7 +78,17 @@ class TableBatch:
         return reasons
 
     def delete(self, series: BoolArray, span: Span) -> None:
-        if series.any() and (
-            reason := self.endpoints.target.execute(f"DELETE FROM {self.table.sql}{span.condition()}")
-        ):
+        """Delete whole rows, unless that would also delete values of columns that the source lacks."""
+        if not series.any():
+            return
+        rows = self.table.sql + span.condition(quoted(self.table.target_time_column))
+        for name, _, category in self.table.target_only:
+            query = f"SELECT count({quoted(name)}) FROM {rows}"
+            if category != "ATTRIBUTE" and first_cell(self.endpoints.reader.table(query)[0]):
+                raise Refused(
+                    Status.QUERY_PROCESS_ERROR,
+                    f"rows that differ were not deleted, because only the target has the column {name}; "
+                    f"drop {'the table' if category == 'TAG' else 'that column'} there, or delete the rows yourself",
+                )
+        if reason := self.endpoints.target.execute(f"DELETE FROM {rows}"):
             raise Refused(Status.QUERY_PROCESS_ERROR, reason)

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import NamedTuple
+from collections.abc import Iterator, Sequence
+from typing import Any, NamedTuple
 
 from iotdb_cluster.cli.client.connection import Refused
 from iotdb_cluster.cli.import_export.import_session import quoted
@@ -19,13 +19,21 @@ _SYSTEM_DATABASES = ("information_schema", "__audit", "__system")
 
 
 class Table(NamedTuple):
-    """`columns` has the name, type and category of each column except the time."""
+    """A table of the source. `columns` has the name, type and category of each column except the time."""
 
     database: str
     name: str
     ttl_ms: int
     time_column: str
     columns: list[list[str]]
+    time_index: int = 0
+    target_time_column: str = "time"
+    target_only: Sequence[list[str]] = ()  # columns
+    has_same_ttl: bool = True
+
+    @property
+    def title(self) -> str:
+        return f"{self.database}.{self.name}"
 
     @property
     def sql(self) -> str:
@@ -34,8 +42,8 @@ class Table(NamedTuple):
 
 def _describe(server: Server, database: str, name: str, ttl_ms: int) -> Table:
     rows = [list(row.values())[:3] for row in server.rows(f"DESC {quoted(database)}.{quoted(name)}")]
-    time_column = next((column for column, _, category in rows if category == "TIME"), "time")
-    return Table(database, name, ttl_ms, time_column, [row for row in rows if row[2] != "TIME"])
+    index, time_column = next(((index, row[0]) for index, row in enumerate(rows) if row[2] == "TIME"), (0, "time"))
+    return Table(database, name, ttl_ms, time_column, [row for row in rows if row[2] != "TIME"], index)
 
 
 def _ttl_clause(ttl_ms: int) -> str:
@@ -53,29 +61,54 @@ def copy_table_schema(endpoints: Endpoints, selection: Selection, state: State, 
             state.error(f"tables: they cannot be listed: {error}")
         return []
     tables: list[Table] = []
+    catalog: dict[str, set[str] | None] = {}
     for row in databases:
         database = first_cell(row)
         if database in _SYSTEM_DATABASES or not selection.may_reach(backquoted(database)):
             continue
         try:
+            catalog[database] = None
             listed = list(_list_tables(endpoints.source, database, selection, state))
+            catalog[database] = {table.name for table in listed}
             if not dry_run and (listed or selection.covers(backquoted(database))):
                 clause = _ttl_clause(parse_ttl(row.get("ttl(ms)")))
                 if reason := endpoints.target.execute(f"CREATE DATABASE IF NOT EXISTS {quoted(database)} {clause}"):
                     state.error(f"database {database}: {reason}")
                     continue
-            tables += [table for table in listed if dry_run or _create(endpoints, table, state)]
+            tables += listed if dry_run else filter(None, (_create(endpoints, table, state) for table in listed))
         except Refused as error:
             state.error(f"database {database}: {error}")
+    if databases and not dry_run:
+        try:
+            state.target_only("tables", _target_only_tables(endpoints.reader, catalog, selection), "DROP TABLE")
+        except Refused as error:
+            state.note(f"dropped tables: the target's tables cannot be listed: {error}")
     return tables
 
 
-def _list_tables(source: Server, database: str, selection: Selection, state: State) -> Iterator[Table]:
-    for row in source.table(f"SHOW TABLES DETAILS FROM {quoted(database)}"):
-        name = first_cell(row)
-        if not selection.covers(f"{backquoted(database)}.{backquoted(name)}"):
+def _target_only_tables(target: Server, catalog: dict[str, set[str] | None], selection: Selection) -> Iterator[str]:
+    """Yield the names that `catalog` lacks. It has the source's tables by database, or None if listing failed."""
+    for database in target.names("SHOW DATABASES"):
+        copied = catalog.get(database, set())
+        if database in _SYSTEM_DATABASES or copied is None or not selection.may_reach(backquoted(database)):
             continue
-        if "VIEW" in (row.get("tabletype") or ""):
+        names = [first_cell(row) for row in _selected_tables(target, database, selection) if not _is_view(row)]
+        yield from (f"{database}.{name}" for name in names if name not in copied)
+
+
+def _selected_tables(server: Server, database: str, selection: Selection) -> list[dict[str, Any]]:
+    rows = server.table(f"SHOW TABLES DETAILS FROM {quoted(database)}")
+    return [row for row in rows if selection.covers(f"{backquoted(database)}.{backquoted(first_cell(row))}")]
+
+
+def _is_view(row: dict[str, Any]) -> bool:
+    return "VIEW" in (row.get("tabletype") or "")
+
+
+def _list_tables(source: Server, database: str, selection: Selection, state: State) -> Iterator[Table]:
+    for row in _selected_tables(source, database, selection):
+        name = first_cell(row)
+        if _is_view(row):
             state.note(f"view {database}.{name}: create it again on the target")
             continue
         table = _describe(source, database, name, parse_ttl(row["ttl(ms)"]))
@@ -85,14 +118,17 @@ def _list_tables(source: Server, database: str, selection: Selection, state: Sta
         yield table._replace(columns=[column for column in table.columns if column[1] in ClientType.__members__])
 
 
-def _create(endpoints: Endpoints, table: Table, state: State) -> bool:
-    """Create the table or its missing columns. Return whether the target now has all columns."""
+def _create(endpoints: Endpoints, table: Table, state: State) -> Table | None:
+    """Create the table or its missing columns. Return it with its differences on the target; None on failure."""
     _, reader, target = endpoints
-    title = f"table {table.database}.{table.name}"
+    title = f"table {table.title}"
     definitions = {name: f"{quoted(name)} {kind} {category}" for name, kind, category in table.columns}
-    listed = ", ".join(definitions.values())
+    ordered = list(definitions.values())
+    ordered.insert(table.time_index, f"{quoted(table.time_column)} TIMESTAMP TIME")
+    listed = ", ".join(ordered)
     reason = target.execute(f"CREATE TABLE IF NOT EXISTS {table.sql} ({listed}) {_ttl_clause(table.ttl_ms)}")
-    existing = {} if reason else {column[0]: column for column in _describe(reader, *table[:3]).columns}
+    on_target = table if reason else _describe(reader, *table[:3])
+    existing = {column[0]: column for column in on_target.columns}
     for column in table.columns:
         if reason:
             break
@@ -102,8 +138,15 @@ def _create(endpoints: Endpoints, table: Table, state: State) -> bool:
             reason = f"the column {' '.join(column)} is {' '.join(existing[column[0]][1:])} on the target"
     if reason:
         state.error(f"{title}: {reason}")
-        return False
+        return None
     for row in reader.rows(f"SHOW TABLES FROM {quoted(table.database)}"):
         if first_cell(row) == table.name and parse_ttl(row["ttl(ms)"]) != table.ttl_ms:
             state.error(f"TTL of {title}: the target has a different TTL")
-    return True
+            table = table._replace(has_same_ttl=False)
+    if on_target.time_column != table.time_column:
+        state.note(f"name of the time column {table.title}.{table.time_column}: the target has {on_target.time_column}")
+    target_only = [column for column in on_target.columns if column[0] not in definitions]
+    state.target_only(
+        "columns", (f"{table.title}.{column[0]}" for column in target_only), "ALTER TABLE ... DROP COLUMN"
+    )
+    return table._replace(target_time_column=on_target.time_column, target_only=target_only)

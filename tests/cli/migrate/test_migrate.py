@@ -173,6 +173,87 @@ def test_tables(source: Connection, target: Connection, migrate: Migrate) -> Non
             execute(old, "DELETE FROM pumps WHERE site = 'b'", "UPDATE pumps SET model = 'm2' WHERE site = 'a'")
 
 
+@pytest.fixture
+def tables(source: Connection, target: Connection, request: pytest.FixtureRequest, migrate: Migrate) -> Iterator[Any]:
+    """Table sessions on both servers, after a first migration of a new database."""
+    database = request.node.name[:60]
+    old, new = (each.open_another(each.dialect, tables=True) for each in (source, target))
+
+    def run(*options: str, code: int = 0) -> str:
+        result, output = migrate("--path", database, "--no-users", *options)
+        assert result == code, output
+        return output.replace(database, "db")
+
+    with closing(old), closing(new):
+        execute(
+            old,
+            f"CREATE DATABASE {database}",
+            f"USE {database}",
+            "CREATE TABLE t (k TAG, ts TIMESTAMP TIME, a ATTRIBUTE, v INT32, w INT32)",
+            "INSERT INTO t(ts, k, a, v, w) VALUES (1, 'it''s', 'x', 1, 1), (2, '', 'y', 2, 2), (3, null, 'z', 3, 3)",
+            "CREATE TABLE untagged (a ATTRIBUTE, v INT32)",
+            "INSERT INTO untagged VALUES (1, 'x', 1)",
+        )
+        assert "Only on the target" not in run()
+        execute(new, f"USE {database}")
+        yield old, new, run
+
+
+def test_the_time_column_keeps_its_name(tables: Any) -> None:
+    old, new, run = tables
+    assert rows(new, "DESC t") == rows(old, "DESC t")
+    execute(new, "DROP TABLE t", "CREATE TABLE t (k TAG)", "INSERT INTO t VALUES (9, '')")
+    assert "time column db.t.ts: the target has time" in run("--delete")
+    assert rows(new, "SELECT time, v FROM t ORDER BY 1") == [(1, 1), (2, 2), (3, 3)]
+
+
+def test_attributes_are_updated_without_copying_rows(tables: Any) -> None:
+    old, new, run = tables
+    execute(old, "UPDATE t SET a = null WHERE a != 'y'", "UPDATE untagged SET a = null")
+    assert "--delete clears it" in run(code=1)
+    assert rows(new, "SELECT count(a) FROM t") == [(3,)]
+    execute(old, "UPDATE t SET a = 'new' WHERE k = ''")
+    assert "\n0 points copied" in run("--delete", "--quick")
+    assert rows(new, "SELECT a FROM t ORDER BY ts") == [(None,), (b"new",), (None,)]
+    assert rows(new, "SELECT a, v FROM untagged") == [(None, 1)]
+
+
+def test_devices_are_deleted_only_if_all_times_are_selected(tables: Any) -> None:
+    old, new, run = tables
+    many = ", ".join(f"(1, 'd{number}')" for number in range(120))
+    execute(new, f"INSERT INTO t(ts, k) VALUES {many}")
+    execute(old, "DELETE DEVICES FROM t WHERE a != 'y'")
+    assert "and 102 more" in run("--delete", "--since", "2")
+    assert rows(new, "SELECT count(*) FROM t WHERE ts = 1") == [(121,)]
+    assert "Only on the target" not in run("--delete")
+    assert rows(new, "SHOW DEVICES FROM t") == [(b"", b"y")]
+
+
+def test_dropped_tables_and_columns_are_reported_and_kept(tables: Any) -> None:
+    old, new, run = tables
+    execute(old, "DROP TABLE untagged", "ALTER TABLE t DROP COLUMN w")
+    output = run("--delete")
+    assert "Only on the target: tables: db.untagged;" in output
+    assert "Only on the target: columns: db.t.w;" in output
+    execute(old, "DELETE FROM t WHERE ts = 2")
+    assert "only the target has the column w" in run("--delete", code=1)
+    assert rows(new, "SELECT count(w) FROM t") + rows(new, "SELECT v FROM untagged") == [(3,), (1,)]
+    execute(new, "DROP TABLE untagged", "ALTER TABLE t DROP COLUMN w")
+    assert "Only on the target" not in run("--delete")
+    assert rows(new, "SELECT v FROM t ORDER BY ts") == [(1,), (3,)]
+
+
+def test_dropped_series_and_databases_are_reported(source: Connection, target: Connection, migrate: Migrate) -> None:
+    execute(source, *(f"INSERT INTO root.gone{number}.d(time, a, b) VALUES (1, 1, 2)" for number in (1, 2)))
+    options = "--path", "root.gone*", "--no-users", "--delete"
+    assert "Only on the target" not in migrate(*options)[1]
+    execute(source, "DELETE TIMESERIES root.gone1.d.b", "DROP DATABASE root.gone2")
+    code, output = migrate(*options)
+    assert "Only on the target: series: root.gone1.d.b;" in output
+    assert "Only on the target: databases: root.gone2;" in output
+    assert (code, rows(target, "SELECT b FROM root.gone1.d, root.gone2.d")) == (0, [(1, 2.0, 2.0)])
+
+
 def test_filters_and_conflicts(source: Connection, target: Connection, migrate: Migrate) -> None:
     now = int(time.time()) * 1_000
     values = f"({now - 1}, 1, 1, 1), ({now}, 2, 2, 2), ({now + 5}, 3, 3, 3)"
