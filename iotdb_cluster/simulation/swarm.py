@@ -172,7 +172,6 @@ class Swarm:
             write_timeout_ms=shape.timeout_ms,
             read_timeout_ms=shape.timeout_ms,
             **self.topology.settings(name),
-            cleanup_interval_ms=random.Random(f"cleanup:{self.seed}").choice((1_000, 3_000, 10_000)),
             leader_lease=shape.leader_lease,
             inference=InferenceRules(floating=DataType.DOUBLE),
             **shard_settings(self.seed, name),

@@ -19,10 +19,8 @@ def run_workload(model: type[Model], seed: int, bursts: int = 8) -> None:
 
     def main_of(name: str) -> Main:
         async def main(world: World) -> None:
-            interval_ms = 50 if model is Churn else 1_000
-            nodes[name] = Node(
-                world, node_settings(name, cleanup_interval_ms=interval_ms, **shard_settings(seed, name))
-            )
+            changes = shard_settings(seed, name) | {"cleanup_interval_ms": 50 if model is Churn else 1_000}
+            nodes[name] = Node(world, node_settings(name, **changes))
             starts.append(nodes[name])
             await nodes[name].run()
 
