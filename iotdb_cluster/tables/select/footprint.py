@@ -142,4 +142,5 @@ def fitting_rows(table: pa.Table, rows: int) -> int:
 def _lengths(strings: pa.Array) -> Int64Array:
     if not len(strings):
         return np.zeros(0, np.int64)
-    return np.diff(np.frombuffer(strings.buffers()[1], np.int64, len(strings) + 1, 8 * strings.offset))
+    offsets: Int64Array = np.frombuffer(strings.buffers()[1], np.int64, len(strings) + 1, 8 * strings.offset)
+    return offsets[1:] - offsets[:-1]
