@@ -95,7 +95,8 @@ def test_expiry_frees_partitions_and_the_chosen_devices(mode: str, devices: list
         assert sorted(sql("SELECT k, v FROM m")) == [("live", 1), ("plain", 2)]
 
 
-def test_a_write_before_any_step_is_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("retires", [True, False], ids=["empty partition", "only empty devices"])
+def test_a_write_before_any_step_is_kept(retires: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     with Trial(2, nodes=2, replication=1, **SHARDED) as trial:
         sql, rows = create_table(trial, CENTURY_MS), [("a", 1), ("b", 1), ("c", 1)]
         writes: list[asyncio.Future[list[int]]] = []
@@ -108,7 +109,7 @@ def test_a_write_before_any_step_is_kept(monkeypatch: pytest.MonkeyPatch) -> Non
                 await asyncio.sleep(0.1)
 
         before_steps(monkeypatch, write_at_step)
-        assert send(trial, 2, lines([("stays", 1 + PARTITION_MS)])) == []
+        assert send(trial, 2, lines([("stays", PARTITION_MS if retires else 2)])) == []
         for chosen in count():
             steps = count(chosen + 1)
             assert send(trial, 2, lines(rows)) == []
@@ -119,7 +120,7 @@ def test_a_write_before_any_step_is_kept(monkeypatch: pytest.MonkeyPatch) -> Non
                 break
             assert writes.pop().result() == []
             assert sorted(sql("SELECT k, time FROM m WHERE time = 1")) == rows[::2], f"step {chosen}"
-        assert kinds == {BeginCleanup, MarkShards, CloseShards, RemoveDevices, EndCleanup}
+        assert kinds == {BeginCleanup, MarkShards, RemoveDevices, EndCleanup, *[CloseShards] * retires}
 
 
 def test_retired_partitions_return_with_other_layouts_after_slot_moves() -> None:
