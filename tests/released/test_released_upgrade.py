@@ -24,7 +24,7 @@ TIMEOUT_S = 90
 
 @pytest.fixture
 def previous_tree(release: str, tmp_path: Path) -> Path:
-    command = ["git", "archive", release, "iotdb_cluster", "thrift"]
+    command = ["git", "archive", release, ":!tests"]
     archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
     if archive.returncode:
         pytest.skip(f"this checkout does not have commit {release}")
