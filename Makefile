@@ -16,7 +16,7 @@ PRECISION ?= ms
 export PYTHONPATH := $(CURDIR)
 unexport PYTHONDONTWRITEBYTECODE  # tests start hundreds of processes: they must share compiled bytecode
 
-.PHONY: help env test test-slow test-times package test-clients lint check ci format docs sim sim-membership sim-zones soak soak-fleet soak-membership raft-oracle failover upgrade mutants catch-up bench bench-fleet bench-join bench-scale bench-peers bench-restart curves bench-storage storage-model powercut bitflips fuzz fuzz-sql agree conformance
+.PHONY: help env test test-slow test-times package test-clients lint check ci format docs sim sim-membership sim-zones soak soak-fleet soak-mixed soak-membership raft-oracle failover upgrade mutants catch-up bench bench-fleet bench-join bench-scale bench-peers bench-restart curves bench-storage storage-model powercut bitflips fuzz fuzz-sql agree conformance
 
 help:            ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*##/\t/' | expand -t 18
@@ -62,6 +62,9 @@ soak-fleet: env  ## DEVICES=100000 send a row every 10 s for MINUTES=30: checks 
 	$(PY) bench/fleet_soak.py --minutes $(or $(MINUTES),30) --seed $(SEED) $(if $(DEVICES),--devices $(DEVICES)) \
 		$(if $(FLEET),--fleet $(FLEET)) $(if $(NODES),--nodes $(NODES))
 
+soak-mixed: env  ## three nodes of 1 GiB under collectors, queries and misbehaving clients for MINUTES=20: nothing valid fails, memory levels off
+	$(PY) bench/mixed_soak.py --minutes $(or $(MINUTES),20) --seed $(SEED)
+
 raft-oracle: env ## N random directives through our Raft core and etcd's, comparing the output (needs Go); JOBS=n processes
 	$(PY) tests/raft/oracle.py --n $(N) --seed $(SEED) $(if $(JOBS),--jobs $(JOBS))
 
@@ -80,7 +83,7 @@ soak-membership: env ## nodes join, leave and die under load: MINUTES=1 at rando
 failover: env    ## write downtime when a node is killed or paused: TRIALS=100 kills, PAUSE=60 seconds; HOSTS=1: whole hosts
 	$(PY) tests/cluster/failover.py --trials $(TRIALS) --pause-s $(PAUSE) --seed $(SEED) $(if $(HOSTS),--hosts)
 
-upgrade: env     ## a rolling upgrade of six nodes from the previous release, under writes and reads of 0.12 and current clients
+upgrade: env     ## a rolling upgrade of six nodes from release 51cbfc0, under writes and reads of 0.12 and current clients
 	$(PY) -m pytest -q tests/released/upgrade_six_nodes.py
 
 mutants: env     ## mutation tests: each patch must fail the suite that it names; ONLY="name ..." for some of them
