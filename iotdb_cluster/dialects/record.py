@@ -43,6 +43,9 @@ class Dialect:
     extends_templates: bool  # a write adds missing measurements to the device's template
     single_write_error: bool  # a batch reports its most severe error instead of one status per row
 
+    # The shell
+    csv_quotes_empty: bool  # CSV output distinguishes an empty string from null
+
     # Calls
     ts_blocks: bool  # results are fetched with the V2 calls, and any execute call accepts any statement
     named_templates: bool  # template calls have the 0.13 arguments

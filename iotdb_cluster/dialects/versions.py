@@ -19,6 +19,7 @@ V0_12 = Dialect(
     query=queries.QUERY_0_12,
     status=StatusCodes(),
     exact_patterns=False,
+    csv_quotes_empty=False,
     backquoted_names=False,
     extended_types=False,
     highest_codes={ClientType: ClientType.TEXT, Encoding: Encoding.GORILLA, Compressor: Compressor.LZ4},
@@ -59,6 +60,7 @@ V0_13 = replace(
     # 1.0.x clients also log in as 0.13, and they take 400 for a success.
     status=StatusCodes(mapped={Status.EXECUTE_STATEMENT_ERROR: Status.QUERY_PROCESS_ERROR}),
     exact_patterns=True,
+    csv_quotes_empty=True,
     highest_codes={codes: max(codes) for codes in (ClientType, Encoding, Compressor)},
     aligned_series=True,
     exact_alignment=True,

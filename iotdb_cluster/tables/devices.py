@@ -61,7 +61,7 @@ def _prefixes(
 def table_devices(table: Table, wanted: DeviceFilter, visible_from: int) -> Steps[DeviceList]:
     """List the devices of a table for a scan, and charge the list to the query until it ends."""
     prefixes = tuple(_prefixes(table.storage_path, table, wanted.tags, tag_node, PREFIXES_MAX)[0])
-    pages = _Pages(table, wanted.columns)
+    pages = DevicePages(table, wanted.columns)
     page: TableListing = yield ListTableDevices(table.storage_path, prefixes, counted_from=SEARCHED_DEVICES_MIN)
     pages.add(page)
     request = page.following
@@ -81,7 +81,7 @@ def device_page(table: Table, request: ListTableDevices | None) -> Steps[tuple[D
     if table.view is not None:
         return (yield from view_devices(table, table.view, {}, INT64_MIN)), None
     page: TableListing = yield request or ListTableDevices(table.storage_path, (table.storage_path,))
-    pages = _Pages(table, table.by_name)
+    pages = DevicePages(table, table.by_name)
     pages.add(page)
     return pages.joined(page.database_id, INT64_MIN), page.following
 
@@ -92,7 +92,7 @@ def device_count(table: Table) -> Steps[int]:
     return page.unlisted or len(page.devices)
 
 
-class _Pages:
+class DevicePages:
     """Collects listings with some of their tags and attributes, within the query's memory budget."""
 
     def __init__(self, table: Table, columns: Collection[str]) -> None:

@@ -46,13 +46,13 @@ def create_table(trial: Trial, ttl_ms: int) -> SqlSession:
 
 
 def before_steps(monkeypatch: pytest.MonkeyPatch, hook: Callable[[Body], Any]) -> None:
-    propose = DatabaseCleanup._propose
+    propose = DatabaseCleanup.propose
 
     async def delayed(self: DatabaseCleanup, group: int, body: Body, *place: int) -> Any:
         await hook(body)
         return await propose(self, group, body, *place)
 
-    monkeypatch.setattr(DatabaseCleanup, "_propose", delayed)
+    monkeypatch.setattr(DatabaseCleanup, "propose", delayed)
 
 
 def test_stray_times_leave_room_for_current_rows_and_are_freed(monkeypatch: pytest.MonkeyPatch) -> None:

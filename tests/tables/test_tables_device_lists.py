@@ -51,7 +51,7 @@ def churn(count: int, padding: str = "") -> list[tuple[Any, ...]]:
 
 
 def test_a_query_lists_the_devices_with_rows_in_its_range(sql: SqlSession, monkeypatch: pytest.MonkeyPatch) -> None:
-    rows, listed, joined = churn(300), [], listings._Pages.joined
+    rows, listed, joined = churn(300), [], listings.DevicePages.joined
 
     def recording(*arguments: Any) -> Any:
         listed.append(joined(*arguments))
@@ -68,7 +68,7 @@ def test_a_query_lists_the_devices_with_rows_in_its_range(sql: SqlSession, monke
             (sum(row[4] for row in rows if row[1] != "t" and row[3] != "a0"),)
         ]
 
-    monkeypatch.setattr(listings._Pages, "joined", recording)
+    monkeypatch.setattr(listings.DevicePages, "joined", recording)
     sql.insert("m", COLUMNS, rows)
     sql("DELETE FROM m WHERE k = 'k095'")
     rows = [row for row in rows if row[2] != "k095"]

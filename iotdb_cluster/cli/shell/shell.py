@@ -199,7 +199,7 @@ class Shell:
                     if not self._wants_more():
                         return True
                 total += page.rows
-                self.say(*lines_of(page, self._style, times, first, quote_empty=self.dialect is not DEFAULT_DIALECT))
+                self.say(*lines_of(page, self._style, times, first, quote_empty=self.dialect.csv_quotes_empty))
                 first = False
         except KeyboardInterrupt:
             return self._bad("Msg: interrupted")

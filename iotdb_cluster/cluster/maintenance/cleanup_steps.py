@@ -88,9 +88,9 @@ class DatabaseCleanup:
     async def _at_schema_slot(self, body: Body) -> Any:
         slot = self.state.slot
         epoch = self._node.machines[self._group].data.slot_epoch(slot)
-        return await self._propose(self._group, body, slot, epoch)
+        return await self.propose(self._group, body, slot, epoch)
 
-    async def _propose(self, group: int, body: Body, slot: int = 0, epoch: int = 0) -> Any:
+    async def propose(self, group: int, body: Body, slot: int = 0, epoch: int = 0) -> Any:
         entry = encode(Header(NO_REQUEST, self._database, slot, epoch), body)
         return await self._node.proposals.propose_when_ready(lambda: group, entry, self._node.deadline(STEP_TIMEOUT_MS))
 
@@ -127,13 +127,13 @@ class DatabaseCleanup:
             return 0
         for request in self._requests(chain.from_iterable(map(state.shards_of, cleanup.partitions))):
             shards = tuple(request.shards)
-            await self._propose(request.group, MarkShards(cleanup.number, shards))
+            await self.propose(request.group, MarkShards(cleanup.number, shards))
             try:
                 empty = await self._empty(request, STEP_TIMEOUT_MS)
             except CallerError as error:  # a corrupt shard or busy workers must not keep the partitions locked
                 logger.info("database %d keeps shards that cannot be read now: %s", self._database, error.message)
                 empty, self.is_incomplete = [], True
-            closed += await self._propose(request.group, CloseShards(cleanup.number, shards, tuple(empty)))
+            closed += await self.propose(request.group, CloseShards(cleanup.number, shards, tuple(empty)))
         return int(await self._at_schema_slot(EndCleanup(cleanup.number, tuple(closed))))
 
     async def _without_points(self, hashes: Array, timeout_ms: Callable[[], float]) -> Array:
@@ -160,7 +160,7 @@ class DatabaseCleanup:
             raise NotReady("the schema slot has another leader")
         floor, unlock = self.state.epoch, node.deadline(DEVICE_LOCK_SHARE * node.settings.write_timeout_ms)
         for request in self._requests(self.state.directory):
-            await self._propose(request.group, MarkShards(begin.number, tuple(request.shards), floor))
+            await self.propose(request.group, MarkShards(begin.number, tuple(request.shards), floor))
         hashes = await self._without_points(hashes, lambda: unlock.left_ms)
         for batch in batches:
             if unlock.passed:

@@ -227,7 +227,7 @@ def test_a_path_exports_everything_below_it_with_real_types(
     ],
 )
 def test_statements_of_0_12_report_real_types(run: Callable[..., Result], query: str, csv: str) -> None:
-    result = run("export", query, "--types", "--numbers", "--no-formula-escape")
+    result = run("export", query, "--types", "--numbers", "--no-formula-escape", "--dialect", "0.12")
     assert (result.stdout, result.stderr) == (csv, "")
 
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.cluster.maintenance import Contents
-from iotdb_cluster.cluster.operations.backup import Backup
+from iotdb_cluster.cluster.migration import Fetcher
 from iotdb_cluster.cluster.operations.restore_metadata import INCOMPLETE, MetadataRestore
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.meta import MetaState
@@ -134,15 +134,15 @@ def test_devices_that_arrive_during_a_backup_do_not_fail_the_comparison(monkeypa
         rows = ", ".join(f"({time}, '{site}', 1.5)" for time in weeks)
         return [f"INSERT INTO {table} VALUES {rows}" for table in tables]
 
-    copy_group, copied, resumed = Backup._copy_group, [], asyncio.Event()
+    end_copy, copied, resumed = Fetcher.end, [], asyncio.Event()
 
     async def copy_and_pause(*arguments: Any) -> Any:
-        copied.append(await copy_group(*arguments))
+        copied.append(await end_copy(*arguments))
         if len(copied) == 2:
             await resumed.wait()
         return copied[-1]
 
-    monkeypatch.setattr(Backup, "_copy_group", copy_and_pause)
+    monkeypatch.setattr(Fetcher, "end", copy_and_pause)
     with Trial(1, nodes=3, **SETTINGS) as trial:
         definitions = [f"CREATE TABLE {table} (site TAG, flow DOUBLE)" for table in tables]
         execute(trial, "SET SQL_DIALECT = TABLE", "CREATE DATABASE plant", *definitions, *inserts("early"))

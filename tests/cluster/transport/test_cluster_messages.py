@@ -49,6 +49,7 @@ READ_POINTS = m.ReadPoints(
 # The method's name; the release's JSON, or all bytes of what is no packed message; the same as a typed message.
 QUESTIONS: list[tuple[str, str | bytes, Any]] = [
     ("propose", b"\x00\x00\x00\x03entry", b"\0\0\0\3entry"),
+    ("purge columns", '{"group":3,"database":"plant","table":7}', m.PurgeColumns(3, "plant", 7)),
     (
         "propose together",
         b"\x00\x00\x00\x03\x01\x00\x00\x00\x04null\x00\x00\x00\x02e1\x00\x00\x00\x02e2",
@@ -210,6 +211,7 @@ WITHOUT_ANSWER = (
 )
 ANSWERS: list[tuple[str, str | bytes, Any]] = [
     *((name, "null", None) for name in WITHOUT_ANSWER),
+    ("purge columns", "null", None),
     ("propose", "null", None),
     ("propose", '{"epoch":2,"series":[4,[300,"there"]]}', {"series": [4, [300, "there"]], "epoch": 2}),
     (
