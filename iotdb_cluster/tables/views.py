@@ -13,6 +13,7 @@ from iotdb_cluster.tables.catalog import Category, TableColumn, TreeSource
 from iotdb_cluster.tables.columns import ColumnSpec
 from iotdb_cluster.tables.errors import TableStatus, semantic_error, table_error
 
+EXAMPLES_MAX = 5  # series named in a warning
 # The other types of series whose values a field converts to its own type. The narrowest field type comes first.
 _WIDENED = {
     ClientType.INT64: (ClientType.INT32,),
@@ -41,8 +42,11 @@ def node_value(node: str) -> str:
 
 def view_columns(
     source: TreeSource, tags: int, specs: Sequence[ColumnSpec], *, all_fields: bool
-) -> Steps[tuple[TableColumn, ...]]:
-    """Complete the columns of a view from the series that the user may read. `all_fields` adds one for each of them."""
+) -> Steps[tuple[tuple[TableColumn, ...], str]]:
+    """Complete the columns of a view from the series that the user may read. `all_fields` adds one for each of them.
+
+    Also return a warning if the type of a field excludes some of its series, and otherwise an empty string.
+    """
     fleet: Fleet = yield MatchSets((device_patterns([source.prefix], tags, source.restrict),))
     types: dict[str, set[str]] = {}
     for members in fleet.sets:
@@ -54,7 +58,26 @@ def view_columns(
         if len(set(names)) < len(names):
             twice = next(name for name in names if names.count(name) > 1)
             raise semantic_error(f"several columns would be named '{twice}': list the fields, as `name FIELD FROM m`")
-    return tuple(_field(spec, types) if spec.category is Category.FIELD else spec.column() for spec in specs)
+    columns = tuple(_field(spec, types) if spec.category is Category.FIELD else spec.column() for spec in specs)
+    return columns, _exclusion_warning(fleet, columns)
+
+
+def _exclusion_warning(fleet: Fleet, columns: Sequence[TableColumn]) -> str:
+    sources = {column.source for column in columns}
+    covered = {(column.source, kind.name) for column in columns for kind in source_types(column)}
+    excluded = [
+        (len(positions), f"{fleet.devices[positions[0]]}.{measurement.name} ({measurement.declared_type})")
+        for number, positions in fleet.by_set()
+        for measurement in fleet.sets[number].measurements
+        if measurement.name in sources and (measurement.name, measurement.declared_type) not in covered
+    ]
+    if not excluded:
+        return ""
+    examples = ", ".join(example for _, example in excluded[:EXAMPLES_MAX])
+    return (
+        f"The view is defined, but leaves out {sum(count for count, _ in excluded)} series of other types, such as "
+        f"{examples}. Use a wider type, or add a field for each type."
+    )
 
 
 def _field(spec: ColumnSpec, types: dict[str, set[str]]) -> TableColumn:

@@ -5,6 +5,8 @@ from collections.abc import Iterator
 import numpy as np
 import pytest
 
+from iotdb_cluster.auth.table_privileges import Scope, TablePrivilege
+from iotdb_cluster.cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.common.columns import ClientType, Column, DataType, Tablet, shape_of
 from iotdb_cluster.common.errors import CallerError, CreationDenied
 from iotdb_cluster.dialects import V0_12
@@ -205,3 +207,14 @@ def test_a_view_shows_only_readable_series(trial: Trial, root: SqlSession) -> No
     assert root("SELECT * FROM v ORDER BY site, time") == north + others[:1]
     tree("DROP DATABASE root.p")
     assert root("SELECT g FROM v") == []
+
+
+def test_a_request_in_progress_does_not_get_the_grants_of_a_recreated_user() -> None:
+    with Trial(1, nodes=1, replication=1) as cluster:
+        root, anna = SqlSession(cluster), SqlSession(cluster, user="anna")
+        root("CREATE USER anna 'secret'")
+        anna.session.account = cluster.run(anna.service.handler.login("anna", "secret", "client:1"))
+        access = TableAccess(cluster.nodes[1].context, anna.session)
+        for statement in ("DROP USER anna", "CREATE USER anna 'other'", "GRANT INSERT ON ANY TO USER anna"):
+            root(statement)
+        assert not access.permits(TablePrivilege.INSERT, Scope("plant", "m"))

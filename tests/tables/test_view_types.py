@@ -17,7 +17,7 @@ ROWS = [(device, time, value) for device, (*_, values) in POINTS.items() for tim
 
 
 @pytest.fixture(scope="module")
-def sql() -> Iterator[SqlSession]:
+def trial() -> Iterator[Trial]:
     with Trial(1, nodes=1, replication=1) as trial:
         tree, tables = SqlSession(trial, tables=False), SqlSession(trial)
         for device, (number_type, string_type, _) in POINTS.items():
@@ -28,7 +28,12 @@ def sql() -> Iterator[SqlSession]:
         tables("CREATE DATABASE plant")
         tables("CREATE VIEW inferred (k TAG) AS root.p.**")
         tables("CREATE VIEW declared (k TAG, v DOUBLE FIELD, s STRING FIELD, n INT64 FIELD FROM v) AS root.p.**")
-        yield tables
+        yield trial
+
+
+@pytest.fixture
+def sql(trial: Trial) -> SqlSession:
+    return SqlSession(trial)
 
 
 @pytest.mark.parametrize("view", ["inferred", "declared"])
@@ -48,3 +53,10 @@ def test_an_integer_field_does_not_truncate_floating_point_series(sql: SqlSessio
     rows = sql("SELECT last(n), last(v) FROM declared GROUP BY k ORDER BY k")
     assert rows == [(None, 20.25), (-7, -7), (None, 0.1), (3, 3)]
     assert sql("SELECT min(n), count(n), count(v) FROM declared") == [(-7, 4, 8)]
+
+
+def test_a_definition_names_the_series_that_it_leaves_out(trial: Trial, sql: SqlSession) -> None:
+    text = "CREATE VIEW narrow (k TAG, v INT64 FIELD) AS root.p.**"
+    options = {"fetch_rows": 1, "timeout_ms": 0, "query_id": sql.service.next_query_id()}
+    done = trial.run(sql.service.handler.execute(sql.session, text, "any", **options))
+    assert "2 series of other types, such as root.p.a.v (FLOAT), root.p.c.v (DOUBLE)." in done.message

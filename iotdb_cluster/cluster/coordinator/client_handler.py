@@ -158,7 +158,7 @@ class ClientCalls:
 
     async def insert_lines(self, session: Session, database: str, body: bytes, unit_ns: int) -> None:
         session.require_open()
-        await self._lines.write(session.user, database, body, unit_ns)
+        await self._lines.write(session, database, body, unit_ns)
 
     async def execute_influxql(self, session: Session, text: str, database: str) -> list[dict[str, Any]]:
         return await self._tables.influx.execute(session, text, database)

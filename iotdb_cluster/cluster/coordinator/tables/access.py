@@ -5,6 +5,7 @@ from __future__ import annotations
 from iotdb_cluster.auth.table_privileges import Scope, TablePrivilege
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA, Database, Table
 from iotdb_cluster.tables.errors import semantic_error, unknown_database, unknown_table
 from iotdb_cluster.tables.information_schema import SYSTEM_TABLES, Row, database_row
@@ -17,11 +18,13 @@ def denial(privilege: str, scope: Scope) -> str:
 class TableAccess:
     """Privileges are checked before existence, so that a user cannot probe for names."""
 
-    def __init__(self, node: NodeContext, user: str) -> None:
+    def __init__(self, node: NodeContext, session: Session) -> None:
         self._node = node
-        self._user = user
+        self._user, self._account = session.user, session.account
 
     def permits(self, privilege: TablePrivilege, scope: Scope) -> bool:
+        if self._account.is_dropped:  # while the request waited; the name may now be another account's
+            return False
         return self._node.meta.state.auth.permits_table(self._user, privilege, scope)
 
     def require(self, privilege: TablePrivilege, scope: Scope) -> None:

@@ -128,7 +128,7 @@ class TableDevices:
         return sum([len(devices) async for devices in self._selected(call, table, where, latest=latest)])
 
     async def show(self, call: StatementCall, statement: st.ShowDevices | st.CountDevices) -> BufferedResult:
-        table = TableAccess(self._node, call.session.user).table(statement.table, TablePrivilege.SELECT)
+        table = TableAccess(self._node, call.session).table(statement.table, TablePrivilege.SELECT)
         if isinstance(statement, st.CountDevices):
             count = await self._count(call, table, statement.where, latest=False)
             return rows_result("count(devices):INT64", [(count,)])
@@ -162,7 +162,7 @@ class TableDevices:
             raise
 
     async def update(self, call: StatementCall, statement: st.Update) -> None:
-        table = TableAccess(self._node, call.session.user).stored_table(statement.table, TablePrivilege.INSERT)
+        table = TableAccess(self._node, call.session).stored_table(statement.table, TablePrivilege.INSERT)
         _check_assignments(table, statement)
         async with self._storage(table) as group:
             await self._queue.execute(group, partial(self._plan_update, call, table, statement))
@@ -187,7 +187,7 @@ class TableDevices:
         return update_steps(selected.fleet.devices, old, new)
 
     async def delete(self, call: StatementCall, statement: st.Delete, context: ParseContext) -> None:
-        table = TableAccess(self._node, call.session.user).stored_table(statement.table, TablePrivilege.DELETE)
+        table = TableAccess(self._node, call.session).stored_table(statement.table, TablePrivilege.DELETE)
         ranges = await self._ranges(table, statement.where, context)
         steps = list(range_steps(ranges, self._node.partition_interval))
 
@@ -211,7 +211,7 @@ class TableDevices:
     async def delete_devices(
         self, call: StatementCall, statement: st.DeleteDevices, context: ParseContext
     ) -> BufferedResult:
-        table = TableAccess(self._node, call.session.user).stored_table(statement.table, TablePrivilege.DELETE)
+        table = TableAccess(self._node, call.session).stored_table(statement.table, TablePrivilege.DELETE)
         count = 0
 
         async def plan() -> AsyncIterator[Iterable[Step]]:

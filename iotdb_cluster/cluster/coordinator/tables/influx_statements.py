@@ -53,7 +53,7 @@ class InfluxStatements:
         return results
 
     async def _execute(self, session: Session, statement: Statement, database: str) -> dict[str, Any]:
-        access = TableAccess(self._node, session.user)
+        access = TableAccess(self._node, session)
         if statement.kind == "databases":
             visible = [item for item in access.databases() if item.name != INFORMATION_SCHEMA]
             names = [[name] for item in visible for name in self._spellings(item)]
@@ -93,7 +93,7 @@ class InfluxStatements:
         """Create a database. Collectors do so at every start, so any privilege on an existing one is enough."""
         check_lengths(spelling, policy)
         state, name, ttl_ms = self._node.meta.state, spelling.lower(), duration_ms or None
-        access, has_policies = TableAccess(self._node, session.user), state.level >= LIFECYCLE_LEVEL
+        access, has_policies = TableAccess(self._node, session), state.level >= LIFECYCLE_LEVEL
         if state.tables.database(name) is not None:
             database = access.database(name)
             if duration_ms is not None and ttl_ms != database.ttl_ms:
@@ -109,7 +109,7 @@ class InfluxStatements:
     async def _drop(self, session: Session, spelling: str) -> None:
         name = spelling.lower()
         database = self._node.meta.state.tables.database(name)
-        may_drop = TableAccess(self._node, session.user).permits(TablePrivilege.DROP, Scope(name))
+        may_drop = TableAccess(self._node, session).permits(TablePrivilege.DROP, Scope(name))
         if may_drop and database is not None and (others := set(self._spellings(database)) - {spelling}):
             raise semantic_error(
                 f"'{spelling}' shares a database with '{min(others)}': drop its tables, or the whole database, with SQL"
@@ -118,7 +118,7 @@ class InfluxStatements:
 
     async def _change(self, session: Session, privilege: TablePrivilege, change: changes.AnyChange) -> None:
         async def apply() -> None:
-            TableAccess(self._node, session.user).require(privilege, Scope(change.database))
+            TableAccess(self._node, session).require(privilege, Scope(change.database))
             await change_catalog(self._node, change, self._deadline())
             await self._node.meta.settle(self._deadline())
 
@@ -145,7 +145,7 @@ class InfluxStatements:
         if isinstance(request, requests.Create):
             await self._create(session, request.database, request.policy, None)
             return None
-        catalog, database = LineCatalog(self._node, self._privileges, session.user), request.database.lower()
+        catalog, database = LineCatalog(self._node, self._privileges, session), request.database.lower()
         target, _ = catalog.find(database, request.source)
         if isinstance(request, requests.Declare) and request.table_id == target.table_id:
             requests.check_columns(request.columns)

@@ -46,7 +46,7 @@ class TableInserts:
         known = node.meta.state.tables.get(*statement.table)
         if known is None or not known.by_name.keys() >= set(statement.columns or ()):
             await node.meta.barrier(self._deadline())
-        table = TableAccess(node, call.session.user).stored_table(statement.table, TablePrivilege.INSERT)
+        table = TableAccess(node, call.session).stored_table(statement.table, TablePrivilege.INSERT)
         columns = inserted_columns(table, statement.columns)
         if statement.query is not None:
             await self._copy(replace(call, text=statement.query, fetch_rows=SCAN_BATCH_ROWS), table, columns)
@@ -56,7 +56,7 @@ class TableInserts:
             rows, invalid = literal_rows(*arguments)
         else:
             rows, invalid = await node.world.workers.run(literal_rows, *arguments, pool=Pool.SHORT)
-        _raise_failure(await self._writer.write(call.session.user, rows, Creates.NOTHING, self._deadline()), invalid)
+        _raise_failure(await self._writer.write(call.session, rows, Creates.NOTHING, self._deadline()), invalid)
 
     def _deadline(self) -> Deadline:
         return self._node.deadline(self._node.settings.write_timeout_ms)
@@ -90,7 +90,7 @@ class TableInserts:
                 raise semantic_error(f"the query returns {len(kinds)} columns for {len(columns)} columns of the table")
             while (batch := await result.fetch(query.fetch_rows)) is not None:
                 rows = _selected_rows(table, columns, kinds, batch)
-                failures = await self._writer.write_to(query.session.user, table, rows, self._deadline())
+                failures = await self._writer.write_to(query.session, table, rows, self._deadline())
                 has_begun = True
                 _raise_failure(failures)
                 written += len(batch)

@@ -15,6 +15,7 @@ from iotdb_cluster.common.errors import CallerError, CreationDenied
 from iotdb_cluster.common.limits import TABLE_NAME_CHARS_MAX
 from iotdb_cluster.common.outcomes import limit_exceeded
 from iotdb_cluster.meta import LIFECYCLE_LEVEL
+from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import Database, LineSource, Table, TableColumn
 from iotdb_cluster.tables.errors import TableStatus, semantic_error, unknown_database, unknown_table
@@ -32,9 +33,9 @@ def check_lengths(*names: str) -> None:
 class LineCatalog:
     """The table catalog as one sender uses it. The methods check privileges and raise CallerError."""
 
-    def __init__(self, node: NodeContext, privileges: Privileges, user: str) -> None:
+    def __init__(self, node: NodeContext, privileges: Privileges, session: Session) -> None:
         self._node, self._privileges = node, privileges
-        self._access = TableAccess(node, user)
+        self._access = TableAccess(node, session)
 
     def find(self, database_name: str, source: LineSource) -> tuple[Target, Table | None]:
         """Return a source's target in this node's catalog, and its table. An empty policy is the default one."""

@@ -25,6 +25,7 @@ from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
 from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.common.outcomes import outcome_of
 from iotdb_cluster.common.precision import PER_MS
+from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.catalog import LineSource, Table
@@ -60,13 +61,13 @@ class LineWriter:
         self._has_parser = False
         self._parsing = asyncio.Lock()  # parallel parses contend for the GIL, which costs a quarter more CPU
 
-    async def write(self, user: str, bucket: str, body: bytes, unit_ns: int) -> None:
+    async def write(self, session: Session, bucket: str, body: bytes, unit_ns: int) -> None:
         """See `ClientHandler.insert_lines`."""
         node = self._node
         if not self._has_parser:
             await node.world.workers.run(importlib.import_module, _PARSER, pool=Pool.SHORT)
             self._has_parser = True
-        request = _Request(node, LineCatalog(node, self._privileges, user), self._writer, user, bucket)
+        request = _Request(node, LineCatalog(node, self._privileges, session), self._writer, session, bucket)
         offset, line = 0, 1
         while offset < len(body):
             parse = partial(self._parse, request, body, unit_ns, offset, line)
@@ -126,8 +127,10 @@ class _Request:
     `unconfirmed` is the first error after which the sender must repeat the request; it stops all writing.
     """
 
-    def __init__(self, node: NodeContext, catalog: LineCatalog, writer: TableWriter, user: str, bucket: str) -> None:
-        self._node, self._catalog, self._writer, self._user = node, catalog, writer, user
+    def __init__(
+        self, node: NodeContext, catalog: LineCatalog, writer: TableWriter, session: Session, bucket: str
+    ) -> None:
+        self._node, self._catalog, self._writer, self._session = node, catalog, writer, session
         self._database, _, self._policy = bucket.partition("/")
         self.rejections, self.now_ns = Rejections(), node.world.clock.wall_ns()
         self.has_stored = False
@@ -137,7 +140,7 @@ class _Request:
         return self._node.deadline(self._node.settings.write_timeout_ms)
 
     def count(self, reason: str, lines: int, message: str) -> None:
-        example = f"user {self._user}, database {self._database}: {message}"
+        example = f"user {self._session.user}, database {self._database}: {message}"
         self._node.line_counters.add(reason, lines, example, self._node.world.clock.monotonic_ms())
 
     async def write(self, by_table: list[list[Lines]]) -> None:
@@ -235,7 +238,7 @@ class _Request:
         return stored
 
     async def _store_rows(self, table: Table, rows: TableRows, remainders: Array) -> list[Failure]:
-        write = partial(self._writer.write_to, self._user, table)
+        write = partial(self._writer.write_to, self._session, table)
         if not table.has_truncated_times and not remainders.any():
             failures = await write(rows, self._deadline())
             if not current_definition(self._node, table).has_truncated_times:

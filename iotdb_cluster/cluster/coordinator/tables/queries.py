@@ -56,7 +56,7 @@ class TableQueries:
         node = self._node
         times = ParseContext(call.zone, node.world.clock.wall_ms(), node.settings.timestamp_precision)
         scope = Scope(devices.table.database, devices.table.name)
-        may_read = TableAccess(node, call.session.user).permits(TablePrivilege.SELECT, scope)
+        may_read = TableAccess(node, call.session).permits(TablePrivilege.SELECT, scope)
         unreadable = None if may_read else CallerError(Status.NO_PERMISSION, denial(TablePrivilege.SELECT, scope))
 
         async def compute(runner: Runner) -> tuple[Int64Array, list[tuple[ClientType | None, pa.Array]]]:

@@ -37,7 +37,7 @@ def table_reader(node: NodeContext, session: Session, now_ms: int) -> TableReade
 class _Reader:
     def __init__(self, node: NodeContext, session: Session, now_ms: int) -> None:
         self._node = node
-        self._access = TableAccess(node, session.user)
+        self._access = TableAccess(node, session)
         self._database = session.database
         self._now_ms = now_ms
 

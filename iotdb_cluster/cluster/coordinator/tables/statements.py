@@ -90,7 +90,7 @@ class TableStatements:
             raise semantic_error(f"unknown column category {max(codes)}")
         table = Scope(session.database, only_device(tablet).lower())
         rows = TableRows(table, tablet.shape, tuple(map(Category, codes)), tablet.times, tablet.columns)
-        failures = await self.writer.write(session.user, rows, Creates.TABLE, self._deadline())
+        failures = await self.writer.write(session, rows, Creates.TABLE, self._deadline())
         if (error := most_severe(failure.error for failure in failures)) is not None:
             raise error
 
@@ -140,7 +140,7 @@ class TableStatements:
     async def _with_catalog(
         self, call: StatementCall, statement: st.TableStatement, context: ParseContext
     ) -> ResultSet | Done | None:
-        session, access = call.session, TableAccess(self._node, call.session.user)
+        session, access = call.session, TableAccess(self._node, call.session)
         match statement:
             case st.Use(name):
                 session.database = access.database(name).name
@@ -162,7 +162,7 @@ class TableStatements:
             case st.Update():
                 await self._changing(call, statement, self._devices.update)
             case st.Define():
-                await self._changing(call, statement, self._define)
+                return await self._changing(call, statement, self._define)
             case st.Grant():
                 await self._changing(call, statement, self._grant)
         return None
@@ -177,38 +177,42 @@ class TableStatements:
         running = work(call, statement, *more)
         return await self._audit.of_change(session.user, session.client, operation, {"statement": call.text}, running)
 
-    async def _define(self, call: StatementCall, statement: st.Define) -> None:
-        node, change, access = self._node, statement.change, TableAccess(self._node, call.session.user)
+    async def _define(self, call: StatementCall, statement: st.Define) -> Done | None:
+        node, change, access = self._node, statement.change, TableAccess(self._node, call.session)
         for privilege, scope in needed_privileges(change, access):
             access.require(privilege, scope)
         if statement.partition_interval not in (None, node.partition_interval):
             raise semantic_error(f"TIME_PARTITION_INTERVAL is {node.partition_interval} in this cluster: omit it")
+        warning = ""
         if isinstance(change, changes.CreateTable | changes.AddColumns):
-            change = structs.replace(change, columns=await self._columns(call, change, statement))
+            columns, warning = await self._columns(call, change, statement)
+            change = structs.replace(change, columns=columns)
         before = node.meta.state.tables.get(change.database, getattr(change, "table", ""))
         deadline = self._deadline()
         await change_catalog(node, change, deadline)
         await node.meta.settle(deadline)  # writes use their node's catalog without a barrier
         if isinstance(change, changes.DropColumn) and before and not before.view:
             await self.dropped_columns.purge(before, deadline)
+        return Done(warning) if warning else None
 
     async def _columns(
         self, call: StatementCall, change: changes.CreateTable | changes.AddColumns, statement: st.Define
-    ) -> tuple[TableColumn, ...]:
+    ) -> tuple[tuple[TableColumn, ...], str]:
+        """Return the columns to create, and a warning for the user, which is usually empty."""
         specs = statement.columns
         tags = sum(spec.category is Category.TAG for spec in specs)
         if isinstance(change, changes.CreateTable):
             source, all_fields = change.view, all(spec.category is not Category.FIELD for spec in specs)
         elif (table := self._node.meta.state.tables.get(change.database, change.table)) is None:
             if change.if_exists:
-                return ()
+                return (), ""
             if self._node.meta.state.tables.database(change.database) is None:
                 raise unknown_database(change.database)
             raise unknown_table(change.database, change.table)
         else:
             source, all_fields, tags = table.view, False, tags + len(table.tags)
         if source is None:
-            return tuple(spec.column() for spec in specs)
+            return tuple(spec.column() for spec in specs), ""
         return await self._devices.read_schema(call, view_columns(source, tags, specs, all_fields=all_fields))
 
     async def _grant(self, call: StatementCall, grant: st.Grant) -> None:

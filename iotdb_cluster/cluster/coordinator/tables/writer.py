@@ -20,6 +20,7 @@ from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.columns import Shape
 from iotdb_cluster.common.errors import CallerError, CreationDenied, OutcomeUnknown, Status
 from iotdb_cluster.common.outcomes import is_transient
+from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import Category, Table
@@ -52,9 +53,9 @@ class TableWriter:
         # A plan keeps its table alive, so the table's identity is a safe key.
         self._plans = Cache[tuple[int, Shape, tuple[Category, ...]], WritePlan]("table_writes", entries_max=PLANS_MAX)
 
-    async def write(self, user: str, rows: TableRows, creates: Creates, deadline: Deadline) -> list[Failure]:
+    async def write(self, session: Session, rows: TableRows, creates: Creates, deadline: Deadline) -> list[Failure]:
         """Return the failures of some rows; see `outcomes.outcome_of`. Raises CallerError if all of them fail."""
-        access = TableAccess(self._node, user)
+        access = TableAccess(self._node, session)
         access.require(TablePrivilege.INSERT, rows.table)
         self._privileges.require_writable()
         if not len(rows.times):
@@ -68,12 +69,12 @@ class TableWriter:
                     raise
         raise _keeps_changing(rows.table)
 
-    async def write_to(self, user: str, table: Table, rows: TableRows, deadline: Deadline) -> list[Failure]:
+    async def write_to(self, session: Session, table: Table, rows: TableRows, deadline: Deadline) -> list[Failure]:
         """Write to this table and its columns, even if they have been renamed; otherwise like `write`.
 
         Creates nothing. Raises TABLE_NOT_EXIST if the table has been dropped.
         """
-        TableAccess(self._node, user).require(TablePrivilege.INSERT, rows.table)
+        TableAccess(self._node, session).require(TablePrivilege.INSERT, rows.table)
         self._privileges.require_writable()
         plan = self._plan(table, rows)
         if plan.missing:
