@@ -30,6 +30,7 @@ WEEK_MS = 604_800_000
 COLLECTOR_DEVICES = 100
 CHURN_DEVICES = 500  # per second
 STRAY_LINES_FIRST, STRAY_LINES = 10_000, 20
+STRAY_RETRIES_MAX = 5
 STALLED_UPLOADS = 40  # per node
 ABANDONED_RESULTS = 15  # per session
 METERS, READINGS = 100, 3_000
@@ -157,11 +158,16 @@ def wrong_clocks(node: Member, rng: random.Random) -> Client:
         for count in itertools.chain([STRAY_LINES_FIRST], itertools.repeat(STRAY_LINES)):
             current = now_ms()
             times = [5, *(current + rng.randrange(WEEK_MS, 10_000 * WEEK_MS) for _ in range(count)), current]
-            status, body = web.call(WRITE_PATH, "\n".join(f"cpu,collector=broken v=1i {t}" for t in times))
+            query = f"SELECT v FROM cpu WHERE collector = 'broken' AND time = {current}"
+            lines = "\n".join(f"cpu,collector=broken v=1i {t}" for t in times)
+            status, body = web.call(WRITE_PATH, lines)
+            expect(query, web.sql(query), [[1]])
+            for _ in range(STRAY_RETRIES_MAX if count == STRAY_LINES_FIRST else 0):
+                if status == 503:  # opening that many partitions can take longer than the write timeout
+                    print(f"repeating {count} stray lines after {body[:100]!r}", flush=True)
+                    status, body = web.call(WRITE_PATH, lines)
             if status not in (400, 422):
                 raise RequestFailed(f"lines with wrong times: {status} {body[:300]!r} instead of a partial write")
-            query = f"SELECT v FROM cpu WHERE collector = 'broken' AND time = {current}"
-            expect(query, web.sql(query), [[1]])
             yield 2
 
 

@@ -26,6 +26,7 @@ from iotdb_cluster.common.columns import Block, Rows, Shape
 from iotdb_cluster.common.errors import CallerError, Moved, StaleSchema
 from iotdb_cluster.common.histogram import Durations
 from iotdb_cluster.common.limits import KIB
+from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.data.cutting import RowsOf, concat_rows, nulls_in, span_of, take_rows, times_of
 from iotdb_cluster.meta import FLEET_LEVEL
 from iotdb_cluster.runtime.world import Pool
@@ -35,6 +36,7 @@ ROWS_PER_TURN = 10_000  # rows of several devices that are planned before other 
 REPLAN_PAUSE_MS = 5.0
 JOINED_LOAD_MAX = Load(128 * KIB, 1_000)  # of concurrent calls that are planned together
 _INTERNAL = WriteOptions()
+PARTITIONS_PER_STEP = 1_000  # of one insert: these are opened and written before the next ones
 
 
 class _Destination(NamedTuple):
@@ -249,6 +251,25 @@ class Writer:
 
         `losses`: the accepted losses of data when the parts were planned.
         """
+        if len(parts) <= PARTITIONS_PER_STEP:
+            return await self._write_step(parts, losses, options, deadline)
+        # If opening all shards used up the timeout, they would be retired as empty, and no retry could get further.
+        by_partition: dict[int, list[Part]] = {}
+        for part in parts:
+            by_partition.setdefault(part.partition, []).append(part)
+        now = from_ms(self._node.world.clock.wall_ms(), self._node.settings.timestamp_precision)
+        current = now // self._node.partition_interval
+        nearest_first = sorted(by_partition, key=lambda partition: abs(partition - current))
+        outcomes = []
+        for start in range(0, len(nearest_first), PARTITIONS_PER_STEP):
+            partitions = sorted(nearest_first[start : start + PARTITIONS_PER_STEP])
+            step = [part for partition in partitions for part in by_partition[partition]]
+            outcomes += await self._write_step(step, losses, options, deadline)
+        return outcomes
+
+    async def _write_step(
+        self, parts: Sequence[Part], losses: object, options: WriteOptions, deadline: Deadline
+    ) -> list[tuple[Part, CallerError | None]]:
         placed, outcomes = await self._units.place(parts, deadline)
         if self._clear_caches_after_loss() != losses:  # the call may have waited for the group that was recovered
             error = StaleSchema("data loss was accepted during the write: try again")

@@ -357,3 +357,21 @@ def test_an_insert_is_checked_after_it_has_waited_for_its_round(change: str) -> 
         assert appended == ([b"first", b"second"] if change == "none" else [b"first"])
 
     run_virtual(main)
+
+
+def test_an_insert_that_times_out_while_opening_shards_stores_its_current_rows() -> None:
+    class SlowToOpen(FakeProposals):
+        async def propose_when_ready(self, group: Callable[[], int], entry: bytes, deadline: Deadline) -> Any:
+            if len(self.opened) >= 1_200:
+                raise CallerError(Status.TIME_OUT, "timed out")
+            return await super().propose_when_ready(group, entry, deadline)
+
+    async def main() -> None:
+        world, proposals = world_of(3), SlowToOpen(lambda *_: None)
+        times = [world.clock.wall_ms() - age * INTERVAL for age in reversed(range(1_500))]
+        blocks = [tablet(times)]
+        failures = await writer_with(world, FakeCatalog(), proposals).insert(blocks, 0, Deadline(world, 1_000))
+        assert set(times[-1_000:]) <= set(proposals.written)
+        assert sorted([*proposals.written, *times_of_failures(failures, blocks)]) == times
+
+    run_virtual(main)
