@@ -88,6 +88,7 @@ def test_expiry_frees_partitions_and_the_chosen_devices(mode: str, devices: list
         tree("SET TTL TO root.short 3000")
         trial.simulation.run_until(65_000)
         assert partitions(trial) == {later // PARTITION_MS}
+        trial.execute("FLUSH")  # the live shard is still in memory
         assert len(shards_on_disk(trial)) == 1
         assert [tag for tag, _ in sql("SHOW DEVICES FROM m")] == devices
         assert tree("COUNT TIMESERIES root.**") == [(series,)]

@@ -127,7 +127,7 @@ class Checkpointer:
             if everything:
                 done &= await self.checkpoint(number)
             else:
-                done &= await self.flush_storage_groups(number, frozenset[int]().union(*wanted))
+                done &= await self._flush_storage_groups(number, frozenset[int]().union(*wanted))
         for _, waiter in requests:
             if not waiter.done() and done:
                 waiter.set_result(None)
@@ -340,13 +340,16 @@ class Checkpointer:
         self.flushes.add(self._node.world.clock.monotonic_ms() - began_ms)
         self.flushed_bytes += size
 
-    async def flush_storage_groups(self, number: int, storage_groups: frozenset[int]) -> bool:
-        """Flush some storage groups of a group, without a checkpoint, for which all units must be flushed."""
+    async def _flush_storage_groups(self, number: int, storage_groups: frozenset[int]) -> bool:
+        return await self.flush_matching(number, lambda unit: unit.storage_group_id in storage_groups)
+
+    async def flush_matching(self, number: int, matches: Callable[[UnitId], bool]) -> bool:
+        """Flush the matching shards of a group, without a checkpoint. Return False if the disk is full."""
         async with self._status(number).busy:
             if number not in self._node.machines:
                 return True
             store = self._node.machines[number].data.store
-            units = [unit for unit in store.units() if unit.storage_group_id in storage_groups]
+            units = list(filter(matches, store.units()))
             return await self._unless_full(number, self._flush(store.seal(units)))
 
     async def flush_units(self, number: int, units: Sequence[UnitId]) -> bool:

@@ -78,7 +78,7 @@ class Expiry:
             if state.ttl_rules or database.ttl_ms is not None
             if (ttl := state.ttl_rules.longest(database.path, state.ttl_in_force(database.ttl_ms))) is not None
         }
-        earlier, waiting, due = self._unflushed[group.id], dict[tuple[UnitId, int], float](), set[int]()
+        earlier, waiting, due = self._unflushed[group.id], dict[tuple[UnitId, int], float](), set[UnitId]()
         self._unflushed[group.id] = waiting
         if clock is None or not ttls:
             return
@@ -92,9 +92,9 @@ class Expiry:
                 if now_ms - since_ms >= max(
                     UNFLUSHED_MS_MIN, 0 if key_partition(key) < oldest[number] else ttls[number]
                 ):
-                    due.add(number)
+                    due.add(unit)
         if due:
-            await self._checkpointer.flush_storage_groups(group.id, frozenset(due))
+            await self._checkpointer.flush_matching(group.id, due.__contains__)
 
     async def _refresh(self, group: Group) -> None:
         """Update the estimates for TTLs that cover only some devices."""
