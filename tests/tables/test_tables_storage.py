@@ -220,3 +220,15 @@ def test_scans_continue_across_requests_and_stream_long_devices(response_bytes: 
             assert sql("SELECT time FROM m WHERE site = 'a' ORDER BY time LIMIT 70") == [(t,) for t in times[:70]]
             newest = sql("SELECT time FROM m WHERE site = 'a' ORDER BY time DESC LIMIT 70")
             assert newest == [(time,) for time in times[::-1][:70]]
+
+
+def test_delete_devices_also_runs_as_a_statement_without_a_result() -> None:
+    with Trial(1, nodes=1, replication=1) as trial:
+        sql = SqlSession(trial)
+        sql("CREATE DATABASE plant")
+        sql("CREATE TABLE m (site TAG, v INT32)")
+        sql("INSERT INTO m VALUES (1, 'a', 1), (1, 'b', 2)")
+        options = {"fetch_rows": 1, "timeout_ms": 0, "query_id": sql.service.next_query_id()}
+        text = "DELETE DEVICES FROM m WHERE site = 'a'"
+        assert trial.run(sql.service.handler.execute(sql.session, text, "update", **options)) is None
+        assert sql("SHOW DEVICES FROM m") == [("b",)]

@@ -119,6 +119,10 @@ class TableStatements:
         call.session.require_open()
         if isinstance(statement, st.TreeStatement):
             return await self._shared.execute(replace(call, text=statement.text), kind)
+        if kind == "update" and isinstance(statement, st.DeleteDevices):  # the caller does not want its count
+            if (count := await self.execute(call, "any")) is not None and not isinstance(count, Done):
+                await count.close()
+            return None
         if kind != "any" and statement.is_query is not (kind == "query"):
             negation = "" if statement.is_query else "not "
             raise CallerError(Status.EXECUTE_STATEMENT_ERROR, f"Statement is {negation}a query statement.")
