@@ -363,6 +363,29 @@ def test_a_tree_tsfile_into_a_table_with_one_mismatched_column(db: Database) -> 
     assert db.select("device, v, v_2, ok") == [("root.a.d", 1.5, 2.5, None)]
 
 
+def test_headers_that_differ_in_case_keep_their_columns_across_files(db: Database) -> None:
+    db.load_table(text("a.csv", "time,T,t,V", f"{T0},1,2,3"), text("b.csv", "time,t,T,v", f"{T0 + 1},20,10,30"))
+    assert db.select("t, t_2, v") == [(1, 2, 3), (10, 20, 30)]
+
+
+@pytest.mark.parametrize("keys", [("Pp", "p", "P"), ("P", "p", "pP")])
+def test_a_file_with_one_of_two_spellings(db: Database, keys: tuple[str, ...]) -> None:
+    rows = [{"time": T0 + index, **{key: ord(key) for key in names}} for index, names in enumerate(keys)]
+    db.load_table(*(text(f"{index}.jsonl", json.dumps(row)) for index, row in enumerate(rows)))
+    assert db.select("time, p, p_2") == [(row["time"], row.get("P"), row.get("p")) for row in rows]
+
+
+@pytest.mark.parametrize("is_tree", [False, True])
+def test_files_with_different_units_are_not_mixed(db: Database, is_tree: bool) -> None:
+    target = ["--device", f"root.{db.name}.m"] if is_tree else ["--database", db.name, "--table", "m"]
+    files = text("a.csv", "time,v,u", f"{T0},21 kW,1 V"), text("b.csv", "time,v,u", f"{T0 + 1},500 W,2 V")
+    assert "would mix kW from a.csv with W from b.csv" in db.run(*target, *files, code=1).output
+    assert not db.exists()
+    db.run(*target, *files, "--type", "v=TEXT")
+    rows = fetch(db.tree, f"SELECT v, u FROM root.{db.name}.m") if is_tree else db.select("v, u")
+    assert [row[-2:] for row in rows] == [("21 kW", 1), ("500 W", 2)]
+
+
 # --- line protocol ----------------------------------------------------------------------------------------------------
 
 

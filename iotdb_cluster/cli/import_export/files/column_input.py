@@ -11,11 +11,18 @@ from iotdb_cluster.cli.import_export.files.conflicts import likely_cause
 from iotdb_cluster.cli.import_export.files.convert import PartBatch, converted
 from iotdb_cluster.cli.import_export.files.describe import describe
 from iotdb_cluster.cli.import_export.files.options import NoRecords, Options, Unclear
-from iotdb_cluster.cli.import_export.files.plan import Known, Plan, agreed, check_rounding, overlapping_in_tree
+from iotdb_cluster.cli.import_export.files.plan import (
+    Known,
+    Plan,
+    agreed,
+    check_rounding,
+    check_units,
+    overlapping_in_tree,
+)
 from iotdb_cluster.cli.import_export.files.planned_input import Cell, Input, Scan, Screen
 from iotdb_cluster.cli.import_export.files.planning import plan_of
 from iotdb_cluster.cli.import_export.files.sources import Source
-from iotdb_cluster.cli.import_export.files.table_plan import Columns, agreed_in_table, overlapping_in_table
+from iotdb_cluster.cli.import_export.files.table_plan import ColumnNames, Columns, agreed_in_table, overlapping_in_table
 from iotdb_cluster.cli.import_export.files.tables import Part
 
 
@@ -23,11 +30,27 @@ def column_inputs(
     sources: Sequence[Source], options: Options, screen: Screen, known: Known, existing: Columns | None = None
 ) -> list[Input]:
     """Plan the files together. `existing` are the columns of the target table; None plans for the tree."""
+    names = ColumnNames()
+    plans = _plans(sources, options, screen, existing, names)
+    if names.has_changed:
+        plans = _plans([plan.source for plan in plans], options, screen, existing, names)
+    if not plans:
+        raise NoRecords("No records!")
+    plans = agreed(plans) if existing is None else agreed_in_table(plans, existing)
+    check_rounding(plans, known)
+    check_units(plans, known)
+    overlapping = overlapping_in_tree(plans, known) if existing is None else overlapping_in_table(plans)
+    return [_ColumnInput(plan, known, may_overwrite=number in overlapping) for number, plan in enumerate(plans)]
+
+
+def _plans(
+    sources: Sequence[Source], options: Options, screen: Screen, existing: Columns | None, names: ColumnNames
+) -> list[Plan]:
     plans = []
     for source in sources:
         try:
             with screen.reading(source, "analysing") as progress:
-                plans.append(plan_of(source, options, progress, existing))
+                plans.append(plan_of(source, options, progress, existing, names))
         except Unclear as error:
             if len(sources) == 1:
                 raise
@@ -36,12 +59,7 @@ def column_inputs(
                 continue
             hint = " (--sheet NAME imports one sheet only)" if source.sheet else ""
             raise Unclear(f"{source.title}: {error}{hint}") from None
-    if not plans:
-        raise NoRecords("No records!")
-    plans = agreed(plans) if existing is None else agreed_in_table(plans, existing)
-    check_rounding(plans, known)
-    overlapping = overlapping_in_tree(plans, known) if existing is None else overlapping_in_table(plans)
-    return [_ColumnInput(plan, known, may_overwrite=number in overlapping) for number, plan in enumerate(plans)]
+    return plans
 
 
 class _ColumnInput(Input):

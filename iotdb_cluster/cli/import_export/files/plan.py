@@ -198,6 +198,25 @@ def check_rounding(plans: Sequence[Plan], known: Known) -> None:
                 )
 
 
+def check_units(plans: Sequence[Plan], known: Known) -> None:
+    """Raise Unclear if numbers with different units would be stored, without them, in one series or column."""
+    if len({target.reading.unit for plan in plans for target in plan.targets} - {""}) < 2:
+        return
+    first: dict[tuple[str, str], tuple[str, str]] = {}  # the unit and the file, by device and measurement
+    for plan in plans:
+        for destination in (item for key in plan.keys for item in plan.destinations(key, known) or ()):
+            target = plan.targets[destination.target]
+            if not (unit := target.reading.unit) or destination.kind in (ClientType.TEXT, ClientType.STRING):
+                continue
+            other, title = first.setdefault((destination.device, destination.measurement), (unit, plan.source.title))
+            if other != unit:
+                raise Unclear(
+                    f"{plan.shown(destination)} would mix {other} from {title} with {unit} from {plan.source.title}: "
+                    "import the files separately with --rename, or use "
+                    f"--type '{target.header or target.place + 1}=TEXT' to keep the units in a new series or column"
+                )
+
+
 def agreed(plans: Sequence[Plan]) -> list[Plan]:
     """Return the plans with the same node for a tag, and the same type for a series, in all files."""
     nodes = tag_nodes({tag for plan in plans for key in plan.keys for tag in plan.tags.names_in(key) if tag})

@@ -23,7 +23,13 @@ from iotdb_cluster.cli.import_export.files.repeats import possible_repeats
 from iotdb_cluster.cli.import_export.files.roles import is_as_exported, looks_of, place_of, time_places
 from iotdb_cluster.cli.import_export.files.sources import READ_ERRORS, Source
 from iotdb_cluster.cli.import_export.files.survey import Survey
-from iotdb_cluster.cli.import_export.files.table_plan import Columns, column_names, table_tag_columns, table_time_places
+from iotdb_cluster.cli.import_export.files.table_plan import (
+    ColumnNames,
+    Columns,
+    column_names,
+    table_tag_columns,
+    table_time_places,
+)
 from iotdb_cluster.cli.import_export.files.tables import Progress, Table
 from iotdb_cluster.cli.import_export.files.tag_types import TagTypes
 from iotdb_cluster.cli.import_export.files.tags import TagColumns, is_value_name, suspected_tags, tag_columns
@@ -38,15 +44,19 @@ _PASSES_MAX = 4  # over a file whose numbers or times turn out to be written dif
 
 
 def plan_of(
-    source: Source, options: Options, progress: Progress = lambda _: None, existing: Columns | None = None
+    source: Source,
+    options: Options,
+    progress: Progress = lambda _: None,
+    existing: Columns | None = None,
+    shared: ColumnNames | None = None,
 ) -> Plan:
     """Read the file, usually once. Raise Unclear if it is ambiguous or unreadable.
 
-    `existing` are the columns of `options.table`; None plans for the tree.
+    `existing` are the columns of `options.table`; None plans for the tree. `shared` has the names of other files.
     """
 
     def plan(file: InputFile) -> Plan:
-        return _Planner.of(table_of(file), options, existing).plan(source, progress)
+        return _Planner.of(table_of(file), options, existing, shared or ColumnNames()).plan(source, progress)
 
     try:
         try:
@@ -72,7 +82,7 @@ class _Planner:
     stored_types: dict[int, ClientType]  # of the columns that the target table has
 
     @classmethod
-    def of(cls, table: Table, options: Options, existing: Columns | None) -> _Planner:
+    def of(cls, table: Table, options: Options, existing: Columns | None, shared: ColumnNames) -> _Planner:
         layout, names = table.layout, table.layout.names
         if not layout.sample:
             raise NoRecords("No records!")
@@ -88,7 +98,7 @@ class _Planner:
         if existing is None:
             tags = tag_columns(table, free, options)
         else:
-            columns = column_names(layout, renamed, places, existing)
+            columns = column_names(layout, renamed, places, existing, shared)
             tags = table_tag_columns(table, {place: columns[place] for place in free}, existing, options)
             if tags.quantity is None:
                 stored = {place: existing[name].type for place, name in columns.items() if name in existing}

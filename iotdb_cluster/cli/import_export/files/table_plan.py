@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import TypeAlias
@@ -40,24 +41,56 @@ def numbered_names(names: Sequence[str], reserved: Sequence[str]) -> list[str]:
 
 def _header_names(layout: Layout, renamed: Mapping[int, str]) -> list[str]:
     return [
-        (renamed.get(place) or named(header).text or f"column_{place + 1}").lower()
+        renamed.get(place, "").lower() or named(header).text or f"column_{place + 1}"
         for place, header in enumerate(layout.names)
     ]
 
 
-def column_names(layout: Layout, renamed: Mapping[int, str], time: Sequence[int], existing: Columns) -> dict[int, str]:
+class ColumnNames:
+    """Gives a header the same column in all files of a command.
+
+    Spellings that differ only in case share a column, unless some file contains more than one of them.
+    """
+
+    def __init__(self) -> None:
+        self._columns: dict[tuple[str, int], str] = {}  # by spelling and occurrence within a file
+        self._case_sensitive: set[str] = set()
+        self.has_changed = False  # a later file has changed the columns of an earlier one
+
+    def assign(self, names: Sequence[str], time: str) -> list[str]:
+        """Return the columns for the headers of one file. `time` is the name of the table's time column."""
+        counts, headers = Counter[str](), []
+        for name in names:
+            counts[name] += 1
+            headers.append((name, counts[name]))
+        self._case_sensitive |= {name for name, count in Counter(map(str.lower, counts)).items() if count > 1}
+        keys = {
+            (name, count): (name if name.lower() in self._case_sensitive else name.lower(), count)
+            for name, count in (*self._columns, *headers)
+        }
+        distinct = list(dict.fromkeys(keys.values()))
+        numbered = dict(zip(distinct, numbered_names([name for name, _ in distinct], [time]), strict=True))
+        columns = {header: numbered[key] for header, key in keys.items()}
+        self.has_changed |= not self._columns.items() <= columns.items()
+        self._columns = columns
+        return [columns[header] for header in headers]
+
+
+def column_names(
+    layout: Layout, renamed: Mapping[int, str], time: Sequence[int], existing: Columns, shared: ColumnNames
+) -> dict[int, str]:
     """Return the table's column for each column of the file other than the time."""
     names = {place: name for place, name in enumerate(_header_names(layout, renamed)) if place not in time}
     # A name from --rename has priority. An excluded column keeps its number, so the other names do not shift.
     places = sorted(names, key=lambda place: not renamed.get(place))
-    return dict(zip(places, numbered_names([names[place] for place in places], [time_name(existing)]), strict=True))
+    return dict(zip(places, shared.assign([names[place] for place in places], time_name(existing)), strict=True))
 
 
 def table_time_places(
     layout: Layout, renamed: Mapping[int, str], existing: Columns, options: Options
 ) -> tuple[int, ...]:
     """Detect the time as for a new table, unless that contradicts the columns of the existing one."""
-    names, time = _header_names(layout, renamed), time_name(existing)
+    names, time = [name.lower() for name in _header_names(layout, renamed)], time_name(existing)
     if options.time or not existing or time not in names:
         return time_places(layout, looks_of(layout), options)
     place = names.index(time)
