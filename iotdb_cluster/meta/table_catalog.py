@@ -161,6 +161,7 @@ class TableCatalog:
             return [], None
         is_truncated = new.has_truncated_times or change.has_truncated_times
         new = structs.replace(new, line_source=source, spelling=source.measurement, has_truncated_times=is_truncated)
+        new = structs.replace(new, imported_from=new.imported_from or change.imported_from)
         self._tables[new.database][new.name] = new
         return [] if old is None else [old], new
 
@@ -216,7 +217,7 @@ class TableCatalog:
                 if (other := self.get(table.database, name)) is not None:
                     raise _exists(other)
                 _check_name(name, "table")
-                return structs.replace(table, name=name, spelling=None, line_source=None)
+                return structs.replace(table, name=name, spelling=None, line_source=None, imported_from="")
             case changes.SetTableTtl(ttl_ms=ttl_ms):
                 return structs.replace(table, ttl_ms=self._ttl(table.database, ttl_ms, table.view is not None))
             case changes.AddColumns(columns=columns, if_column_not_exists=skips):
@@ -236,7 +237,12 @@ class TableCatalog:
             if old.view is None and (new := newer.get(old.id)) is not None:
                 named = new if new.name == old.name else old
                 self._tables[old.database][old.name] = structs.replace(
-                    new, name=old.name, spelling=named.spelling, line_source=named.line_source, ttl_ms=old.ttl_ms
+                    new,
+                    name=old.name,
+                    spelling=named.spelling,
+                    line_source=named.line_source,
+                    imported_from=named.imported_from,
+                    ttl_ms=old.ttl_ms,
                 )
 
     # --- snapshots ----------------------------------------------------------------------------------------------------
@@ -248,7 +254,7 @@ class TableCatalog:
         for database in dumped["databases"]:
             _trim(database, [[]])
         for table in dumped["tables"]:
-            _trim(table, [None, False])
+            _trim(table, [None, False, ""])
             for column in table[2]:
                 _trim(column, [None])
         return dumped

@@ -70,7 +70,8 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True):
     `id` is never reused; it names the hidden storage group with a table's rows. `ttl_ms` None means no limit.
     `spelling` is as in `TableColumn`. `has_truncated_times`: line protocol has truncated a timestamp for this table.
     `line_source` is the only source that writes lines to it. `keeps_backslashes` is set for tables created from cluster
-    level 6 on; in older ones, line protocol may have stored two backslashes as one.
+    level 6 on; in older ones, line protocol may have stored two backslashes as one. `imported_from` is the database
+    of the InfluxDB export that was imported into it.
     """
 
     database: str
@@ -85,6 +86,7 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True):
     has_truncated_times: bool = False
     line_source: LineSource | None = None
     keeps_backslashes: bool = False
+    imported_from: str = ""
 
     @property
     def full_name(self) -> str:

@@ -114,6 +114,7 @@ class DeclareLines(Change, frozen=True):
     columns: tuple[TableColumn, ...]
     adds_columns: bool
     has_truncated_times: bool
+    imported_from: str = ""
 
 
 AnyChange: TypeAlias = (

@@ -26,7 +26,7 @@ RESTORED = {
     "DefaultPolicy": "database name ttl_ms",
     "LineSource": "database policy measurement",
     "Table": "database name columns id ttl_ms comment view next_column_id spelling has_truncated_times "
-    "line_source keeps_backslashes",
+    "line_source keeps_backslashes imported_from",
     "TableColumn": "name type category id comment source spelling typed_weeks",
     "TreeSource": "prefix restrict",
     "TableGrants": "_scopes",
@@ -52,7 +52,7 @@ TABLE_CHANGES = (
     changes.RecordLineSource("plant", table="pumps", measurement="Pumps", keys=("Flow",), has_truncated_times=True),
     changes.CreateTable("plant", "tree", (VIEW_FIELD,), view=TreeSource("root.plant", restrict=True)),
     changes.CreateLineDatabase("plant", DefaultPolicy("Plant", "raw", 7_000)),
-    changes.DeclareLines("plant", "valves", 0, LineSource("Plant", "raw", "Valves"), (LINE_FIELD,), True, False),
+    changes.DeclareLines("plant", "valves", 0, LineSource("Plant", "raw", "Valves"), (LINE_FIELD,), True, False, "old"),
 )
 DATABASES = ("root.plant", "root.fleet")
 

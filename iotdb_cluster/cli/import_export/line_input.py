@@ -182,7 +182,13 @@ class _LineInput(Input):
         add_tags(lines, self._name_tags)
         doubles, names = plan.names.doubles[lines.measurement], {key.name.lower() for key in lines.keys}
         for indexes, rows in plan.tables[scan.writes].rows(
-            database, context.policy, lines, rejections, origin=plan.origin(context), doubles=doubles
+            database,
+            context.policy,
+            lines,
+            rejections,
+            origin=context.database,
+            is_main=not plan.origin(context),
+            doubles=doubles,
         ):
             tablet, origin = _tablet(batch, lines, indexes, rows)
             if not scan.writes:  # sources get different tables only when those are created

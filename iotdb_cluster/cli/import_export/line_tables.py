@@ -35,7 +35,7 @@ class LineTables:
 
     def __init__(self, session: ImportSession, precision: str, dry_run: bool) -> None:
         self._session, self._precision, self._dry_run = session, precision, dry_run
-        self._targets = Cache[tuple[str, LineSource], Target]("line_targets", entries_max=TABLES_MAX)
+        self._targets = Cache[tuple[LineSource, str], Target]("line_targets", entries_max=TABLES_MAX)
         self._owners: dict[tuple[str, str], LineSource] = {}  # if the server cannot record them
 
     def create_database(self, name: str, policy: str) -> str | None:
@@ -54,16 +54,22 @@ class LineTables:
         rejections: Rejections,
         *,
         origin: str = "",
+        is_main: bool = True,
         doubles: Collection[str] = (),
     ) -> Iterator[tuple[Array, TableRows]]:
         """Reject the lines that cannot be stored, and return the others as rows with their indexes in `lines`.
 
-        `origin` names the lines' own database if several are imported into `database`. For `doubles`, see `fit`.
+        `origin` is the database that an export names for the lines. For `is_main`, see `_find`;
+        for `doubles`, see `fit`.
         """
-        key = database.lower(), LineSource(origin or database, policy, lines.measurement)
+        key = LineSource(database, policy, lines.measurement), origin
         try:
-            target = self._targets.get(key) or self._target(requests.FindTarget(*key)) or self._described(*key)
+            target = self._targets.get(key) or self._find(*key, is_main)
             for _ in range(ATTEMPTS_MAX):
+                if origin and target.imported_from not in ("", origin):  # a concurrent import has taken the table
+                    target = self._find(*key, is_main)
+                    continue
+                is_recorded = not (origin and target.stores_apart) or target.imported_from == origin
                 if not target.stores_apart and self._owners.setdefault(target.scope, target.source) != target.source:
                     text = f"{target.scope} has lines of another retention policy or spelling: upgrade all nodes first"
                     raise semantic_error(text)
@@ -71,23 +77,42 @@ class LineTables:
                 if not target.keeps_backslashes:
                     attempt, _changed = with_legacy_escapes(attempt)
                 columns, declared = fit(attempt, target, misfits, doubles=doubles)
-                if not attempt.accepted.any() or (target.is_claimed and not declared):
+                if not attempt.accepted.any() or (target.is_claimed and is_recorded and not declared):
                     self._targets.put(key, target)
                     rejections.extend(misfits)
                     lines.accepted[:] = attempt.accepted
                     return table_rows(attempt, target.scope, columns)
-                target = self._declare(target, declared)
+                target = self._declare(target, declared, origin)
             raise semantic_error(f"{target.scope} keeps changing: import these lines again")
         except CallerError as error:
             lines.reject(np.flatnonzero(lines.accepted), error, rejections)
             return iter(())
 
-    def _declare(self, target: Target, declared: tuple[TableColumn, ...]) -> Target:
-        request = requests.Declare(target.scope.database, target.source, target.table_id, declared)
+    def _find(self, source: LineSource, origin: str, is_main: bool) -> Target:
+        """Return the table that already has lines from `origin`, or else one that has none from another export.
+
+        Only the main database of a command may begin to share the table of the senders that write to `source`.
+        """
+
+        def target_of(name: str) -> Target:
+            key = source.database.lower(), structs.replace(source, database=name)
+            return self._target(requests.FindTarget(*key)) or self._described(*key)
+
+        shared = target_of(source.database)
+        if not origin or shared.imported_from == origin:
+            return shared
+        may_share = is_main and not shared.imported_from
+        if may_share and origin == source.database:
+            return shared
+        own = target_of(f"{origin}/" if origin == source.database else origin)  # no sender's database has a slash
+        return shared if may_share and own.imported_from != origin else own
+
+    def _declare(self, target: Target, declared: tuple[TableColumn, ...], origin: str) -> Target:
+        request = requests.Declare(target.scope.database, target.source, target.table_id, declared, origin)
         if not self._dry_run and (changed := self._target(request)) is not None:
             return changed
         columns = {**target.columns, **{column.name: column for column in declared}}
-        return structs.replace(target, columns=columns, is_claimed=True)
+        return structs.replace(target, columns=columns, is_claimed=True, imported_from=origin)
 
     def _send(self, request: requests.Request) -> requests.Response | None:
         """Return the response, or None if the server does not know the statement."""

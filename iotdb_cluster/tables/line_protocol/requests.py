@@ -25,6 +25,7 @@ class Declare(FindTarget, frozen=True):
 
     table_id: int
     columns: tuple[TableColumn, ...]
+    imported_from: str = ""
 
 
 class Create(msgspec.Struct, frozen=True, tag=True):

@@ -31,6 +31,7 @@ class Target(msgspec.Struct, frozen=True):
     stores_apart: bool = True  # the cluster's level allows names with suffixes
     keeps_backslashes: bool = True
     oldest: int = INT64_MIN  # the earliest time that the TTL admits
+    imported_from: str = ""  # see `Table`
 
 
 def legacy_target(database: str, source: LineSource, precision: str) -> Target:

@@ -401,6 +401,28 @@ def test_an_export_keeps_policies_and_databases_apart(db: Database) -> None:
     assert [db.select("v", table) for table in ("m", "m__hourly", "m__2")] == [[(70,)], [(75,), (76,)], [(5,), (6,)]]
 
 
+@pytest.mark.parametrize("commands", [("ns", "s", "n"), ("n", "s", "sn")])
+@pytest.mark.parametrize("has_sender", [False, True])
+@pytest.mark.parametrize("second", ["south", None])
+def test_exported_databases_keep_their_tables_across_commands(
+    db: Database, commands: tuple[str, ...], has_sender: bool, second: str | None
+) -> None:
+    for file, name, value in ("n", "north", 70), ("s", second or db.name, 99):
+        text(f"{file}.lp", f"# CONTEXT-DATABASE:{name}", "# CONTEXT-RETENTION-POLICY:autogen", f"m v={value} {NS}")
+    plain = text("plain.lp", f"m v=1 {NS + 10**9}")  # mapped like an HTTP write
+    if has_sender:
+        db.load(plain)
+    for files in commands:
+        db.load(*(f"{file}.lp" for file in files))
+    db.load(plain)
+    tables = [db.select("v"), db.select("v", "m__2")]
+    if second is None and commands[0] == "ns":  # the database with the target's name has priority
+        assert sorted(tables) == [[(1,), (99,)], [(70,)]]
+    else:
+        assert tables == [[(1,), (70,)], [(99,)]]
+    assert len(fetch(db.tables, f"SHOW TABLES FROM {db.name}")) == 2
+
+
 def test_the_unit_of_timestamps_is_detected_for_each_file(db: Database) -> None:
     lines = [f"m v={power} {(T0 // 1000 + power) * 10**power}" for power in (0, 3, 6, 9)]
     assert "--time-format" in db.load(text("mixed.lp", *lines), code=1)

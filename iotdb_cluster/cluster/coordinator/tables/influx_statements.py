@@ -149,6 +149,7 @@ class InfluxStatements:
         target, _ = catalog.find(database, request.source)
         if isinstance(request, requests.Declare) and request.table_id == target.table_id:
             requests.check_columns(request.columns)
-            await catalog.declare(target, request.columns, False, self._deadline())
+            check_lengths(request.imported_from)
+            await catalog.declare(target, request.columns, False, self._deadline(), request.imported_from)
             target, _ = catalog.find(database, request.source)
         return target

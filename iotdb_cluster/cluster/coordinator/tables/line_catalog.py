@@ -66,6 +66,7 @@ class LineCatalog:
             stores_apart=stores_apart,
             keeps_backslashes=not allows_legacy or (stores_apart if table is None else table.keeps_backslashes),
             oldest=node.valid_from(node.world.clock.wall_ms(), ttl_ms),
+            imported_from="" if table is None else table.imported_from,
         )
         return target, table
 
@@ -87,7 +88,12 @@ class LineCatalog:
         return None if permits(TablePrivilege.CREATE, scope) else CreationDenied(denial(TablePrivilege.CREATE, scope))
 
     async def declare(
-        self, target: Target, columns: tuple[TableColumn, ...], is_truncated: bool, deadline: Deadline
+        self,
+        target: Target,
+        columns: tuple[TableColumn, ...],
+        is_truncated: bool,
+        deadline: Deadline,
+        imported_from: str = "",
     ) -> None:
         """Create and claim the table and columns. A concurrent change can prevent that, so call `find` again."""
         self._privileges.require_writable()
@@ -100,7 +106,9 @@ class LineCatalog:
             plain = changes.CreateDatabase(scope.database, if_not_exists=True)
             steps.append(changes.CreateLineDatabase(scope.database) if target.stores_apart else plain)
         if target.stores_apart:
-            steps.append(changes.DeclareLines(*scope, target.table_id, target.source, columns, adds, is_truncated))
+            steps.append(
+                changes.DeclareLines(*scope, target.table_id, target.source, columns, adds, is_truncated, imported_from)
+            )
         else:
             steps += _level_5_steps(target, columns, is_truncated)
         try:
