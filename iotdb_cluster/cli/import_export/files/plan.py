@@ -94,6 +94,7 @@ class Plan:
     into: TargetTable | None = None  # None is the tree
     nodes: Mapping[str, str] = field(default_factory=dict)  # of each tag
     agreed_kinds: Mapping[tuple[str, str], ClientType] = field(default_factory=dict)  # by device and measurement
+    schema_types: tuple[ClientType, ...] = ()  # by column, if the format has a schema
 
     @property
     def layout(self) -> Layout:

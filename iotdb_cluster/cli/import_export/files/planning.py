@@ -152,6 +152,7 @@ class _Planner:
             survey.spans.are_unique,
             self.as_exported and self.table.is_standard,
             self.formulas,
+            schema_types=tuple(series_type([kind], WHOLE_COLUMN_RULES) for kind in self.table.schema_classes),
         )
         if self.columns is None:
             return agreed([plan])[0]

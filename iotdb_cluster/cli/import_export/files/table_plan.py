@@ -153,8 +153,8 @@ def agreed_in_table(plans: Sequence[Plan], existing: Columns) -> list[Plan]:
         for target in plan.targets if plan.tags.quantity is None else ():
             if target.measurement in reserved:
                 raise Unclear(f"{plan.source.title}: column {target.header} has the name of a tag: use --rename")
-            if plan.table.schema_types:
-                types.setdefault(target.measurement, {plan.table.schema_types[target.place]})
+            if plan.schema_types:
+                types.setdefault(target.measurement, {plan.schema_types[target.place]})
     for name, kinds in types.items():
         columns.setdefault(name, TableColumn(name, common_type(kinds), Category.FIELD))
     return [replace(plan, into=into._replace(columns=columns)) for plan, into in _with_tables(plans)]

@@ -12,7 +12,7 @@ import pyarrow.compute as pc
 
 from iotdb_cluster.cli.import_export.files.layout import SAMPLE_ROWS, Layout
 from iotdb_cluster.cli.import_export.files.records import MARK, Broken, Cells, Dialect, contiguous, csv_field, unmarked
-from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.schema.inference import ValueClass
 
 _HEAD_ROWS = 100
 Progress: TypeAlias = Callable[[int], None]  # receives the number of bytes read from the file
@@ -46,7 +46,7 @@ class Table:
     is_csv: bool = False  # may contain escaped formulas
     decimal: str | None = None  # if the format defines it
     tags: tuple[str, ...] = ()  # columns that the format defines as identifying the device
-    schema_types: tuple[ClientType, ...] = ()  # if the format has a schema: the type of a column without values
+    schema_classes: tuple[ValueClass, ...] = ()  # if the format has a schema; types the columns without values
 
 
 @dataclass(frozen=True)

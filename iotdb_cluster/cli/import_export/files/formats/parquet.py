@@ -22,6 +22,7 @@ from iotdb_cluster.cli.import_export.files.tables import (
     typed_layout,
 )
 from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.schema.inference import ValueClass
 
 BATCH_ROWS = 65_536
 TYPE_KEY = b"iotdb.type"  # in the metadata of a field whose Arrow type does not identify the series type
@@ -48,17 +49,17 @@ def _open(input_file: InputFile) -> Table:
     if first is None:
         raise NoRecords("No records!")
     names = [_header(field, column) for field, column in zip(schema, first.columns, strict=True)]
-    types = tuple(_schema_type(field.type) for field in schema)
+    classes = tuple(_schema_class(field.type) for field in schema)
     layout = typed_layout(names, first)
-    return Table(layout, parts, ("Parquet",), is_standard=True, is_typed=True, decimal=".", schema_types=types)
+    return Table(layout, parts, ("Parquet",), is_standard=True, is_typed=True, decimal=".", schema_classes=classes)
 
 
-def _schema_type(kind: Any) -> ClientType:
+def _schema_class(kind: Any) -> ValueClass:
     if pa.types.is_integer(kind) or pa.types.is_duration(kind):
-        return ClientType.INT32 if kind == pa.int32() else ClientType.INT64
+        return ValueClass.INTEGER if kind == pa.int32() else ValueClass.LONG
     if pa.types.is_floating(kind) or pa.types.is_decimal(kind):
-        return ClientType.FLOAT if kind == pa.float32() else ClientType.DOUBLE
-    return ClientType.BOOLEAN if pa.types.is_boolean(kind) else ClientType.TEXT
+        return ValueClass.SINGLE if kind == pa.float32() else ValueClass.FLOATING
+    return ValueClass.BOOLEAN if pa.types.is_boolean(kind) else ValueClass.TEXT
 
 
 def _without_lists(column: Any) -> Any:
