@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, compress
@@ -37,6 +38,7 @@ logger = logging.getLogger(__name__)
 
 SHARDS_PER_STEP = 250  # of one call or entry, which then takes a few milliseconds of the event loop
 DEVICES_PER_ENTRY, ENTRY_CHARS_MAX = 500, 256 * KIB
+REMOVALS_IN_FLIGHT = 8  # entries; one per round trip cannot keep up with tag churn on a busy cluster
 STEP_TIMEOUT_MS = 5_000
 CENSUS_TIMEOUT_MS = 60_000  # for reading the shards of one step
 DEVICE_LOCK_SHARE = 0.3  # of the write timeout: writes to locked devices wait at most about that long
@@ -162,11 +164,19 @@ class DatabaseCleanup:
         for request in self._requests(self.state.directory):
             await self.propose(request.group, MarkShards(begin.number, tuple(request.shards), floor))
         hashes = await self._without_points(hashes, lambda: unlock.left_ms)
-        for batch in batches:
+
+        async def remove(batch: list[str]) -> int:
+            devices = tuple(compress(batch, contains_each(hashes, hash_devices(batch))))
+            return int(await self._at_schema_slot(RemoveDevices(begin.number, devices, policy.with_attributes)))
+
+        for start in range(0, len(batches), REMOVALS_IN_FLIGHT):
             if unlock.passed:
                 self.is_incomplete = True
                 break
-            devices = tuple(compress(batch, contains_each(hashes, hash_devices(batch))))
-            removed += await self._at_schema_slot(RemoveDevices(begin.number, devices, policy.with_attributes))
+            removals = map(remove, batches[start : start + REMOVALS_IN_FLIGHT])
+            for outcome in await asyncio.gather(*removals, return_exceptions=True):
+                if isinstance(outcome, BaseException):
+                    raise outcome
+                removed += outcome
         await self.finish()
         return removed
