@@ -54,7 +54,9 @@ def check_content(release: Path, questions: Path, cluster: Any, processes: Modul
         return output("sql", "--format", "csv", "--numbers", "--zone", "UTC", *words)
 
     expected = (release / "answers.csv").read_text()
-    assert cells(old_dialect("-f", questions)) == cells(expected)
+    actual = old_dialect("-f", questions)
+    assert cells(actual) == cells(expected)
+    assert actual == expected or release.name == "d08a80a"  # its strings with trailing blanks are now quoted
     password, query = READERS[release.name]
     rows = old_dialect("-u", "reader", "-pw", password, "-e", query)
     assert rows.count("\n") > 1
