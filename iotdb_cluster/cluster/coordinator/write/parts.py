@@ -19,7 +19,7 @@ from iotdb_cluster.common.limits import (
     MIB,
 )
 from iotdb_cluster.common.outcomes import limit_exceeded
-from iotdb_cluster.common.table_paths import TABLE_PATH_PREFIX
+from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.data.blocks import encoded_bytes
 from iotdb_cluster.data.cutting import (
     Piece,
@@ -124,7 +124,7 @@ class Members:
             devices, numbers = device_numbers(block)
             for row, size in oversized:
                 device = devices[numbers[row]]
-                owner = "the table" if device.startswith(TABLE_PATH_PREFIX) else device
+                owner = "the table" if is_table_path(device) else device
                 error = limit_exceeded(
                     f"a row of {owner} has {size} bytes; the limit is about {ENTRY_BYTES_MAX // MIB} MiB"
                 )

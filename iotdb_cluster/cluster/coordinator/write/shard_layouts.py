@@ -81,12 +81,17 @@ class ShardLayouts:
             return UNDIVIDED
         return Layout(buckets, min(settings.shard_min_devices, ROSTER_DEVICES_MAX // buckets))
 
+    def current_partition(self) -> int:
+        """Return the time partition that this node's clock is in."""
+        node = self._node
+        return from_ms(node.world.clock.wall_ms(), node.settings.timestamp_precision) // node.partition_interval
+
     def is_exempt(self, partition: int) -> bool:
         """Return whether a partition is listed even in a full database: it is current, or part of a backup."""
         node = self._node
         if node.meta.state.level < LIFECYCLE_LEVEL:
             return False
-        current = from_ms(node.world.clock.wall_ms(), node.settings.timestamp_precision) // node.partition_interval
+        current = self.current_partition()
         return -RECENT_PARTITIONS <= partition - current <= UPCOMING_PARTITIONS or bool(node.meta.state.restoring)
 
     def proposed_slot(self, group: StorageGroupRef, key: int) -> int:

@@ -26,7 +26,6 @@ from iotdb_cluster.common.columns import Block, Rows, Shape
 from iotdb_cluster.common.errors import CallerError, Moved, StaleSchema
 from iotdb_cluster.common.histogram import Durations
 from iotdb_cluster.common.limits import KIB
-from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.data.cutting import RowsOf, concat_rows, nulls_in, span_of, take_rows, times_of
 from iotdb_cluster.meta import FLEET_LEVEL
 from iotdb_cluster.runtime.world import Pool
@@ -257,8 +256,7 @@ class Writer:
         by_partition: dict[int, list[Part]] = {}
         for part in parts:
             by_partition.setdefault(part.partition, []).append(part)
-        now = from_ms(self._node.world.clock.wall_ms(), self._node.settings.timestamp_precision)
-        current = now // self._node.partition_interval
+        current = self._units.layouts.current_partition()
         nearest_first = sorted(by_partition, key=lambda partition: abs(partition - current))
         outcomes = []
         for start in range(0, len(nearest_first), PARTITIONS_PER_STEP):
