@@ -243,7 +243,7 @@ class Node:
         async def alive(node: int, timeout_ms: float) -> None:
             await calls.call(node, messages.IS_MEMBER, messages.IsMember(0), Deadline(world, timeout_ms))
 
-        calls.level_of = lambda node: machine.state.level_of(node)
+        calls.features_of = lambda node: machine.state.features_of(node)
         leaders, machines = Leaders(world, driver.leader_node, members, alive), Machines()
         self._replicas = Replicas(
             world,

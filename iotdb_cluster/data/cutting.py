@@ -8,7 +8,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
-from itertools import accumulate, chain, pairwise
+from itertools import accumulate, chain
 from typing import Any, TypeAlias
 
 import numpy as np
@@ -140,27 +140,6 @@ def _take(piece: Piece, where: Int64Array | slice) -> Piece:
     if isinstance(where, slice):
         where = np.arange(*where.indices(len(piece.block)), dtype=np.int64)
     return Piece(block, piece.origin, where)
-
-
-# --- by device --------------------------------------------------------------------------------------------------------
-
-
-def split_by_device(piece: Piece) -> list[Piece]:
-    """Convert a piece to what nodes below cluster level 5 can read: one device per block, no packed nulls or texts."""
-    if isinstance(piece.block, Rows) and (piece.block.nullable or piece.block.shape.has_text):
-        piece = Piece(piece.block.to_tablet(), piece.origin, piece.rows)
-    if isinstance(piece.block.device, str):
-        return [piece]
-    names, numbers = device_numbers(piece.block)
-    ordered = _take(Piece(replace(piece.block, device=""), piece.origin, piece.rows), numbers.argsort(kind="stable"))
-    pieces = []
-    for name, (start, stop) in zip(names, pairwise(offsets_of(np.bincount(numbers)).tolist()), strict=True):
-        own = _take(ordered, slice(start, stop))
-        own.block.device = name
-        if isinstance(own.block, Tablet) and own.block.named is not None:
-            own.block = take_columns(own.block, np.flatnonzero(own.block.named.max(axis=1) >= 0).tolist())
-        pieces.append(own)
-    return pieces
 
 
 def take_columns(block: Block, columns: Sequence[int]) -> Tablet:

@@ -108,6 +108,6 @@ def due_actions(group: DataGroup, progress: DeleteProgress) -> Iterator[DeleteAc
                     yield action
             if not missing and (storage_group, intent.number, None) not in progress.running:
                 low, high = progress.removed.get((storage_group, intent.number), ""), None
-                if intent.delete.intent is IntentKind.TIMESERIES and group.store.table_groups:  # the fleet level
+                if intent.delete.intent is IntentKind.TIMESERIES:
                     high = group.trees()[storage_group].step_end(intent.delete.patterns, low)
                 yield DeleteAction(schema, DeleteRetire(intent.number, low, high))

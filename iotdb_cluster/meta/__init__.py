@@ -10,20 +10,21 @@ from iotdb_cluster.meta.changes import UNDER_WAY
 from iotdb_cluster.meta.cluster import META_VOTERS_MAX, refused
 from iotdb_cluster.meta.continuous import ContinuousQuery
 from iotdb_cluster.meta.lengths import UNIT_KEY, counts_ms, marked
+from iotdb_cluster.meta.levels import ALL_FEATURES, LEVEL, Features
 from iotdb_cluster.meta.records import META_GROUP, Group, Move, Node, NodeAddress, NodeState, Role, StorageGroup
-from iotdb_cluster.meta.state import FLEET_LEVEL, LEVEL, LIFECYCLE_LEVEL, MetaState
+from iotdb_cluster.meta.state import MetaState
 from iotdb_cluster.meta.ttls import TtlRules
 from iotdb_cluster.meta.view import cluster_view
 
 __all__ = [
-    "FLEET_LEVEL",
+    "ALL_FEATURES",
     "LEVEL",
-    "LIFECYCLE_LEVEL",
     "META_GROUP",
     "META_VOTERS_MAX",
     "UNDER_WAY",
     "UNIT_KEY",
     "ContinuousQuery",
+    "Features",
     "Group",
     "MetaState",
     "Move",

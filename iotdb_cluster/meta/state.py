@@ -19,6 +19,7 @@ from iotdb_cluster.meta.commands import COMMAND_VERSION
 from iotdb_cluster.meta.continuous import ContinuousQueries
 from iotdb_cluster.meta.fields import Fields
 from iotdb_cluster.meta.lengths import SET_AGAIN, counts_ms, marked
+from iotdb_cluster.meta.levels import ALL_FEATURES, Features, features_at
 from iotdb_cluster.meta.records import META_GROUP, Change, Group, Loss, Move, Node, RestoreAttempt, Result, StorageGroup
 from iotdb_cluster.meta.storage_groups import StorageGroups
 from iotdb_cluster.meta.table_catalog import TableCatalog
@@ -29,13 +30,6 @@ from iotdb_cluster.partition.table import PartitionTable
 from iotdb_cluster.schema.globs import Glob
 from iotdb_cluster.schema.paths import PathPattern
 
-# The highest cluster level that this program knows: 2 has TTLs of paths, later privileges and continuous queries; 3 has
-# chunk files that several units share, and log entries with the points of several units; 4 has the restore
-# commands and log entries that expire the points of some paths; 5 has blocks, schema entries, chunk files and
-# requests that span many devices; 6 has the commands, entries and requests of release 0.4.0.
-LEVEL = 6
-FLEET_LEVEL = 5
-LIFECYCLE_LEVEL = 6
 _ENVELOPE = packing.Envelope("a meta snapshot", b"META", 1, 2)
 _NOT_FOUNDED = "the cluster is not bootstrapped yet: try again later"
 
@@ -78,10 +72,15 @@ class MetaState:
         """The cluster level: one that the programs of all members know. 0 before the bootstrap."""
         return self.cluster.level
 
-    def level_of(self, identifier: int) -> int:
-        """Return the level that a node's release knows; this release's level if the node has not registered."""
+    @property
+    def features(self) -> Features:
+        """The features that all members support."""
+        return features_at(self.cluster.level)
+
+    def features_of(self, identifier: int) -> Features:
+        """Return the features of a node's release; those of this release if the node has not registered."""
         node = self.cluster.nodes.get(identifier)
-        return node.level if node is not None and node.registered else LEVEL
+        return features_at(node.level) if node is not None and node.registered else ALL_FEATURES
 
     @property
     def settings(self) -> Mapping[str, Any]:
@@ -377,7 +376,7 @@ class MetaState:
     def _change_tables(self, index: int, fields: Fields) -> Any:
         parts = self.tables, self._storage_groups
         return table_storage.change_tables(
-            *parts, index, fields, self.restoring, self._stored_ttl, keeps_backslashes=self.level >= LIFECYCLE_LEVEL
+            *parts, index, fields, self.restoring, self._stored_ttl, keeps_backslashes=self.features.line_sources
         )
 
     def _restore_table_storage(self, index: int, fields: Fields) -> Any:
@@ -516,13 +515,13 @@ def _of_auth(operation: Callable[..., None], *names: str) -> Callable[[MetaState
 
 def _create_user(state: MetaState, _: int, fields: Fields) -> Any:
     state.auth.create_user(fields.text("user"), fields.text("password"))
-    if state.level >= LIFECYCLE_LEVEL:  # an earlier release may have dropped a user of this name
+    if state.features.account_ids:  # an earlier release may have dropped a user of this name
         state.continuous.disown(fields.text("user"))
 
 
 def _drop_user(state: MetaState, _: int, fields: Fields) -> Any:
     state.auth.drop_user(fields.text("user"))
-    if state.level >= LIFECYCLE_LEVEL:
+    if state.features.account_ids:
         state.continuous.disown(fields.text("user"))
 
 

@@ -31,7 +31,9 @@ LAYERS: dict[str, set[str]] = {
     "meta": {"partition", "schema", "auth", "tables.catalog", "tables.changes", "tables.errors"},
     "data": {"storage", "schema", "query", WORLD},
     "rpc": {WORLD},
+    "compat": {"meta", "data", "query", "storage", "schema", "sql"},
     "cluster": {
+        "compat",
         *("rpc", "raft", "meta", "data", "partition", "schema", "sql", "query", "auth", "storage", WORLD),
         *("tables", "tables.catalog", "tables.changes", "tables.errors"),
     },
@@ -82,7 +84,7 @@ CLUSTER_LAYERS: dict[str, set[str]] = {
         *("coordinator", "membership", "migration"),
     },
 }
-SYNCHRONOUS = ("raft", "sql", "query", "schema", "partition", "auth", "meta", "data", "tables")
+SYNCHRONOUS = ("compat", "raft", "sql", "query", "schema", "partition", "auth", "meta", "data", "tables")
 USE_THE_SYSTEM = {"common", "runtime", WORLD, "server", "cli", "cli.import_export.files", "tools"}
 # All other layers reach time, randomness, files, sockets and threads only through `world`.
 WORLDLY = {

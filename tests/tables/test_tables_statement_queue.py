@@ -6,7 +6,7 @@ import pytest
 
 from iotdb_cluster.cluster.membership.statement_driver import StatementDriver
 from iotdb_cluster.common.errors import OutcomeUnknown
-from iotdb_cluster.meta import LIFECYCLE_LEVEL
+from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from iotdb_cluster.simulation.tables.clients import small_steps
 from tests.cluster.trial import Trial
 from tests.tables.sessions import SqlSession
@@ -37,7 +37,7 @@ def test_committed_statements_survive_a_slot_move_and_a_checkpoint() -> None:
 def test_the_queue_is_not_used_before_all_nodes_are_upgraded() -> None:
     with (
         small_steps(),
-        patch("iotdb_cluster.cluster.membership.registration.LEVEL", LIFECYCLE_LEVEL - 1),
+        patch("iotdb_cluster.cluster.membership.registration.LEVEL", PREVIOUS_LEVEL),
         patch("iotdb_cluster.data.group.begin_statement") as begin,
         Trial(1, nodes=1, replication=1) as trial,
     ):

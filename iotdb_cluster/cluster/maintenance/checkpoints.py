@@ -45,7 +45,6 @@ BUDGET_SHARE = 0.4  # of `memtable_bytes_max`: if all memtables together exceed 
 CURSOR_SHARE = 0.9  # of `memtable_bytes_max`: if all memtables together exceed it, cursors are closed, ...
 PINNED_SHARE = 0.1  # ... provided that flushed memtables pinned by cursors exceed this share
 KEPT_ENTRIES = 100  # entries below the checkpoint that stay in the log for members that are slightly behind
-SHARED_FILES_LEVEL = 3  # the cluster level from which on thin units are flushed into shared files
 PINNED_PAUSE_MS = 5_000  # between two checkpoints that only serve to shorten the log
 RESTING_MS = 60_000  # a group that got nothing for so long gives back its memory, ...
 RESTING_BYTES = 8 * MIB  # ... if its memtables have more than this, enough for files of a good size
@@ -156,9 +155,8 @@ class Checkpointer:
     async def one_round(self) -> None:
         self._cursors.expire()
         self._free_pinned()
-        if self._node.meta.state.level >= SHARED_FILES_LEVEL:
-            for machine in self._node.machines.values():
-                machine.data.store.shared_units_min = self._node.settings.shared_units_min
+        for machine in self._node.machines.values():
+            machine.data.store.shared_units_min = self._node.settings.shared_units_min
         self._log_usage = self._measure_log_usage()
         await self._maintain_meta()
         await self._remove_replaced()

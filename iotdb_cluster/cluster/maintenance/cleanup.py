@@ -15,7 +15,7 @@ from iotdb_cluster.common.columns import Array
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.data.cleanup_entries import contains_each
-from iotdb_cluster.meta import LIFECYCLE_LEVEL, StorageGroup, TtlRules
+from iotdb_cluster.meta import StorageGroup, TtlRules
 
 logger = logging.getLogger(__name__)
 
@@ -86,7 +86,7 @@ class MetadataCleanup:
             await asyncio.sleep(node.settings.cleanup_interval_ms / 1000)
             first_full_ms = node.world.clock.monotonic_ms() + FULL_SEARCH_MS
             self._progress = {key: self._progress.get(key) or _Progress(first_full_ms) for key in self._databases()}
-            if not self._progress or node.meta.state.level < LIFECYCLE_LEVEL:
+            if not self._progress or not node.meta.state.features.cleanup:
                 continue
             try:
                 deletions = [

@@ -28,7 +28,6 @@ logger = logging.getLogger(__name__)
 
 EXPIRY_MS = 5_000  # between two rounds
 PROPOSAL_MS = 5_000
-EXPIRE_PATHS_LEVEL = 4  # the cluster level from which on all replicas can apply `EXPIRE_PATHS`
 UNFLUSHED_MS_MIN = 20_000  # before a shard is flushed because its rows have expired
 ENTRIES_MAX = 100  # proposed for one group in one round
 READ_TTL_MS = SETTLE_MS / 2  # at most from the start of reading the TTLs to proposing the entries based on them
@@ -99,7 +98,7 @@ class Expiry:
     async def _refresh(self, group: Group) -> None:
         """Update the estimates for TTLs that cover only some devices."""
         state, clock = self._node.meta.state, self._gossip.median_clock_ms(group.nodes.values())
-        if not state.ttl_rules or state.level < EXPIRE_PATHS_LEVEL or clock is None:
+        if not state.ttl_rules or clock is None:
             self._by_path[group.id] = {}
             return
         rules, known, current = TtlRules.load(state.ttl_rules), self._by_path[group.id], {}

@@ -33,7 +33,7 @@ from iotdb_cluster.data.digests import Pinned
 from iotdb_cluster.data.entries import EnsureSeries, Header, ListPartition, encode
 from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.data.state import UnitState
-from iotdb_cluster.meta import LIFECYCLE_LEVEL, StorageGroup, commands
+from iotdb_cluster.meta import StorageGroup, commands
 from iotdb_cluster.partition.buckets import UNDIVIDED, Layout, device_hashes
 from iotdb_cluster.partition.roster_recovery import ShardDevices, recovered_roster
 from iotdb_cluster.runtime.world import Pool
@@ -121,7 +121,7 @@ class ShardRecovery:
             layout, generation = layouts.get(key_partition(key), UNDIVIDED), generations[key_partition(key)]
             if not key_bucket(key):
                 slot, devices = state.slot_map.slot_of(database.path, key), tuple(added) if key == widest else ()
-                listing = ListPartition(slot, *layout, devices, counters, exempt=state.level >= LIFECYCLE_LEVEL)
+                listing = ListPartition(slot, *layout, devices, counters, exempt=state.features.exempt_partitions)
                 await self._propose(database, key, listing, generation)
             elif key_bucket(key) < layout.buckets:
                 await self._propose(database, key, ListPartition(units[key].slot, recovered=counters), generation)

@@ -7,7 +7,7 @@ from typing import Any
 from iotdb_cluster.cluster.coordinator import Directory
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import messages
-from iotdb_cluster.meta import FLEET_LEVEL, MetaState, StorageGroup
+from iotdb_cluster.meta import MetaState, StorageGroup
 
 SCHEMA_TIMEOUT_MS = 3_000
 
@@ -32,7 +32,7 @@ async def shards_of(node: NodeContext, database: StorageGroup, path: str, partit
     """
     state = node.meta.state
     directory = Directory(database.path, state.slot_map, partitions, None)
-    if state.level < FLEET_LEVEL or state.slot_map.is_pinned(database.path):
+    if state.slot_map.is_pinned(database.path):
         return directory.all().shards
     response = await _ask(node, database, "devices", pattern=path, limit=2)
     if response.shards is None:

@@ -11,9 +11,8 @@ from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.common.packing import pack
-from iotdb_cluster.meta import FLEET_LEVEL, MetaState, commands, portable
+from iotdb_cluster.meta import MetaState, commands, portable
 
-RESTORE_LEVEL = 4  # the cluster level that has the restore commands
 BATCH_BYTES = 256 * KIB  # a log entry is closed once its items reach this size
 INCOMPLETE = (
     "a restore is running or was interrupted, so expired points are not deleted and continuous queries are paused: "
@@ -42,9 +41,8 @@ class MetadataRestore:
         await self._meta.barrier(self._deadline())
         self._meta.state.check_restorable(fingerprint)
         self._check_conflicts(self._meta.state)
-        level = FLEET_LEVEL if any(self._items[section] for section in portable.TABLES) else RESTORE_LEVEL
         begin = partial(commands.begin_restore, backup=fingerprint)
-        self._attempt = (await self._meta.propose_at(level, begin, self._deadline()))["attempt"]
+        self._attempt = (await self._meta.propose(begin, self._deadline()))["attempt"]
         await self._install((*portable.ACCOUNTS, *portable.TABLES))
 
     async def create_table_storage(self, path: str) -> None:

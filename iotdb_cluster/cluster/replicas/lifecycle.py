@@ -36,7 +36,7 @@ from iotdb_cluster.common.limits import (
     UNCOMMITTED_BYTES_MAX,
 )
 from iotdb_cluster.data.group import DataGroup
-from iotdb_cluster.meta import FLEET_LEVEL, META_GROUP, MetaState
+from iotdb_cluster.meta import META_GROUP, MetaState
 from iotdb_cluster.meta import Group as GroupRecord
 from iotdb_cluster.raft import Config, ConfState, HardState, Message, RawNode, Snapshot
 from iotdb_cluster.rpc.peer_messages import PeerIdentity
@@ -284,7 +284,6 @@ class Replicas:
         base = await self._world.workers.run(self._base, record, replica)
         data = await self._world.workers.run(self._load, record.id, base, view.first_index() - 1)
         data.decided = self._decided
-        data.store.allows_table_groups = self._has_fleet_level
         machine = DataMachine(data, self._changed)
         machine.configured(view.initial_state()[1], view.configured)
         if view.generation < record.generation and self._recovery is not None:
@@ -323,9 +322,6 @@ class Replicas:
     def _decided(self, slot: int) -> int:
         """The epoch of the last decision about a slot that this node's meta state has."""
         return self._meta.state.table.owner(slot)[1] if self._meta is not None and 0 <= slot < SLOTS else 0
-
-    def _has_fleet_level(self) -> bool:
-        return self._meta is not None and self._meta.state.level >= FLEET_LEVEL
 
     def _base(self, record: GroupRecord, replica: int) -> str:
         """The common prefix of a replica's directories; its name has the generation in which the replica was made."""

@@ -133,16 +133,6 @@ class MetaAccess:
                 Status.TIME_OUT, f"timed out before entry {asked.index} of the meta group was applied on this node"
             ) from None
 
-    async def propose_at(self, level: int, command: Callable[[RequestId], bytes], deadline: Deadline) -> Any:
-        """As `propose`, a command that came with this cluster level; refused while a node does not know it."""
-        if self.state.level < level:
-            await self.barrier(deadline)
-        if self.state.level < level:
-            raise CallerError(
-                Status.UNSUPPORTED_OPERATION, "a node of the cluster runs an older release: upgrade all nodes first"
-            )
-        return await self.propose(command, deadline)
-
     async def propose(self, command: Callable[[RequestId], bytes], deadline: Deadline) -> Any:
         """Propose a command, and return its value, after this node has applied it if possible.
 

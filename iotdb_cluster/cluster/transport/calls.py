@@ -15,7 +15,7 @@ from iotdb_cluster.cluster.transport.methods import Answer, Method, Question, pa
 from iotdb_cluster.cluster.transport.wait_report import SLOW_MS, Waits
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.packing import Buffer
-from iotdb_cluster.meta import LEVEL
+from iotdb_cluster.meta import ALL_FEATURES, Features
 from iotdb_cluster.runtime.world import Pool, Workers, World
 
 logger = logging.getLogger(__name__)
@@ -92,7 +92,7 @@ class Calls:
         self._workers = workers
         self._peers = peers
         self.handlers: dict[str, Handler] = {}
-        self.level_of: Callable[[int], int] = lambda _: LEVEL  # the cluster level that a node's release knows
+        self.features_of: Callable[[int], Features] = lambda _: ALL_FEATURES  # of a node's release
 
     def serve(
         self, method: Method[Question, Answer], handler: Callable[[Question, Deadline], Awaitable[Answer | Buffer]]
@@ -139,18 +139,18 @@ class Calls:
         if node == self.node:
             answer = await self.answer(method.name, memoryview(packed(question)), deadline)
             return await self._decoded(method, memoryview(answer))
-        if method.level is not None and self.level_of(node) < method.level(question):
+        if method.needs is not None and not method.needs(self.features_of(node)):
             raise _upgrade_incomplete(node, Status.UNSUPPORTED_OPERATION, "it does not support this request")
         deadline.check(f"contacting node {node}")
         try:
             answer = await self._peers.call(node, channel, method.name, packed(question), deadline.left_ms)
             return await self._decoded(method, answer)
         except CallerError as error:
-            if type(error) is CallerError and error.code in _NOT_UNDERSTOOD and self.level_of(node) < LEVEL:
+            if type(error) is CallerError and error.code in _NOT_UNDERSTOOD and not all(self.features_of(node)):
                 raise _upgrade_incomplete(node, error.code, error.message) from None
             raise
         except CorruptData as error:
-            if self.level_of(node) < LEVEL:
+            if not all(self.features_of(node)):
                 raise _upgrade_incomplete(node, Status.INTERNAL_SERVER_ERROR, str(error)) from None
             raise
 

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from iotdb_cluster.cluster.transport.messages import OfGroup
 from iotdb_cluster.cluster.transport.methods import Message, Method
-from iotdb_cluster.meta import LIFECYCLE_LEVEL
+from iotdb_cluster.meta import Features
 
 
 class Deletions(Message, frozen=True):
@@ -46,12 +46,12 @@ class DevicePage(Message, frozen=True):
     has_enough: bool = False
 
 
-def _level(_: object) -> int:
-    return LIFECYCLE_LEVEL
+def _cleanup(features: Features) -> bool:
+    return features.cleanup
 
 
-DELETIONS = Method("deletions", OfGroup, Deletions, read=True, level=_level)
-EMPTY_SHARDS = Method("empty shards", OfShards, list[int], read=True, level=_level)
+DELETIONS = Method("deletions", OfGroup, Deletions, read=True, needs=_cleanup)
+EMPTY_SHARDS = Method("empty shards", OfShards, list[int], read=True, needs=_cleanup)
 # Response: the distinct `hash_devices` of the devices that have points.
-LIVE_HASHES = Method("live hashes", OfShards, memoryview, read=True, level=_level)
-LIVE_DEVICES = Method("live devices", FindLiveDevices, DevicePage, read=True, level=_level)
+LIVE_HASHES = Method("live hashes", OfShards, memoryview, read=True, needs=_cleanup)
+LIVE_DEVICES = Method("live devices", FindLiveDevices, DevicePage, read=True, needs=_cleanup)

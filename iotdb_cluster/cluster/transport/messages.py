@@ -1,8 +1,8 @@
 """Every call between nodes: its name, its question and its answer.
 
-Names of calls and fields are part of the protocol: during an upgrade nodes of the first release may be in the same
+Names of calls and fields are part of the protocol: during an upgrade nodes of the previous release may be in the same
 cluster. A new field therefore needs a default; unknown fields are ignored. If an older node would give a
-wrong result by ignoring one, the method's `level` must name the cluster level that introduced it.
+wrong result by ignoring one, the method's `needs` must name the feature that introduced it.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import msgspec
 from iotdb_cluster.cluster.transport.methods import Message, Method, WithBuffers
 from iotdb_cluster.data.set_lookups import SetLookup
 from iotdb_cluster.data.shards import ShardMap
-from iotdb_cluster.meta import FLEET_LEVEL, LIFECYCLE_LEVEL, NodeAddress
+from iotdb_cluster.meta import NodeAddress
 from iotdb_cluster.partition.domains import Domain
 from iotdb_cluster.schema import EVERYTHING, Choice
 
@@ -121,10 +121,6 @@ class SchemaQuestion(Message, frozen=True):
     key: str = ""
     choice: Choice = EVERYTHING
 
-    def needed_level(self) -> int:
-        """Return the cluster level that a node must know to handle this request."""
-        return 2 if self.question.startswith("selected") or self.choice != EVERYTHING else 1
-
 
 class SchemaAnswer(Message, frozen=True, omit_defaults=True):
     """The answer for one storage group."""
@@ -140,10 +136,10 @@ PROPOSE: Method[memoryview, Any] = Method("propose", memoryview, object)
 # Question: `u32 group`, then a packed message with the entries. Answer: a value or a failure per entry.
 PROPOSE_TOGETHER = Method("propose together", memoryview, list[tuple[Any, Failure | None]])
 RESOLVE = Method("resolve", Resolve, Resolved)
-LOOK_UP_SETS = Method("look up sets", LookUpSets, SetLookup, level=lambda _: FLEET_LEVEL)
-PURGE_COLUMNS = Method("purge columns", PurgeColumns, NoneType, level=lambda _: LIFECYCLE_LEVEL)
+LOOK_UP_SETS = Method("look up sets", LookUpSets, SetLookup)
+PURGE_COLUMNS = Method("purge columns", PurgeColumns, NoneType, needs=lambda features: features.cleanup)
 RETIRED = Method("retired", Retired, NoneType)
-SCHEMA = Method("schema", SchemaQuestion, list[SchemaAnswer], read=True, level=SchemaQuestion.needed_level)
+SCHEMA = Method("schema", SchemaQuestion, list[SchemaAnswer], read=True)
 
 
 # --- points, at the leader of a group ---------------------------------------------------------------------------------

@@ -12,6 +12,7 @@ import msgspec
 
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.packing import Buffer, join, split
+from iotdb_cluster.meta import Features
 
 Question = TypeVar("Question")
 Answer = TypeVar("Answer")
@@ -32,7 +33,7 @@ class WithBuffers(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True)
 class Method(Generic[_Asked, _Answered]):
     """One kind of call. Of its two types `memoryview` means raw bytes, not a packed message, and `object` any JSON."""
 
-    __slots__ = ("_answer", "_question", "level", "name")
+    __slots__ = ("_answer", "_question", "name", "needs")
     names: ClassVar[set[str]] = set()  # of all methods
     reads: ClassVar[set[str]] = set()  # ... of those that are cancelled when nobody waits for the answer any more
 
@@ -43,13 +44,13 @@ class Method(Generic[_Asked, _Answered]):
         answer: type[_Answered],
         *,
         read: bool = False,
-        level: Callable[[Any], int] | None = None,
+        needs: Callable[[Features], bool] | None = None,
     ) -> None:
         """`name` is sent on the wire. `read`: it changes nothing, and may take long.
 
-        `level(request)` returns the cluster level that the receiver must know; older nodes are not asked.
+        `needs` selects the feature that the receiver must support; other nodes are not called.
         """
-        self.level = level
+        self.needs = needs
         self.name = name
         self.names.add(name)
         if read:

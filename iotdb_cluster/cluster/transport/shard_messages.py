@@ -5,7 +5,6 @@ from __future__ import annotations
 import msgspec
 
 from iotdb_cluster.cluster.transport.methods import Message, Method
-from iotdb_cluster.meta import FLEET_LEVEL
 
 
 class ReadDigestPage(Message, frozen=True):
@@ -53,8 +52,8 @@ class OfShard(Message, frozen=True):
     shard: int
 
 
-SHARD_SURVEY = Method("shard survey", OfDatabase, ShardSurvey, read=True, level=lambda _: FLEET_LEVEL)
-SHARD_DEVICES = Method("shard devices", OfShard, list[int], read=True, level=lambda _: FLEET_LEVEL)
-DIGEST_PAGE = Method("digest page", ReadDigestPage, DigestPage, read=True, level=lambda _: FLEET_LEVEL)
+SHARD_SURVEY = Method("shard survey", OfDatabase, ShardSurvey, read=True)
+SHARD_DEVICES = Method("shard devices", OfShard, list[int], read=True)
+DIGEST_PAGE = Method("digest page", ReadDigestPage, DigestPage, read=True)
 # Request: as for `PROPOSE`, with an INSERT of one tablet. Response: the rows that collide; all others are stored.
-INSERT_COMPARED = Method("insert compared", memoryview, list[int], level=lambda _: FLEET_LEVEL)
+INSERT_COMPARED = Method("insert compared", memoryview, list[int])

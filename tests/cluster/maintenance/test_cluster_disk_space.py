@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.cluster.maintenance import expiry
 from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.disk import SimulatedDisk
@@ -119,19 +118,6 @@ def test_longer_and_infinite_ttls_below_a_short_one_keep_their_points() -> None:
             valid = {time: value for time, value in points.items() if device in kept or time >= trial.today}
             assert trial.read(device) == valid, device
         trial.verify()
-
-
-def test_path_ttls_delete_nothing_until_all_nodes_are_upgraded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("iotdb_cluster.cluster.membership.registration.LEVEL", expiry.EXPIRE_PATHS_LEVEL - 1)
-    with Space() as trial:
-        trial.fill("root.p.d")
-        before = trial.flush()
-        trial.sql("SET TTL TO root.p.** 1000")
-        trial.simulation.run_until(12_000)
-        assert min(trial.sizes()) == before
-        monkeypatch.undo()
-        trial.restart_all()
-        trial.until_at_most(0)
 
 
 @pytest.mark.parametrize("statement", [f"SET TTL TO root.thin {3 * DAY}", "DELETE FROM root.thin.** WHERE time < {}"])

@@ -30,14 +30,6 @@ def select(trial: Trial, node: int, version: str | None) -> dict[int, float]:
     return dict(trial.run(client.points("root.a.d.v")))
 
 
-def test_a_first_release_leader_is_not_sent_requests_of_the_current_dialect(monkeypatch: pytest.MonkeyPatch) -> None:
-    trial, leader, other = mixed_cluster(monkeypatch, 1)
-    with trial:
-        with pytest.raises(CallerError, match=f"node {leader} runs an older release.*finish the upgrade"):
-            select(trial, other, "V_1_0")
-        assert select(trial, other, None) == {1: 1.5}
-
-
 def test_a_leader_of_the_previous_release_serves_both_dialects(monkeypatch: pytest.MonkeyPatch) -> None:
     trial, _, other = mixed_cluster(monkeypatch, LEVEL - 1)
     with trial:

@@ -16,7 +16,7 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.request_ids import RequestId
-from iotdb_cluster.meta import LIFECYCLE_LEVEL, commands
+from iotdb_cluster.meta import commands
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.sql.ast.statements import (
     AlterUser,
@@ -53,9 +53,9 @@ class Accounts:
             RevokeWatermark: self._watermark,
         }
 
-    async def _decide(self, command: Callable[[RequestId], bytes], deadline: Deadline, level: int = 1) -> None:
+    async def _decide(self, command: Callable[[RequestId], bytes], deadline: Deadline) -> None:
         try:
-            await self._node.meta.propose_at(level, command, deadline)
+            await self._node.meta.propose(command, deadline)
         except CallerError as error:
             if type(error) is CallerError and error.code == Status.QUERY_PROCESS_ERROR:
                 raise CallerError(error.code, error.message, detailed_code=detailed_code(error.message)) from None
@@ -69,7 +69,7 @@ class Accounts:
 
     async def _create_user(self, statement: CreateUser, deadline: Deadline) -> None:
         state = self._node.meta.state
-        if state.level < LIFECYCLE_LEVEL and state.auth.password_of(statement.user) is None:
+        if not state.features.account_ids and state.auth.password_of(statement.user) is None:
             for query in state.continuous.all():
                 if query.user == statement.user:
                     text = f"the new user would inherit the continuous query {query.name}: drop that query first"
@@ -84,7 +84,7 @@ class Accounts:
         meta, user = self._node.meta, statement.user
         account = account_id(meta.state.auth.password_of(user) or "")
         hashed = await self._hashed(statement.password, account)
-        expected = account if meta.state.level >= LIFECYCLE_LEVEL else None
+        expected = account if meta.state.features.account_ids else None
         await self._decide(lambda request: commands.alter_password(request, user, hashed, expected), deadline)
 
     async def _create_role(self, statement: CreateRole, deadline: Deadline) -> None:
@@ -115,7 +115,7 @@ class Accounts:
                 return commands.grant_grouped(request, *holder, change.option)
             return commands.revoke_grouped(request, *holder)
 
-        await self._decide(command, deadline, level=2)
+        await self._decide(command, deadline)
 
     async def _grant_role(self, statement: GrantRoleToUser, deadline: Deadline) -> None:
         await self._decide(

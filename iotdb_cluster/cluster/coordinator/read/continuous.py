@@ -31,7 +31,7 @@ from iotdb_cluster.common.limits import (
 from iotdb_cluster.common.outcomes import Outcome, outcome_of
 from iotdb_cluster.common.precision import PER_MS, PER_SECOND, from_ms
 from iotdb_cluster.dialects import CURRENT_DIALECT, Dialect
-from iotdb_cluster.meta import FLEET_LEVEL, ContinuousQuery, commands
+from iotdb_cluster.meta import ContinuousQuery, commands
 from iotdb_cluster.query.budget import is_over_budget
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.zones import zone_info
@@ -98,8 +98,7 @@ class Continuous:
             raise CallerError(Status.CONTINUOUS_QUERY_ERROR, text)
         fields = {**asdict(query), "skips": int(query.skips)}
         del fields["id"]
-        level = FLEET_LEVEL if session.dialect.grammar.into_paths else 2  # older nodes cannot run that form of INTO
-        await meta.propose_at(level, lambda request: commands.create_continuous_query(request, **fields), deadline)
+        await meta.propose(lambda request: commands.create_continuous_query(request, **fields), deadline)
 
     async def _check(self, query: ContinuousQuery) -> None:
         """Refuse a SELECT that could never be carried out with the series that there are: ask it for no rows."""

@@ -27,7 +27,6 @@ from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
 from iotdb_cluster.common.errors import CallerError, Moved, StaleSchema, Status, check
 from iotdb_cluster.common.histogram import Durations
 from iotdb_cluster.common.limits import CURSOR_IDLE_MS_MAX, KIB, SMALL_QUERY_BYTES, STATEMENT_SHOWN_CHARS_MAX
-from iotdb_cluster.meta import FLEET_LEVEL
 from iotdb_cluster.query import Plan, QueryContext, Steps, prepare
 from iotdb_cluster.query.budget import Account, Shortage, shortage_key
 from iotdb_cluster.query.requests import (
@@ -225,7 +224,7 @@ class Queries:
             dialect=call.session.dialect,
             now_ms=now_ms,
             user=call.session.user,
-            device_requests=self._services.node.meta.state.level >= FLEET_LEVEL,
+            device_requests=True,
         )
 
     async def _execute(

@@ -28,7 +28,6 @@ from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MAX, MIB
 from iotdb_cluster.common.packing import typed
-from iotdb_cluster.meta import LIFECYCLE_LEVEL
 from iotdb_cluster.query import codec
 from iotdb_cluster.query.device_pages import Page, merge_scans, parts_by_database
 from iotdb_cluster.query.device_sets import DatabaseSets, Fleet, SelectedSets, flat_patterns, fleet_of
@@ -296,7 +295,7 @@ class StatementReads:
         return decoded() if is_small else await self._node.world.workers.run(decoded, pool=Pool.LONG)
 
     def _paging(self, request: ListTableDevices) -> dict[str, Any]:
-        if self._node.meta.state.level < LIFECYCLE_LEVEL:
+        if not self._node.meta.state.features.paged_listings:
             return {}
         return {"pattern": request.after, "limit": LISTING_PAGE_CHARS, "level": request.counted_from}
 

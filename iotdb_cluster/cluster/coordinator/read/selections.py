@@ -16,7 +16,6 @@ from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog
 from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import messages
-from iotdb_cluster.meta import FLEET_LEVEL
 from iotdb_cluster.query.requests import (
     ClusterInfo,
     CountSelected,
@@ -75,14 +74,8 @@ async def _off_loop_if_large(reads: Reads, size: int, work: Callable[[], T]) -> 
 async def _describe_series(reads: Reads, request: DescribeSeries) -> Sequence[tuple[Series, SeriesInfo]]:
     groups = sorted(reads.touched(Glob.parse(request.pattern)), key=lambda group: f"{group.path}.")  # as their series
     details = {"limit": request.limit, "choice": _schema_choice(reads, request.choice)}
-    if reads.node.meta.state.level >= FLEET_LEVEL:
-        responses = await reads.ask(groups, "selected series table", pattern=request.pattern, **details)
-        read, size = DatabaseListing.of_table, sum(len(numbers) for _, numbers, _ in responses)
-    else:
-        responses = [
-            items for (items,) in await reads.ask(groups, "selected series", patterns=[request.pattern], **details)
-        ]
-        read, size = DatabaseListing.of_series, sum(map(len, responses))
+    responses = await reads.ask(groups, "selected series table", pattern=request.pattern, **details)
+    read, size = DatabaseListing.of_table, sum(len(numbers) for _, numbers, _ in responses)
 
     catalog = Catalog(reads.node)
 

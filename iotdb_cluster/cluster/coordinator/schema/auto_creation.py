@@ -174,7 +174,7 @@ class AutoCreation:
         """
         names = shape.measurements
         plain = len(set(names)) == len(names) and all(map(is_plain_measurement, names))
-        if not (plain and self._catalog.has_sets and self._node.settings.auto_create_schema):
+        if not (plain and self._node.settings.auto_create_schema):
             return {}
         aligned = options.aligned and not options.is_lenient
         defaults = partial(_default_facts, dialect=options.dialect, aligned=aligned)
@@ -395,7 +395,7 @@ class AutoCreation:
         for name, kind in added.items():
             column = name, kind.name, dialect.default_encoding(kind).name, compressor
             try:
-                await meta.propose_at(2, partial(_extension, template, column), deadline)
+                await meta.propose(partial(_extension, template, column), deadline)
             except CallerError:
                 await meta.barrier(deadline)
                 if all(existing.name != name for existing in meta.state.templates.get(template).columns):

@@ -6,16 +6,11 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, TypeVar
 
 from iotdb_cluster.cluster.coordinator.schema.set_requests import (
-    SERIES_PER_ENTRY,
     SET_SERIES_PER_ENTRY,
     Creation,
     entries_of,
     known_after,
     known_of,
-    legacy_entry,
-    legacy_lookup,
-    legacy_outcome,
-    legacy_request,
 )
 from iotdb_cluster.cluster.coordinator.write.resolved_series import Known, StorageGroupRef
 from iotdb_cluster.cluster.replicas import NodeContext
@@ -26,7 +21,7 @@ from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.data.bodies import Body
 from iotdb_cluster.data.entries import EnsureSets, Header, encode
 from iotdb_cluster.data.set_lookups import SetLookup
-from iotdb_cluster.meta import FLEET_LEVEL, StorageGroup, commands
+from iotdb_cluster.meta import StorageGroup, commands
 from iotdb_cluster.query.requests import SeriesInfo
 from iotdb_cluster.schema import (
     Glob,
@@ -159,11 +154,6 @@ class Catalog:
 
     # --- series -------------------------------------------------------------------------------------------------------
 
-    @property
-    def has_sets(self) -> bool:
-        """Whether all nodes understand requests by measurement set."""
-        return self._node.meta.state.level >= FLEET_LEVEL
-
     async def look_up(self, group: StorageGroupRef, devices: Mapping[str, Iterable[str]], deadline: Deadline) -> Known:
         """Return the types of those of these measurements that exist, and the alignment of the devices.
 
@@ -184,12 +174,8 @@ class Catalog:
 
         async def look_up() -> SetLookup:
             place = self.schema_place(group)
-            if self.has_sets:
-                request = messages.LookUpSets(place.group, group.id, place.slot, place.epoch, requests)
-                return await self._node.ask_leader(place.group, messages.LOOK_UP_SETS, request, deadline)
-            wanted = legacy_request(group.path, requests)
-            legacy = messages.Resolve(place.group, group.id, group.path, place.slot, place.epoch, False, wanted)
-            return legacy_lookup(await self._node.ask_leader(place.group, messages.RESOLVE, legacy, deadline), requests)
+            request = messages.LookUpSets(place.group, group.id, place.slot, place.epoch, requests)
+            return await self._node.ask_leader(place.group, messages.LOOK_UP_SETS, request, deadline)
 
         return await self.following(look_up, deadline)
 
@@ -199,15 +185,13 @@ class Catalog:
         All paths must be legal, and a device must occur only once.
         """
         known = Known(0, {}, {})
-        for entry in entries_of(creations, SET_SERIES_PER_ENTRY if self.has_sets else SERIES_PER_ENTRY):
+        for entry in entries_of(creations, SET_SERIES_PER_ENTRY):
             known = known.joined(known_after(await self.ensure_entry(group, entry, deadline), entry))
         return known
 
     async def ensure_entry(self, group: StorageGroupRef, entry: Sequence[Creation], deadline: Deadline) -> SetLookup:
         """Propose one of `entries_of`."""
-        if self.has_sets:
-            return typed(await self.at_schema_slot(group, EnsureSets.of(group.path, entry), deadline), SetLookup)
-        return legacy_outcome(await self.at_schema_slot(group, legacy_entry(group.path, entry), deadline), entry)
+        return typed(await self.at_schema_slot(group, EnsureSets.of(group.path, entry), deadline), SetLookup)
 
     async def at_schema_slot(self, group: StorageGroupRef, body: Body, deadline: Deadline) -> Any:
         """The answer to an entry that goes to the owner of the storage group's schema."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import compress, count, islice
 from typing import Any, TypeVar
@@ -127,14 +127,14 @@ class SchemaChanges:
         """Of a storage group, a device, or all below a path; None: points never expire."""
         if path == "root":  # no device is called so, and this is no storage group
             return
-        await self._node.meta.propose_at(2, lambda request: commands.set_path_ttl(request, path, ttl_ms), deadline)
+        await self._node.meta.propose(lambda request: commands.set_path_ttl(request, path, ttl_ms), deadline)
         await self._node.meta.settle(deadline)
 
     async def unset_path_ttl(self, path: str, deadline: Deadline) -> None:
         if path == "root":
             raise CallerError(Status.PATH_ILLEGAL, "root is not a device: to set a TTL on all data, use root.**")
         try:
-            await self._node.meta.propose_at(2, lambda request: commands.unset_path_ttl(request, path), deadline)
+            await self._node.meta.propose(lambda request: commands.unset_path_ttl(request, path), deadline)
         except CallerError as error:
             if path != "root.**" or error.code != Status.TIMESERIES_NOT_EXIST:  # which is always listed
                 raise
@@ -324,7 +324,7 @@ class SchemaChanges:
         """
         pattern, last = glob.older, glob.nodes[-1]
         # An intent adds the real path of an alias only if its pattern has no wildcard.
-        by_alias = kind is IntentKind.TIMESERIES and self._catalog.has_sets and any(map(is_glob_node, glob.nodes))
+        by_alias = kind is IntentKind.TIMESERIES and any(map(is_glob_node, glob.nodes))
         is_direct = last in (ANY, ANY_DEPTH) or not (is_glob_node(last) or by_alias)
         if pattern is not None and choice == EVERYTHING and is_direct:
             return await self._delete(pattern, DeleteIntent(kind, (pattern,), *times), deadline)
@@ -352,16 +352,10 @@ class SchemaChanges:
         times: Sequence[Any],
         deadline: Deadline,
     ) -> AsyncIterator[DeleteIntent]:
-        """Yield the deletes for the chosen series. Below the fleet level they name every series."""
-        patterns: Iterator[tuple[str, ...]]
-        if self._catalog.has_sets:
-            covering = await self.ask(group, "selected patterns", deadline, pattern=str(glob), choice=choice)
-            patterns, template = map(tuple, covering), choice.template
-        else:
-            (paths,) = await self._selected(group, [str(glob)], deadline, choice=choice)
-            patterns, template = map(split_path, paths), None
+        """Yield the deletes for the chosen series."""
+        patterns = map(tuple, await self.ask(group, "selected patterns", deadline, pattern=str(glob), choice=choice))
         while step := tuple(PathPattern(nodes, below=False) for nodes in islice(patterns, PATTERNS_PER_DELETE)):
-            yield structs.replace(DeleteIntent(kind, step, *times), template=template)
+            yield structs.replace(DeleteIntent(kind, step, *times), template=choice.template)
 
     async def devices(self, pattern: str, deadline: Deadline) -> list[tuple[str, bool, str | None]]:
         """Return (path, whether it is aligned, its template) of the devices that match a glob."""
@@ -430,7 +424,7 @@ class SchemaChanges:
         """As `delete_in`. Series that a wildcard pattern finds by alias go first: it does not match their points."""
         found = False
         may_name_aliases = pattern.has_wildcard and not pattern.is_wildcard(pattern.nodes[-1])
-        if intent.intent is IntentKind.TIMESERIES and may_name_aliases and self._catalog.has_sets:
+        if intent.intent is IntentKind.TIMESERIES and may_name_aliases:
             paths = iter(await self.ask(group, "aliased series", deadline, pattern=pattern.text))
             while step := tuple(map(PathPattern.exact, islice(paths, PATTERNS_PER_DELETE))):
                 found |= await self.delete_in(group, DeleteIntent(IntentKind.TIMESERIES, step), deadline)

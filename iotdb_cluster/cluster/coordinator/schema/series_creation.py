@@ -30,7 +30,7 @@ async def create_declared(
     outcomes: list[CallerError | None] = []
     for start in range(0, len(specs), SPECS_PER_STEP):
         step = specs[start : start + SPECS_PER_STEP]
-        creations = _as_sets(step) if len(step) > 1 and catalog.has_sets else None
+        creations = _as_sets(step) if len(step) > 1 else None
         if creations is None:
             outcomes += await _create_each(catalog, group, step, deadline)
         else:

@@ -1,21 +1,15 @@
-"""Builds the requests that look up and create series by measurement set, and reads their responses.
-
-The `legacy` functions translate to and from the per-series forms that nodes below the fleet level understand.
-"""
+"""Builds the requests that look up and create series by measurement set, and reads their responses."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import islice
-from typing import Any, TypeAlias
+from typing import TypeAlias
 
 from iotdb_cluster.cluster.coordinator.write.resolved_series import WRITE_FAILED, Known
-from iotdb_cluster.cluster.transport import messages
-from iotdb_cluster.common.columns import ClientType, DataType
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.data.entries import EnsureSeries
 from iotdb_cluster.data.set_lookups import SetLookup, SetRequest, SetSchema
-from iotdb_cluster.schema import Facts, Memo, path_does_not_exist, split_device
+from iotdb_cluster.schema import Facts, path_does_not_exist
 
 # Limits of one entry, so that validating and applying it takes a few milliseconds.
 DEVICES_PER_ENTRY = 1_000
@@ -113,59 +107,3 @@ def known_after(lookup: SetLookup, entry: Sequence[Creation]) -> Known:
 def _vanished(device: str, name: str) -> CallerError:
     error = path_does_not_exist(f"{device}.{name}")
     return CallerError(error.code, error.message, detailed_code=WRITE_FAILED)
-
-
-# --- below the fleet level --------------------------------------------------------------------------------------------
-
-
-def legacy_request(database: str, requests: Sequence[SetRequest]) -> dict[str, dict[str, int]]:
-    """Return the devices of a `Resolve` message, including the series that the devices' own paths would name."""
-    wanted = {device: dict.fromkeys(names, int(DataType.TEXT)) for names, devices in requests for device in devices}
-    for parent, name in [split_device(device) for device in wanted if device != database]:
-        wanted.setdefault(parent, {})[name] = int(DataType.TEXT)
-    return wanted
-
-
-def legacy_lookup(response: messages.Resolved, requests: Sequence[SetRequest]) -> SetLookup:
-    def schema_of(device: str, names: Sequence[str]) -> SetSchema:
-        types, aliases = response.devices.get(device, {}), response.names.get(device, {})
-        declared = {name: ClientType[kind] for name, kind in response.declared.get(device, {}).items()}
-        return SetSchema(
-            tuple([(name, int(declared.get(name, types[name]))) for name in names if name in types]),
-            tuple([(name, aliases[name]) for name in names if name in aliases]),
-            response.aligned.get(device),
-        )
-
-    numbers: Memo[SetSchema, int] = Memo(lambda _: len(numbers))
-    indexes = [[numbers[schema_of(device, names)] for device in devices] for names, devices in requests]
-    parents = {device: split_device(device) for _, devices in requests for device in devices}
-    series_paths = [device for device, (parent, name) in parents.items() if name in response.devices.get(parent, ())]
-    return SetLookup(response.epoch, list(numbers), indexes, series_paths)
-
-
-def legacy_entry(database: str, entry: Sequence[Creation]) -> EnsureSeries:
-    specs = [
-        facts.series(f"{device}.{name}")
-        for measurements, devices in entry
-        for device in devices
-        for name, facts in measurements.items()
-    ]
-    return EnsureSeries(database, tuple(specs))
-
-
-def legacy_outcome(value: Any, entry: Sequence[Creation]) -> SetLookup:
-    """Return what exists after a `legacy_entry` with this result."""
-    outcomes = enumerate(value["series"])
-
-    def schema_of(measurements: Mapping[str, Facts]) -> SetSchema:
-        types, aliases = [], []
-        for (name, facts), (index, kind) in zip(measurements.items(), islice(outcomes, len(measurements)), strict=True):
-            if isinstance(kind, int):
-                types.append((name, int(facts.client_type) if kind == facts.type else kind))
-            if str(index) in value["measurements"]:
-                aliases.append((name, value["measurements"][str(index)]))
-        return SetSchema(tuple(types), tuple(aliases))
-
-    numbers: Memo[SetSchema, int] = Memo(lambda _: len(numbers))
-    indexes = [[numbers[schema_of(measurements)] for _ in devices] for measurements, devices in entry]
-    return SetLookup(int(value["epoch"]), list(numbers), indexes)

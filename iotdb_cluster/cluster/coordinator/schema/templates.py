@@ -80,8 +80,8 @@ class Templates:
         except CallerError as error:
             text = f"create template error -{error.message}"
             raise CallerError(error.code, text, detailed_code=_ILLEGAL) from None
-        await self._node.meta.propose_at(
-            2, lambda request: commands.create_template(request, name, aligned, columns), deadline
+        await self._node.meta.propose(
+            lambda request: commands.create_template(request, name, aligned, columns), deadline
         )
 
     async def _extend(self, statement: ExtendTemplate, deadline: Deadline) -> None:
@@ -92,14 +92,14 @@ class Templates:
         if taken is not None:
             text = f"Measurement [{taken}] already exist in schemaengine template {statement.name}"
             raise CallerError(Status.METADATA_ERROR, text, detailed_code=_TAKEN)
-        await self._node.meta.propose_at(
-            2, lambda request: commands.extend_template(request, statement.name, columns), deadline
+        await self._node.meta.propose(
+            lambda request: commands.extend_template(request, statement.name, columns), deadline
         )
         await self._node.meta.settle(deadline)
         await propagate_template(self._node, self._changes, statement.name, deadline)
 
     async def _drop(self, statement: DropTemplate, deadline: Deadline) -> None:
-        await self._node.meta.propose_at(2, lambda request: commands.drop_template(request, statement.name), deadline)
+        await self._node.meta.propose(lambda request: commands.drop_template(request, statement.name), deadline)
 
     async def _set(self, statement: SetTemplate, deadline: Deadline) -> None:
         name, path = statement.name, statement.path
@@ -114,9 +114,7 @@ class Templates:
         if self._node.meta.state.storage_group_of(path) is None and not any(below):
             text = f"Storage group is not set for current seriesPath: [{path}]"
             raise CallerError(Status.METADATA_ERROR, text, detailed_code=_NO_DATABASE)
-        await self._node.meta.propose_at(
-            2, lambda request: commands.place_template(request, name, path, True), deadline
-        )
+        await self._node.meta.propose(lambda request: commands.place_template(request, name, path, True), deadline)
         await self._node.meta.settle(deadline)
 
     async def _unset(self, statement: UnsetTemplate, deadline: Deadline) -> None:
@@ -128,9 +126,7 @@ class Templates:
         using = [*await self._using(name, path, deadline), *await self._using(name, f"{path}.**", deadline)]
         if using:
             raise CallerError(Status.TEMPLATE_IN_USE, f"Template is in use on {using[0]}")
-        await self._node.meta.propose_at(
-            2, lambda request: commands.place_template(request, name, path, False), deadline
-        )
+        await self._node.meta.propose(lambda request: commands.place_template(request, name, path, False), deadline)
         await self._node.meta.settle(deadline)
 
     # --- devices ------------------------------------------------------------------------------------------------------

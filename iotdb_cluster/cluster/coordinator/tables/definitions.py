@@ -8,7 +8,7 @@ from iotdb_cluster.auth.table_privileges import Scope, TablePrivilege
 from iotdb_cluster.cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.meta import FLEET_LEVEL, commands
+from iotdb_cluster.meta import commands
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.errors import TableStatus, table_error
@@ -16,7 +16,7 @@ from iotdb_cluster.tables.errors import TableStatus, table_error
 
 async def change_catalog(node: NodeContext, change: changes.AnyChange, deadline: Deadline) -> None:
     """Apply a change whose privileges have been checked. Raises CallerError."""
-    value = await node.meta.propose_at(FLEET_LEVEL, partial(commands.change_tables, change=change), deadline)
+    value = await node.meta.propose(partial(commands.change_tables, change=change), deadline)
     if "refused" in value:
         code, message = value["refused"]
         raise table_error(TableStatus(code), message)

@@ -17,7 +17,6 @@ from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, CreationDenied
 from iotdb_cluster.common.outcomes import outcome_of
 from iotdb_cluster.common.precision import PER_MS
-from iotdb_cluster.meta import LIFECYCLE_LEVEL
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import DEFAULT_POLICY, INFORMATION_SCHEMA, Database, DefaultPolicy
@@ -93,7 +92,7 @@ class InfluxStatements:
         """Create a database. Collectors do so at every start, so any privilege on an existing one is enough."""
         check_lengths(spelling, policy)
         state, name, ttl_ms = self._node.meta.state, spelling.lower(), duration_ms or None
-        access, has_policies = TableAccess(self._node, session), state.level >= LIFECYCLE_LEVEL
+        access, has_policies = TableAccess(self._node, session), state.features.line_sources
         if state.tables.database(name) is not None:
             database = access.database(name)
             if duration_ms is not None and ttl_ms != database.ttl_ms:

@@ -14,7 +14,6 @@ from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, CreationDenied
 from iotdb_cluster.common.limits import TABLE_NAME_CHARS_MAX
 from iotdb_cluster.common.outcomes import limit_exceeded
-from iotdb_cluster.meta import LIFECYCLE_LEVEL
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import Database, LineSource, Table, TableColumn
@@ -42,7 +41,7 @@ class LineCatalog:
         check_lengths(source.database, source.policy, source.measurement)
         node, state = self._node, self._node.meta.state
         database = state.tables.database(database_name) or Database(database_name)
-        table_named, stores_apart = partial(state.tables.get, database_name), state.level >= LIFECYCLE_LEVEL
+        table_named, stores_apart = partial(state.tables.get, database_name), state.features.line_sources
         allows_legacy, measurement = node.settings.influx_legacy_backslashes, source.measurement
         if allows_legacy:
             measurement = measurement_in(measurement, table_named) if stores_apart else legacy_name(measurement)

@@ -17,7 +17,6 @@ from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
 from iotdb_cluster.common.limits import ENTRY_BYTES_MAX, KIB, MIB, STATEMENT_LEASE_MS
 from iotdb_cluster.data.entries import AbortStatement, BeginStatement, DeleteIntent, SetAttributes, StageSteps
 from iotdb_cluster.data.statement_steps import Step, decode_step, encode_step
-from iotdb_cluster.meta import LIFECYCLE_LEVEL
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.errors import semantic_error
 
@@ -71,7 +70,7 @@ class StatementQueue:
         except TimeoutError:
             raise _not_executed("an earlier statement is still changing the table") from None
         try:
-            if self._node.meta.state.level < LIFECYCLE_LEVEL:
+            if not self._node.meta.state.features.cleanup:
                 await self._run_unqueued(group, await self._planned(plan))
             else:
                 await self._run_queued(group, plan, deadline)

@@ -34,7 +34,7 @@ from iotdb_cluster.common.columns import Tablet, only_device
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import FETCH_ROWS_DEFAULT
 from iotdb_cluster.common.outcomes import most_severe
-from iotdb_cluster.meta import FLEET_LEVEL, commands
+from iotdb_cluster.meta import commands
 from iotdb_cluster.rpc.handler import Done, ResultSet, Session, StatementKind
 from iotdb_cluster.rpc.replies import EXECUTED
 from iotdb_cluster.rpc.zones import zone_info
@@ -238,7 +238,7 @@ class TableStatements:
         if grant.privileges:
             fields = grant.name, grant.is_role, grant.grant, grant.privileges, grant.scope, grant.option
             try:
-                await meta.propose_at(FLEET_LEVEL, lambda id_: commands.change_table_privileges(id_, *fields), deadline)
+                await meta.propose(lambda id_: commands.change_table_privileges(id_, *fields), deadline)
             except CallerError as error:
                 error.detailed_code = error.detailed_code or detailed_code(error.message)
                 raise

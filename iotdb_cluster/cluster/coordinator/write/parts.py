@@ -22,11 +22,9 @@ from iotdb_cluster.common.outcomes import limit_exceeded
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.data.blocks import encoded_bytes
 from iotdb_cluster.data.cutting import (
-    Piece,
     RowsOf,
     cut,
     oversized_rows,
-    split_by_device,
     split_by_partition,
     take_rows,
 )
@@ -102,18 +100,14 @@ class Members:
         self.epochs.append(epoch)
         self.low, self.high = min(self.low, span[0]), max(self.high, span[1])
 
-    def cut(self, interval: int, per_device: bool, failures: list[Failure]) -> list[Part]:
-        """Return the parts, each small enough for an entry, and add larger rows to `failures`. May run on a worker.
-
-        `per_device`: some node may not know blocks of several devices yet.
-        """
-        members = self._split_by_device() if per_device else self
-        blocks, partition = members.batch.blocks, self.low // interval
+    def cut(self, interval: int, failures: list[Failure]) -> list[Part]:
+        """Return the parts, each small enough for an entry, and add larger rows to `failures`. May run on a worker."""
+        blocks, partition = self.batch.blocks, self.low // interval
         if self.high // interval == partition and len(blocks) <= ENTRY_BLOCKS_MAX:
             size = sum(map(encoded_bytes, blocks))
             if size <= ENTRY_POINTS_BYTES_MAX:
-                return [Part(self.group, partition, min(self.epochs), members.batch, size)]
-        return members._without_oversized_rows(failures)._cut_finely(interval)
+                return [Part(self.group, partition, min(self.epochs), self.batch, size)]
+        return self._without_oversized_rows(failures)._cut_finely(interval)
 
     def _without_oversized_rows(self, failures: list[Failure]) -> Members:
         members, batch, span = Members(self.group), self.batch, (self.low, self.high)
@@ -132,13 +126,6 @@ class Members:
                 failures.append(Failure(origin, failed, error))
             if len(kept := np.delete(np.arange(len(block)), [row for row, _ in oversized])):
                 members.add(origin, take_rows(block, kept), within(rows, kept), epoch, span)
-        return members
-
-    def _split_by_device(self) -> Members:
-        members, batch = Members(self.group), self.batch
-        for origin, block, rows, epoch in zip(batch.origins, batch.blocks, batch.rows, self.epochs, strict=True):
-            for piece in split_by_device(Piece(block, origin, rows)):
-                members.add(origin, piece.block, piece.rows, epoch, (self.low, self.high))
         return members
 
     def _cut_finely(self, interval: int) -> list[Part]:

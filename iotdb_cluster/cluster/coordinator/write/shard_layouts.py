@@ -15,7 +15,6 @@ from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.shard_keys import BUCKETS_MAX, ROSTER_DEVICES_MAX, key_bucket, key_partition, shard_key
 from iotdb_cluster.data.blocks import encoded_bytes
 from iotdb_cluster.data.cutting import take_rows
-from iotdb_cluster.meta import FLEET_LEVEL, LIFECYCLE_LEVEL
 from iotdb_cluster.partition.buckets import UNDIVIDED, Layout, Roster, bucket_slot, device_hashes, members_by_bucket
 
 RECENT_PARTITIONS, UPCOMING_PARTITIONS = 1_000, 100  # around the current one; the limit on partitions spares them
@@ -71,7 +70,7 @@ class ShardLayouts:
     def proposed_layout(self, group: StorageGroupRef) -> Layout:
         """Return the layout for a partition that is listed now."""
         state, settings = self._node.meta.state, self._node.settings
-        if state.level < FLEET_LEVEL or not state.bootstrapped or state.slot_map.is_pinned(group.path):
+        if not state.bootstrapped or state.slot_map.is_pinned(group.path):
             return UNDIVIDED
         buckets = settings.partition_shards
         if not buckets:
@@ -89,7 +88,7 @@ class ShardLayouts:
     def is_exempt(self, partition: int) -> bool:
         """Return whether a partition is listed even in a full database: it is current, or part of a backup."""
         node = self._node
-        if node.meta.state.level < LIFECYCLE_LEVEL:
+        if not node.meta.state.features.exempt_partitions:
             return False
         current = self.current_partition()
         return -RECENT_PARTITIONS <= partition - current <= UPCOMING_PARTITIONS or bool(node.meta.state.restoring)

@@ -22,9 +22,7 @@ from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.data.cutting import joined_rows
 from iotdb_cluster.data.entries import UNIT_BYTES, Header, encode_insert, encode_units
 from iotdb_cluster.data.state import retired_shard
-from iotdb_cluster.meta import FLEET_LEVEL
 
-SEVERAL_UNITS_LEVEL = 3  # the cluster level from which on an entry may have points of several units
 WAITING_BYTES_MAX = 512 * KIB  # of points that share an entry; a call with more gains nothing by it, and goes at once
 SINGLE_NODE_BYTES_MAX = 64 * KIB  # the same for a call on a single node, where an entry costs no messages
 WAITING_BLOCKS_MAX = 1_000  # the same: they are applied in one piece
@@ -66,8 +64,7 @@ class SharedEntries:
 
     async def _write(self, owner: int, placed: Placed, deadline: Deadline) -> Written:
         """As few entries as possible; where one is refused for the sake of one part, each gets its own."""
-        several = len(placed) > 1 and self._node.meta.state.level >= SEVERAL_UNITS_LEVEL
-        shares = _shares(placed) if several else [[one] for one in placed]
+        shares = _shares(placed) if len(placed) > 1 else [placed]
         written: Written = []
         apart: list[tuple[Part, Place]] = []
         for share, error in await self._propose(owner, shares, deadline):
@@ -99,8 +96,7 @@ class SharedEntries:
             epochs, blocks = units.setdefault(key, ([], []))
             epochs.append(part.epoch)
             blocks += part.batch.blocks
-        joins = self._node.meta.state.level >= FLEET_LEVEL
-        by_unit = [joined_rows(blocks) if joins and len(blocks) > 1 else blocks for _, blocks in units.values()]
+        by_unit = [joined_rows(blocks) if len(blocks) > 1 else blocks for _, blocks in units.values()]
 
         def payload(request: RequestId) -> bytes:
             headers = [

@@ -27,7 +27,6 @@ from iotdb_cluster.common.errors import CallerError, Moved, StaleSchema
 from iotdb_cluster.common.histogram import Durations
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.data.cutting import RowsOf, concat_rows, nulls_in, span_of, take_rows, times_of
-from iotdb_cluster.meta import FLEET_LEVEL
 from iotdb_cluster.runtime.world import Pool
 
 CUT_INLINE_ROWS, CUT_INLINE_BLOCKS = 50_000, 5_000  # calls with more are split into entries on a worker thread
@@ -196,14 +195,12 @@ class Writer:
                 failures += [Failure(origin, within(rows, failed), error) for failed, error in result.errors()]
             if len(block):
                 failures += self._collect(by_group, origin, rows, routes, span_of(block), now_ms)
-        interval, per_device = self._node.partition_interval, self._node.meta.state.level < FLEET_LEVEL
-        if total > CUT_INLINE_ROWS or (total if per_device else len(batch.blocks)) > CUT_INLINE_BLOCKS:
+        interval = self._node.partition_interval
+        if total > CUT_INLINE_ROWS or len(batch.blocks) > CUT_INLINE_BLOCKS:
             run = self._node.world.workers.run
-            cut = [
-                await run(members.cut, interval, per_device, failures, pool=Pool.SHORT) for members in by_group.values()
-            ]
+            cut = [await run(members.cut, interval, failures, pool=Pool.SHORT) for members in by_group.values()]
             return [part for parts in cut for part in parts], failures
-        return [part for members in by_group.values() for part in members.cut(interval, per_device, failures)], failures
+        return [part for members in by_group.values() for part in members.cut(interval, failures)], failures
 
     def _collect(
         self,

@@ -23,7 +23,7 @@ from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.data.cutting import cut
 from iotdb_cluster.data.entries import INSERTS, decode_header, decode_points, units_of
 from iotdb_cluster.dialects import V1_0
-from iotdb_cluster.meta import FLEET_LEVEL
+from iotdb_cluster.meta import LEVEL
 from iotdb_cluster.rpc.checker import decode, encode
 from iotdb_cluster.rpc.idl import client
 from iotdb_cluster.rpc.inserts import InsertDecoder
@@ -193,9 +193,9 @@ class TwoDatabases(FakeCatalog):
 class Log(FakeProposals):
     """Applies the entries of a call in random order, and refuses some so that they are planned again."""
 
-    def __init__(self, rng: random.Random, level: int, refusals: float) -> None:
+    def __init__(self, rng: random.Random, refusals: float) -> None:
         super().__init__(lambda *_: None)
-        self.rng, self.level, self.refusals = rng, level, refusals
+        self.rng, self.refusals = rng, refusals
         self.points: Points = {}
         self.blocks = 0
 
@@ -216,9 +216,6 @@ class Log(FakeProposals):
             units_of(kind, header, payload), decode_points(kind, payload, strict=True), strict=True
         ):
             for block in blocks:
-                if self.level < FLEET_LEVEL:
-                    assert isinstance(block.device, str)
-                    assert not (isinstance(block, Rows) and (block.nullable or block.shape.has_text))
                 self.blocks += 1
                 tablet = block.to_tablet() if isinstance(block, Rows) else block
                 names, numbers = device_numbers(tablet)
@@ -234,15 +231,15 @@ class Log(FakeProposals):
 class Pipeline:
     """The decoder and the coordinator, between a schema and a log in memory."""
 
-    def __init__(self, rng: random.Random, level: int = FLEET_LEVEL, refusals: float = 0) -> None:
+    def __init__(self, rng: random.Random, refusals: float = 0) -> None:
         self.world, self.schema, self.log, self.decoder = (
             world_of(1),
             Schema(),
-            Log(rng, level, refusals),
+            Log(rng, refusals),
             InsertDecoder(),
         )
         self.node = context_of(self.world, proposals=self.log, settings=SETTINGS, tasks=Tasks(pytest.fail))
-        self.node.meta.state.cluster.level = level
+        self.node.meta.state.cluster.level = LEVEL
         self.writer = Writer(self.node, TwoDatabases(), self.schema)
 
     async def insert(self, wire: Wire, items: Sequence[Item], tablets: bool = False) -> tuple[Insert, dict[int, str]]:
@@ -285,7 +282,7 @@ def test_calls_store_and_fail_like_their_rows_one_by_one(first_seed: int, monkey
             "iotdb_cluster.cluster.coordinator.write.parts.cut", lambda pieces: cut(pieces, entry_bytes)
         )
         monkeypatch.setattr("iotdb_cluster.rpc.batches.BATCH_ITEMS_MAX", rng.choice([50, 16_384]))
-        pipeline = Pipeline(rng, rng.choice([FLEET_LEVEL] * 3 + [FLEET_LEVEL - 1]), rng.choice([0, 0.3]))
+        pipeline = Pipeline(rng, rng.choice([0, 0.3]))
         schema, points, models = Schema(), {}, random_models(rng)
         for model in models:  # the model does not decide between a name and its alias for a new series
             for number in range(60) if "alias" in model else ():
@@ -377,8 +374,7 @@ def test_path_ttls_expire_exactly_their_devices() -> None:
 
 
 @pytest.mark.parametrize("refusals", [0, 0.3])
-@pytest.mark.parametrize("level", [FLEET_LEVEL - 1, FLEET_LEVEL])
-def test_concurrent_calls_share_blocks_and_each_gets_its_own_errors(level: int, refusals: float) -> None:
+def test_concurrent_calls_share_blocks_and_each_gets_its_own_errors(refusals: float) -> None:
     def call(first_time: int, names: list[str]) -> list[Item]:
         devices = [f"root.{'ab'[number % 2]}.d{number}" for number in range(6)]
         codes = [INT32] * len(names)
@@ -389,13 +385,13 @@ def test_concurrent_calls_share_blocks_and_each_gets_its_own_errors(level: int, 
         ]
 
     async def run() -> None:
-        pipeline = Pipeline(random.Random(1), level, refusals)
+        pipeline = Pipeline(random.Random(1), refusals)
         calls = [call(50, ["s"]), *(call(time, ["s"]) for time in (1, 2, 3, 9, 30)), *[call(40, ["s", "t"])] * 3]
         pipeline.schema.types["root.a.d2", "t"] = DOUBLE
         results = [await pipeline.insert(BINARY, calls[0])]
         pipeline.log.blocks = 0
         results += await asyncio.gather(*(pipeline.insert(BINARY, items) for items in calls[1:6]))
-        if level == FLEET_LEVEL and not refusals:
+        if not refusals:
             assert pipeline.log.blocks == 3  # the first call, whose rows for root.b have expired, and all others
         results += await asyncio.gather(*(pipeline.insert(BINARY, items) for items in calls[6:]))
         schema, points = Schema({("root.a.d2", "t"): DOUBLE}), {}

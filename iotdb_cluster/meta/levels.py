@@ -1,0 +1,39 @@
+"""Cluster levels, and the features that they enable.
+
+Every release supports a level. The level of a cluster is the highest one that all of its members support.
+
+2. TTLs of paths, templates, grouped privileges and continuous queries.
+3. Chunk files and log entries that several shards share.
+4. Restore commands, and log entries that expire the points of some paths.
+5. Tables, failure domains, and blocks, entries, files and requests that span many devices.
+6. Everything in `Features`.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+LEVEL = 6  # of this release
+PREVIOUS_LEVEL = 5  # of the oldest release that can run beside this one
+
+
+class Features(NamedTuple):
+    """What the previous release lacks. A feature may be used only if every node that it affects supports it."""
+
+    account_ids: bool  # password changes and continuous queries are bound to an account, not to its name
+    cleanup: bool  # removal of empty shards, devices without points and dropped columns
+    exempt_partitions: bool  # a full database still accepts current and restored partitions
+    line_sources: bool  # the catalog records retention policies and the exact names of line protocol
+    paged_listings: bool  # the schema of a database is listed in pages
+    page_statistics: bool  # chunk files with bounds per page and totals per device
+    unified_reads: bool  # the scan, aggregate and latest requests
+    table_fragments: bool  # data groups execute parts of table queries
+    typed_schema_reads: bool  # schema requests are structs, not names with arguments
+
+
+ALL_FEATURES = Features(*[True] * len(Features._fields))
+_NO_FEATURES = Features(*[False] * len(Features._fields))
+
+
+def features_at(level: int) -> Features:
+    return ALL_FEATURES if level > PREVIOUS_LEVEL else _NO_FEATURES
