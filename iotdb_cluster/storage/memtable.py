@@ -17,7 +17,7 @@ import numpy as np
 
 from iotdb_cluster.common.columns import Block, Column, Devices, Int64Array, Rows, Shape
 from iotdb_cluster.common.errors import check
-from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, SHARED_MEMTABLE_BYTES
 from iotdb_cluster.runtime.cancellation import OrderlyLock, interruption_point
 from iotdb_cluster.storage.buffers import Buffer
 from iotdb_cluster.storage.chunk.grouping import SeriesKey
@@ -48,6 +48,7 @@ class Memtable:
         self.low: Position | None = None
         self.high: Position = (0, 0)
         self.bytes = 0
+        self.time_floor = INT64_MAX  # no row is older; only tracked while the memtable could share a file
         self.pins = 0  # readers; Store alone changes it
         self.tombstones: list[Tombstone] = []
         self.names = GrowingNames()
@@ -140,6 +141,7 @@ class Memtable:
             for column in block.columns:
                 self.bytes += column.values.nbytes + (0 if column.valid is None else count)
         buffer.unsorted += count
+        self.time_floor = min(self.time_floor, _first_time(block)) if self.bytes <= SHARED_MEMTABLE_BYTES else INT64_MIN
 
     def _numbers(self, device: str | Devices, count: int) -> int | Int64Array:
         if isinstance(device, str):
@@ -290,6 +292,11 @@ class Memtable:
                 for column, (name, _) in zip(columns, wanted, strict=True)
             ]
         return Table(times, columns) if distinct else collapse(times, columns)
+
+
+def _first_time(block: Block) -> int:
+    times = np.frombuffer(block.packed, block.shape.row_dtype)["time"] if isinstance(block, Rows) else block.times
+    return int(times[times.argmin()])
 
 
 def _latest_row(run: Run, rows: slice, key: SeriesKey, after: int, limit: int) -> int:

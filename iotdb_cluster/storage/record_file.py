@@ -21,8 +21,8 @@ from crc32c import crc32c
 
 from iotdb_cluster.common.errors import CorruptData, SystemFault
 from iotdb_cluster.common.limits import MIB
-from iotdb_cluster.runtime.world import File, FileSystem, disk_is_full
-from iotdb_cluster.storage.durable import append_and_sync, disk_faults, replace_atomically
+from iotdb_cluster.runtime.world import FileSystem, disk_is_full
+from iotdb_cluster.storage.durable import append_and_sync, open_file, replace_atomically
 
 RECORD = struct.Struct("<III")
 MARK = 0x5AC3_96E1
@@ -88,44 +88,35 @@ def replay(path: str, header: bytes, data: bytes, apply: Callable[[dict[str, Any
 
 
 class RecordFile:
-    """The file `path`, which begins with `header`. One thread at a time uses it: the caller sees to that."""
+    """The record file at `path`, which begins with `header`. The caller serializes its use.
+
+    The file is only open during a call, because a node can have more shards than file descriptors.
+    """
 
     def __init__(self, files: FileSystem, path: str, header: bytes) -> None:
         self.path = path
         self._files = files
         self._header = header
-        self._file: File | None = None
+        self._appendable = False
         self._size = 0
         self._checkpoint_bytes = 0
 
     def load(self, apply: Callable[[dict[str, Any]], None]) -> None:
-        """Apply the records of an existing file, and cut a torn tail. CorruptData where it is damaged."""
-        with disk_faults(self.path):
-            self._file = self._files.open(self.path)
-        try:
-            self._take_over(self._file, apply)
-        except BaseException:
-            self.close()
-            raise
-
-    def _take_over(self, file: File, apply: Callable[[dict[str, Any]], None]) -> None:
-        with disk_faults(self.path):
-            data = file.read(0, file.size())
-        self._size, self._checkpoint_bytes = replay(self.path, self._header, data, apply)
-        # also where nothing was torn: what stood in the page cache only becomes durable now
-        with disk_faults(self.path):
+        """Apply the records of an existing file, and truncate a torn tail. Raises CorruptData."""
+        with open_file(self._files, self.path) as file:
+            self._size, self._checkpoint_bytes = replay(self.path, self._header, file.read(0, file.size()), apply)
+            # Sync even an intact file: its last records may only be in the page cache.
             file.truncate(self._size)
-        try:
-            append_and_sync(file, self.path, self._size, _CLOSE)
-        except SystemFault as error:
-            if not disk_is_full(error):
-                raise
-            with disk_faults(self.path):  # the next change makes it anew
+            try:
+                append_and_sync(file, self.path, self._size, _CLOSE)
+            except SystemFault as error:
+                if not disk_is_full(error):
+                    raise
                 file.truncate(self._size)
                 file.sync()
-            self.close()
-            return
+                return  # the next change rewrites the file
         self._size += len(_CLOSE)
+        self._appendable = True
 
     @property
     def is_long(self) -> bool:
@@ -133,35 +124,28 @@ class RecordFile:
 
     @property
     def is_due(self) -> bool:
-        """Whether the next change is to be a `rewrite`: there is no sound file, or it is long for what it says."""
-        return self._file is None or (self.is_long and self._size > REWRITE_FACTOR * self._checkpoint_bytes)
+        """Whether the next change must be a `rewrite`, because the file is unusable or mostly obsolete records."""
+        return not self._appendable or (self.is_long and self._size > REWRITE_FACTOR * self._checkpoint_bytes)
 
     def append(self, record: bytes) -> None:
-        """Durable on return; not where it `is_due`."""
-        file = self._file
-        if file is None:
+        """Append a record durably. The caller checks `is_due` first."""
+        if not self._appendable:
             raise SystemFault(f"{self.path}: is not open")
-        frame = _frame(record)
-        try:
-            append_and_sync(file, self.path, self._size, frame)
-            self._size += len(frame)
-            append_and_sync(file, self.path, self._size, _CLOSE)
-        except SystemFault:
-            # after a failed sync nothing is known of the file: the next change makes it anew
-            self.close()
-            raise
-        self._size += len(_CLOSE)
+        self._appendable = False  # after a failed sync the content is unknown, so the next change rewrites it
+        with open_file(self._files, self.path) as file:
+            for frame in (_frame(record), _CLOSE):
+                append_and_sync(file, self.path, self._size, frame)
+                self._size += len(frame)
+        self._appendable = True
 
     def rewrite(self, checkpoint: bytes) -> None:
-        """Make the file anew, or for the first time, in an existing directory; durable on return."""
+        """Create or replace the file durably. Its directory must exist."""
         data = whole_file(self._header, checkpoint)
-        self.close()
+        self._appendable = False
         replace_atomically(self._files, self.path, f"{self.path}.new", data)
-        with disk_faults(self.path):
-            self._file = self._files.open(self.path)
         self._size = self._checkpoint_bytes = len(data)
+        self._appendable = True
 
     def close(self) -> None:
-        if self._file is not None:
-            self._file.close()
-            self._file = None
+        """Reject appends until the next `rewrite`."""
+        self._appendable = False

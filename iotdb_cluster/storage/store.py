@@ -92,9 +92,9 @@ class Store(UnitTable):
         """Hide all points with time < before that were written before."""
         found = self._unit(unit)
         hides = unit in self.corrupt or any(file.info.first_time < before for file in found.files)
-        if hides or any(not memtable.is_empty for memtable in found.memtables()):
+        if hides or any(memtable.time_floor < before for memtable in found.memtables()):
             self._add_tombstone(unit, epoch, index, None, INT64_MIN, before - 1)
-        else:  # nothing to hide: a unit that is in files entirely needs no flush for it
+        else:  # a needless tombstone would cost a flush, and keep the shard's rows out of shared files
             self._accept(unit, epoch, index)
 
     def _add_tombstone(self, unit: UnitId, epoch: int, index: int, pattern: str | None, low: int, high: int) -> None:

@@ -1,0 +1,48 @@
+"""The resources that a store with many nearly empty shards uses, as a device with a wrong clock creates them."""
+
+from __future__ import annotations
+
+import numpy as np
+
+from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
+from iotdb_cluster.simulation.disk import SimulatedDisk
+from iotdb_cluster.storage import Store, StoreOptions, UnitId
+
+SHARDS = [UnitId(1, partition) for partition in range(20)]
+
+
+def filled_store(disk: SimulatedDisk, shared_units_min: int) -> Store:
+    """Return a store in which shard n has unflushed rows at the times 100n + 7 and 100n + 5."""
+    store, shape = Store.open(disk, "/store", StoreOptions()), shape_of(("v",), (DataType.INT64,))
+    store.shared_units_min = shared_units_min
+    for shard in SHARDS:
+        times = np.array([7, 5]) + 100 * shard.partition
+        store.open_unit(shard, (1, 1))
+        store.write(shard, 1, 2, [Tablet("root.db.d", shape, times, [Column(DataType.INT64, times)])])
+    return store
+
+
+def flush(store: Store) -> None:
+    for job in store.seal():
+        job.run()
+        job.finish()
+
+
+def test_flushed_shards_hold_no_file_descriptors():
+    disk = SimulatedDisk()
+    store = filled_store(disk, 0)
+    flush(store)
+    assert disk.open_files == 0
+    store.close()
+    assert Store.open(disk, "/store", StoreOptions()).units() == SHARDS
+    assert disk.open_files == 0
+
+
+def test_expiry_does_not_keep_newer_shards_out_of_shared_files():
+    store = filled_store(SimulatedDisk(), 2)
+    for shard in SHARDS:
+        store.expire(shard, 1, 3, 106)
+    assert [shard for shard in SHARDS if store.tombstones_of(shard)] == SHARDS[:2]
+    flush(store)
+    assert [shard for shard in SHARDS if store.shares(shard)] == SHARDS[2:]
+    assert [file.first_time for shard in SHARDS[:3] for file in store.files_of(shard)] == [107, 205]
