@@ -52,7 +52,7 @@ SESSIONS_PER_CONNECTION_MAX = 100  # stock clients open one
 PIPELINED_CALLS_MAX = 64  # whole frames of one client that wait for the one before them
 TLS_HANDSHAKE_MS_MAX = 10_000  # from the connection to the end of the handshake; then it is ended
 TLS_HANDSHAKES_MAX = 1_000  # connections of one port that have not come so far; beyond it the oldest is ended
-VERIFIED_PASSWORDS_MAX = 10_000  # whose next login costs microseconds
+VERIFIED_PASSWORDS_MAX = 50_000  # whose next login costs microseconds
 LOGINS_CHECKED_AT_ONCE = 4  # of one user from one address; each that failed counts until it is answered
 FAILED_LOGINS_FREE = 3  # ... are answered at once: everybody mistypes
 LOGIN_PAUSE_MS_FIRST = 250  # so long the next one is held back, twice as long each further one
@@ -75,7 +75,7 @@ CHECKUP_SYNCS_MAX = 50  # blocks that a checkup writes and syncs, one after anot
 CHECKUP_SYNC_MS_MAX = 1_000  # ... and no longer than this
 
 # --- web port ---------------------------------------------------------------------------------------------------------
-WEB_CONNECTIONS_MAX = 1_000  # default of web_max_connections
+WEB_CONNECTIONS_MAX = 10_000  # default of web_max_connections
 WEB_IDLE_MS_MAX = 30_000  # a connection on which no whole request arrives for so long is ended
 WEB_FIGURES_MS_MAX = 5_000  # a node that does not tell its figures within is not up
 WEB_CALLS_MAX = 32  # default of web_max_requests
@@ -90,7 +90,7 @@ WEB_ANSWER_MS_MAX = 300_000  # a client that has not taken its answer by then is
 WEB_ROWS_DEFAULT = 10_000  # the original's rest_query_default_row_size_limit; a call may name another number
 
 # --- MQTT port --------------------------------------------------------------------------------------------------------
-MQTT_CONNECTIONS_MAX = 1_000  # default of mqtt_max_connections
+MQTT_CONNECTIONS_MAX = 10_000  # default of mqtt_max_connections
 MQTT_CONNECT_MS_MAX = 10_000  # from the connection to the end of its first packet
 MQTT_MESSAGES_OPEN_MAX = 100  # of one connection that are not stored yet; then no more are read from it
 MQTT_ROWS_TOGETHER = 200  # of one call: the node's loop is held no longer

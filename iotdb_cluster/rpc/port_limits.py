@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections import OrderedDict
 from collections.abc import Hashable
+from itertools import islice
 from typing import Protocol
 
 from iotdb_cluster.common.limits import KIB
@@ -13,9 +14,12 @@ from iotdb_cluster.common.limits import KIB
 logger = logging.getLogger(__name__)
 
 LOG_INTERVAL_S = 60
+FILE_LIMIT = "its share of the open file limit (ulimit -n)"  # logged instead of a key if this limit is lower
 RESERVED_CONNECTIONS = 64  # beyond the limit of a port
 PROGRESS_BYTES = 64 * KIB  # a transfer must advance by this much to count as moving; smaller buffers are not tracked
 STALL_S = 5
+SMALL_REQUEST_BYTES = 16 * KIB  # every connection of a port may hold this much at the same time
+EVICTION_CANDIDATES = 8  # among the clients with the same number of connections
 
 
 def _now_s() -> float:
@@ -48,6 +52,7 @@ class ConnectionsByClient:
     def __init__(self) -> None:
         self._clients: dict[Evictable, Hashable] = {}
         self._groups: dict[Hashable, OrderedDict[Evictable, float]] = {}
+        self._by_count: dict[int, OrderedDict[Hashable, None]] = {}  # clients, the least recently active first
 
     def __len__(self) -> int:
         return len(self._clients)
@@ -60,18 +65,31 @@ class ConnectionsByClient:
 
     def add(self, connection: Evictable, client: Hashable) -> None:
         self._clients[connection] = client
-        self._groups.setdefault(client, OrderedDict())[connection] = _now_s()
+        group = self._groups.setdefault(client, OrderedDict())
+        group[connection] = _now_s()
+        self._recount(client, len(group) - 1, len(group))
+
+    def _recount(self, client: Hashable, before: int, after: int) -> None:
+        if before:
+            del self._by_count[before][client]
+            if not self._by_count[before]:
+                del self._by_count[before]
+        if after:
+            self._by_count.setdefault(after, OrderedDict())[client] = None
 
     def touch(self, connection: Evictable) -> None:
         if (client := self._clients.get(connection)) is not None:
             group = self._groups[client]
             group[connection] = _now_s()
             group.move_to_end(connection)
+            self._by_count[len(group)].move_to_end(client)
 
     def discard(self, connection: Evictable) -> None:
         if (client := self._clients.pop(connection, None)) is not None:
-            del self._groups[client][connection]
-            if not self._groups[client]:
+            group = self._groups[client]
+            del group[connection]
+            self._recount(client, len(group) + 1, len(group))
+            if not group:
                 del self._groups[client]
 
     def idle_s(self, client: Hashable) -> float:
@@ -79,12 +97,12 @@ class ConnectionsByClient:
         return _now_s() - next(iter(self._groups[client].values()))
 
     def largest_client(self) -> Hashable:
-        return max(self._groups, key=self.count)
+        return next(iter(self._by_count[max(self._by_count)]))
 
     def most_wasteful_client(self) -> Hashable:
-        """Return the client with the greatest product of connections and idle time."""
-        now_s = _now_s()
-        return max(self._groups.items(), key=lambda item: len(item[1]) * (now_s - next(iter(item[1].values()))))[0]
+        """Return a client with a high product of connections and idle time, without examining every client."""
+        candidates = (client for clients in self._by_count.values() for client in islice(clients, EVICTION_CANDIDATES))
+        return max(candidates, key=lambda client: self.count(client) * self.idle_s(client))
 
     def evict(self, client: Hashable) -> None:
         """Close the client's least recently active connection."""
@@ -107,9 +125,12 @@ class SessionLimit:
         self._anonymous = ConnectionsByClient()
         self.logged_in = ConnectionsByClient()
 
+    def __len__(self) -> int:
+        return len(self._anonymous) + len(self.logged_in)
+
     def connect(self, connection: Evictable, host: str, capacity: int) -> bool:
         """Return whether a new connection may try to log in. `capacity` includes the reserve."""
-        if len(self._anonymous) + len(self.logged_in) >= capacity:
+        if len(self) >= capacity:
             if not self._anonymous:
                 self._log.reached(self._key, "refusing connections", host)
                 return False
@@ -151,7 +172,8 @@ class TransferBuffers:
     Above `soft_bytes`, stalled connections are closed. Above `hard_bytes`, so are those that advanced least recently.
     """
 
-    def __init__(self, log: LimitLog, soft_bytes: int, hard_bytes: int) -> None:
+    def __init__(self, log: LimitLog, soft_bytes: int, hard_bytes: int, step_bytes: int = PROGRESS_BYTES) -> None:
+        self._step_bytes = step_bytes
         self._log = log
         self.soft_bytes = soft_bytes
         self._hard_bytes = hard_bytes
@@ -160,7 +182,7 @@ class TransferBuffers:
 
     def update(self, connection: Evictable, size: int, address: str) -> None:
         """Record how many bytes a connection buffers now."""
-        size -= size % PROGRESS_BYTES
+        size -= size % self._step_bytes
         previous = self._transfers[connection][0] if connection in self._transfers else 0
         if size != previous:
             self.used_bytes += size - previous

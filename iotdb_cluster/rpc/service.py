@@ -355,7 +355,9 @@ class ClientService:
 
     async def counted(self, method: str, session: Session, work: Awaitable[T]) -> T:
         """The result of a call that came by another port, and counts as this method, whose name no client has made."""
-        clock, tally = self.world.clock, self.tallies.by_method.setdefault(method, Tally())
+        clock, tally = self.world.clock, self.tallies.by_method.get(method)
+        if tally is None:
+            tally = self.tallies.by_method[method] = Tally()
         began_ms = clock.monotonic_ms()
         try:
             return await work

@@ -46,7 +46,7 @@ from iotdb_cluster.runtime.threads import Threads
 from iotdb_cluster.runtime.tls import Tls, TlsServer
 
 T = TypeVar("T")
-BACKLOG = 1_024  # connections that wait to be accepted
+BACKLOG = 10_240  # connections that wait to be accepted; the kernel caps this at net.core.somaxconn
 _ELAPSED = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)  # beside Linux the latter does not stop in sleep
 _GET_FLAGS, _SET_FLAGS, _NO_COPY = 0x80086601, 0x40086602, 0x00800000  # linux/fs.h: FS_IOC_*FLAGS, FS_NOCOW_FL
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 import os
 import platform
-import resource
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -19,10 +18,10 @@ from iotdb_cluster.server.arguments import Arguments
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DATA_UNUSABLE, REFUSED
 from iotdb_cluster.server.homes import log_directory, pid_path, running_node, take_pid_file
 from iotdb_cluster.server.logs import start_logging
+from iotdb_cluster.server.open_files import raise_file_limit
 
 logger = logging.getLogger("iotdb_cluster.node")
 
-OPEN_FILES_WANTED = 65_535
 BACKLOG_WANTED = 1_024
 
 
@@ -57,7 +56,8 @@ def run_in_home(arguments: Arguments, loaded: Loaded, run: Callable[[], int], pr
             logger.warning(notice)
         if arguments.print_gc:
             logger.info("printgc has no effect: there is no JVM whose garbage collections could be logged")
-        _raise_limits()
+        raise_file_limit(loaded.settings)
+        _check_backlog()
     with pid_file:
         code = run()
         if code == REFUSED and arguments.idle_if_refused and not process:
@@ -67,13 +67,7 @@ def run_in_home(arguments: Arguments, loaded: Loaded, run: Callable[[], int], pr
     return code
 
 
-def _raise_limits() -> None:
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = min(OPEN_FILES_WANTED, hard) if hard != resource.RLIM_INFINITY else OPEN_FILES_WANTED
-    if soft != resource.RLIM_INFINITY and soft < wanted:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
-    if wanted < OPEN_FILES_WANTED:
-        logger.warning("the open file limit is %d; %d is recommended (ulimit -n)", wanted, OPEN_FILES_WANTED)
+def _check_backlog() -> None:
     backlog = Path("/proc/sys/net/core/somaxconn")
     if backlog.exists() and int(backlog.read_text()) < BACKLOG_WANTED:
         logger.warning("net.core.somaxconn is below %d: bursts of connections may be refused", BACKLOG_WANTED)

@@ -29,6 +29,7 @@ from iotdb_cluster.server.http.machine_metrics import MachineMetrics
 from iotdb_cluster.server.launch import run_in_home
 from iotdb_cluster.server.machine import machine_figures, process_usage
 from iotdb_cluster.server.memory import usable_bytes
+from iotdb_cluster.server.open_files import DescriptorBudget
 from iotdb_cluster.server.port_threads import PortThread
 from iotdb_cluster.server.ports import HeldPorts
 from iotdb_cluster.server.processes.inventory import Inventory, StrandedData
@@ -191,13 +192,15 @@ def _open_ports(
 ) -> Iterator[PortThread]:
     """Those without which a node can run."""
     tls = settings.credentials.client_tls
+    descriptors = DescriptorBudget()
+    descriptors.register(lambda: 0 if (clients := node.clients) is None else clients.connections)
     try:
-        yield start_web(network, (settings.web_listen_host, settings.web_port), node, tls, machine)
+        yield start_web(network, (settings.web_listen_host, settings.web_port), node, descriptors, tls, machine)
     except OSError as error:
         logger.warning("web port %d: %s; the node runs without it", settings.web_port, error)
     if settings.influx_enabled:
         try:
-            yield start_influx(network, (settings.influx_listen_host, settings.influx_port), node, tls)
+            yield start_influx(network, (settings.influx_listen_host, settings.influx_port), node, descriptors, tls)
         except OSError as error:
             logger.warning("Influx port %d: %s; the node runs without it", settings.influx_port, error)
     if not settings.mqtt_enabled:

@@ -10,37 +10,101 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from typing import Any, TypeVar
 
+import uvloop
+
 logger = logging.getLogger(__name__)
 T = TypeVar("T")
 
 STOP_S_MAX = 2  # answers under way have so long when the node stops
 
 
-async def uninterrupted(work: Coroutine[Any, Any, T]) -> T:
-    """Return the result of `work`. A cancellation takes effect only afterwards, so the caller keeps its permits."""
-    task = asyncio.create_task(work)
-    try:
-        await asyncio.wait([task])
-    except asyncio.CancelledError:
-        await asyncio.gather(task, return_exceptions=True)  # the client that would receive the outcome is gone
-        raise
-    return task.result()
+class _Job:
+    """A coroutine for the node's loop. `task` belongs to that loop, and `waiter` to the port's."""
+
+    __slots__ = ("is_done", "task", "waiter", "work")
+    task: asyncio.Task[Any]
+
+    def __init__(self, work: Coroutine[Any, Any, Any], waiter: asyncio.Future[None]) -> None:
+        self.work = work
+        self.waiter = waiter
+        self.is_done = False
 
 
 class NodeLoop:
-    """The event loop of the node, from another thread's."""
+    """Runs coroutines on the node's event loop for one port's loop.
+
+    Waking another thread costs more than a small write, so the jobs of one loop iteration cross together, and so do
+    their results.
+    """
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
+        self._submitted: list[_Job] = []  # used by the port's thread
+        self._running: dict[asyncio.Task[Any], _Job] = {}  # used by the node's thread, as is the next
+        self._finished: list[_Job] = []
 
-    async def run(self, work: Coroutine[Any, Any, T]) -> T:
-        """The result of `work`, which ends when this is cancelled. RuntimeError where the node has ended."""
+    async def run(self, work: Coroutine[Any, Any, T], *, interruptible: bool = True) -> T:
+        """Return the result of `work`. Raises RuntimeError if the node has stopped.
+
+        Cancelling the caller cancels interruptible work. Other work finishes first, so the caller keeps its permits.
+        """
+        port_loop = asyncio.get_running_loop()
+        job = _Job(work, port_loop.create_future())
+        if not self._submitted:
+            port_loop.call_soon(self._send_jobs)
+        self._submitted.append(job)
         try:
-            future = asyncio.run_coroutine_threadsafe(work, self._loop)
-        except RuntimeError:
-            work.close()
+            await job.waiter
+        except asyncio.CancelledError:
+            if interruptible:
+                self._send_jobs()  # the task must exist before it is cancelled
+                with contextlib.suppress(RuntimeError):  # the node has stopped
+                    self._loop.call_soon_threadsafe(lambda: job.task.cancel())
+            elif not job.is_done:
+                job.waiter = port_loop.create_future()
+                await job.waiter
             raise
-        return await asyncio.wrap_future(future)
+        try:
+            result: T = job.task.result()
+        finally:
+            del job.task  # an exception's traceback would form a cycle that keeps the request's body in memory
+        return result
+
+    def _send_jobs(self) -> None:
+        jobs, self._submitted = self._submitted, []
+        try:
+            self._loop.call_soon_threadsafe(self._start, jobs)
+        except RuntimeError as error:
+            for job in jobs:
+                job.work.close()
+                job.is_done = True
+                if not job.waiter.done():
+                    job.waiter.set_exception(error)
+
+    def _start(self, jobs: list[_Job]) -> None:
+        for job in jobs:
+            job.task = task = self._loop.create_task(job.work)
+            self._running[task] = job
+            task.add_done_callback(self._finish)
+
+    def _finish(self, task: asyncio.Task[Any]) -> None:
+        if not task.cancelled():
+            task.exception()  # marks it as retrieved: the client may have disconnected
+        if not self._finished:
+            self._loop.call_soon(self._send_results)
+        self._finished.append(self._running.pop(task))
+
+    def _send_results(self) -> None:
+        jobs, self._finished = self._finished, []
+        with contextlib.suppress(RuntimeError):  # the port has closed
+            jobs[0].waiter.get_loop().call_soon_threadsafe(_wake, jobs)
+
+
+def _wake(jobs: list[_Job]) -> None:
+    for job in jobs:
+        job.is_done = True
+        if not job.waiter.done():
+            job.waiter.set_result(None)
 
 
 class PortThread:
@@ -71,7 +135,7 @@ class PortThread:
 
     def _run(self) -> None:
         try:
-            asyncio.run(self._serve())
+            uvloop.run(self._serve())
         except BaseException as error:
             if self._listens.done():
                 logger.exception("the %s port has stopped", self._name)

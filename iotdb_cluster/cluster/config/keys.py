@@ -454,10 +454,10 @@ _ENGINE: list[Key] = [
     _e("default_client_dialect", "0.12", "default_dialect", "dialect", "dialect of clients that send no version at "
        "login: 0.12, 0.13 or 1.0 (which includes 2.x). Set 1.0 if all such clients are Go 1.x clients, such as "
        "Telegraf: docs/clients.md"),
-    _e("web_max_connections", "1000", "web_connections_max", "positive", "number of connections that web_port, and "
+    _e("web_max_connections", "10000", "web_connections_max", "positive", "number of connections that web_port, and "
        "also influx_port, keeps open: docs/limits.md"),
     _e("web_max_requests", "32", "web_requests_max", "positive", "number of HTTP writes, and also of HTTP queries, "
-       "that one client runs at a time; others wait"),
+       "that one client runs at a time, and 32 times as many writes of up to 16 KiB; others wait"),
     _e("client_buffer_memory_mb", "128", "client_buffer_bytes", "megabytes", "memory for requests and responses in "
        "transit above which a port disconnects stalled clients: docs/limits.md"),
     _e("process_hang_timeout_ms", "20000", "hang_timeout_ms", "count", "with several processes, one that neither "
@@ -473,7 +473,7 @@ _ENGINE: list[Key] = [
     _e("enable_mqtt_service", "false", "mqtt_enabled", "bool", "devices can publish points by MQTT: docs/mqtt.md"),
     _e("mqtt_host", "127.0.0.1", "mqtt_listen_host", "listen", "listen address of mqtt_port; 0.0.0.0 means all"),
     _e("mqtt_port", "1883", "mqtt_port", "port", "port for MQTT"),
-    _e("mqtt_max_connections", "1000", "mqtt_connections_max", "positive", "maximum number of MQTT clients of a node"),
+    _e("mqtt_max_connections", "10000", "mqtt_connections_max", "positive", "maximum number of MQTT clients of a node"),
     _e("mqtt_max_message_size", "1048576", "mqtt_message_bytes_max", "positive", "size limit of an MQTT message in "
        "bytes; a client that sends a longer one is disconnected"),
     _e("default_storage_group_level", "1", "storage_group_level", "positive", "number of path nodes below root in the "

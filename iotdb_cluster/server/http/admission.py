@@ -3,24 +3,29 @@
 from __future__ import annotations
 
 import re
-from collections import Counter
-from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from enum import StrEnum
 from functools import partial
+from typing import TypeVar
 
 from aiohttp import web
 
 from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.common.errors import Status
 from iotdb_cluster.common.limits import WEB_BODY_BYTES_MAX, WEB_LARGE_BODIES_MAX, WEB_SMALL_BODY_BYTES
-from iotdb_cluster.rpc.port_limits import RESERVED_CONNECTIONS, LimitLog
+from iotdb_cluster.rpc.port_limits import RESERVED_CONNECTIONS, SMALL_REQUEST_BYTES, LimitLog
 from iotdb_cluster.runtime.fair_pool import FairPool
-from iotdb_cluster.server.http.connections import HttpConnections
+from iotdb_cluster.server.http.connections import HttpConnection, HttpConnections
 from iotdb_cluster.server.http.request_bodies import content_encoding, decompress, too_large
 from iotdb_cluster.server.http.rest import Refused
 from iotdb_cluster.server.http.transfers import TransferBudget
 
+T = TypeVar("T")
+
+SMALL_WRITES_PER_REQUEST = 32  # a client may run this many for each of web_max_requests, so that they share batches
+CONNECTIONS_PER_PENDING_REQUEST = 10  # small writes do not count
+PENDING_REQUESTS_MIN = 1_000
 ADMINISTRATION_REQUESTS_MAX = 4  # of one client at a time
 CLASSIFIED_BYTES = 4_096  # of a body, in which its statement is looked for
 _SQL = rb'"sql"\s*+:\s*+"(?> |\\[nrt])*+'
@@ -32,6 +37,7 @@ _INSERT = re.compile(_SQL + rb"insert\b(?!.*select\b)", re.IGNORECASE)
 
 
 class Workload(StrEnum):
+    SMALL_WRITE = "small writes"
     WRITE = "writes"
     QUERY = "queries"
     STATEMENT = "statements"
@@ -48,7 +54,7 @@ def workload_of_route(path: str, is_query: bool) -> Workload:
 
 def _classify(route: Workload, body: bytes) -> Workload:
     """Refine a route's workload by the first words of its statement. This affects only where the request waits."""
-    if route is not Workload.WRITE and _ADMINISTRATION.search(body, 0, CLASSIFIED_BYTES):
+    if _ADMINISTRATION.search(body, 0, CLASSIFIED_BYTES):
         return Workload.ADMINISTRATION
     if route is Workload.STATEMENT and _INSERT.search(body, 0, CLASSIFIED_BYTES):
         return Workload.WRITE
@@ -61,62 +67,111 @@ class Admission:
     def __init__(self, settings: Settings, connections: HttpConnections, log: LimitLog) -> None:
         self._connections = connections
         self._log = log
-        self._pending_max = settings.web_connections_max
-        self._pending = Counter[Workload]()  # requests that run or wait
-        self._pending_by_client = Counter[tuple[Workload, str]]()
+        self._pending_max = max(settings.web_connections_max // CONNECTIONS_PER_PENDING_REQUEST, PENDING_REQUESTS_MIN)
+        self._pending = dict.fromkeys(Workload, 0)  # requests that run or wait
+        self._pending_by_client: dict[tuple[Workload, str], int] = {}
         self._write_bodies = TransferBudget(settings.client_buffer_bytes, log)
         self._other_bodies = TransferBudget(settings.client_buffer_bytes // 4, log)
         self._pools: dict[Workload, FairPool] = {}
+        shares = {
+            Workload.ADMINISTRATION: ADMINISTRATION_REQUESTS_MAX,
+            Workload.SMALL_WRITE: settings.web_requests_max * SMALL_WRITES_PER_REQUEST,
+        }
         for workload in Workload:
-            share = ADMINISTRATION_REQUESTS_MAX if workload is Workload.ADMINISTRATION else settings.web_requests_max
+            share = shares.get(workload, settings.web_requests_max)
             on_wait = partial(log.reached, "web_max_requests", f"{workload} wait")
             self._pools[workload] = FairPool(share + max(share // 4, 1), share, on_wait)
         on_wait = partial(log.reached, "the limit of large bodies", "they wait")
         self._large_writes = FairPool(WEB_LARGE_BODIES_MAX, WEB_LARGE_BODIES_MAX - 1, on_wait)
         self._large_others = FairPool(2, 1, on_wait)
 
+    async def write(self, request: web.Request, store: Callable[[bytes], Awaitable[T]]) -> T:
+        """Call `store` with the decompressed body when the write may run. Raises Refused."""
+        connection, encoding, content = self._connections.of(request), content_encoding(request), request.content
+        if not encoding and content.is_eof() and content.total_bytes <= SMALL_REQUEST_BYTES and not content.exception():
+            return await self._small_write(connection, content.read_nowait(), store)
+        with self._write_bodies.transfer(connection.client) as transfer:
+            data = await self._write_bodies.receive(request, transfer)
+            body = await decompress(data, encoding, SMALL_REQUEST_BYTES) if len(data) <= SMALL_REQUEST_BYTES else data
+            if len(body) <= SMALL_REQUEST_BYTES:
+                return await self._small_write(connection, body, store)
+            async with self._permit(connection, Workload.WRITE, data, encoding) as body:
+                return await store(body)
+
+    async def _small_write(self, connection: HttpConnection, body: bytes, store: Callable[[bytes], Awaitable[T]]) -> T:
+        """Run a small write. This avoids context managers, which would add a tenth to its cost."""
+        client, workload = connection.client, Workload.SMALL_WRITE
+        pool = self._pools[workload]
+        self._enqueue(workload, connection)
+        try:
+            if not pool.try_acquire(client):
+                await pool.wait(client)
+            try:
+                return await store(body)
+            finally:
+                pool.release(client)
+        finally:
+            self._dequeue(workload, connection)
+
     @asynccontextmanager
     async def admit(self, request: web.Request, route: Workload) -> AsyncIterator[bytes]:
-        """Yield the decompressed body when the request may run. Raises Refused."""
+        """Yield the decompressed body when a query or statement may run. Raises Refused."""
         connection, encoding = self._connections.of(request), content_encoding(request)
-        client, budget = connection.client, self._write_bodies if route is Workload.WRITE else self._other_bodies
-        with budget.transfer(client) as transfer:
-            data = await budget.receive(request, transfer)
-            workload = _classify(route, data)
-            with self._queued(workload, client), self._connections.protected(connection):
-                if len(data) <= WEB_SMALL_BODY_BYTES:
-                    async with self._pools[workload].permit(client):
-                        body = await decompress(data, encoding, WEB_SMALL_BODY_BYTES)
-                        if len(body) <= WEB_SMALL_BODY_BYTES:
-                            yield body
-                            return
-                    del body
-                async with (self._large_writes if workload is Workload.WRITE else self._large_others).permit(client):
-                    body = await decompress(data, encoding, WEB_BODY_BYTES_MAX)
-                    if len(body) > WEB_BODY_BYTES_MAX:
-                        raise too_large()
-                    yield body
+        with self._other_bodies.transfer(connection.client) as transfer:
+            data = await self._other_bodies.receive(request, transfer)
+            async with self._permit(connection, _classify(route, data), data, encoding) as body:
+                yield body
 
-    @contextmanager
-    def _queued(self, workload: Workload, client: str) -> Iterator[None]:
+    @asynccontextmanager
+    async def _permit(
+        self, connection: HttpConnection, workload: Workload, data: bytes, encoding: str
+    ) -> AsyncIterator[bytes]:
+        client = connection.client
+        self._enqueue(workload, connection)
+        try:
+            if len(data) <= WEB_SMALL_BODY_BYTES:
+                async with self._pools[workload].permit(client):
+                    body = await decompress(data, encoding, WEB_SMALL_BODY_BYTES)
+                    if len(body) <= WEB_SMALL_BODY_BYTES:
+                        yield body
+                        return
+                del body
+            async with (self._large_writes if workload is Workload.WRITE else self._large_others).permit(client):
+                body = await decompress(data, encoding, WEB_BODY_BYTES_MAX)
+                if len(body) > WEB_BODY_BYTES_MAX:
+                    raise too_large()
+                yield body
+        finally:
+            self._dequeue(workload, connection)
+
+    def _is_full(self, workload: Workload, is_first_of_client: bool) -> bool:
+        total, limit = sum(self._pending.values()), self._connections.limit
+        reserve = RESERVED_CONNECTIONS // 2 if is_first_of_client else 0
+        if total >= limit + reserve:
+            return True
+        if workload is Workload.SMALL_WRITE:
+            return False
+        total, limit = total - self._pending[Workload.SMALL_WRITE], min(limit, self._pending_max)
+        if is_first_of_client or workload is Workload.WRITE:
+            # Thousands of collectors could use up the reserve, so half of it is closed to writes.
+            return total >= limit + (reserve // 2 if workload is Workload.WRITE else reserve)
+        return total >= limit or 2 * (total - self._pending[Workload.WRITE]) >= limit
+
+    def _enqueue(self, workload: Workload, connection: HttpConnection) -> None:
         """Count a request. Its connection cannot be evicted, so such requests must never fill the port."""
-        total, key = self._pending.total(), (workload, client)
-        if key not in self._pending_by_client:
-            is_full = total >= self._pending_max + RESERVED_CONNECTIONS // 2
-        elif workload is Workload.WRITE:
-            is_full = total >= self._pending_max
-        else:
-            is_full = total >= self._pending_max or 2 * (total - self._pending[Workload.WRITE]) >= self._pending_max
-        if is_full:
-            self._log.reached("web_max_connections", f"refusing {workload}", client)
+        key = workload, connection.client
+        count = self._pending_by_client.get(key, 0)
+        if self._is_full(workload, not count):
+            self._log.reached(self._connections.limit_name, f"refusing {workload}", connection.client)
             text = "too many requests are waiting (web_max_connections): try again later"
             raise Refused(503, Status.WRITE_PROCESS_REJECT, text)
         self._pending[workload] += 1
-        self._pending_by_client[key] += 1
-        try:
-            yield
-        finally:
-            self._pending[workload] -= 1
-            self._pending_by_client[key] -= 1
-            if not self._pending_by_client[key]:
-                del self._pending_by_client[key]
+        self._pending_by_client[key] = count + 1
+        self._connections.protect(connection)
+
+    def _dequeue(self, workload: Workload, connection: HttpConnection) -> None:
+        key = workload, connection.client
+        self._pending[workload] -= 1
+        if count := self._pending_by_client.pop(key) - 1:
+            self._pending_by_client[key] = count
+        self._connections.release(connection)

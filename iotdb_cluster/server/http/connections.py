@@ -3,15 +3,23 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
-from contextlib import contextmanager
 from typing import cast
 
 from aiohttp import web
 
+from iotdb_cluster.cluster.config import is_loopback
 from iotdb_cluster.common.addresses import client_host, place_text
 from iotdb_cluster.rpc.handler import Session
-from iotdb_cluster.rpc.port_limits import RESERVED_CONNECTIONS, ConnectionsByClient, LimitLog
+from iotdb_cluster.rpc.port_limits import (
+    FILE_LIMIT,
+    RESERVED_CONNECTIONS,
+    SMALL_REQUEST_BYTES,
+    ConnectionsByClient,
+    LimitLog,
+)
+from iotdb_cluster.server.open_files import DescriptorBudget
+
+UPLOADS_MAX = 1_000  # connections that have sent more than SMALL_REQUEST_BYTES of a request that is not queued yet
 
 
 class HttpConnection(asyncio.Protocol):
@@ -22,16 +30,22 @@ class HttpConnection(asyncio.Protocol):
         self._protocol = protocol
         self.authorization: str | None = None
         self.session: Session | None = None
+        self.received_bytes = 0  # of the current request
+        self.is_protected = False  # from eviction, because a request waits for the server
 
     @property
-    def client(self) -> str:
-        """The user and address that share a quota."""
-        return self.host if self.session is None else f"{self.session.user} at {self.host}"
+    def is_local(self) -> bool:
+        return is_loopback(self.peer[0])
+
+    def log_in(self, authorization: str | None, session: Session) -> None:
+        self.authorization, self.session = authorization, session
+        self.client = f"{session.user} at {self.host}"
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
         self.peer: tuple[str, int] = (transport.get_extra_info("peername") or ("", 0))[:2]
         self.host = client_host(place_text(*self.peer))
+        self.client = self.host  # the user and address that share a quota
         self._protocol.connection_made(transport)
         self._pool.add(self)
 
@@ -42,6 +56,9 @@ class HttpConnection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         self._pool.evictable.touch(self)
         self._protocol.data_received(data)
+        self.received_bytes += len(data)
+        if self.received_bytes > SMALL_REQUEST_BYTES:
+            self._pool.track_upload(self)
 
     def eof_received(self) -> bool | None:
         return self._protocol.eof_received()
@@ -54,8 +71,10 @@ class HttpConnection(asyncio.Protocol):
         self._protocol.resume_writing()
 
     def evict(self) -> None:
-        self._pool.discard(self)
-        self.transport.abort()
+        """Close the connection unless it is protected. `HttpConnections.release` then makes it evictable again."""
+        if not self.is_protected:
+            self._pool.discard(self)
+            self.transport.abort()
 
 
 class HttpConnections:
@@ -64,43 +83,78 @@ class HttpConnections:
     Only if the reserve fills up as well does a new connection replace an idle or stalled one.
     """
 
-    def __init__(self, limit: int, log: LimitLog) -> None:
-        self._limit = limit
+    def __init__(self, limit: int, descriptors: DescriptorBudget, log: LimitLog) -> None:
+        self._configured_limit = self.limit = limit
+        self._descriptors = descriptors
         self._log = log
         self._open: dict[asyncio.Transport | None, HttpConnection] = {}
+        # Protected connections leave this only when they are chosen, which saves two updates per request.
         self.evictable = ConnectionsByClient()
+        self._uploads = ConnectionsByClient()
+        descriptors.register(self._open.__len__)
+
+    @property
+    def limit_name(self) -> str:
+        return "web_max_connections" if self.limit == self._configured_limit else FILE_LIMIT
 
     def add(self, connection: HttpConnection) -> None:
         self._open[connection.transport] = connection
         self.evictable.add(connection, connection.host)
-        if len(self._open) > self._limit + RESERVED_CONNECTIONS:
-            victim = self.evictable.most_wasteful_client()
-            self._log.reached("web_max_connections", "closing idle and stalled connections", victim)
-            self.evictable.evict(victim)
-        elif len(self._open) > self._limit:
-            self._log.reached("web_max_connections", "closing connections after their response", connection.host)
+        count = len(self._open)
+        self.limit = min(self._configured_limit, self._descriptors.allowance(count))
+        if count > self.limit + RESERVED_CONNECTIONS:
+            while len(self._open) == count:
+                victim = self.evictable.most_wasteful_client()
+                self.evictable.evict(victim)
+            self._log.reached(self.limit_name, "closing idle and stalled connections", victim)
+        elif count > self.limit:
+            self._log.reached(self.limit_name, "closing connections after their response", connection.host)
 
     def discard(self, connection: HttpConnection) -> None:
         self._open.pop(connection.transport, None)
         self.evictable.discard(connection)
+        self._uploads.discard(connection)
 
     def of(self, request: web.Request) -> HttpConnection:
         """Return the connection of a request. If it is closed, end the handler as aiohttp is about to."""
-        if request.transport not in self._open:
+        connection = self._open.get(request.transport)
+        if connection is None:
             raise asyncio.CancelledError
-        return self._open[request.transport]
+        return connection
 
-    @contextmanager
-    def protected(self, connection: HttpConnection) -> Iterator[None]:
-        """Exempt a connection from eviction while it waits for the server."""
-        self.evictable.discard(connection)
-        try:
-            yield
-        finally:
-            if connection.transport in self._open:
-                self.evictable.add(connection, connection.host)
+    def track_upload(self, connection: HttpConnection) -> None:
+        """Record the progress of a long request. Each one occupies read buffers that no memory budget covers."""
+        if connection in self._uploads:
+            self._uploads.touch(connection)
+            return
+        self._uploads.add(connection, connection.host)
+        if len(self._uploads) > UPLOADS_MAX:
+            victim = self._uploads.most_wasteful_client()
+            self._log.reached("the limit of concurrent uploads", "closing the slowest", victim)
+            self._uploads.evict(victim)
 
-    async def limit_keep_alive(self, _: web.Request, response: web.StreamResponse) -> None:
-        if len(self._open) > self._limit:
+    def _end_upload(self, connection: HttpConnection) -> None:
+        if connection.received_bytes > SMALL_REQUEST_BYTES:
+            self._uploads.discard(connection)
+        connection.received_bytes = 0
+
+    def protect(self, connection: HttpConnection) -> None:
+        """Exempt a connection from eviction until `release`."""
+        connection.is_protected = True
+        self._end_upload(connection)
+
+    def release(self, connection: HttpConnection) -> None:
+        connection.is_protected = False
+        if connection in self.evictable:
+            self.evictable.touch(connection)
+        elif connection.transport in self._open:
+            self.evictable.add(connection, connection.host)
+
+    async def prepare_response(self, request: web.Request, response: web.StreamResponse) -> None:
+        """Hide the server's software versions, and end keep-alive if the port is above its limit."""
+        response.headers.popall("Server", None)
+        if (connection := self._open.get(request.transport)) is not None and connection.received_bytes:
+            self._end_upload(connection)
+        if len(self._open) > self.limit:
             response.force_close()
             response.headers["Connection"] = "close"

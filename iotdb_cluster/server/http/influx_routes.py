@@ -3,26 +3,27 @@
 from __future__ import annotations
 
 import base64
-from collections.abc import Awaitable, Callable, Coroutine
-from contextlib import AbstractAsyncContextManager
-from typing import Any, Protocol, TypeAlias, TypeVar
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+from typing import Protocol, TypeAlias, TypeVar
 from urllib.parse import parse_qsl
 
 from aiohttp import web
 
 import iotdb_cluster
+from iotdb_cluster.common.cache import cached
 from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.common.outcomes import outcome_of
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.server.http.rest import Clients, Refused
-from iotdb_cluster.server.port_threads import uninterrupted
 from iotdb_cluster.tables.errors import PartialWrite, TableStatus
 
 T = TypeVar("T")
 Handler: TypeAlias = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 QUERY_BYTES_MAX = 16 * KIB
+QUERY_STRINGS_MAX, CACHED_QUERY_CHARS_MAX = 1_000, 256
 RETRY_AFTER_S = 5
 API_VERSION = "1.8.10"  # the release whose API has both write routes and accepts `Token user:password`
 _HEADERS = {"X-Influxdb-Version": API_VERSION, "X-Influxdb-Build": "OSS"}
@@ -54,14 +55,14 @@ class Site(Protocol):
 
     async def session(self, request: web.Request, authorization: str | None) -> Session: ...
 
-    def body_of(self, request: web.Request) -> AbstractAsyncContextManager[bytes]: ...
+    def admit_write(self, request: web.Request, store: Callable[[bytes], Awaitable[T]]) -> Awaitable[T]: ...
 
-    async def on_node(self, work: Coroutine[Any, Any, T]) -> T: ...
+    async def change(self, path: str, session: Session, work: Callable[[Clients], Awaitable[T]]) -> T: ...
 
 
 def add_influx_api(router: web.UrlDispatcher, site: Site) -> None:
     for path in ("/write", "/api/v2/write"):
-        router.add_post(path, _handler(site, _write))
+        router.add_post(path, _handler(site, partial(_write, path)))
     router.add_get("/query", _handler(site, _query))
     router.add_post("/query", _handler(site, _query))
     router.add_post("/api/v2/query", _handler(site, _flux))
@@ -110,7 +111,20 @@ def _invalid(message: str) -> Refused:
     return Refused(400, Status.ILLEGAL_PARAMETER, message)
 
 
-async def _session(site: Site, request: web.Request) -> Session:
+def _parameters(request: web.Request) -> Mapping[str, str]:
+    """Return the URL's parameters. Senders repeat them, so they are cached unless they may contain a password."""
+    text = request.rel_url.raw_query_string
+    if len(text) > CACHED_QUERY_CHARS_MAX or text.startswith("p=") or "&p=" in text:
+        return request.query
+    return _parse_parameters(text)
+
+
+@cached("influx_parameters", entries_max=QUERY_STRINGS_MAX)
+def _parse_parameters(text: str) -> Mapping[str, str]:
+    return dict(reversed(parse_qsl(text, keep_blank_values=True)))  # the first of repeated parameters counts
+
+
+async def _session(site: Site, request: web.Request, parameters: Mapping[str, str]) -> Session:
     """Log in with basic authentication, `Token user:password`, or the parameters `u` and `p`."""
     origin, fetch_site = request.headers.get("Origin"), request.headers.get("Sec-Fetch-Site", "none")
     if fetch_site not in ("none", "same-origin") or (origin and origin.partition("://")[2] != request.host):
@@ -118,8 +132,8 @@ async def _session(site: Site, request: web.Request) -> Session:
         raise Refused(403, Status.NOT_LOGIN, "cross-site requests are not accepted")
     authorization = request.headers.get("Authorization")
     scheme, _, credentials = (authorization or "").partition(" ")
-    if request.query.get("u"):
-        authorization = _basic(f"{request.query['u']}:{request.query.get('p', '')}")
+    if parameters.get("u"):
+        authorization = _basic(f"{parameters['u']}:{parameters.get('p', '')}")
     elif scheme.lower() in ("token", "bearer"):
         if ":" not in credentials:
             raise Refused(401, Status.NOT_LOGIN, "the token must have the form USER:PASSWORD")
@@ -134,49 +148,40 @@ def _basic(credentials: str) -> str:
     return "Basic " + base64.b64encode(credentials.encode(errors="surrogateescape")).decode()
 
 
-async def _run(site: Site, path: str, session: Session, work: Callable[[Clients], Awaitable[T]]) -> T:
-    """Run a change on the node's loop. It is completed even if the client disconnects."""
-    clients = site.clients()
-
-    async def counted() -> T:
-        return await clients.counted(path, session, work(clients))
-
-    try:
-        return await uninterrupted(site.on_node(counted()))
-    except CallerError:
-        raise
-    except Exception as error:
-        raise CallerError(Status.INTERNAL_SERVER_ERROR, clients.unexpected(error, f"answering {path}")) from None
-
-
-async def _write(site: Site, request: web.Request) -> web.Response:
-    session = await _session(site, request)
-    parameter = "db" if request.path == "/write" else "bucket"
-    database, _, policy = request.query.get(parameter, "").partition("/")
-    bucket = f"{database}/{request.query.get('rp') or policy}"
+async def _write(path: str, site: Site, request: web.Request) -> web.Response:
+    parameters = _parameters(request)
+    session = await _session(site, request, parameters)
+    parameter = "bucket" if path == "/api/v2/write" else "db"
+    database, _, policy = parameters.get(parameter, "").partition("/")
+    bucket = f"{database}/{parameters.get('rp') or policy}"
     if not database:
         raise _invalid(f"database is required: add the parameter {parameter}")
-    unit_ns = _UNITS_NS.get(request.query.get("precision", ""))
+    unit_ns = _UNITS_NS.get(parameters.get("precision", ""))
     if unit_ns is None:
         raise _invalid("invalid precision: use ns, us, ms, s, m or h")
-    async with site.body_of(request) as body:
+
+    async def store(body: bytes) -> None:
         if body and not body.isspace():
-            await _run(
-                site, request.path, session, lambda node: node.handler.insert_lines(session, bucket, body, unit_ns)
-            )
+            await site.change(path, session, lambda node: node.handler.insert_lines(session, bucket, body, unit_ns))
+
+    await site.admit_write(request, store)
     return web.Response(status=204)
 
 
 async def _query(site: Site, request: web.Request) -> web.Response:
-    session = await _session(site, request)
     parameters = dict(request.query)
-    if "q" not in parameters:
-        async with site.body_of(request) as body:
-            if len(body) <= QUERY_BYTES_MAX:
-                parameters.update(parse_qsl(body.decode(errors="replace")))
-    text, database = parameters.get("q", ""), parameters.get("db", "")
-    results = await _run(site, "/query", session, lambda node: node.handler.execute_influxql(session, text, database))
-    return web.json_response({"results": results})
+    session = await _session(site, request, parameters)
+
+    async def execute(body: bytes) -> web.Response:
+        if "q" not in parameters and len(body) <= QUERY_BYTES_MAX:
+            parameters.update(parse_qsl(body.decode(errors="replace")))
+        text, database = parameters.get("q", ""), parameters.get("db", "")
+        results = await site.change(
+            "/query", session, lambda node: node.handler.execute_influxql(session, text, database)
+        )
+        return web.json_response({"results": results})
+
+    return await site.admit_write(request, execute)
 
 
 async def _flux(_: Site, __: web.Request) -> web.Response:

@@ -12,13 +12,13 @@ import json
 import logging
 from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractAsyncContextManager
+from functools import partial
 from typing import Any, Protocol, TypeVar, cast
 
 from aiohttp import web
 
 import iotdb_cluster
-from iotdb_cluster.cluster.config import Settings, is_loopback
+from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.cluster.operations.metrics import Metric, not_serving
 from iotdb_cluster.common.addresses import place_text
 from iotdb_cluster.common.errors import CallerError, Status
@@ -29,7 +29,7 @@ from iotdb_cluster.common.limits import (
 )
 from iotdb_cluster.rpc.accounts import SessionEnded
 from iotdb_cluster.rpc.handler import Session
-from iotdb_cluster.rpc.port_limits import LimitLog
+from iotdb_cluster.rpc.port_limits import SMALL_REQUEST_BYTES, LimitLog
 from iotdb_cluster.runtime.tls import Tls, is_encrypted
 from iotdb_cluster.runtime.world import Network
 from iotdb_cluster.server.http.admission import Admission, Workload, workload_of_route
@@ -42,12 +42,12 @@ from iotdb_cluster.server.http.readiness import ReadinessProbe
 from iotdb_cluster.server.http.rest import CALLS, LOGINS, PING, SUCCESS, Call, Clients, Refused, failure, login
 from iotdb_cluster.server.http.transfers import TransferBudget
 from iotdb_cluster.server.local_zone import machine_zone
-from iotdb_cluster.server.port_threads import STOP_S_MAX, NodeLoop, PortThread, uninterrupted
+from iotdb_cluster.server.open_files import DescriptorBudget
+from iotdb_cluster.server.port_threads import STOP_S_MAX, NodeLoop, PortThread
 
 logger = logging.getLogger(__name__)
 T = TypeVar("T")
 
-INLINE_BODY_BYTES_MAX = 4_096  # longer ones are read on a worker thread
 _JSON = "application/json"
 _REALM = {"WWW-Authenticate": 'Basic realm="IoTDB"'}
 
@@ -76,20 +76,26 @@ class Served(Watched, Protocol):
 class _Site:
     """The routes of the web port, or with `is_influx` those of InfluxDB's port."""
 
-    def __init__(self, node: Served, node_loop: NodeLoop, machine: MachineMetrics | None, is_influx: bool) -> None:
+    def __init__(
+        self,
+        node: Served,
+        node_loop: NodeLoop,
+        descriptors: DescriptorBudget,
+        machine: MachineMetrics | None,
+        is_influx: bool,
+    ) -> None:
         self._node = node
         self._machine = machine
         self._node_loop = node_loop
         self._metrics = MetricsPage()
         self._zone = machine_zone()
         log = LimitLog("Influx" if is_influx else "web")
-        self.connections = HttpConnections(node.settings.web_connections_max, log)
+        self.connections = HttpConnections(node.settings.web_connections_max, descriptors, log)
         self._admission = Admission(node.settings, self.connections, log)
         self._responses = TransferBudget(node.settings.client_buffer_bytes, log)
         self._large_json = ThreadPoolExecutor(1, "web-json")  # large JSON takes many times its size while converted
         self.application = web.Application(middlewares=[_plainly])
-        self.application.on_response_prepare.append(_without_versions)
-        self.application.on_response_prepare.append(self.connections.limit_keep_alive)
+        self.application.on_response_prepare.append(self.connections.prepare_response)
         router = self.application.router
         router.add_get("/ready", ReadinessProbe(lambda: node_loop.run(node.unready_reason())).respond)
         add_influx_api(router, self)
@@ -102,7 +108,8 @@ class _Site:
         for path in LOGINS:
             router.add_get(path, self._answer_login)
         for path, call in CALLS.items():
-            router.add_post(path, self._answering(call))
+            is_insert = workload_of_route(path, call.is_query) is Workload.WRITE
+            router.add_post(path, partial(self._insert, path, call) if is_insert else self._answering(call))
         add_console(router, node, self._answering)
 
     # --- for machines that watch --------------------------------------------------------------------------------------
@@ -144,24 +151,41 @@ class _Site:
     async def session(self, request: web.Request, authorization: str | None) -> Session:
         """Log in, or reuse the connection's last login if it had the same credentials and they are still valid."""
         connection = self.connections.of(request)
-        host, port = connection.peer
-        if is_loopback(host) and _is_page_of_a_site(request):
+        if "Origin" in request.headers and connection.is_local and _is_page_of_a_site(request):
             text = "open the console as http://127.0.0.1 with this port; a proxy must send that as Host"
             raise Refused(403, Status.NOT_LOGIN, text)
         if connection.session and connection.authorization == authorization and not connection.session.has_ended:
             return connection.session
-        if not (is_loopback(host) or self._node.settings.web_plain_passwords or is_encrypted(connection.transport)):
+        if not (self._node.settings.web_plain_passwords or is_encrypted(connection.transport) or connection.is_local):
             text = (
                 "this port accepts passwords from other machines only over TLS: use https (or set web_plain_passwords)"
             )
             raise Refused(403, Status.NOT_LOGIN, text)
-        session = await self._node_loop.run(login(self.clients(), authorization, place_text(host, port), self._zone))
-        connection.authorization, connection.session = authorization, session
+        session = await self._node_loop.run(
+            login(self.clients(), authorization, place_text(*connection.peer), self._zone)
+        )
+        connection.log_in(authorization, session)
         return session
 
-    def body_of(self, request: web.Request) -> AbstractAsyncContextManager[bytes]:
-        """Yield the body of a write. The block counts as one of the requests in progress."""
-        return self._admission.admit(request, Workload.WRITE)
+    def admit_write(self, request: web.Request, store: Callable[[bytes], Awaitable[T]]) -> Awaitable[T]:
+        """Call `store` with the body of a write when it may run."""
+        return self._admission.write(request, store)
+
+    async def change(self, path: str, session: Session, work: Callable[[Clients], Awaitable[T]]) -> T:
+        """Run a change on the node's loop, counted under `path`. It is completed even if the client disconnects."""
+        clients = self.clients()
+
+        async def counted() -> T:
+            return await clients.counted(path, session, work(clients))
+
+        try:
+            return await self._node_loop.run(counted(), interruptible=False)
+        except SessionEnded as error:
+            raise Refused(401, error.code, error.message) from None
+        except CallerError:
+            raise
+        except Exception as error:
+            raise CallerError(Status.INTERNAL_SERVER_ERROR, clients.unexpected(error, f"answering {path}")) from None
 
     async def on_node(self, work: Coroutine[Any, Any, T]) -> T:
         try:
@@ -173,23 +197,21 @@ class _Site:
         await self.session(request, request.headers.get("Authorization"))
         return _answered(SUCCESS)
 
+    async def _insert(self, path: str, call: Call, request: web.Request) -> web.Response:
+        clients = self.clients()
+        session = await self.session(request, request.headers.get("Authorization"))
+        _require_json(request)
+        return _answered(await self._admission.write(request, partial(self._carried_out, path, call, clients, session)))
+
     def _answering(self, call: Call) -> Callable[[web.Request], Awaitable[web.StreamResponse]]:
         async def answer(request: web.Request) -> web.StreamResponse:
             clients = self.clients()
             session = await self.session(request, request.headers.get("Authorization"))
-            if request.content_type != _JSON:  # so that no page of another site can send it in its reader's name
-                text = f"send JSON (curl -H 'Content-Type: {_JSON}')"
-                raise Refused(415, Status.ILLEGAL_PARAMETER, text)
+            _require_json(request)
             path = _route(request)
             with self._responses.transfer(self.connections.of(request).client) as transfer:
                 async with self._admission.admit(request, workload_of_route(path, call.is_query)) as body:
-                    try:
-                        result = await self._carried_out(path, call, clients, session, body)
-                    except CallerError:
-                        raise
-                    except Exception as error:
-                        text = clients.unexpected(error, f"answering {request.path}")
-                        raise CallerError(Status.INTERNAL_SERVER_ERROR, text) from None
+                    result = await self._carried_out(path, call, clients, session, body)
                     await self._responses.reserve(transfer, len(result))
                 del body
                 if not transfer.reserved_bytes:
@@ -201,18 +223,22 @@ class _Site:
         return answer
 
     async def _carried_out(self, path: str, call: Call, clients: Clients, session: Session, body: bytes) -> bytes:
-        if len(body) <= INLINE_BODY_BYTES_MAX:
-            asked = call.read(body)
-        else:
-            asked = await self._converted(len(body), call.read, body)
-
         async def run() -> Any:
             return await clients.counted(path, session, call.run(clients, session, asked))
 
-        if not call.is_query:  # what has begun to be written is completed, also where the client goes
-            return call.write(await uninterrupted(self.on_node(run())))
-        result = await self.on_node(run())
-        return await self._converted(getattr(result, "nbytes", 0), call.write, result)
+        try:
+            if len(body) <= SMALL_REQUEST_BYTES:
+                asked = call.read(body)
+            else:
+                asked = await self._converted(len(body), call.read, body)
+            if not call.is_query:
+                return call.write(await self.change(path, session, lambda node: call.run(node, session, asked)))
+            result = await self.on_node(run())
+            return await self._converted(getattr(result, "nbytes", 0), call.write, result)
+        except CallerError:
+            raise
+        except Exception as error:
+            raise CallerError(Status.INTERNAL_SERVER_ERROR, clients.unexpected(error, f"answering {path}")) from None
 
     async def _converted(self, size: int, convert: Callable[[Any], T], value: Any) -> T:
         """Convert about `size` bytes from or to JSON on a worker thread."""
@@ -223,24 +249,25 @@ class _Site:
         self._large_json.shutdown(wait=False, cancel_futures=True)
 
 
+def _require_json(request: web.Request) -> None:
+    """Refuse other content types, which a page of another site could send with its reader's password."""
+    if request.headers.get("Content-Type") != _JSON and request.content_type != _JSON:
+        raise Refused(415, Status.ILLEGAL_PARAMETER, f"send JSON (curl -H 'Content-Type: {_JSON}')")
+
+
 def _is_page_of_a_site(request: web.Request) -> bool:
     """Whether a browser calls for a page that it has from a name in the DNS.
 
     On the machine of the node that may be any site, if its owner lets the name mean 127.0.0.1 to reach this port.
     """
     _, dot, top = request.host.partition(":")[0].rpartition(".")
-    return "Origin" in request.headers and bool(dot) and not (top.isdigit() or top == "localhost")
+    return bool(dot) and not (top.isdigit() or top == "localhost")
 
 
 def _route(request: web.Request) -> str:
     """Under which its calls are counted: as the route has it, not as the client writes it."""
     resource = request.match_info.route.resource
     return "" if resource is None else resource.canonical
-
-
-async def _without_versions(_: web.Request, response: web.StreamResponse) -> None:
-    """Nobody needs to know of what programs the port is made."""
-    response.headers.popall("Server", None)
 
 
 def _answered(body: bytes, status: int = 200) -> web.Response:
@@ -277,6 +304,7 @@ class WebPort(PortThread):
         network: Network,
         place: tuple[str, int],
         node: Served,
+        descriptors: DescriptorBudget,
         tls: Tls | None,
         machine: MachineMetrics | None,
         is_influx: bool = False,
@@ -287,10 +315,11 @@ class WebPort(PortThread):
         self._network = network
         self._place = place
         self._node = node
+        self._descriptors = descriptors
         self._tls = tls
 
     async def serve(self, listens: Callable[[], None], ended: asyncio.Event) -> None:
-        site = _Site(self._node, self.node_loop, self._machine, self._is_influx)
+        site = _Site(self._node, self.node_loop, self._descriptors, self._machine, self._is_influx)
         runner = web.AppRunner(
             site.application,
             access_log=None,
@@ -322,6 +351,7 @@ def start_web(
     network: Network,
     place: tuple[str, int],
     node: Served,
+    descriptors: DescriptorBudget,
     tls: Tls | None = None,
     machine: MachineMetrics | None = None,
 ) -> WebPort:
@@ -329,13 +359,15 @@ def start_web(
 
     A supervised process also serves the shared web port of its `machine`.
     """
-    port = WebPort(network, place, node, tls, machine)
+    port = WebPort(network, place, node, descriptors, tls, machine)
     port.start()
     return port
 
 
-def start_influx(network: Network, place: tuple[str, int], node: Served, tls: Tls | None) -> WebPort:
+def start_influx(
+    network: Network, place: tuple[str, int], node: Served, descriptors: DescriptorBudget, tls: Tls | None
+) -> WebPort:
     """As `start_web`, for the port that has only InfluxDB's API."""
-    port = WebPort(network, place, node, tls, None, is_influx=True)
+    port = WebPort(network, place, node, descriptors, tls, None, is_influx=True)
     port.start()
     return port

@@ -10,6 +10,7 @@ from aiohttp import web
 from iotdb_cluster.common.errors import Status
 from iotdb_cluster.common.limits import MIB, WEB_BODY_BYTES_MAX
 from iotdb_cluster.rpc.decompression import RAW_DEFLATE, ZLIB, inflate, unzstd
+from iotdb_cluster.rpc.port_limits import SMALL_REQUEST_BYTES
 from iotdb_cluster.server.http.rest import Refused
 
 
@@ -29,7 +30,7 @@ _DECOMPRESSORS: dict[str, Callable[[bytes, int], bytes]] = {
 def content_encoding(request: web.Request) -> str:
     """Return the encoding of the body. Raises Refused if it is not supported."""
     encoding = request.headers.get("Content-Encoding", "").strip().lower()
-    if encoding not in ("", "identity", *_DECOMPRESSORS):
+    if encoding and encoding not in ("identity", *_DECOMPRESSORS):
         text = f"the Content-Encoding {encoding[:40]!r} is not supported: use gzip, deflate or zstd"
         raise Refused(415, Status.ILLEGAL_PARAMETER, text)
     return encoding
@@ -40,6 +41,8 @@ async def decompress(data: bytes, encoding: str, limit: int) -> bytes:
     if encoding not in _DECOMPRESSORS or not data:
         return data
     try:
+        if max(len(data), limit) <= SMALL_REQUEST_BYTES:
+            return _DECOMPRESSORS[encoding](data, limit)
         return await asyncio.to_thread(_DECOMPRESSORS[encoding], data, limit)
     except ValueError as error:
         text = f"the body is not valid {encoding} ({error}): check the header Content-Encoding"

@@ -24,6 +24,7 @@ from iotdb_cluster.rpc.accounts import UserAccount
 from iotdb_cluster.runtime.tls import Tls
 from iotdb_cluster.runtime.world import real_world
 from iotdb_cluster.server.http.listener import start_web
+from iotdb_cluster.server.open_files import DescriptorBudget
 from tests.security.certificates import make_authority, make_certificate
 
 
@@ -59,7 +60,7 @@ def serve(port: int, node: Node, ask: Callable[[], Any], meanwhile: Callable[[],
     """What `ask` returns, on a thread, while the node's loop does `meanwhile` again and again."""
 
     async def run() -> Any:
-        web = start_web(real_world().network, ("127.0.0.1", port), node, tls)
+        web = start_web(real_world().network, ("127.0.0.1", port), node, DescriptorBudget(), tls)
         try:
             asked = asyncio.get_running_loop().run_in_executor(None, ask)
             while not asked.done():
@@ -112,7 +113,7 @@ def test_a_busy_node_is_watched(processes: ModuleType) -> None:
 def test_passwords_of_other_machines(processes: ModuleType, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """By TLS, or where the configuration says so. Every client counts as another machine here."""
     port, node = 18_080 + processes.free_offset(), Node()
-    monkeypatch.setattr("iotdb_cluster.server.http.listener.is_loopback", lambda _: False)
+    monkeypatch.setattr("iotdb_cluster.server.http.connections.is_loopback", lambda _: False)
     authority = make_authority(tmp_path)
     files = make_certificate(tmp_path)
     called = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
