@@ -1,13 +1,17 @@
-"""Counts the lines that a node rejects or stores in an unexpected place, for its metrics and `iotdb doctor`."""
+"""Counts the lines that a node rejects or stores in an unexpected place, for its metrics, log and `iotdb doctor`."""
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterator
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.outcomes import exceeds_limit
 from iotdb_cluster.tables.errors import TableStatus, fine_timestamp, time_collision
 
+logger = logging.getLogger(__name__)
+
+LOG_INTERVAL_MS = 60_000  # for each reason
 PROBLEM_MS = 3_600_000  # a rejection is reported as a problem for this long, ...
 REPORTED_MS = 24 * PROBLEM_MS  # ... and as advice for this long
 EXAMPLE_CHARS_MAX = 300
@@ -36,6 +40,11 @@ ADJUSTMENTS = {
         "set influx_legacy_backslashes=false to keep both as InfluxDB does; these tags then start new devices",
     ),
 }
+FAR_FUTURE = "far future"  # counts inserts of any protocol that older clients and MQTT devices expect to succeed
+_FAR_FUTURE_REMEDY = (
+    "send timestamps in the cluster's timestamp_precision (Telegraf's outputs.iotdb has a key of that name), and "
+    "delete these points, which LAST returns instead of current ones; see docs/clients.md"
+)
 _BY_STATUS = {Status.SQL_PARSE_ERROR: "syntax", Status.OUT_OF_TTL: "ttl", Status.NO_PERMISSION: "permission"}
 _BY_TABLE_STATUS: dict[int, str] = {
     TableStatus.TYPE_MISMATCH: "type",
@@ -55,24 +64,37 @@ def reason_of(error: CallerError) -> str:
 
 
 class LineCounters:
-    """Line counts since the node started, by the keys of `REMEDIES` and `ADJUSTMENTS`."""
+    """Line counts since the node started, by the keys of `REMEDIES` and `ADJUSTMENTS`, and `FAR_FUTURE`."""
 
     def __init__(self) -> None:
-        self.counts = dict.fromkeys([*REMEDIES, *ADJUSTMENTS], 0)
+        self.counts = dict.fromkeys([*REMEDIES, *ADJUSTMENTS, FAR_FUTURE], 0)
+        self._logged_ms: dict[str, float] = {}
         self._latest: dict[str, tuple[float, str]] = {}
 
     def add(self, reason: str, count: int, example: str, now_ms: float) -> None:
-        if count:
-            self.counts[reason] += count
-            self._latest[reason] = now_ms, example[:EXAMPLE_CHARS_MAX]
+        if not count:
+            return
+        self.counts[reason] += count
+        example = example[:EXAMPLE_CHARS_MAX]
+        example = example if example.isprintable() else repr(example)
+        self._latest[reason] = now_ms, example
+        if reason not in ADJUSTMENTS and now_ms - self._logged_ms.get(reason, -LOG_INTERVAL_MS) >= LOG_INTERVAL_MS:
+            self._logged_ms[reason] = now_ms
+            summary, remedy = self._describe(reason)
+            logger.warning("%s so far; last: %s; %s", summary, example, remedy)
+
+    def _describe(self, reason: str) -> tuple[str, str]:
+        """Return a reason's count in words, and its remedy."""
+        count = self.counts[reason]
+        if reason == FAR_FUTURE:
+            return f"{count:,} insert{'s' * (count > 1)} with timestamps after the year 2286", _FAR_FUTURE_REMEDY
+        outcome, remedy = ADJUSTMENTS.get(reason) or (f"rejected ({reason})", REMEDIES[reason])
+        return f"{count:,} Influx line{'s' * (count > 1)} {outcome}", remedy
 
     def findings(self, now_ms: float) -> Iterator[tuple[bool, str, str]]:
         """Yield for each recent reason whether it is a problem, its description and its remedy."""
         for reason, (time_ms, example) in self._latest.items():
             if (age_ms := now_ms - time_ms) < REPORTED_MS:
-                outcome, remedy = ADJUSTMENTS.get(reason) or (f"rejected ({reason})", REMEDIES[reason])
-                shown, count = example if example.isprintable() else repr(example), self.counts[reason]
-                text = (
-                    f"{count:,} Influx line{'s' * (count > 1)} {outcome}; last {age_ms // 60_000:.0f} min ago: {shown}"
-                )
-                yield reason in REMEDIES and age_ms < PROBLEM_MS, text, remedy
+                summary, remedy = self._describe(reason)
+                text = f"{summary}; last {age_ms // 60_000:.0f} min ago: {example}"
+                yield reason not in ADJUSTMENTS and age_ms < PROBLEM_MS, text, remedy

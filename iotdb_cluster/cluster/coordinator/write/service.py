@@ -39,6 +39,7 @@ from iotdb_cluster.schema import split_path
 from iotdb_cluster.sql.ast.statements import Insert
 from iotdb_cluster.sql.request_names import Quoting, guess_quoting, parse_measurements
 from iotdb_cluster.sql.times import semantic_error
+from iotdb_cluster.tables.line_protocol.counters import FAR_FUTURE
 
 ROW_COLUMNS_MAX = 65_535  # a log entry counts the columns of a row in 16 bits
 NAMES_CACHED_BYTES_MAX = 8 * MIB
@@ -55,6 +56,7 @@ class WriteService:
         self._privileges = privileges
         self._creation = creation
         self._writer = writer
+        self._latest_plausible = INSERTED_TIME_MS_MAX * PER_MS[node.settings.timestamp_precision]
         self._rows = RowsWriter(node, creation, writer)
 
     # --- typed values -------------------------------------------------------------------------------------------------
@@ -62,8 +64,12 @@ class WriteService:
     async def write_blocks(self, session: Session, batch: Batch, aligned: bool, deadline: Deadline) -> list[Failure]:
         """Write the result of `parse_blocks`. A missing WRITE_DATA privilege refuses the whole request."""
         options = _options(session, aligned)
-        if options.dialect.strict_writes:
-            self._check_plausible(max([span_of(block)[1] for block in batch.blocks]))
+        for block in batch.blocks:
+            if len(block) and (latest := span_of(block)[1]) > self._latest_plausible:
+                if options.dialect.strict_writes:
+                    self._check_plausible(latest)
+                self._report_far_future(session.user, device_numbers(block)[0][0], latest)
+                break
         return await self._write_blocks(session, batch, options, deadline)
 
     async def write_table_rows(self, tablet: Tablet, deadline: Deadline, *, compared: bool) -> list[Failure]:
@@ -191,11 +197,18 @@ class WriteService:
             raise CallerError(Status.ILLEGAL_PARAMETER, f"a timestamp of {insert.device} does not fit in 64 bits")
         if insert.options.dialect.strict_writes and not insert.options.is_lenient:
             self._check_plausible(latest)
+        elif latest > self._latest_plausible:
+            self._report_far_future(insert.options.user, insert.device, latest)
+
+    def _report_far_future(self, user: str | None, device: str, latest: int) -> None:
+        """Report an implausible timestamp that is accepted for compatibility to the log and `iotdb doctor`."""
+        example = f"user {user}, timestamp {latest} in a request for {device}"
+        self._node.line_counters.add(FAR_FUTURE, 1, example, self._node.world.clock.monotonic_ms())
 
     def _check_plausible(self, latest: int) -> None:
         """Refuse a timestamp that is so large that it is probably in a finer unit."""
         precision = self._node.settings.timestamp_precision
-        if latest > INSERTED_TIME_MS_MAX * PER_MS[precision]:
+        if latest > self._latest_plausible:
             raise semantic_error(
                 f"Current system timestamp precision is {precision}, please check whether the timestamp {latest} is "
                 "correct."
