@@ -1,4 +1,4 @@
-"""Pages of rows of many devices: the response to `ScanDevices`."""
+"""Pages of rows of many devices: the response to `Scan`."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import numpy as np
 from iotdb_cluster.common.columns import Array, RowBatch
 from iotdb_cluster.query.device_states import run_starts
 from iotdb_cluster.query.operators.joining import concat_rows
-from iotdb_cluster.query.requests import DevicePart, ScanDevices
+from iotdb_cluster.query.requests import DevicePart, Scan
 from iotdb_cluster.storage import DeviceRows
 
 
@@ -61,7 +61,7 @@ def parts_by_database(parts: Sequence[DevicePart]) -> dict[int, list[int]]:
     return indexes
 
 
-def merge_scans(request: ScanDevices, answers: Sequence[tuple[Sequence[int], Sequence[Page]]]) -> list[Page]:
+def merge_scans(request: Scan, answers: Sequence[tuple[Sequence[int], Sequence[Page]]]) -> list[Page]:
     """Merge (indexes of parts, their pages) from several data groups, up to the first device that one of them lacks."""
     by_part: list[list[Page]] = [[] for _ in request.parts]
     for indexes, pages in answers:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import accumulate
 
 import numpy as np
 from msgspec import structs
@@ -38,6 +39,18 @@ class Subset:
         positions = [members[bounds[number] : bounds[number + 1]] - starts[number] for number in present]
         selected = tuple(map(_part_with, [parts[index] for index in own], positions))
         return cls(own, selected, list(positions), len(members) / int(starts[-1]))
+
+    def columns(self, parts: Sequence[DevicePart]) -> tuple[int, ...]:
+        """Return the columns that these devices have in a cursor over the original `parts`."""
+        firsts = [0, *accumulate(len(part.devices) * len(part.measurements) for part in parts)]
+        columns: list[int] = []
+        for index, positions in zip(self.indexes, self.positions, strict=True):
+            if positions is None:
+                columns += range(firsts[index], firsts[index + 1])
+            else:
+                width = len(parts[index].measurements)
+                columns += (firsts[index] + positions[:, None] * width + np.arange(width)).ravel().tolist()
+        return tuple(columns)
 
     def restored(self, parts: Sequence[DevicePart], pages: Sequence[Page]) -> tuple[list[int], list[Page]]:
         """Return the indexes of the original `parts`, and the pages with their devices numbered as in those."""

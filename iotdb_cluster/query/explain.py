@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 from msgspec import structs
@@ -13,7 +13,7 @@ from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
 from iotdb_cluster.query.operators.basic import Operator
 from iotdb_cluster.query.plan import Plan, QueryContext
 from iotdb_cluster.query.planner import prepare_query
-from iotdb_cluster.query.requests import OpenScan, SeriesInfo, Steps
+from iotdb_cluster.query.requests import SeriesInfo, Steps
 from iotdb_cluster.query.show import table
 from iotdb_cluster.sql.ast.queries import Explain
 from iotdb_cluster.sql.names import shown_path
@@ -40,6 +40,15 @@ def prepare_explain(statement: Explain, context: QueryContext) -> Steps[Plan]:
     return table(statement, [(title, DataType.TEXT)], [(line,) for line in lines])
 
 
+def counter_lines(counters: Mapping[str, int]) -> list[str]:
+    """Format the response to `ReadCounters` as lines such as "Pages: 3 read, 97 skipped"."""
+    by_subject: dict[str, list[str]] = {}
+    for name, count in sorted(counters.items()):
+        subject, _, outcome = name.partition("_")
+        by_subject.setdefault(subject, []).append(f"{count} {outcome.replace('_', ' ')}")
+    return [f"{subject.capitalize()}: {', '.join(counts)}" for subject, counts in by_subject.items()]
+
+
 def _lines(operator: Operator, depth: int) -> Iterator[str]:
     name = re.sub(r"(?<=[a-z])(?=[A-Z])", " ", type(operator).__name__.lstrip("_"))
     held = list(_held(vars(operator).values(), 0))
@@ -56,7 +65,5 @@ def _held(values: Any, depth: int) -> Iterator[Any]:
     for value in values:
         if isinstance(value, Operator | SeriesInfo):
             yield value
-        elif isinstance(value, OpenScan):
-            yield from value.series
         elif isinstance(value, list | tuple) and depth < DEPTH_MAX:
             yield from _held(value, depth + 1)

@@ -1,7 +1,7 @@
 """The parts of a query that run where the points are: on the units of one storage group in one data group.
 
 Everything here is plain computation over `ReadInterface`s and may run on a worker thread. Values of FLOAT and DOUBLE
-are rounded as their series says, except by `last`; points that the TTL hides are left out.
+are rounded as their series says; points that the TTL hides are left out.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from iotdb_cluster.query.device_rows import device_batches
 from iotdb_cluster.query.device_states import Collector, dense, window_states
 from iotdb_cluster.query.operators.joining import Source, concat_rows, next_rows, row_sizes
 from iotdb_cluster.query.partials import Partials
-from iotdb_cluster.query.requests import Needs, Point, SeriesInfo
+from iotdb_cluster.query.requests import Needs, SeriesInfo
 from iotdb_cluster.runtime.cancellation import interruptible, is_inline
 from iotdb_cluster.storage import ReadInterface, Statistics, round_values, statistics_of
 
@@ -242,60 +242,3 @@ def _from_statistics(kind: DataType, need: Needs, found: Statistics) -> Partials
     if need & Needs.ENDS:
         out.first, out.last = found.first_values, found.last_values
     return out
-
-
-# --- single points ----------------------------------------------------------------------------------------------------
-def last(units: Sequence[Unit], series: Sequence[SeriesInfo], low: int) -> list[Point | None]:
-    """The newest visible point of each series at or after `low`, exact."""
-    out: list[Point | None] = []
-    with Reservation("the last values") as reservation:
-        for one in series:
-            lowest = max(low, one.visible_from)
-            found = None
-            for unit in interruptible(reversed(units)):
-                if unit.high >= lowest:
-                    found = unit.reader.last(one.device, one.measurement, one.type, lowest)
-                    if found is not None:
-                        break
-            out.append(None if found is None else Point(*found))
-            _charge(reservation, out[-1])
-    return out
-
-
-def _charge(reservation: Reservation, point: Point | None) -> None:
-    if point is not None and isinstance(point.value, bytes):
-        reservation.add(2 * len(point.value))  # and its copy in the response
-
-
-def nearest(
-    units: Sequence[Unit], series: Sequence[SeriesInfo], time: int, low: int, high: int
-) -> list[tuple[Point | None, Point | None]]:
-    """For each series the newest point in [low, time] and the oldest in [time, high]."""
-    out: list[tuple[Point | None, Point | None]] = []
-    reservation = Reservation("the values for FILL")
-    for one in series:
-        lowest = max(low, one.visible_from)
-        previous = following = None
-        for unit in interruptible(reversed(units)):
-            if unit.low <= time and unit.high >= lowest and lowest <= time:
-                previous, _ = unit.reader.nearest(one.device, one.measurement, one.type, time, lowest, time)
-                if previous is not None:
-                    break
-        begin = max(time, lowest)
-        for unit in interruptible(units):
-            if unit.high >= begin and unit.low <= high and begin <= high:
-                _, following = unit.reader.nearest(one.device, one.measurement, one.type, begin, begin, high)
-                if following is not None:
-                    break
-        out.append((_point(one, previous), _point(one, following)))
-        for point in out[-1]:
-            _charge(reservation, point)
-    reservation.release()
-    return out
-
-
-def _point(one: SeriesInfo, found: tuple[int, object] | None) -> Point | None:
-    if found is None:
-        return None
-    time, value = found
-    return Point(time, _rounded(one, Column.of(one.type, [value])).tolist()[0])

@@ -15,6 +15,7 @@ from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
 from iotdb_cluster.query.operators.basic import Memory, Operator
 from iotdb_cluster.query.operators.joining import concat_rows
+from iotdb_cluster.query.operators.states import StateReader
 from iotdb_cluster.query.requests import Request, Steps
 
 PARTS_JOINED_MAX = 64  # batches of a fetch that become one at a time
@@ -38,6 +39,7 @@ class QueryContext:
     now_ms: int = 0
     user: str = ""
     device_requests: bool = False
+    state_reader: StateReader | None = None  # set by the planner for a part of a plan
 
     @property
     def columns_max(self) -> int:

@@ -7,17 +7,16 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Column, DataType, Int64Array
-from iotdb_cluster.common.limits import SCAN_BATCH_BYTES
+from iotdb_cluster.common.columns import Column, DataType, Int64Array, RowBatch
+from iotdb_cluster.common.limits import INT64_MAX, SCAN_BATCH_BYTES
 from iotdb_cluster.query import fragments, partials
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
 from iotdb_cluster.query.device_pages import Page, batch_of, first_devices, joined
-from iotdb_cluster.query.device_sets import measurement_of, names_at, series_of
+from iotdb_cluster.query.device_sets import names_at, series_of
 from iotdb_cluster.query.device_states import (
     Collector,
     States,
     StatesByKind,
-    dense,
     rows_where,
     run_starts,
     segments_of,
@@ -28,16 +27,20 @@ from iotdb_cluster.query.expressions.values import Frame
 from iotdb_cluster.query.fragments import WINDOWS_TOGETHER, Unit
 from iotdb_cluster.query.intervals import times_within
 from iotdb_cluster.query.operators.joining import row_sizes
+from iotdb_cluster.query.part_expressions import computed_columns
 from iotdb_cluster.query.partials import Partials
 from iotdb_cluster.query.planner.conditions import condition_of, expression_from_json
 from iotdb_cluster.query.requests import (
-    AggregateDevices,
+    Aggregate,
     DevicePart,
+    Latest,
     Needs,
     Output,
-    ScanDevices,
+    PointRequest,
+    Scan,
     SeriesInfo,
 )
+from iotdb_cluster.query.series_reads import series_of_parts, unrounded
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.sql.intervals import Intervals, intersect
 from iotdb_cluster.storage import DeviceRows, PointCounts, has_long_history, latest_points, round_values, scan_devices
@@ -46,7 +49,6 @@ from iotdb_cluster.storage.device_scan import SLICE_CELLS
 SLICE_COPIES = 3  # a slice, and the arrays that are computed from it
 TEXT_DEVICES_FIRST = 8  # whose latest strings are read before their length is known
 COUNTED_DEVICES_MIN = 32  # fewer devices are scanned, which does not read the bitmaps of whole table groups
-SCANNED_SERIES_MIN = 8  # of an `Aggregate`; fewer series of one measurement are aggregated one by one
 
 
 def _readers(units: Sequence[Unit], low: int, high: int) -> list[Any]:
@@ -106,7 +108,7 @@ def _rounded(rows: DeviceRows, part: DevicePart, skipped: Collection[int]) -> De
 # --- rows -------------------------------------------------------------------------------------------------------------
 
 
-def scan_pages(units: Sequence[Unit], request: ScanDevices) -> list[Page]:
+def scan_pages(units: Sequence[Unit], request: Scan) -> list[Page]:
     """Return a page for each part. Together they hold at most `bytes_max`, and only whole devices."""
     pages, available = [], min(request.bytes_max, scaled(SCAN_BATCH_BYTES))
     with Reservation("the rows of a scan") as reservation:
@@ -118,7 +120,7 @@ def scan_pages(units: Sequence[Unit], request: ScanDevices) -> list[Page]:
     return pages
 
 
-def _page(units: Sequence[Unit], part: DevicePart, request: ScanDevices, available: int) -> Page:
+def _page(units: Sequence[Unit], part: DevicePart, request: Scan, available: int) -> Page:
     devices = part.devices
     if request.rows_each:  # a few rows of a long history are found faster by a scan of that device
         long = has_long_history(_readers(units, *request.span), devices)
@@ -153,20 +155,15 @@ def _ends(rows: DeviceRows, count: int) -> DeviceRows:
 # --- aggregations -----------------------------------------------------------------------------------------------------
 
 
-def aggregate_devices(units: Sequence[Unit], request: AggregateDevices) -> StatesByKind:
+def aggregate_devices(units: Sequence[Unit], request: Aggregate) -> StatesByKind:
     collector = Collector()
     for part in interruptible(request.parts):
         low, high = request.span
         readers = _readers(units, max(low, part.visible_from), high)
         if not readers:
             continue
-        count = len(part.devices)
-        groups = np.arange(count) * part.stride if part.groups is None else np.array(part.groups, np.int64)
-        if request.latest:
-            _add_latest(collector, readers, part, groups, max(low, part.visible_from))
-            continue
-        devices = part.devices
-        if part.where is None and (long := has_long_history(readers, devices)).any():
+        devices, groups = part.devices, _groups(part)
+        if part.where is None and not part.computed and (long := has_long_history(readers, devices)).any():
             _add_statistics(collector, units, part, request, names_at(devices, np.flatnonzero(long)), groups[long])
             devices, groups = names_at(devices, np.flatnonzero(~long)), groups[~long]
         spans = [request.span] if devices else []
@@ -177,8 +174,8 @@ def aggregate_devices(units: Sequence[Unit], request: AggregateDevices) -> State
     return collector.result()
 
 
-def _only_counts(part: DevicePart, request: AggregateDevices) -> bool:
-    plain = part.where is None and len(request.starts) == 1 and not request.with_times
+def _only_counts(part: DevicePart, request: Aggregate) -> bool:
+    plain = part.where is None and not part.computed and len(request.starts) == 1 and not request.with_times
     return plain and not any(output.needs for output in part.outputs)
 
 
@@ -210,7 +207,7 @@ def _add_scanned(
     collector: Collector,
     units: Sequence[Unit],
     part: DevicePart,
-    request: AggregateDevices,
+    request: Aggregate,
     devices: Sequence[str],
     groups: Int64Array,
     span: tuple[int, int],
@@ -218,6 +215,7 @@ def _add_scanned(
     windows = len(request.starts)
     valued = {output.position for output in part.outputs if output.needs}.union(*part.paths.values())
     presence_only = [position for position in range(len(part.measurements)) if position not in valued]
+    compute = computed_columns(part)
     for rows in _slices(units, part, devices, (span,), scaled(SLICE_CELLS), presence_only):
         segments = segments_of(rows, request.starts, request.ends)
         if not len(segments.rows):
@@ -227,8 +225,9 @@ def _add_scanned(
             begin = run_starts(keys)
             bounds, keys = np.append(bounds[begin], bounds[-1]), keys[begin]
         times = segments.rows.times if request.with_times else None
+        columns = [*segments.rows.columns, *compute(segments.rows.times, segments.rows.columns)]
         for position, needs, slot in interruptible(part.outputs):
-            column = segments.rows.columns[position]
+            column = columns[position]
             states = states_of(times, column, bounds, keys + slot * windows, needs, exact=part.where is not None)
             collector.add(state_kind(column.type, needs), states)
 
@@ -237,7 +236,7 @@ def _add_statistics(
     collector: Collector,
     units: Sequence[Unit],
     part: DevicePart,
-    request: AggregateDevices,
+    request: Aggregate,
     devices: Sequence[str],
     groups: Int64Array,
 ) -> None:
@@ -280,34 +279,30 @@ def _add_latest(collector: Collector, readers: list[Any], part: DevicePart, grou
         first, count = first + count, max(1, min(64 * count, count * SCAN_BATCH_BYTES // size))
 
 
-def aggregate_series(
-    units: Sequence[Unit], series: Sequence[SeriesInfo], needs: Sequence[Needs], starts: Int64Array, ends: Int64Array
-) -> list[Partials]:
-    """Answer an `Aggregate`: as `fragments.aggregate`, with one scan for a measurement of many devices."""
-    if len(series) < SCANNED_SERIES_MIN or not len(starts):
-        return fragments.aggregate(units, series, needs, starts, ends)
-    alike: dict[tuple[Any, ...], list[int]] = {}
-    for index, (one, need) in enumerate(zip(series, needs, strict=True)):
-        alike.setdefault((one.measurement, one.type, one.decimals, one.visible_from, need), []).append(index)
-    results: dict[int, Partials] = {}
-    windows, readers = len(starts), _readers(units, int(starts[0]), int(ends[-1]))
-    with Reservation("aggregation states") as reservation:
-        for (_, kind, _, visible_from, need), indexes in alike.items():
-            devices = [series[index].device for index in indexes]
-            if len(devices) < SCANNED_SERIES_MIN or has_long_history(readers, devices).all():
-                continue
-            if kind is DataType.BOOLEAN and Needs.SUM in need:
-                continue
-            measurement = measurement_of(series[indexes[0]])
-            part = DevicePart(0, visible_from, devices, (measurement,), outputs=(Output(0, need, 0),))
-            answer = aggregate_devices(units, AggregateDevices((part,), True, False, starts, ends))
-            reservation.add(len(devices) * windows * partials.state_bytes(need))
-            states = dense(answer.get(state_kind(kind, need)), (kind, need), 0, len(devices) * windows)
-            reservation.add(partials.text_bytes(states))
-            states.type = kind
-            for number, index in enumerate(indexes):
-                results[index] = partials.take(states, slice(number * windows, (number + 1) * windows))
-        rest = [index for index in range(len(series)) if index not in results]
-        others = fragments.aggregate(units, [series[i] for i in rest], [needs[i] for i in rest], starts, ends)
-    results.update(zip(rest, others, strict=True))
-    return [results[index] for index in range(len(series))]
+def _latest(units: Sequence[Unit], request: Latest) -> StatesByKind:
+    low, high = request.span
+    if high < INT64_MAX or request.earliest or unrounded(request.parts) != request.parts:
+        return aggregate_devices(units, Aggregate(request.parts, True, np.array([low]), np.array([high])))
+    collector = Collector()
+    for part in interruptible(request.parts):
+        if readers := _readers(units, max(low, part.visible_from), high):
+            _add_latest(collector, readers, part, _groups(part), max(low, part.visible_from))
+    return collector.result()
+
+
+def _groups(part: DevicePart) -> Int64Array:
+    return np.arange(len(part.devices)) * part.stride if part.groups is None else np.array(part.groups, np.int64)
+
+
+def execute(units: Sequence[Unit], request: PointRequest) -> Any:
+    """Return the response to a request that needs no cursor."""
+    if isinstance(request, Scan):
+        return scan_pages(units, request)
+    return _latest(units, request) if isinstance(request, Latest) else aggregate_devices(units, request)
+
+
+def open_cursor(units: Sequence[Unit], request: Scan) -> Iterator[RowBatch]:
+    """Yield the batches of a scan that has `batch_rows`."""
+    yield from fragments.scan(
+        units, series_of_parts(request.parts), *request.span, request.ascending, request.batch_rows
+    )

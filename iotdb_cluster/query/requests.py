@@ -1,12 +1,10 @@
-"""What a running query asks of its surroundings, and the answers that it expects.
+"""The requests that a running query yields, and their responses.
 
-Planning and execution are generators (`Steps`): they yield a request, are sent its answer, and end with a result. The
-node answers requests over the network, a test out of a dict. Where a request fails the driver throws the failure in.
+Planning and execution are generators (`Steps`): they yield a request, are sent its response, and return a result. If a
+request fails, the driver throws the error into the generator. Each request's docstring begins with its response type.
 
-Requests name series by `SeriesInfo`, which `MatchSeries` gave: it carries all that a data group needs to read a
-series without asking for its schema again.
-
-Every class names its answer. Lists that answer a list run parallel to it.
+Points are read by `Scan`, `Aggregate` and `Latest`. They name devices and measurements by `DevicePart`, which has all
+that a data group needs to read them without the schema.
 """
 
 from __future__ import annotations
@@ -19,12 +17,13 @@ from typing import Any, NamedTuple, TypeAlias, TypeVar
 import msgspec
 
 from iotdb_cluster.common.columns import Compressor, DataType, Encoding, Int64Array, Tablet
-from iotdb_cluster.common.limits import INT64_MIN
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.schema import EVERYTHING, Choice
 from iotdb_cluster.schema.series import HIDDEN_TYPE
 
 T = TypeVar("T")
 Pairs: TypeAlias = tuple[tuple[str, str], ...]
+_TYPE_NAMES = {data_type: data_type.name for data_type in DataType}
 
 
 class SeriesInfo(msgspec.Struct, frozen=True, array_like=True):
@@ -53,7 +52,7 @@ class SeriesInfo(msgspec.Struct, frozen=True, array_like=True):
     @property
     def declared_type(self) -> str:
         """The type by the name that the client declared: TIMESTAMP is kept as INT64, DATE as INT32."""
-        return dict(self.hidden).get(HIDDEN_TYPE, self.type.name)
+        return dict(self.hidden).get(HIDDEN_TYPE, self.type.name) if self.hidden else _TYPE_NAMES[self.type]
 
     @property
     def device(self) -> str:
@@ -267,29 +266,9 @@ class ListTtls:
 
 
 # --- points -----------------------------------------------------------------------------------------------------------
-class OfPoints(msgspec.Struct, frozen=True, array_like=True, tag=True):
-    """A request that goes to the data groups which have the points: `codec` brings it there."""
-
-
-class OpenScan(OfPoints, frozen=True):
-    """-> list[Stream]: the points of `series` with low <= time <= high, as joined rows in order of time.
-
-    `series` are distinct. Each stream gives the rows of some of the columns, at most `batch_rows` a batch; usually one
-    a storage group. Columns of one stream need not be different from another's if their times are (time partitions).
-    Values come rounded at read (`SeriesInfo.decimals`) and without what `visible_from` hides. Rows without a value in
-    any of the stream's columns may be left out.
-    """
-
-    series: tuple[SeriesInfo, ...]
-    low: int
-    high: int
-    ascending: bool
-    batch_rows: int
-
-
 @dataclass(frozen=True, slots=True)
 class Stream:
-    """`columns[i]`: which of the scan's series the i-th column of the stream's batches is."""
+    """`columns[i]`: the column of the scan that column i of the stream's batches holds."""
 
     id: int
     columns: tuple[int, ...]
@@ -321,47 +300,6 @@ class Needs(IntFlag):
     ENDS = 4  # first and last value
 
 
-class Aggregate(OfPoints, frozen=True, eq=False):
-    """-> list[Partials]: for each series one, over w windows, merged over all units (`query.partials.merge`).
-
-    Window i holds starts[i] <= time <= ends[i] (int64[w], inclusive); windows ascend and do not overlap. `needs` runs
-    parallel to `series`, which are distinct.
-    """
-
-    series: tuple[SeriesInfo, ...]
-    needs: tuple[Needs, ...]
-    starts: Int64Array
-    ends: Int64Array
-
-
-@dataclass(frozen=True, slots=True)
-class Point:
-    """A point; the value is a bool, int, float or bytes (UTF-8). A FLOAT's is the exact value of its 32 bits."""
-
-    time: int
-    value: Any
-
-
-class Last(OfPoints, frozen=True):
-    """-> list[Point | None]: the newest visible point of each series at or after `low`; its value is not rounded."""
-
-    series: tuple[SeriesInfo, ...]
-    low: int
-
-
-class Nearest(OfPoints, frozen=True):
-    """-> list[(previous: Point | None, next: Point | None)], values rounded at read.
-
-    previous: the newest with low <= its time <= `time`; next: the oldest with `time` <= its time <= high. A point at
-    `time` is both.
-    """
-
-    series: tuple[SeriesInfo, ...]
-    time: int
-    low: int
-    high: int
-
-
 class Output(NamedTuple):
     """The states of the measurement at `position`; those of group g are returned in slot `slot` + g."""
 
@@ -376,6 +314,8 @@ class DevicePart(msgspec.Struct, frozen=True, array_like=True):
     `where` is a condition on their rows (`conditions.expression_to_json`), and `paths` has the positions of the
     measurements that each path in it matches. A scan returns the first `returned` measurements. An aggregation returns
     `outputs`; device i is in group `groups[i]`, or without that list in group i * `stride`.
+
+    `computed` are row-wise expressions in the form of `where`. Their positions follow those of the measurements.
     """
 
     database_id: int
@@ -388,41 +328,72 @@ class DevicePart(msgspec.Struct, frozen=True, array_like=True):
     outputs: tuple[Output, ...] = ()
     groups: list[int] | None = None
     stride: int = 1
+    computed: tuple[Any, ...] = ()
 
 
-class ScanDevices(OfPoints, frozen=True, eq=False):
+class _OfDevices(msgspec.Struct, frozen=True, eq=False, array_like=True, tag=str.lower):
+    """A request for points. Values are rounded to `Measurement.decimals`; points before `visible_from` are hidden."""
+
+    parts: tuple[DevicePart, ...]
+
+
+class Scan(_OfDevices, frozen=True):
     """-> list[`device_pages.Page`]: for each part, the rows of as many of its first devices as fit in `bytes_max`.
 
     `intervals` is not empty. `rows_each`, unless it is 0: only so many first rows of each device are needed, or last
     rows if it is negative. No cursor stays open: the next request names the remaining devices.
+
+    With `batch_rows` -> list[Stream]: cursors over the rows of one interval, joined by time and without a condition.
+    Columns are numbered by part, then device, then measurement. Streams that share a column have disjoint times.
     """
 
-    parts: tuple[DevicePart, ...]
     intervals: tuple[tuple[int, int], ...]
-    bytes_max: int
+    bytes_max: int = 0
     rows_each: int = 0
+    batch_rows: int = 0
+    ascending: bool = True
 
     @property
     def span(self) -> tuple[int, int]:
         return self.intervals[0][0], self.intervals[-1][1]
 
 
-class AggregateDevices(OfPoints, frozen=True, eq=False):
-    """-> `device_states.StatesByKind`, with the key slot * w + window, over w > 0 windows as in `Aggregate`.
+class Aggregate(_OfDevices, frozen=True):
+    """-> `device_states.StatesByKind`, with the key slot * w + window, over w > 0 ascending, disjoint windows.
 
-    Without `with_times` the times of the first and last points are meaningless. `latest`: the only window has no end,
-    and only the last point is returned, not rounded.
+    Window i holds starts[i] <= time <= ends[i]. Without `with_times` the first and last times are meaningless.
     """
 
-    parts: tuple[DevicePart, ...]
     with_times: bool
-    latest: bool
     starts: Int64Array
     ends: Int64Array
 
     @property
     def span(self) -> tuple[int, int]:
         return int(self.starts[0]), int(self.ends[-1])
+
+
+class Latest(_OfDevices, frozen=True):
+    """-> `device_states.StatesByKind` keyed by slot: the latest point of each series with low <= time <= high.
+
+    Each series has its own slot and needs `ENDS`. The point is the state's last one, or its first with `earliest`.
+    """
+
+    low: int = INT64_MIN
+    high: int = INT64_MAX
+    earliest: bool = False
+
+    @property
+    def span(self) -> tuple[int, int]:
+        return self.low, self.high
+
+
+PointRequest: TypeAlias = Scan | Aggregate | Latest
+
+
+@dataclass(frozen=True, slots=True)
+class ReadCounters:
+    """-> Counter[str]: what the statement has read and skipped so far, by names such as `pages_skipped`."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -535,14 +506,10 @@ Request: TypeAlias = (
     | ListDatabases
     | ListTtls
     | DescribeCluster
-    | OpenScan
+    | PointRequest
     | Pull
     | CloseScan
-    | Aggregate
-    | Last
-    | Nearest
-    | ScanDevices
-    | AggregateDevices
+    | ReadCounters
     | Write
     | FlushTasks
     | MergeTasks

@@ -22,6 +22,7 @@ from iotdb_cluster.query import requests
 from iotdb_cluster.query.functions.registry import list_functions
 from iotdb_cluster.query.plan import Plan, QueryContext, header_of, in_memory
 from iotdb_cluster.query.requests import ClusterInfo, DeviceInfo, SeriesInfo, Steps, StorageGroupInfo
+from iotdb_cluster.query.series_reads import read_points, read_states
 from iotdb_cluster.schema import SeriesSpec, split_path
 from iotdb_cluster.schema.javatext import java_map_json, java_map_order
 from iotdb_cluster.sql.ast import show as st
@@ -114,7 +115,7 @@ def _with_points(series: Sequence[Described], times: Intervals) -> Steps[list[De
     for first in range(0, len(series), SERIES_PER_REQUEST):
         chunk = series[first : first + SERIES_PER_REQUEST]
         infos = tuple(info for _, info in chunk)
-        counts = yield requests.Aggregate(infos, (requests.Needs.COUNT,) * len(infos), starts, ends)
+        counts = yield from read_states(infos, (requests.Needs.COUNT,) * len(infos), starts, ends)
         active += [item for item, partials in zip(chunk, counts, strict=True) if partials.count.any()]
     return active
 
@@ -122,7 +123,7 @@ def _with_points(series: Sequence[Described], times: Intervals) -> Steps[list[De
 def _latest_first(series: Sequence[Described]) -> Steps[list[Described]]:
     times: list[int] = []
     for first in range(0, len(series), SERIES_PER_REQUEST):
-        points = yield requests.Last(tuple(info for _, info in series[first : first + SERIES_PER_REQUEST]), INT64_MIN)
+        points = yield from read_points([info for _, info in series[first : first + SERIES_PER_REQUEST]])
         times += [INT64_MIN if point is None else point.time for point in points]
     return [series[index] for index in sorted(range(len(series)), key=lambda index: -times[index])]
 

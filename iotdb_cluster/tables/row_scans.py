@@ -16,10 +16,10 @@ from iotdb_cluster.query.budget import scaled
 from iotdb_cluster.query.device_pages import Page, batch_of, device_of_rows
 from iotdb_cluster.query.device_sets import Fleet, MeasurementSet, series_of
 from iotdb_cluster.query.device_states import run_starts
-from iotdb_cluster.query.operators.basic import Scan, batch_rows_for
+from iotdb_cluster.query.operators.basic import SeriesScan, batch_rows_for
 from iotdb_cluster.query.planner.conditions import expression_to_json
 from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX
-from iotdb_cluster.query.requests import DevicePart, Measurement, ScanDevices, Steps
+from iotdb_cluster.query.requests import DevicePart, Measurement, Scan, Steps
 from iotdb_cluster.sql.ast.expressions import Binary, Constant, ConstantKind, Path
 from iotdb_cluster.tables.arrays import ARROW_TYPES, LABEL_TYPE, integers, to_arrow
 from iotdb_cluster.tables.catalog import Category, TableColumn
@@ -88,7 +88,7 @@ class RowSource:
         self._devices, self._wanted, self._span, self._rows_each = devices, wanted, span, rows_each
         self._unread = positions if span[0] <= span[1] else positions[:0]
         self._chunk = FIRST_DEVICES  # 0: the next device is streamed
-        self._stream: Scan | None = None
+        self._stream: SeriesScan | None = None
         self._streamed_rows = self._streamed_bytes = 0
 
     def pull(self) -> Steps[list[Rows] | None]:
@@ -124,7 +124,7 @@ class RowSource:
         runs = list(runs_by_set(fleet, chunk))
         parts = [self._part(members, positions) for members, _, positions in runs]
         bytes_max = scaled(SCAN_BATCH_BYTES)
-        pages: list[Page] = yield ScanDevices(tuple(parts), (self._span,), bytes_max, self._rows_each)
+        pages: list[Page] = yield Scan(tuple(parts), (self._span,), bytes_max, self._rows_each)
         pieces, done, size = [], 0, 0
         for (_, _, positions), part, page in zip(runs, parts, pages, strict=True):
             if page.rows is not None:
@@ -139,13 +139,13 @@ class RowSource:
         self._unread, self._chunk = self._unread[done:], min(limit, max(1, fitting))
         return pieces
 
-    def _open(self, low: int, ascending: bool) -> Scan:
+    def _open(self, low: int, ascending: bool) -> SeriesScan:
         fleet, position = self._devices.fleet, self._unread[0]
         members = fleet.sets[fleet.set_of[position]]
         place = members.database, members.database_id, members.visible_from
         series = [series_of(fleet.devices[position], item, *place) for item in self._measurements(members)]
         rows = min(batch_rows_for(series), abs(self._rows_each)) if self._rows_each else batch_rows_for(series)
-        return Scan(series, low, self._span[1], ascending, rows)
+        return SeriesScan(series, low, self._span[1], ascending, rows)
 
     def _start_of_last_rows(self) -> Steps[int]:
         low, missing, newest_first = self._span[0], -self._rows_each, self._open(self._span[0], ascending=False)

@@ -9,7 +9,7 @@ import numpy as np
 import pyarrow as pa
 
 from iotdb_cluster.common.columns import ClientType, Column, DataType, Int64Array, Values, spread
-from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.query import partials
 from iotdb_cluster.query.budget import scaled
 from iotdb_cluster.query.device_states import (
@@ -23,7 +23,16 @@ from iotdb_cluster.query.device_states import (
 )
 from iotdb_cluster.query.operators.states import STATES_MAX
 from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX
-from iotdb_cluster.query.requests import AggregateDevices, DevicePart, Measurement, Needs, Output, Steps
+from iotdb_cluster.query.requests import (
+    Aggregate,
+    DevicePart,
+    Latest,
+    Measurement,
+    Needs,
+    Output,
+    Steps,
+)
+from iotdb_cluster.query.series_reads import unrounded
 from iotdb_cluster.storage import round_values
 from iotdb_cluster.tables.arrays import ARROW_TYPES, integers, to_arrow
 from iotdb_cluster.tables.row_scans import (
@@ -158,7 +167,7 @@ class AggregateCursor:
         for chunk, first, stop in self._requests:
             parts, windows = _parts(scan.devices, chunk, self._outputs_of, self._merged), stop - first
             starts, ends = scan.starts[first:stop], scan.ends[first:stop]
-            response: StatesByKind = yield AggregateDevices(parts, with_times, False, starts, ends)
+            response: StatesByKind = yield Aggregate(parts, with_times, starts, ends)
             cells = windows if self._merged else len(chunk) * windows
             rows = _output(response, state_kind(DataType.INT64, Needs.COUNT), 0, cells)
             if not len(rows):
@@ -223,10 +232,7 @@ class LatestCursor:
         while len(self._unread):
             size = max(1, min(CHUNK_DEVICES_MAX, scaled(STATES_MAX) // len(self._numbers)))
             chunk, self._unread = self._unread[:size], self._unread[size:]
-            window = np.array([self._low], np.int64), np.array([INT64_MAX], np.int64)
-            response: StatesByKind = yield AggregateDevices(
-                _parts(self._devices, chunk, self._outputs_of), True, True, *window
-            )
+            response: StatesByKind = yield Latest(unrounded(_parts(self._devices, chunk, self._outputs_of)), self._low)
             times, has_rows = np.full(len(chunk), INT64_MIN), np.zeros(len(chunk), np.bool_)
             for key in self._row_keys:
                 states = self._states(response, key, len(chunk))

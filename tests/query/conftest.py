@@ -16,16 +16,18 @@ from msgspec.structs import replace
 
 from iotdb_cluster.common.columns import Column, Compressor, DataType, Encoding, RowBatch
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.query import Plan, QueryContext, codec, drive, fragments, prepare
 from iotdb_cluster.query import requests as ask
 from iotdb_cluster.query.requests import SeriesInfo
+from iotdb_cluster.query.series_reads import series_of_parts
 from iotdb_cluster.schema import Glob, PathPattern, split_device, split_path
 from iotdb_cluster.sql import ParseContext, parse
 from iotdb_cluster.sql.ast import statements as st
 from iotdb_cluster.storage.merge import MemorySource
 from iotdb_cluster.storage.statistics.windows import BlockSource
 from iotdb_cluster.storage.tables import Table
+from tests.query import naive_points
+from tests.query.naive_points import rounded
 
 DEFAULT_ENCODING = {
     DataType.BOOLEAN: Encoding.RLE,
@@ -35,17 +37,6 @@ DEFAULT_ENCODING = {
     DataType.DOUBLE: Encoding.GORILLA,
     DataType.TEXT: Encoding.PLAIN,
 }
-
-
-def rounded(value: Any, kind: DataType, decimals: int | None) -> Any:
-    """The rounding at read, point by point: halves up, in 64 bits."""
-    if decimals is None or kind not in (DataType.FLOAT, DataType.DOUBLE):
-        return value
-    scaled = float(value) * 10.0**decimals
-    if not abs(scaled) < 2.0**63:
-        return value
-    whole = math.floor(scaled) + (scaled - math.floor(scaled) >= 0.5)
-    return float(np.float32(whole / 10.0**decimals)) if kind is DataType.FLOAT else whole / 10.0**decimals
 
 
 def sort_key(value: Any) -> Any:
@@ -100,17 +91,6 @@ class NaiveReader:
         table = Table(np.array([time for time, _ in cells], np.int64), [column])
         return [BlockSource(MemorySource(table), None)] if cells else []
 
-    def last(self, device: str, measurement: str, kind: DataType, low: int) -> tuple[int, Any] | None:
-        cells = self.cells(device, measurement, low, INT64_MAX)
-        return cells[-1] if cells else None
-
-    def nearest(
-        self, device: str, measurement: str, kind: DataType, time: int, before_low: int, after_high: int
-    ) -> tuple[Any, Any]:
-        before = self.cells(device, measurement, before_low, time)
-        after = self.cells(device, measurement, time, after_high)
-        return (before[-1] if before else None), (after[0] if after else None)
-
 
 @dataclass
 class Naive:
@@ -155,11 +135,11 @@ class Naive:
 
     def answer(self, request: Any) -> Any:
         self.requests.append(request)
-        if not self.wire or not isinstance(request, ask.OfPoints | ask.Pull):
+        if not self.wire or not isinstance(request, ask.PointRequest | ask.Pull):
             return getattr(self, "on_" + type(request).__name__)(request)
         sent = request if isinstance(request, ask.Pull) else codec.decode_request(codec.encode_request(request))
         answer = getattr(self, "on_" + type(sent).__name__)(sent)
-        if isinstance(request, ask.OpenScan):  # answered by where its cursors are
+        if isinstance(request, ask.Scan) and request.batch_rows:  # answered by where its cursors are
             return answer
         return codec.decode_answer(request, codec.encode_answer(request, answer))
 
@@ -217,16 +197,19 @@ class Naive:
     def on_ListQueries(self, request: ask.ListQueries) -> Any:
         return []
 
-    def on_OpenScan(self, request: ask.OpenScan) -> Any:
+    def on_Scan(self, request: ask.Scan) -> Any:
+        if not request.batch_rows:
+            return naive_points.scan(self.points, request)
+        columns = series_of_parts(request.parts)
         groups: dict[int, list[int]] = {}
-        for at, one in enumerate(request.series):
+        for at, one in enumerate(columns):
             groups.setdefault(one.storage_group_id, []).append(at)
         out = []
         for where in groups.values():
             self.opened += 1
-            series = [request.series[at] for at in where]
+            series = [columns[at] for at in where]
             self.streams[self.opened] = fragments.scan(
-                self.units(series), series, request.low, request.high, request.ascending,
+                self.units(series), series, *request.span, request.ascending,
                 min(request.batch_rows, self.batch_rows),
             )  # fmt: skip
             out.append(ask.Stream(self.opened, tuple(where)))
@@ -247,19 +230,13 @@ class Naive:
             self.streams.pop(stream, None)
 
     def on_Aggregate(self, request: ask.Aggregate) -> Any:
-        return [
-            fragments.aggregate(self.units([one]), [one], [need], request.starts, request.ends)[0]
-            for one, need in zip(request.series, request.needs, strict=True)
-        ]
+        return naive_points.aggregate(self.points, request)
 
-    def on_Last(self, request: ask.Last) -> Any:
-        return [fragments.last(self.units([one]), [one], request.low)[0] for one in request.series]
+    def on_Latest(self, request: ask.Latest) -> Any:
+        return naive_points.latest(self.points, request)
 
-    def on_Nearest(self, request: ask.Nearest) -> Any:
-        return [
-            fragments.nearest(self.units([one]), [one], request.time, request.low, request.high)[0]
-            for one in request.series
-        ]
+    def on_ReadCounters(self, request: ask.ReadCounters) -> Any:
+        return {}
 
     # --- statements
     def create(self, path: str, kind: DataType, encoding: Encoding | None = None, **more: Any) -> SeriesInfo:

@@ -22,7 +22,7 @@ from iotdb_cluster.query.device_pages import merge_scans, parts_by_database
 from iotdb_cluster.query.device_sets import DatabaseSets, fleet_of, select_sets
 from iotdb_cluster.query.device_states import merge_answers
 from iotdb_cluster.query.fragments import Unit
-from iotdb_cluster.query.pushdown import aggregate_devices, scan_pages
+from iotdb_cluster.query.pushdown import execute
 from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.schema import EVERYTHING, SchemaTree, SeriesSpec
 from iotdb_cluster.storage import Store, UnitId
@@ -130,7 +130,7 @@ class FleetDatabase(Naive):
                 units.append(Unit(reader, partition * INTERVAL, (partition + 1) * INTERVAL - 1))
             yield units
 
-    def _at_data_groups(self, request: Any, execute: Any) -> list[tuple[list[int], Any]]:
+    def _at_data_groups(self, request: Any) -> list[tuple[list[int], Any]]:
         answers = []
         for database, indexes in parts_by_database(request.parts).items():
             own = structs.replace(request, parts=tuple(request.parts[index] for index in indexes))
@@ -140,8 +140,10 @@ class FleetDatabase(Naive):
                     answers.append((indexes, codec.decode_answer(own, codec.encode_answer(own, answer))))
         return answers
 
-    def on_ScanDevices(self, request: ask.ScanDevices) -> Any:  # noqa: N802
-        return merge_scans(request, self._at_data_groups(request, scan_pages))
+    def on_Scan(self, request: ask.Scan) -> Any:  # noqa: N802
+        return super().on_Scan(request) if request.batch_rows else merge_scans(request, self._at_data_groups(request))
 
-    def on_AggregateDevices(self, request: ask.AggregateDevices) -> Any:  # noqa: N802
-        return merge_answers([answer for _, answer in self._at_data_groups(request, aggregate_devices)])
+    def on_Aggregate(self, request: Any) -> Any:  # noqa: N802
+        return merge_answers([answer for _, answer in self._at_data_groups(request)])
+
+    on_Latest = on_Aggregate  # noqa: N815

@@ -12,16 +12,18 @@ import pytest
 from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.dialects import V1_0
-from iotdb_cluster.query import QueryContext, drive, fragments, prepare, pushdown
+from iotdb_cluster.query import QueryContext, drive, prepare, pushdown
 from iotdb_cluster.query import requests as ask
 from iotdb_cluster.query.expressions import compiler
 from iotdb_cluster.query.functions.registry import AGGREGATES
 from iotdb_cluster.query.planner import by_time, device_chunks, device_last, merged_states
 from iotdb_cluster.query.planner.matching import shown_devices
+from iotdb_cluster.query.series_reads import read_states
 from iotdb_cluster.schema.java_columns import java_column
 from iotdb_cluster.schema.javatext import java_text
 from iotdb_cluster.sql import ParseContext, parse
 from iotdb_cluster.sql.names import shown_path
+from tests.query import naive_points
 from tests.query.engine import table
 from tests.query.fleet_database import FleetDatabase
 
@@ -123,7 +125,7 @@ def test_plans_by_set_agree_with_plans_by_series(
     assert header(database, text, device_requests=True) == header(database, text)
     rows, requested = kinds_requested(database, text)
     assert_same(rows, expected, text)
-    assert requested[ask.ScanDevices] or requested[ask.AggregateDevices] or "time < 20" in text
+    assert requested.keys() & {ask.Scan, ask.Aggregate, ask.Latest} or "time < 20" in text
     # Small responses and chunks: pages are cut, and one device has more rows than fit.
     monkeypatch.setattr(device_chunks, "SCAN_BATCH_BYTES", 1_000)
     monkeypatch.setattr(device_chunks, "CHUNK_DEVICES_MAX", 7)
@@ -165,7 +167,7 @@ def test_rows_above_a_threshold(database: FleetDatabase) -> None:
         for time, value in points.items()
         if time > 9 and value > 4.5
     ]
-    assert requested == {ask.MatchSets: 1, ask.ScanDevices: 1}
+    assert requested == {ask.MatchSets: 1, ask.Scan: 1}
 
 
 def test_sums_by_device_and_window_are_exact(database: FleetDatabase) -> None:
@@ -176,7 +178,7 @@ def test_sums_by_device_and_window_are_exact(database: FleetDatabase) -> None:
         for start in (0, 150)
     ]
     assert rows == [(start, device, math.fsum(values) if values else None) for start, device, values in windows]
-    assert requested == {ask.MatchSets: 1, ask.AggregateDevices: 1}
+    assert requested == {ask.MatchSets: 1, ask.Aggregate: 1}
 
 
 def test_last_and_count_of_all_series(database: FleetDatabase) -> None:
@@ -199,7 +201,7 @@ def test_functions_of_whole_series_are_refused_in_where(database: FleetDatabase,
 
 def test_a_limit_reads_few_devices(database: FleetDatabase) -> None:
     rows, _ = kinds_requested(database, "SELECT * FROM root.** LIMIT 2 ALIGN BY DEVICE")
-    scans = [request for request in database.requests if isinstance(request, ask.ScanDevices)]
+    scans = [request for request in database.requests if isinstance(request, ask.Scan)]
     assert len(rows) == 2
     assert sum(len(part.devices) for request in scans for part in request.parts) <= 10
 
@@ -224,9 +226,10 @@ def test_a_request_for_many_series_is_answered_by_one_scan(
     monkeypatch.setattr(pushdown, "has_long_history", lambda _, names: np.zeros(len(names), np.bool_))
     series = [one for one in database.select("root.a.**") if one.type.is_numeric]
     starts, ends = np.array([0, 150]), np.array([99, 299])
-    expected = fragments.aggregate(database.units(series), series, [needs] * len(series), starts, ends)
-    with database.stored_units(1, range(3)) as units:
-        states = pushdown.aggregate_series(units, series, [needs] * len(series), starts, ends)
+    arguments = series, [needs] * len(series), starts, ends
+    expected = drive(read_states(*arguments), lambda request: naive_points.aggregate(database.points, request))
+    states = drive(read_states(*arguments), database.answer)
+    assert len(database.requests[-1].parts) < len({one.device for one in series})
     for function in ("count", "max_time", *(("sum", "min_value", "last_value") if needs else ())):
         assert [AGGREGATES[function.upper()].finish(state).tolist() for state in states] == [
             AGGREGATES[function.upper()].finish(state).tolist() for state in expected

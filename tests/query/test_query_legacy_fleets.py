@@ -22,6 +22,7 @@ from iotdb_cluster.query import requests as ask
 from iotdb_cluster.query.device_sets import Fleet, is_empty_subtree
 from iotdb_cluster.query.planner import by_time, device_last
 from iotdb_cluster.query.planner.matching import interleaves
+from iotdb_cluster.query.series_reads import scan_parts
 from iotdb_cluster.schema import Glob
 from iotdb_cluster.sql import ParseContext, parse
 from tests.query.fleet_database import FleetDatabase
@@ -66,7 +67,7 @@ def test_plans_by_set_agree_with_plans_by_series(
     monkeypatch.setattr(by_time, "WIDE_SERIES_MIN", 5)
     database.requests.clear()
     assert result(database, text, device_requests=True) == expected
-    assert {ask.ScanDevices, ask.AggregateDevices} & set(map(type, database.requests))
+    assert {ask.Scan, ask.Aggregate, ask.Latest} & set(map(type, database.requests))
 
 
 @pytest.mark.parametrize("chunk", [7, 1_000])
@@ -78,7 +79,7 @@ def test_last_reads_all_its_items_together(tmp_path: Path, chunk: int, monkeypat
     monkeypatch.setattr(device_last, "SCAN_BATCH_ROWS", 4)
     database.requests.clear()
     assert result(database, text, device_requests=True) == expected
-    requests = [request for request in database.requests if isinstance(request, ask.AggregateDevices)]
+    requests = [request for request in database.requests if isinstance(request, ask.Latest)]
     assert sum(len(part.devices) for request in requests for part in request.parts) == 30
 
 
@@ -141,4 +142,4 @@ def test_explain_needs_the_privilege_of_its_query(database: FleetDatabase) -> No
     statement = parse("EXPLAIN ANALYZE SELECT a FROM root.a.*", ParseContext(), CURRENT_DIALECT)
     series = database.select("root.a.*.a")
     privileges = QueryPrivileges(AuthState(), "user", V1_0, statement)
-    assert privileges.asked(ask.OpenScan(tuple(series), 0, 9, True, 10)) == [one.path for one in series]
+    assert privileges.asked(ask.Scan(scan_parts(series), ((0, 9),), batch_rows=10)) == [one.path for one in series]

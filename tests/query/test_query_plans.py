@@ -15,6 +15,7 @@ from iotdb_cluster.common.errors import CallerError, CorruptData
 from iotdb_cluster.query import codec, drive, is_planned, prepare
 from iotdb_cluster.query import requests as ask
 from iotdb_cluster.query.plan import QueryContext
+from iotdb_cluster.query.series_reads import scan_parts, state_parts
 from iotdb_cluster.query.windows import FixedWindows, MonthWindows, add_months
 from iotdb_cluster.sql.ast.show import ShowSystem
 
@@ -130,7 +131,7 @@ def test_limits_reach_what_is_asked(filled: Any) -> None:
     assert len(rows) == 4
     # Behind a condition on values four rows may be far apart.
     assert len(filled.query("SELECT i FROM root.sg.d1 WHERE i > 5 LIMIT 4")[1]) == 4
-    few, many = [request.batch_rows for request in filled.requests if isinstance(request, ask.OpenScan)]
+    few, many = [request.batch_rows for request in filled.requests if isinstance(request, ask.Scan)]
     assert (few, many) == (4, 10_000)
     assert isinstance(filled.requests[-1], ask.CloseScan)
     assert plan.ended
@@ -138,9 +139,9 @@ def test_limits_reach_what_is_asked(filled: Any) -> None:
 
 def test_conditions_on_time_bound_the_scan(filled: Any) -> None:
     filled.query("SELECT i FROM root.sg.d1 WHERE time >= 100 and (time < 200 or time > 900) and f > 3")
-    scans = [request for request in filled.requests if isinstance(request, ask.OpenScan)]
-    assert [(scan.low, scan.high) for scan in scans] == [(100, 199), (901, (1 << 63) - 1)]
-    assert [one.measurement for one in scans[0].series] == ["i", "f"]
+    scans = [request for request in filled.requests if isinstance(request, ask.Scan)]
+    assert [scan.span for scan in scans] == [(100, 199), (901, (1 << 63) - 1)]
+    assert [one.name for one in scans[0].parts[0].measurements] == ["i", "f"]
 
 
 def test_impossible_conditions_read_nothing(filled: Any) -> None:
@@ -271,21 +272,21 @@ def test_windows_at_the_ends_of_time() -> None:
 def test_damaged_bytes_are_refused(filled: Any) -> None:
     (series,) = filled.answer(ask.MatchSeries(("root.sg.d1",)))
     requests = [
-        ask.Aggregate((series[0],), (ask.Needs.SUM,), np.array([0]), np.array([5])),
-        ask.Nearest(tuple(series), 5, 0, 9),
-        ask.Last(tuple(series), 3),
+        ask.Aggregate(state_parts(series[:1], [ask.Needs.SUM]), True, np.array([0]), np.array([5])),
+        ask.Latest(state_parts(series), 5, 9, earliest=True),
+        ask.Scan(scan_parts(series), ((3, 9),), 1_000),
     ]
     for request in requests:
         sent = codec.encode_request(request)
         for damaged in (
             sent[:-1],
             b"",
-            sent.replace(type(request).__name__.encode(), b"N" * len(type(request).__name__)),
+            sent.replace(type(request).__name__.lower().encode(), b"N" * len(type(request).__name__)),
         ):
             with pytest.raises(CorruptData):
                 codec.decode_request(damaged)
     with pytest.raises(CorruptData):
-        codec.decode_answer(ask.Pull((1,)), codec.encode_answer(ask.Last((), 0), [ask.Point(1, True)]))
+        codec.decode_answer(ask.Pull((1,)), codec.encode_answer(requests[0], filled.answer(requests[0])))
 
 
 def test_statements_that_are_planned_elsewhere(filled: Any) -> None:

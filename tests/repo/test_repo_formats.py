@@ -7,6 +7,7 @@ there; a line that is there changes only with a version that the older program r
 from __future__ import annotations
 
 from ast import literal_eval
+from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 from random import Random
@@ -21,6 +22,7 @@ from iotdb_cluster.cluster.membership.join import Joined, read_joined, write_joi
 from iotdb_cluster.cluster.replicas.meta_replica import MetaMachine
 from iotdb_cluster.common.columns import Column, Compressor, DataType, Encoding, RowBatch, Rows, Tablet, shape_of
 from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
+from iotdb_cluster.compat import point_requests
 from iotdb_cluster.data.bodies import Body
 from iotdb_cluster.data.checkpoints import Checkpoint, ImportBlob, SchemaBlob, load_newest, write_checkpoint
 from iotdb_cluster.data.entries import (
@@ -45,7 +47,9 @@ from iotdb_cluster.data.state import ImportState
 from iotdb_cluster.meta import MetaState, commands
 from iotdb_cluster.query import requests as ask
 from iotdb_cluster.query.codec import decode_answer, decode_request, encode_answer, encode_request
-from iotdb_cluster.query.partials import empty
+from iotdb_cluster.query.device_states import States
+from iotdb_cluster.query.partials import of_points
+from iotdb_cluster.query.series_reads import scan_parts, state_parts
 from iotdb_cluster.raft import ConfState, Snapshot
 from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.schema import Alter, PathPattern, SchemaTree, SeriesSpec
@@ -203,31 +207,46 @@ TAGGED = ask.SeriesInfo(
     *(Encoding.RLE, Compressor.LZ4, "a", 2, -7, (("k", "v"), ("l", "w")), (("x", "y"),)),
 )
 BOTH = ask.Needs.SUM | ask.Needs.ENDS
-ASKED: dict[str, ask.Request] = {
-    "open": ask.OpenScan((SERIES, TAGGED), -1, 9, False, 100),
-    "aggregate": ask.Aggregate((SERIES,), (BOTH,), np.array([0, 10]), np.array([9, 19])),
-    "last": ask.Last((SERIES, TAGGED), 3),
-    "nearest": ask.Nearest((SERIES,), 5, 0, 9),
-}
-ANSWERS: dict[str, tuple[ask.Request, object]] = {
-    "pull": (ask.Pull((7, 8)), [RowBatch(np.array([3]), [Column.of(DataType.TEXT, [None])]), None]),
-    "aggregate": (ASKED["aggregate"], [empty(DataType.DOUBLE, BOTH, 2)]),
-    "last": (ASKED["last"], [None, ask.Point(4, b"text")]),
-    "nearest": (ASKED["nearest"], [(ask.Point(3, 1.5), None)]),
+REQUESTS: dict[str, ask.PointRequest] = {
+    "scan": ask.Scan(scan_parts([SERIES, TAGGED]), ((-1, 9),), batch_rows=100, ascending=False),
+    "aggregate": ask.Aggregate(state_parts([SERIES], [BOTH]), True, np.array([0, 10]), np.array([9, 19])),
+    "latest": ask.Latest(state_parts([SERIES, TAGGED]), 3, 9, earliest=True),
 }
 
 
-def test_requests_of_queries() -> None:
-    sent = {name: encode_request(request) for name, request in ASKED.items()}
-    check("ask", sent)
+def one_point(slot: int, time: int, kind: DataType, value: object) -> object:
+    times = np.array([time])
+    state = of_points(times, Column.of(kind, [value]), times, times, ask.Needs.ENDS)
+    return {(kind, ask.Needs.ENDS): States(np.array([slot]), state)}
+
+
+def test_point_requests() -> None:
+    sent = {name: encode_request(request) for name, request in REQUESTS.items()}
+    check("request", sent)
     assert {name: encode_request(decode_request(data)) for name, data in sent.items()} == sent
 
 
-def test_answers_to_queries() -> None:
-    sent = {name: encode_answer(request, answer) for name, (request, answer) in ANSWERS.items()}
+def test_response_with_counters() -> None:
+    request, counters = REQUESTS["latest"], Counter[str]()
+    sent = encode_answer(request, one_point(0, 3, DataType.DOUBLE, 1.5), Counter(pages_read=2))
+    check("response", {"latest": sent})
+    assert encode_answer(request, decode_answer(request, sent, counters), counters) == sent
+
+
+def test_point_requests_of_the_previous_release() -> None:
+    received = {
+        name: point_requests.decode_request(PINNED[f"ask/{name}"]) for name in ("open", "aggregate", "last", "nearest")
+    }
+    assert encode_request(*received["open"].requests) == encode_request(REQUESTS["scan"])
+    assert encode_request(*received["aggregate"].requests) == encode_request(REQUESTS["aggregate"])
+    assert [request.span for request in received["nearest"].requests] == [(0, 5), (5, 9)]
+    sent = {
+        "pull": encode_answer(ask.Pull((7, 8)), [RowBatch(np.array([3]), [Column.of(DataType.TEXT, [None])]), None]),
+        "aggregate": received["aggregate"].respond([{}], None),
+        "last": received["last"].respond([one_point(1, 4, DataType.TEXT, b"text")], None),
+        "nearest": received["nearest"].respond([one_point(0, 3, DataType.DOUBLE, 1.5), {}], None),
+    }
     check("answer", sent)
-    for name, (request, _) in ANSWERS.items():
-        assert encode_answer(request, decode_answer(request, sent[name])) == sent[name]
 
 
 # --- commands of the meta group ---------------------------------------------------------------------------------------

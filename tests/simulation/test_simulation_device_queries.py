@@ -13,7 +13,7 @@ from iotdb_cluster.cluster.coordinator.read.local_reads import LocalReads
 from iotdb_cluster.cluster.coordinator.read.reads import StatementReads
 from iotdb_cluster.cluster.serving import points, schema
 from iotdb_cluster.common.errors import OutcomeUnknown
-from iotdb_cluster.query.requests import AggregateDevices, MatchSets, ScanDevices
+from iotdb_cluster.query.requests import Aggregate, MatchSets, Scan
 from iotdb_cluster.simulation.client import Record, SimulatedClient
 from iotdb_cluster.simulation.nodes import CLIENT_PORT, node_name
 from tests.cluster.trial import Trial
@@ -98,7 +98,7 @@ def fleet(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> It
         cluster, reads = Fleet(trial), LocalReads if fast else StatementReads
         monkeypatch.setattr(reads, "answer", recording(reads.answer, cluster.requests))
         yield cluster
-        assert {MatchSets, ScanDevices, AggregateDevices} <= set(cluster.requests)
+        assert {MatchSets, Scan, Aggregate} <= set(cluster.requests)
 
 
 def test_users_see_only_the_series_that_they_may_read(fleet: Fleet) -> None:

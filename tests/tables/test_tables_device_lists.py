@@ -9,7 +9,7 @@ from iotdb_cluster.cluster.coordinator.read.reads import StatementReads
 from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MIB
-from iotdb_cluster.query.requests import OpenScan, ScanDevices
+from iotdb_cluster.query.requests import Scan
 from iotdb_cluster.simulation.nodes import small_groups
 from iotdb_cluster.tables import devices as listings
 from tests.cluster.trial import Trial
@@ -107,7 +107,7 @@ def interfere(monkeypatch: pytest.MonkeyPatch, session: SqlSession, statements: 
     read = StatementReads.answer
 
     async def interrupted(self: StatementReads, request: Any) -> Any:
-        for statement in statements.pop(0) if statements and isinstance(request, ScanDevices | OpenScan) else ():
+        for statement in statements.pop(0) if statements and isinstance(request, Scan) else ():
             await session.rows(statement)
         return await read(self, request)
 

@@ -12,7 +12,6 @@ from collections import Counter, OrderedDict
 from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass
-from typing import Any
 
 from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader
 from iotdb_cluster.cluster.transport import Deadline, messages
@@ -21,21 +20,13 @@ from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.limits import CURSOR_IDLE_MS_MAX, CURSORS_MAX
 from iotdb_cluster.common.shard_keys import key_partition
+from iotdb_cluster.compat.point_requests import Received, decode_request
 from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.query import codec
 from iotdb_cluster.query.budget import Account
-from iotdb_cluster.query.fragments import Unit, last, nearest, scan
-from iotdb_cluster.query.pushdown import aggregate_devices, aggregate_series, scan_pages
-from iotdb_cluster.query.requests import (
-    Aggregate,
-    AggregateDevices,
-    Last,
-    Nearest,
-    OpenScan,
-    Pull,
-    Request,
-    ScanDevices,
-)
+from iotdb_cluster.query.fragments import Unit
+from iotdb_cluster.query.pushdown import execute, open_cursor
+from iotdb_cluster.query.requests import Pull, Scan
 from iotdb_cluster.runtime.world import Pool
 
 logger = logging.getLogger(__name__)
@@ -106,11 +97,11 @@ class PointServing:
             units.append(Unit.of_shard(reader, key, interval))
         return units
 
-    async def _request(self, asked: ReadPoints) -> Request:
+    async def _request(self, asked: ReadPoints) -> Received:
         (body,) = asked.buffers
         if len(body) <= DECODE_INLINE_BYTES:
-            return codec.decode_request(body)
-        return await self._node.world.workers.run(codec.decode_request, body, pool=Pool.SHORT)
+            return decode_request(body)
+        return await self._node.world.workers.run(decode_request, body, pool=Pool.SHORT)
 
     async def points(self, asked: ReadPoints, deadline: Deadline) -> memoryview | bytes:
         """Answer a request that needs no cursor, over the units named."""
@@ -131,8 +122,8 @@ class PointServing:
         return account
 
     async def open_scan(self, asked: ReadPoints, deadline: Deadline) -> messages.Cursor:
-        request = await self._request(asked)
-        if not isinstance(request, OpenScan):
+        request = (await self._request(asked)).requests[0]
+        if not isinstance(request, Scan):
             raise CallerError(Status.INTERNAL_SERVER_ERROR, f"a scan cannot be opened by {type(request).__name__}")
         self.expire()
         pins = ExitStack()
@@ -141,7 +132,7 @@ class PointServing:
         except BaseException:
             pins.close()
             raise
-        rows = scan(units, request.series, request.low, request.high, request.ascending, request.batch_rows)
+        rows = open_cursor(units, request)
         number = self._next
         self._next += 1
         self._cursors[number] = _Cursor(
@@ -243,18 +234,5 @@ def _pull_one(rows: Iterator[RowBatch]) -> tuple[bytes, bool]:
     return codec.encode_answer(_ONE_PULL, [batch]), batch is not None
 
 
-def _compute(units: list[Unit], request: Request) -> bytes:
-    answer: Any
-    if isinstance(request, Aggregate):
-        answer = aggregate_series(units, request.series, request.needs, request.starts, request.ends)
-    elif isinstance(request, AggregateDevices):
-        answer = aggregate_devices(units, request)
-    elif isinstance(request, ScanDevices):
-        answer = scan_pages(units, request)
-    elif isinstance(request, Last):
-        answer = last(units, request.series, request.low)
-    elif isinstance(request, Nearest):
-        answer = nearest(units, request.series, request.time, request.low, request.high)
-    else:
-        raise CallerError(Status.INTERNAL_SERVER_ERROR, f"{type(request).__name__} is not a point read request")
-    return codec.encode_answer(request, answer)
+def _compute(units: list[Unit], received: Received) -> bytes:
+    return received.respond([execute(units, request) for request in received.requests], None)

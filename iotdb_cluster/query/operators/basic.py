@@ -14,7 +14,8 @@ from iotdb_cluster.common.columns import Column, DataType, RowBatch
 from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
 from iotdb_cluster.query.operators.joining import Source, drop_empty_rows, next_rows
-from iotdb_cluster.query.requests import CloseScan, OpenScan, Pull, SeriesInfo, Steps
+from iotdb_cluster.query.requests import CloseScan, Pull, Scan, SeriesInfo, Steps
+from iotdb_cluster.query.series_reads import scan_parts
 
 CELLS_MAX = 1_000_000  # cells of one batch: a wide query gets fewer rows at once
 BATCH_ROWS_MIN = 64
@@ -118,20 +119,21 @@ class _Join(Operator):
                 return rows
 
 
-class Scan(_Join):
+class SeriesScan(_Join):
     """The points of some distinct series in an interval of time, joined by time; opened at the first pull."""
 
     def __init__(self, series: Sequence[SeriesInfo], low: int, high: int, ascending: bool, batch_rows: int) -> None:
         super().__init__([one.type for one in series], ascending)
-        self._request = OpenScan(tuple(series), low, high, ascending, batch_rows)
+        self._series, self._low, self._high, self._batch_rows = tuple(series), low, high, batch_rows
         self._opened = False
         self._streams: list[int] = []
 
     def _refill(self) -> Steps[None]:
         if not self._opened:
             self._opened = True
-            if self._request.series and self._request.low <= self._request.high:
-                streams = yield self._request
+            if self._series and self._low <= self._high:
+                parts, intervals = scan_parts(self._series), ((self._low, self._high),)
+                streams = yield Scan(parts, intervals, batch_rows=self._batch_rows, ascending=self._ascending)
                 self._streams = [stream.id for stream in streams]
                 self._sources = [Source(tuple(stream.columns)) for stream in streams]
         hungry = [at for at, source in enumerate(self._sources) if source.rows is None and not source.done]

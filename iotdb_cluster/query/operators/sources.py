@@ -16,7 +16,7 @@ from iotdb_cluster.query.operators.basic import (
     BATCH_ROWS_MIN,
     Chain,
     Operator,
-    Scan,
+    SeriesScan,
     Stage,
     Union,
     batch_rows_for,
@@ -105,7 +105,7 @@ def series_rows(
 def _scans(series: Sequence[SeriesInfo], intervals: Intervals, descending: bool, rows: int | None) -> Operator:
     batch = batch_rows_for(series) if rows is None else min(rows, batch_rows_for(series))
     scans = [
-        Scan(series, low, high, ascending=not descending, batch_rows=batch)
+        SeriesScan(series, low, high, ascending=not descending, batch_rows=batch)
         for low, high in (reversed(intervals) if descending else intervals)
     ]
     return scans[0] if len(scans) == 1 else Chain([one.type for one in series], scans)

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from typing import TypeAlias
 
 import numpy as np
 
@@ -12,12 +13,18 @@ from iotdb_cluster.query.budget import Reservation, scaled
 from iotdb_cluster.query.intervals import cut_windows
 from iotdb_cluster.query.panes import Panes
 from iotdb_cluster.query.partials import Partials
-from iotdb_cluster.query.requests import Aggregate, Needs, SeriesInfo, Steps
+from iotdb_cluster.query.requests import Needs, SeriesInfo, Steps
+from iotdb_cluster.query.series_reads import read_states
 from iotdb_cluster.sql.intervals import Intervals
 
 STATES_MAX = 100_000  # states (series times windows) of one request
 WINDOWS_MAX = 10_000  # windows of one request
 STATE_COPIES = 2  # of the states of a request that exist at a time: encoded and merged
+
+StateReader: TypeAlias = Callable[
+    [Sequence[SeriesInfo], Sequence[Needs], Int64Array, Int64Array], Steps[list[Partials]]
+]
+"""A replacement for `read_states`, for series that are merged from others or already in memory."""
 
 
 def windows_per_run(series: int) -> int:
@@ -31,14 +38,19 @@ def reserve_states(needs: Iterable[Needs], windows: int) -> Reservation:
 
 
 def stored_states(
-    series: Sequence[SeriesInfo], needs: Sequence[Needs], starts: Int64Array, ends: Int64Array, intervals: Intervals
+    series: Sequence[SeriesInfo],
+    needs: Sequence[Needs],
+    starts: Int64Array,
+    ends: Int64Array,
+    intervals: Intervals,
+    reader: StateReader | None = None,
 ) -> Steps[list[Partials]]:
     """Ask the data groups for the states of each series over the parts of disjoint windows within the intervals."""
     lows, highs, owner = cut_windows(starts, ends, intervals)
     if not len(owner) or not series:
         return [partials.empty(one.type, need, len(starts)) for one, need in zip(series, needs, strict=True)]
     with reserve_states(needs, max(len(owner), len(starts))) as reservation:
-        pieces: list[Partials] = yield Aggregate(tuple(series), tuple(needs), lows, highs)
+        pieces = yield from (reader or read_states)(series, needs, lows, highs)
         reservation.add(STATE_COPIES * sum(map(partials.text_bytes, pieces)))
         if len(owner) == len(starts) and (len(owner) == 1 or bool((owner == np.arange(len(starts))).all())):
             return list(pieces)

@@ -12,7 +12,8 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.query.expressions.untyped import parse_literal
 from iotdb_cluster.query.operators.basic import Operator
 from iotdb_cluster.query.operators.fill import FillPrevious
-from iotdb_cluster.query.requests import Last, Nearest, Point, SeriesInfo, Steps
+from iotdb_cluster.query.requests import SeriesInfo, Steps
+from iotdb_cluster.query.series_reads import Point, read_points
 from iotdb_cluster.sql.ast.queries import Fill
 
 
@@ -40,8 +41,9 @@ class FillPoint(Operator):
         for series, fill in fills.items():
             by_range.setdefault(self._range(fill), []).append(series)
         for (low, high), group in by_range.items():
-            neighbors = yield Nearest(tuple(group), self._time, low, high)
-            for series, (before, after) in zip(group, neighbors, strict=True):
+            previous = yield from read_points(group, low, self._time)
+            following = yield from read_points(group, self._time + 1, high, earliest=True)
+            for series, before, after in zip(group, previous, following, strict=True):
                 if before is not None and (before.time == self._time or fills[series].method != "linear"):
                     self._cells[series] = before.value
                 elif before is not None and after is not None and series.type.is_numeric:
@@ -88,7 +90,7 @@ class FillWindows(FillPrevious):
             yield from self._start_before(int(rows.times[order[0]]))
         if self._last_times is None:
             series = tuple(self._series[index] for index in self._until_last)
-            points = (yield Last(series, INT64_MIN)) if series else []
+            points = yield from read_points(series)
             times = (INT64_MIN if point is None else point.time for point in points)
             self._last_times = dict(zip(self._until_last, times, strict=True))
         columns = list(self._filled_rows(rows[order])[order].columns)
@@ -98,7 +100,7 @@ class FillWindows(FillPrevious):
         return RowBatch(rows.times, columns)
 
     def _start_before(self, time: int) -> Steps[None]:
-        neighbors = yield Nearest(self._series, max(time - 1, INT64_MIN), INT64_MIN, max(time - 1, INT64_MIN))
+        points = yield from read_points(self._series, INT64_MIN, time - 1)
         for index in self._previous:
-            before = neighbors[index][0]
+            before = points[index]
             self._previous[index] = before and _row(self._series[index], before.time, before.value)

@@ -15,7 +15,7 @@ from iotdb_cluster.query.functions.accumulators import Accumulator
 from iotdb_cluster.query.functions.aggregates import AggregateCall
 from iotdb_cluster.query.operators.basic import Operator
 from iotdb_cluster.query.operators.sources import Condition, frame_of, leaf_rows
-from iotdb_cluster.query.operators.states import over_windows, stored_states, windows_per_run
+from iotdb_cluster.query.operators.states import StateReader, over_windows, stored_states, windows_per_run
 from iotdb_cluster.query.panes import Panes
 from iotdb_cluster.query.partials import Partials
 from iotdb_cluster.query.requests import Needs, SeriesInfo, Steps
@@ -54,10 +54,11 @@ class WindowRows(Operator):
         low: int = 0,
         high: int | None = None,
         run_size: int | None = None,
+        reader: StateReader | None = None,
     ) -> None:
         """`run_size`: the windows of one batch; by default as many as fit in memory."""
         self.types = tuple(call.kind.type for call in calls)
-        self._calls, self._condition = tuple(calls), condition
+        self._calls, self._condition, self._reader = tuple(calls), condition, reader
         self._direct: list[int] = []  # the places of calls that the stores compute, ...
         self._others: list[int] = []  # ... and of those that are computed here
         for at, call in enumerate(calls):
@@ -99,7 +100,9 @@ class WindowRows(Operator):
             for one in series:
                 needs[one] = needs.get(one, need) | need
         intervals = self._condition.intervals
-        answers = yield from stored_states(tuple(needs), tuple(needs.values()), panes.starts, panes.ends, intervals)
+        answers = yield from stored_states(
+            tuple(needs), tuple(needs.values()), panes.starts, panes.ends, intervals, self._reader
+        )
         states = dict(zip(needs, over_windows(answers, panes), strict=True))
         return [
             function.finish(partials.merge(_only(function.needs, [states[one] for one in series])))

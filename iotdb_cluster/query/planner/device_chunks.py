@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -24,13 +25,14 @@ from iotdb_cluster.query.operators.joining import drop_empty_rows, scatter
 from iotdb_cluster.query.operators.sources import frame_of
 from iotdb_cluster.query.operators.states import STATES_MAX
 from iotdb_cluster.query.panes import Panes
+from iotdb_cluster.query.partials import Partials
 from iotdb_cluster.query.plan import QueryContext, drive
 from iotdb_cluster.query.planner.device_plans import Method, SetPlan, SetRows, is_stateful, part_of
 from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX, Matched, shown_devices
 from iotdb_cluster.query.planner.merged_states import states_of_windows
 from iotdb_cluster.query.planner.parts import Chained, Layout, rows_of_part
 from iotdb_cluster.query.planner.plain import is_aggregation
-from iotdb_cluster.query.requests import Aggregate, CloseScan, OpenScan, Pull, Request, ScanDevices, Steps, Stream
+from iotdb_cluster.query.requests import CloseScan, Needs, Pull, Request, Scan, SeriesInfo, Steps, Stream
 from iotdb_cluster.query.windows import Bounds, WholeWindow, Windows, windows_of
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.sql.ast.queries import Query
@@ -155,7 +157,7 @@ class DeviceChunks(Operator):
             parts = tuple(plan.request(self._fleet.names(positions), method) for plan, positions in sets)
             each = min(demand.each or 0, INT64_MAX) if method is Method.ROWS and self._run is None else 0
             bytes_max = min(self._bytes_max, scaled(SCAN_BATCH_BYTES))
-            pages = yield ScanDevices(parts, self._intervals, bytes_max, -each if demand.descending else each)
+            pages = yield Scan(parts, self._intervals, bytes_max, -each if demand.descending else each)
         stop = self._advance(count, [positions for _, positions in sets], pages)
         read = []
         for (plan, positions), page in zip(sets, pages, strict=True):
@@ -200,12 +202,31 @@ class DeviceChunks(Operator):
             part = replace(plan.part, labels=(shown_path(device) if self._layout.quoted else device,))
             if stateful:
                 part = part_of(query, self._context, self._paths, members, device)
-            source = rows_of_part(query, self._context, part, self._layout, descending=self._demand.descending)
             empty = RowBatch(
                 np.zeros(0, np.int64), [Column.nulls(one.type, 0) for one in members.measurements if not rows]
             )
             names = [measurement.name for measurement in members.measurements]
-            yield _FromPage(source, names, batch_of(rows)[low:high] if rows else empty)
+            page = batch_of(rows)[low:high] if rows else empty
+            context = replace(self._context, state_reader=partial(_page_states, names, page))
+            source = rows_of_part(query, context, part, self._layout, descending=self._demand.descending)
+            yield _FromPage(source, names, page)
+
+
+def _page_states(
+    names: Sequence[str],
+    rows: RowBatch,
+    series: Sequence[SeriesInfo],
+    needs: Sequence[Needs],
+    starts: Int64Array,
+    ends: Int64Array,
+) -> Steps[list[Partials]]:
+    """Aggregate series of one device from its rows, which have the named columns."""
+    yield from ()
+    columns = dict(zip(names, rows.columns, strict=True))
+    return [
+        partials.of_points(rows.times, columns[item.measurement], starts, ends, need)
+        for item, need in zip(series, needs, strict=True)
+    ]
 
 
 def _located(result: SetRows, positions: Int64Array) -> SetRows:
@@ -307,20 +328,15 @@ class _FromPage(Stage):
 
     def _answer(self, request: Request) -> Any:
         match request:
-            case OpenScan():
-                rows = RowBatch(self._times, [self._columns[series.measurement] for series in request.series])
-                low, high = np.searchsorted(rows.times, request.low), np.searchsorted(rows.times, request.high, "right")
+            case Scan(parts=(part,), intervals=((first_time, last_time),)):
+                rows = RowBatch(self._times, [self._columns[measurement.name] for measurement in part.measurements])
+                low, high = np.searchsorted(rows.times, first_time), np.searchsorted(rows.times, last_time, "right")
                 rows = drop_empty_rows(rows[low:high])
                 rows, size = rows if request.ascending else rows[np.arange(len(rows))[::-1]], request.batch_rows
                 self._streams.append(rows[first : first + size] for first in range(0, len(rows), size))
-                return [Stream(len(self._streams) - 1, tuple(range(len(request.series))))]
+                return [Stream(len(self._streams) - 1, tuple(range(len(part.measurements))))]
             case Pull():
                 return [next(self._streams[stream], None) for stream in request.streams]
-            case Aggregate():
-                return [
-                    partials.of_points(self._times, self._columns[one.measurement], request.starts, request.ends, needs)
-                    for one, needs in zip(request.series, request.needs, strict=True)
-                ]
             case CloseScan():
                 return None
         raise InvariantViolation(f"the operators of a device sent {type(request).__name__}")

@@ -1,12 +1,15 @@
-"""LAST over many devices: a request for each chunk of devices, and columns built without a loop over series."""
+"""The rows of LAST: a request for each chunk of series, and columns built without a loop over series."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from itertools import pairwise
+from typing import Any, Protocol
 
 import numpy as np
 
 from iotdb_cluster.common.columns import (
+    BoolArray,
     Column,
     DataType,
     Int64Array,
@@ -15,27 +18,33 @@ from iotdb_cluster.common.columns import (
     bytes_of_text,
     concat_values,
 )
-from iotdb_cluster.common.limits import INT64_MAX, SCAN_BATCH_ROWS
+from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
 from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
 from iotdb_cluster.query.device_sets import MeasurementSet
-from iotdb_cluster.query.device_states import StatesByKind, run_starts
+from iotdb_cluster.query.device_states import StatesByKind, merge_answers, run_starts
 from iotdb_cluster.query.operators.basic import Operator
+from iotdb_cluster.query.operators.joining import concat_rows
+from iotdb_cluster.query.operators.sources import SCANS_MAX
 from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX, Matched, shown_devices
 from iotdb_cluster.query.planner.merged_states import states_of_windows
 from iotdb_cluster.query.planner.series import by_alias
-from iotdb_cluster.query.requests import AggregateDevices, DevicePart, Needs, Output, Steps
+from iotdb_cluster.query.requests import DevicePart, Latest, Needs, Output, SeriesInfo, Steps
+from iotdb_cluster.query.series_reads import state_parts, unrounded
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.schema import split_path
 from iotdb_cluster.schema.java_columns import java_column
+from iotdb_cluster.schema.javatext import java_text
 from iotdb_cluster.sql.intervals import Intervals
 from iotdb_cluster.sql.names import shown_node
 
 CHUNK_SERIES_MAX = 50_000  # of one request
+LISTED_SERIES_MAX = 1_000  # of one request for a list of series
 CHUNK_SERIES_FIRST = 100  # of the first request for a small LIMIT
 TEXT_SERIES_FIRST = 1_000  # strings of the first request, whose length is not known yet
 CHUNK_TEXT_BYTES = 4 << 20  # that later requests aim at
 GROWTH = 4
+FORMATTED_TOGETHER_MIN = 16  # fewer values are formatted faster one by one
 HELD_SERIES_MAX = 500_000  # of a statement whose later items are read together with its first
 
 
@@ -48,17 +57,63 @@ def can_hold_items(matched: Matched) -> bool:
     )
 
 
-class LastOfDevices(Operator):
-    """A row for each series that has a point within the intervals, device by device.
+class LastSeries(Protocol):
+    """The `count` series of a LAST query. Each has a slot, which orders the rows.
 
-    Each series has a slot, which orders the rows. Where the dialect lists one item after another, the slots of item i
-    are shifted by i times the number of series, and its rows are held until those of earlier items are returned.
+    Slots may be shifted by multiples of `count`: these rows are held until those of all lower slots are returned.
     """
 
-    def __init__(self, matched: Matched, intervals: Intervals, wanted: int | None, dialect: Dialect) -> None:
-        """`wanted`: only so many first rows are likely to be read."""
-        self.types = (DataType.TEXT,) * 3
-        self._fleet, self._intervals, self._quoted = matched.fleet, intervals, dialect.backquoted_names
+    count: int
+    text_share: float  # the approximate fraction of series that hold strings
+
+    def chunk(self, first: int, size: int) -> tuple[tuple[DevicePart, ...], int]:
+        """Return the parts for about `size` series from `first` on, and the first series of the next chunk."""
+
+    def labels(self, slots: Int64Array) -> tuple[TextColumn, TextColumn]:
+        """Return the name and the type name of each of these ascending slots."""
+
+    def blobs(self, slots: Int64Array) -> BoolArray:
+        """Return which of these ascending slots are of type BLOB."""
+
+
+class ListedSeries:
+    """The `LastSeries` of a list of series with their names. A series may appear under several names."""
+
+    def __init__(self, named: Sequence[tuple[SeriesInfo, str]]) -> None:
+        self._series = [series for series, _ in named]
+        self._names = TextColumn.of([name.encode() for _, name in named])
+        self._type_names = TextColumn.of([series.declared_type.encode() for series in self._series])
+        self._whole: tuple[DevicePart, ...] = ()  # the parts of all series, for statements that repeat
+        self.count = len(named)
+        self.text_share = sum(series.type is DataType.TEXT for series in self._series) / (self.count or 1)
+
+    def chunk(self, first: int, size: int) -> tuple[tuple[DevicePart, ...], int]:
+        if self._whole and not first and size >= self.count:
+            return self._whole, self.count
+        distinct: dict[str, SeriesInfo] = {}
+        for series in self._series[first : first + min(size, LISTED_SERIES_MAX)]:
+            if series.path in distinct:
+                break
+            distinct[series.path] = series
+        parts = unrounded(state_parts(list(distinct.values()), first_slot=first))
+        if len(distinct) == self.count:
+            self._whole = parts
+        return parts, first + len(distinct)
+
+    def labels(self, slots: Int64Array) -> tuple[TextColumn, TextColumn]:
+        if len(slots) == self.count:
+            return self._names, self._type_names
+        return self._names[slots], self._type_names[slots]
+
+    def blobs(self, slots: Int64Array) -> BoolArray:
+        return np.array([self._series[slot].declared_type == "BLOB" for slot in slots.tolist()], np.bool_)
+
+
+class FleetSeries:
+    """The `LastSeries` of measurement sets, device by device. If the dialect lists by item, item i has shift i."""
+
+    def __init__(self, matched: Matched, dialect: Dialect) -> None:
+        self._fleet, self._quoted = matched.fleet, dialect.backquoted_names
         self._positions: list[list[int]] = []  # by set: its measurements in the order of the statement
         self._items: list[dict[int, int]] = []  # by set: the first item that matches each position
         suffixes, types, by_item = [], [], dialect.query.last_in_select_order
@@ -74,77 +129,35 @@ class LastOfDevices(Operator):
         widths = np.array(list(map(len, self._positions)), np.int64)
         self._first_entries = np.cumsum(widths) - widths  # by set
         self._first_slots = np.concatenate(([0], np.cumsum(widths[self._fleet.set_of])))  # by device
-        self._total = int(self._first_slots[-1])
-        texts = sum(name in (b"TEXT", b"STRING", b"BLOB") for name in types)
-        self._size = CHUNK_SERIES_MAX if wanted is None else max(wanted, CHUNK_SERIES_FIRST)
-        self._size = min(self._size, TEXT_SERIES_FIRST * len(types) // texts) if texts else self._size
-        self._position = 0 if intervals else len(self._fleet)
-        self._held: list[tuple[Int64Array, RowBatch]] = []  # slots with times and values, not returned yet; sorted
-        self._reservation = Reservation("the last values")
+        self.count = int(self._first_slots[-1])
+        self.text_share = sum(name in (b"TEXT", b"STRING", b"BLOB") for name in types) / (len(types) or 1)
 
-    def pull(self) -> Steps[RowBatch | None]:
-        while self._position < len(self._fleet) and not (self._held and self._held[0][0][0] < self._total):
-            self._reserve()
-            yield from self._read()
-        if not self._held:
-            self._reservation.release()
-            return None
-        (slots, rows), count = self._held.pop(0), scaled(SCAN_BATCH_ROWS)
-        if len(slots) > count:
-            self._held.insert(0, (slots[count:], rows[count:]))
-            slots, rows = slots[:count], rows[:count]
+    def chunk(self, first: int, size: int) -> tuple[tuple[DevicePart, ...], int]:
+        low, high = (np.searchsorted(self._first_slots, (first, first + size), "right") - 1).tolist()
+        high = min(max(high, low + 1), low + CHUNK_DEVICES_MAX)
+        parts = [self._part(number, positions) for number, positions in self._fleet.by_set(low, high)]
+        return unrounded(parts), int(self._first_slots[high])
+
+    def labels(self, slots: Int64Array) -> tuple[TextColumn, TextColumn]:
         devices, entries = self._located(slots)
         begin = run_starts(devices)
-        labels = shown_devices(self._fleet.names(devices[begin]), self._quoted)
+        paths = shown_devices(self._fleet.names(devices[begin]), self._quoted)
         index = np.repeat(np.arange(len(begin)), np.diff(begin, append=len(slots)))
-        names = _concatenated(labels, index, self._suffixes, entries)
-        types = Column(DataType.TEXT, self._type_names[entries])
-        return RowBatch(rows.times, [Column(DataType.TEXT, names), rows.columns[0], types])
+        return _concatenated(paths, index, self._suffixes, entries), self._type_names[entries]
+
+    def blobs(self, slots: Int64Array) -> BoolArray:
+        return self._blobs[self._located(slots)[1]]
 
     def _located(self, slots: Int64Array) -> tuple[Int64Array, Int64Array]:
         """Return the device and the entry of each slot."""
-        slots = slots % self._total if slots[-1] >= self._total else slots
+        slots = slots % self.count if slots[-1] >= self.count else slots
         devices = np.searchsorted(self._first_slots, slots, "right") - 1
         return devices, self._first_entries[self._fleet.set_of[devices]] + slots - self._first_slots[devices]
-
-    def _read(self) -> Steps[None]:
-        low, size = self._position, min(self._size, scaled(CHUNK_SERIES_MAX))
-        high = int(np.searchsorted(self._first_slots, self._first_slots[low] + size, "right")) - 1
-        self._position = min(max(high, low + 1), low + CHUNK_DEVICES_MAX)
-        parts = [self._part(number, positions) for number, positions in self._fleet.by_set(low, self._position)]
-        start, end = (np.array([bound]) for bound in (self._intervals[0][0], self._intervals[-1][1]))
-        if len(self._intervals) == 1 and end[0] == INT64_MAX:
-            answer: StatesByKind = yield AggregateDevices(tuple(parts), True, True, start, end)
-        else:
-            answer = yield from states_of_windows(parts, start, end, self._intervals, True)
-        self._size = GROWTH * size
-        if not answer:
-            return
-        slots = np.concatenate([states.keys for states in answer.values()])
-        times = np.concatenate([states.partials.last_time for states in answer.values()])
-        texts = []
-        for (kind, _), states in interruptible(answer.items()):
-            texts.append(java_column(states.partials.last, kind))  # type: ignore[arg-type]
-            if kind is DataType.TEXT:
-                self._reservation.resize(3 * texts[-1].nbytes)
-                self._size = max(1, min(16 * size, size * CHUNK_TEXT_BYTES // texts[-1].nbytes))
-                texts[-1] = _with_hex(texts[-1], self._blobs[self._located(states.keys)[1]])
-        rows = RowBatch(times, [Column(DataType.TEXT, concat_values(texts) if len(texts) > 1 else texts[0])])
-        if len(texts) > 1:
-            order = np.argsort(slots, kind="stable")
-            slots, rows = slots[order], rows[order]
-        bounds = np.searchsorted(slots, np.arange(slots[-1] // self._total + 2) * self._total).tolist()
-        self._held += [(slots[low:high], rows[low:high]) for low, high in pairwise(bounds) if low < high]
-        self._held.sort(key=lambda piece: piece[0][0])
-        self._reserve()
-
-    def _reserve(self) -> None:
-        self._reservation.resize(sum(batch_bytes(rows) + slots.nbytes for slots, rows in self._held))
 
     def _part(self, number: int, devices: Int64Array) -> DevicePart:
         members = self._fleet.sets[number]
         measurements = tuple(members.measurements[position] for position in self._positions[number])
-        shifts = [self._items[number][position] * self._total for position in self._positions[number]]
+        shifts = [self._items[number][position] * self.count for position in self._positions[number]]
         return DevicePart(
             members.database_id,
             members.visible_from,
@@ -154,10 +167,88 @@ class LastOfDevices(Operator):
             groups=self._first_slots[devices].tolist(),
         )
 
+
+class LastRows(Operator):
+    """A row for each series that has a point within the intervals."""
+
+    def __init__(self, series: LastSeries, intervals: Intervals, wanted: int | None) -> None:
+        """`wanted`: only so many first rows are likely to be read."""
+        self.types = (DataType.TEXT,) * 3
+        self._series, self._intervals = series, intervals
+        self._size = CHUNK_SERIES_MAX if wanted is None else max(wanted, CHUNK_SERIES_FIRST)
+        if series.text_share:
+            self._size = min(self._size, int(TEXT_SERIES_FIRST / series.text_share))
+        self._position = 0 if intervals else series.count
+        self._held: list[tuple[Int64Array, RowBatch]] = []  # slots with times and values, not returned yet; sorted
+        self._reservation = Reservation("the last values")
+
+    def pull(self) -> Steps[RowBatch | None]:
+        total = self._series.count
+        while self._position < total and not (self._held and self._held[0][0][0] < total):
+            self._reserve()
+            size = min(self._size, scaled(CHUNK_SERIES_MAX))
+            parts, self._position = self._series.chunk(self._position, size)
+            self._size = GROWTH * size
+            if response := (yield from self._read(parts)):
+                self._hold(response, size)
+        if not self._held:
+            self._reservation.release()
+            return None
+        (slots, rows), count = self._held.pop(0), scaled(SCAN_BATCH_ROWS)
+        if len(slots) > count:
+            self._held.insert(0, (slots[count:], rows[count:]))
+            slots, rows = slots[:count], rows[:count]
+        names, types = self._series.labels(slots)
+        return RowBatch(rows.times, [Column(DataType.TEXT, names), rows.columns[0], Column(DataType.TEXT, types)])
+
+    def _read(self, parts: tuple[DevicePart, ...]) -> Steps[StatesByKind]:
+        intervals = self._intervals
+        if len(intervals) > SCANS_MAX:  # one request for the last values of all intervals is faster
+            start, end = np.array([intervals[0][0]]), np.array([intervals[-1][1]])
+            return (yield from states_of_windows(parts, start, end, intervals, True))
+        response: StatesByKind = yield Latest(parts, *intervals[-1])
+        for low, high in reversed(intervals[:-1]):
+            if sum(map(len, response.values())) == sum(len(part.devices) * len(part.outputs) for part in parts):
+                break
+            response = merge_answers([response, (yield Latest(parts, low, high))])
+        return response
+
+    def _hold(self, response: StatesByKind, size: int) -> None:
+        """Format the points of a chunk of `size` series, and queue them by slot."""
+        pieces = []
+        for (data_type, _), states in interruptible(response.items()):
+            strings = _formatted(states.partials.last, data_type)
+            if data_type is DataType.TEXT:
+                self._reservation.resize(3 * strings.nbytes)
+                self._size = max(1, min(16 * size, size * CHUNK_TEXT_BYTES // strings.nbytes))
+                strings = _with_hex(strings, self._series.blobs(states.keys))
+            pieces.append((states.keys, RowBatch(states.partials.last_time, [Column(DataType.TEXT, strings)])))
+        (slots, rows), total = pieces[0], self._series.count
+        if len(pieces) > 1:
+            slots = np.concatenate([keys for keys, _ in pieces])
+            order = slots.argsort(kind="stable")
+            slots, rows = slots[order], concat_rows([batch for _, batch in pieces])[order]
+        if slots[-1] < total:
+            self._held.insert(0, (slots, rows))
+        else:
+            bounds = np.searchsorted(slots, np.arange(slots[-1] // total + 2) * total).tolist()
+            self._held += [(slots[low:high], rows[low:high]) for low, high in pairwise(bounds) if low < high]
+            self._held.sort(key=lambda piece: piece[0][0])
+        self._reserve()
+
+    def _reserve(self) -> None:
+        self._reservation.resize(sum(batch_bytes(rows) + slots.nbytes for slots, rows in self._held))
+
     def close(self) -> Steps[None]:
-        self._position, self._held = len(self._fleet), []
+        self._position, self._held = self._series.count, []
         self._reservation.release()
         yield from ()
+
+
+def _formatted(values: Any, data_type: DataType) -> TextColumn:
+    if data_type is DataType.TEXT or len(values) >= FORMATTED_TOGETHER_MIN:
+        return java_column(values, data_type)
+    return TextColumn.of([java_text(value, data_type).encode() for value in values.tolist()])
 
 
 def _shown_names(members: MeasurementSet, paths: list[str], aliases: bool) -> dict[int, str]:
@@ -175,7 +266,7 @@ def _concatenated(heads: TextColumn, head_index: Int64Array, tails: TextColumn, 
     return TextColumn(pieces.offsets[::2].copy(), pieces.data) if isinstance(pieces, TextColumn) else heads
 
 
-def _with_hex(texts: TextColumn, blobs: np.ndarray[tuple[int], np.dtype[np.bool_]]) -> TextColumn:
+def _with_hex(texts: TextColumn, blobs: BoolArray) -> TextColumn:
     """Write the marked cells as 0x and hexadecimal digits."""
     if not blobs.any():
         return texts

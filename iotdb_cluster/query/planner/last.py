@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from dataclasses import replace
 from functools import cache
 
 import numpy as np
 from msgspec import structs
 
-from iotdb_cluster.common.columns import Column, DataType, RowBatch, TextColumn, bytes_of_text
+from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.query.expressions.values import refuse
 from iotdb_cluster.query.operators.basic import Operator
@@ -17,7 +17,7 @@ from iotdb_cluster.query.operators.sorting import Sort, SortKey
 from iotdb_cluster.query.operators.sources import InIntervals
 from iotdb_cluster.query.plan import Header, Plan, QueryContext, header_of
 from iotdb_cluster.query.planner.by_time import match_few
-from iotdb_cluster.query.planner.device_last import LastOfDevices, can_hold_items
+from iotdb_cluster.query.planner.device_last import FleetSeries, LastRows, ListedSeries, can_hold_items
 from iotdb_cluster.query.planner.matching import (
     Matched,
     in_from_order,
@@ -29,16 +29,13 @@ from iotdb_cluster.query.planner.matching import (
 from iotdb_cluster.query.planner.parts import Chained
 from iotdb_cluster.query.planner.select_list import listed_series, sliced
 from iotdb_cluster.query.planner.series import finder, match_all, paged, rows_wanted
-from iotdb_cluster.query.requests import Aggregate, Last, Needs, Point, SeriesInfo, Steps
+from iotdb_cluster.query.requests import SeriesInfo, Steps
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.schema import split_path
-from iotdb_cluster.schema.javatext import java_text
 from iotdb_cluster.sql.ast.expressions import Path, TimeOperand
 from iotdb_cluster.sql.ast.queries import OrderKey, Query
 from iotdb_cluster.sql.intervals import Intervals, times_of
 from iotdb_cluster.sql.names import shown_path
-
-SERIES_MAX = 1_000  # of one request
 
 
 def prepare_last(query: Query, context: QueryContext) -> Steps[Plan]:
@@ -75,26 +72,26 @@ def _last_rows(query: Query, context: QueryContext, intervals: Intervals) -> Ste
         matched = yield from match_sets(query, context)
         wanted = None if query.order else rows_wanted(query)
         if not in_select_order:
-            return LastOfDevices(matched, intervals, wanted, context.dialect)
+            return LastRows(FleetSeries(matched, context.dialect), intervals, wanted)
         unsorted = interleaves(matched.fleet)
         matched = Matched(matched.paths, in_from_order(matched.fleet))
         if wanted is None and not unsorted and can_hold_items(matched):
-            return LastOfDevices(matched, intervals, wanted, context.dialect)
+            return LastRows(FleetSeries(matched, context.dialect), intervals, wanted)
         sources = (
             Sort(rows, [SortKey(0)]) if unsorted else rows
             for part in _by_item(matched, unsorted)
-            for rows in [LastOfDevices(part, intervals, wanted, context.dialect)]
+            for rows in [LastRows(FleetSeries(part, context.dialect), intervals, wanted)]
         )
         return Chained((DataType.TEXT,) * 3, sources)
     if known is None:
         known = yield from match_all(query, context)
     if not in_select_order:
         series = {one: shown_path(one.path) for matches in known.values() for one in matches}
-        return LastRows(sorted(series.items(), key=lambda pair: pair[0].device), intervals)
+        return LastRows(ListedSeries(sorted(series.items(), key=lambda pair: pair[0].device)), intervals, None)
     by_name: dict[str, SeriesInfo] = {}
     for item, (one, name) in sliced(query, listed_series(query, finder(known, query.from_, context)), strict=True):
         by_name.setdefault(query.items[item].alias or name, one)
-    return LastRows([(one, name) for name, one in by_name.items()], intervals)
+    return LastRows(ListedSeries([(one, name) for name, one in by_name.items()]), intervals, None)
 
 
 def _by_item(matched: Matched, unsorted: bool) -> Iterator[Matched]:
@@ -125,50 +122,3 @@ def _key(key: OrderKey) -> SortKey:
     if word not in places:
         raise refuse("Last queries can only be sorted by time, timeseries, value or datatype")
     return SortKey(places.index(word), key.descending)
-
-
-def _text(series: SeriesInfo, point: Point) -> str:
-    if series.declared_type == "BLOB":
-        return "0x" + bytes_of_text(TextColumn.of([point.value]))[0].hex()
-    return java_text(point.value, series.type)
-
-
-class LastRows(Operator):
-    """A row for each series that has a point within the intervals."""
-
-    def __init__(self, series: Sequence[tuple[SeriesInfo, str]], intervals: Intervals) -> None:
-        self.types = (DataType.TEXT,) * 3
-        self._series, self._intervals = tuple(series), intervals
-
-    def pull(self) -> Steps[RowBatch | None]:
-        while self._series and self._intervals:
-            some, self._series = self._series[:SERIES_MAX], self._series[SERIES_MAX:]
-            points = yield from self._newest([one for one, _ in some])
-            rows = [(one, name, point) for (one, name), point in zip(some, points, strict=True) if point is not None]
-            if rows:
-                cells = (
-                    [name for _, name, _ in rows],
-                    [_text(one, point) for one, _, point in rows],
-                    [one.declared_type for one, _, _ in rows],
-                )
-                times = np.array([point.time for _, _, point in rows], np.int64)
-                return RowBatch(times, [Column.of(DataType.TEXT, texts) for texts in cells])
-        return None
-
-    def _newest(self, series: Sequence[SeriesInfo]) -> Steps[list[Point | None]]:
-        low, high = self._intervals[0][0], self._intervals[-1][1]
-        if len(self._intervals) == 1 and high == INT64_MAX:
-            newest: list[Point | None] = yield Last(tuple(series), low)
-            return newest
-        starts, ends = (np.array(bounds, np.int64) for bounds in zip(*self._intervals, strict=True))
-        states = yield Aggregate(tuple(series), (Needs.ENDS,) * len(series), starts, ends)
-        found: list[Point | None] = []
-        for one, state in zip(series, states, strict=True):
-            there = np.flatnonzero(state.count)
-            if len(there) and state.last is not None:
-                at = int(there[-1])
-                cell = Column(one.type, state.last[at : at + 1]).tolist()[0]
-                found.append(Point(int(state.last_time[at]), cell))
-            else:
-                found.append(None)
-        return found

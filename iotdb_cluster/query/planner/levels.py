@@ -13,13 +13,12 @@ from dataclasses import replace
 import numpy as np
 from msgspec import structs
 
-from iotdb_cluster.common.columns import DataType, Int64Array, RowBatch
+from iotdb_cluster.common.columns import DataType, Int64Array
 from iotdb_cluster.query import partials
 from iotdb_cluster.query.device_sets import Fleet
 from iotdb_cluster.query.device_states import dense, state_kind
 from iotdb_cluster.query.expressions.compiler import SUBSTITUTES_MAX, Named, is_aggregate, too_many_substitutes
 from iotdb_cluster.query.functions.registry import AGGREGATES
-from iotdb_cluster.query.operators.basic import Operator, Stage
 from iotdb_cluster.query.partials import Partials
 from iotdb_cluster.query.plan import Plan, QueryContext
 from iotdb_cluster.query.planner.matching import Matched, in_from_order
@@ -27,7 +26,7 @@ from iotdb_cluster.query.planner.merged_states import Member, Merging
 from iotdb_cluster.query.planner.plain import END_TIME
 from iotdb_cluster.query.planner.select_list import counts_all
 from iotdb_cluster.query.planner.series import expressions_of, patterns_of, plan_series
-from iotdb_cluster.query.requests import Aggregate, Needs, SeriesInfo, Steps
+from iotdb_cluster.query.requests import Needs, SeriesInfo, Steps
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.schema import split_path
 from iotdb_cluster.sql.ast.expressions import Call, Expression, Path, children_of, paths_of
@@ -114,49 +113,29 @@ class MergedSeries:
             self._members_of[number].append(len(self._members))
         self._members.append((set_number, path, position, np.array(numbers, np.int64)))
 
-    def states(self, request: Aggregate) -> Steps[list[Partials]]:
-        numbers, windows = [series.storage_group_id for series in request.series], len(request.starts)
+    def states(
+        self, requested: Sequence[SeriesInfo], wanted: Sequence[Needs], starts: Int64Array, ends: Int64Array
+    ) -> Steps[list[Partials]]:
+        """Return the states of merged series; this is a `StateReader`."""
+        numbers, windows = [series.storage_group_id for series in requested], len(starts)
         targets = np.full(len(self.series), -1)
         targets[numbers] = np.arange(len(numbers))
         needs: dict[int, Needs] = {}  # the series of one path have the same needs, so that their states can be merged
-        for number, need in zip(numbers, request.needs, strict=True):
+        for number, need in zip(numbers, wanted, strict=True):
             path = self._members[self._members_of[number][0]][1]
             needs[path] = needs.get(path, need) | need
         members: dict[int, list[Member]] = {}
         for index in sorted({index for number in numbers for index in self._members_of[number]}):
             set_number, path, position, merged = self._members[index]
             members.setdefault(set_number, []).append(Member(position, needs[path], targets[merged]))
-        answer = yield from replace(self._merging, members=members).states(request.starts, request.ends, EVER)
+        answer = yield from replace(self._merging, members=members).states(starts, ends, EVER)
         results, by_kind = [], {}
-        for target, series in enumerate(interruptible(request.series)):
+        for target, series in enumerate(interruptible(requested)):
             kind = state_kind(series.type, needs[self._members[self._members_of[series.storage_group_id][0]][1]])
             if kind not in by_kind:
                 by_kind[kind] = dense(answer.get(kind), kind, 0, len(numbers) * windows)
             results.append(partials.take(by_kind[kind], slice(target * windows, (target + 1) * windows)))
         return results
-
-
-class OverMergedSeries(Stage):
-    """Runs operators whose series are merged ones."""
-
-    def __init__(self, source: Operator, merged: MergedSeries) -> None:
-        super().__init__(source)
-        self._merged = merged
-
-    def pull(self) -> Steps[RowBatch | None]:
-        steps = self._source.pull()
-        try:
-            request = next(steps)
-            while True:
-                answer = (
-                    (yield from self._merged.states(request)) if isinstance(request, Aggregate) else (yield request)
-                )
-                request = steps.send(answer)
-        except StopIteration as stop:
-            rows: RowBatch | None = stop.value
-            return rows
-        finally:
-            steps.close()
 
 
 def plan_by_level(query: Query, context: QueryContext, matched: Matched) -> Plan:
@@ -194,8 +173,8 @@ def plan_by_level(query: Query, context: QueryContext, matched: Matched) -> Plan
     def find_under_each(path: str) -> Sequence[Named]:
         return by_path[path] if fleet.matched.issuperset(patterns_of(path, query.from_)) else []
 
-    plan = plan_series(query, context, {}, by_path.__getitem__, find_under_each)
-    return Plan(plan.header, OverMergedSeries(plan.source, merged))
+    context = replace(context, state_reader=merged.states)
+    return plan_series(query, context, {}, by_path.__getitem__, find_under_each)
 
 
 def _merges_measurements(query: Query, context: QueryContext, path: str) -> bool:

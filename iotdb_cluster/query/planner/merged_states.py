@@ -15,7 +15,7 @@ from iotdb_cluster.query.device_states import Collector, States, StatesByKind, r
 from iotdb_cluster.query.intervals import cut_windows
 from iotdb_cluster.query.operators.states import STATES_MAX
 from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX
-from iotdb_cluster.query.requests import AggregateDevices, DevicePart, Needs, Output, Steps
+from iotdb_cluster.query.requests import Aggregate, DevicePart, Needs, Output, Steps
 from iotdb_cluster.sql.intervals import Intervals
 
 
@@ -26,7 +26,7 @@ def states_of_windows(
     lows, highs, owner = cut_windows(starts, ends, intervals) if intervals else (starts[:0],) * 3
     if not len(owner) or not parts:
         return {}
-    answer: StatesByKind = yield AggregateDevices(tuple(parts), with_times, False, lows, highs)
+    answer: StatesByKind = yield Aggregate(tuple(parts), with_times, lows, highs)
     if np.array_equal(owner, np.arange(len(starts))):
         return answer
     with Reservation("aggregation states", 2 * sum(map(states_bytes, answer, answer.values()))):

@@ -18,7 +18,7 @@ from iotdb_cluster.query.functions.aggregates import AggregateCall
 from iotdb_cluster.query.operators.basic import Memory, Operator, SlicedStage, rows_for_width
 from iotdb_cluster.query.operators.output import Calculate
 from iotdb_cluster.query.operators.sorting import Sort, SortKey
-from iotdb_cluster.query.operators.states import STATES_MAX, windows_per_run
+from iotdb_cluster.query.operators.states import STATES_MAX, StateReader, windows_per_run
 from iotdb_cluster.query.operators.window_aggregation import WindowRows, is_direct
 from iotdb_cluster.query.plan import QueryContext
 from iotdb_cluster.query.planner.conditions import condition_of
@@ -200,6 +200,7 @@ class _Together:
     query: Query
     windows: Windows
     width: int  # series that the widest part aggregates
+    reader: StateReader | None
 
     @classmethod
     def of(cls, query: Query, context: QueryContext, parts: Sequence[Part]) -> _Together | None:
@@ -218,7 +219,7 @@ class _Together:
         if not all(is_direct(call, condition) for call in calls):
             return None
         width = max(map(_width, parts))
-        return cls(query, windows, width) if len(windows) <= windows_per_run(width) else None
+        return cls(query, windows, width, context.state_reader) if len(windows) <= windows_per_run(width) else None
 
     def operators(self, parts: Sequence[Part], layout: Layout) -> Iterable[Operator]:
         some = max(1, scaled(STATES_MAX) // (self.width * max(1, len(self.windows))))
@@ -238,7 +239,7 @@ class _Batch(Operator):
         self._positions: dict[object, int] = {leaf: index for index, leaf in enumerate((END, *self._calls))}
         condition = condition_of(together.query.where, parts[0].find)
         windows = together.windows
-        rows = WindowRows(self._calls, windows, condition, run_size=len(windows))
+        rows = WindowRows(self._calls, windows, condition, run_size=len(windows), reader=together.reader)
         self._source = WithEnds(rows)
         self._rows: RowBatch | None = None
         self._reservation = Reservation("aggregation results")

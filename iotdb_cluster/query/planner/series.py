@@ -465,7 +465,9 @@ def aggregated_rows(
         windows = WholeWindow() if grouping is None else windows_of(grouping, context.zone, context.precision)
         descending = (descending or descending_by_time(query)) and grouping is not None
         high = skipped + query.limit + query.offset if query.limit is not None and _limits_windows(query) else None
-        rows = WindowRows(calls, windows, condition, descending=descending, low=skipped, high=high)
+        rows = WindowRows(
+            calls, windows, condition, descending=descending, low=skipped, high=high, reader=context.state_reader
+        )
         if grouping is not None and query.type_fills:
             series = [leaf for call in calls for leaf in call.leaves if isinstance(leaf, SeriesInfo)]
             return FillWindows(rows, series, query.type_fills, grouping.interval.total, descending=descending)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import TypeAlias
 
 import numpy as np
@@ -14,7 +15,7 @@ from iotdb_cluster.query.operators.basic import Limit
 from iotdb_cluster.query.operators.fill import filled
 from iotdb_cluster.query.operators.sorting import Sort, SortKey
 from iotdb_cluster.query.plan import Plan, QueryContext, header_of, in_memory
-from iotdb_cluster.query.planner.levels import MergedSeries, OverMergedSeries, compares_strings, is_reducible
+from iotdb_cluster.query.planner.levels import MergedSeries, compares_strings, is_reducible
 from iotdb_cluster.query.planner.matching import Matched
 from iotdb_cluster.query.planner.parts import ENDS, Layout, Part, common_columns, held_columns, rows_of_parts
 from iotdb_cluster.query.planner.series import (
@@ -79,9 +80,9 @@ def prepare_by_tags(query: Query, context: QueryContext) -> Steps[Plan]:
         [named[at] for at in places], query.operation, ignore_time=query.grouping is None, places=tuple(places)
     )
     layout = Layout(len(query.tags), tuple(columns), tuple(kind.type for kind in columns.values()))
-    source = rows_of_parts(query, context, parts, layout)
     if merged is not None:
-        source = OverMergedSeries(source, merged)
+        context = replace(context, state_reader=merged.states)
+    source = rows_of_parts(query, context, parts, layout)
     if query.grouping is not None:
         source = Sort(source, [SortKey(None, descending_by_time(query))], rows_wanted(query))
     kinds = [*(TEXT for _ in query.tags), *columns.values()]

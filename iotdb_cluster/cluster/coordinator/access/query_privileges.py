@@ -13,16 +13,12 @@ from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.query.device_sets import Fleet
 from iotdb_cluster.query.planner.newer_syntax import dialect_for
 from iotdb_cluster.query.requests import (
-    Aggregate,
-    AggregateDevices,
-    Last,
     ListQueries,
     MatchSeries,
     MatchSets,
-    Nearest,
-    OpenScan,
+    PointRequest,
     Request,
-    ScanDevices,
+    Scan,
 )
 from iotdb_cluster.sql.ast.queries import Explain, Query
 from iotdb_cluster.sql.ast.statements import Statement
@@ -54,9 +50,11 @@ class QueryPrivileges:
 
     def asked(self, request: Request) -> Sequence[str]:
         """The paths to `require` before the request is answered."""
-        if self._restricted and isinstance(request, OpenScan | Aggregate | Last | Nearest):
-            return [one.path for one in request.series]
-        if self._restricted and isinstance(request, ScanDevices | AggregateDevices):
+        if self._restricted and isinstance(request, Scan) and request.batch_rows:
+            return [
+                f"{device}.{one.name}" for part in request.parts for device in part.devices for one in part.measurements
+            ]
+        if self._restricted and isinstance(request, PointRequest):
             # Matching has left out or denied what the user may not read; this checks the operation once for each set.
             return [f"{part.devices[0]}.{one.name}" for part in request.parts for one in part.measurements]
         return ()

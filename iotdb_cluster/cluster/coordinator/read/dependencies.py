@@ -8,27 +8,23 @@ from typing import NamedTuple
 
 from iotdb_cluster.cluster.coordinator.read.shard_routes import Directory, Route
 from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog, Place
-from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef, places_by_storage_group
+from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, CorruptData
-from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, RECORDED_DEPENDENCIES_MAX
+from iotdb_cluster.common.limits import INT64_MIN, RECORDED_DEPENDENCIES_MAX
 from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.data.state import StorageGroupState
 from iotdb_cluster.query.device_pages import parts_by_database
 from iotdb_cluster.query.requests import (
     Aggregate,
-    AggregateDevices,
     CloseScan,
     DevicePart,
-    Last,
+    Latest,
     MatchSeries,
     MatchSets,
-    Nearest,
-    OpenScan,
     Pull,
     Request,
-    ScanDevices,
-    SeriesInfo,
+    Scan,
 )
 from iotdb_cluster.schema import Glob, PathPattern, SchemaTree
 
@@ -169,15 +165,7 @@ class DependencyRecorder:
         match request:
             case MatchSeries() | MatchSets():
                 return self._record_schemas(request)
-            case Aggregate():
-                return not len(request.starts) or self._record_points(
-                    request.series, int(request.starts[0]), int(request.ends[-1])
-                )
-            case Last():
-                return self._record_points(request.series, request.low, INT64_MAX)
-            case OpenScan() | Nearest():
-                return self._record_points(request.series, request.low, request.high)
-            case ScanDevices() | AggregateDevices():
+            case Scan() | Aggregate() | Latest():
                 return self._record_parts(request.parts, *request.span)
         return isinstance(request, Pull | CloseScan)
 
@@ -193,14 +181,6 @@ class DependencyRecorder:
                 return False
             self._schemas.setdefault(group.id, SchemaRead.of(group, place, state))
         return len(self._schemas) <= RECORDED_DEPENDENCIES_MAX
-
-    def _record_points(self, series: Sequence[SeriesInfo], low: int, high: int) -> bool:
-        if len(series) > RECORDED_DEPENDENCIES_MAX or any(one.visible_from != INT64_MIN for one in series):
-            return False
-        return all(
-            self._record_units(database, self._directory(database, low, high).series_routes(series, indexes))
-            for database, indexes in places_by_storage_group(series).items()
-        )
 
     def _record_parts(self, parts: Sequence[DevicePart], low: int, high: int) -> bool:
         if any(part.visible_from != INT64_MIN for part in parts):

@@ -16,9 +16,9 @@ from typing import Any, TypeAlias, TypeVar
 from msgspec import structs
 
 from iotdb_cluster.cluster.coordinator.read.dependencies import Dependencies, SchemaRead, UnitRead
-from iotdb_cluster.cluster.coordinator.read.shard_routes import Directory, Route, disjoint_routes
+from iotdb_cluster.cluster.coordinator.read.shard_routes import Directory, Route
 from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog, Place, reference
-from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef, places_by_storage_group
+from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
 from iotdb_cluster.cluster.replicas import NodeContext, is_current
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.columns import RowBatch
@@ -26,7 +26,6 @@ from iotdb_cluster.common.limits import (
     INLINE_CELLS_MAX,
     INLINE_PIECES_MAX,
     INLINE_SERIES_MAX,
-    INT64_MAX,
     INT64_MIN,
     MATCHED_SERIES_CACHED_MAX,
     MATCHES_CACHED_MAX,
@@ -45,22 +44,18 @@ from iotdb_cluster.query.device_sets import (
 )
 from iotdb_cluster.query.device_states import StatesByKind, merge_answers
 from iotdb_cluster.query.device_subsets import Subset
-from iotdb_cluster.query.fragments import Unit, last, nearest, scan
-from iotdb_cluster.query.partials import Partials
-from iotdb_cluster.query.pushdown import aggregate_devices, aggregate_series, scan_pages
+from iotdb_cluster.query.fragments import Unit
+from iotdb_cluster.query.pushdown import execute, open_cursor, scan_pages
 from iotdb_cluster.query.requests import (
     Aggregate,
-    AggregateDevices,
     CloseScan,
-    Last,
+    Latest,
     MatchSeries,
     MatchSets,
-    Nearest,
-    OpenScan,
-    Point,
+    PointRequest,
     Pull,
     Request,
-    ScanDevices,
+    Scan,
     SeriesInfo,
     Stream,
 )
@@ -295,15 +290,6 @@ class LocalReads:
 
     # --- points -------------------------------------------------------------------------------------------------------
 
-    def _shares(self, series: Sequence[SeriesInfo], low: int, high: int) -> list[tuple[list[int], list[Unit]]]:
-        """Return indexes of series, each exactly once, with their units that have times in [low, high], ascending."""
-        routes = [
-            (route.select(indexes), schema, route)
-            for schema, indexes, directory in self._directories_of(places_by_storage_group(series), low, high)
-            for route in disjoint_routes(directory.series_routes(series, indexes), len(indexes))
-        ]
-        return self._opened(routes)
-
     def _directories_of(
         self, by_database: dict[int, list[int]], low: int, high: int, weight: int = 1
     ) -> Iterator[tuple[SchemaRead, list[int], Directory]]:
@@ -349,13 +335,13 @@ class LocalReads:
             self._units_read.append(UnitRead(schema, shard, place, version))
         return self._units[key]
 
-    def _open_scan(self, request: OpenScan) -> list[Stream]:
+    def _open_scan(self, request: Scan) -> list[Stream]:
         streams = []
-        for places, units in self._shares(request.series, request.low, request.high):
-            series = [request.series[at] for at in places]
-            rows = min(request.batch_rows, INLINE_CELLS_MAX // len(series))
-            self._streams.append(scan(units, series, request.low, request.high, request.ascending, rows))
-            streams.append(Stream(len(self._streams) - 1, tuple(places)))
+        for subset, units in self._device_shares(request):
+            columns = subset.columns(request.parts)
+            rows = min(request.batch_rows, INLINE_CELLS_MAX // len(columns))
+            self._streams.append(open_cursor(units, structs.replace(request, parts=subset.parts, batch_rows=rows)))
+            streams.append(Stream(len(self._streams) - 1, columns))
         return streams
 
     def _pull(self, request: Pull) -> list[RowBatch | None]:
@@ -364,29 +350,7 @@ class LocalReads:
     def _close_scan(self, request: CloseScan) -> None:
         """Units are given back by `close`."""
 
-    def _aggregate(self, request: Aggregate) -> list[Partials]:
-        if not len(request.starts):
-            raise NotHere
-        found: dict[int, Partials] = {}
-        for places, units in self._shares(request.series, int(request.starts[0]), int(request.ends[-1])):
-            series, needs = [request.series[at] for at in places], [request.needs[at] for at in places]
-            found |= zip(places, aggregate_series(units, series, needs, request.starts, request.ends), strict=True)
-        return [found[at] for at in range(len(request.series))]
-
-    def _last(self, request: Last) -> list[Point | None]:
-        found: dict[int, Point | None] = {}
-        for places, units in self._shares(request.series, request.low, INT64_MAX):
-            found |= zip(places, last(units, [request.series[at] for at in places], request.low), strict=True)
-        return [found[at] for at in range(len(request.series))]
-
-    def _nearest(self, request: Nearest) -> list[tuple[Point | None, Point | None]]:
-        found: dict[int, tuple[Point | None, Point | None]] = {}
-        for places, units in self._shares(request.series, request.low, request.high):
-            series = [request.series[at] for at in places]
-            found |= zip(places, nearest(units, series, request.time, request.low, request.high), strict=True)
-        return [found[at] for at in range(len(request.series))]
-
-    def _device_shares(self, request: ScanDevices | AggregateDevices) -> list[tuple[Subset, list[Unit]]]:
+    def _device_shares(self, request: PointRequest) -> list[tuple[Subset, list[Unit]]]:
         """Return subsets of the devices, each with units that may hold them."""
         parts, weight = request.parts, max(len(part.devices) for part in request.parts)
         routes = [
@@ -397,16 +361,18 @@ class LocalReads:
         ]
         return self._opened(routes)
 
-    def _scan_devices(self, request: ScanDevices) -> list[Page]:
+    def _scan_devices(self, request: Scan) -> list[Page] | list[Stream]:
+        if request.batch_rows:
+            return self._open_scan(request)
         bytes_max, pages = min(request.bytes_max, 8 * INLINE_CELLS_MAX), []
         for subset, units in self._device_shares(request):
             own = structs.replace(request, parts=subset.parts, bytes_max=bytes_max)
             pages.append(subset.restored(request.parts, scan_pages(units, own)))
         return merge_scans(request, pages)
 
-    def _aggregate_devices(self, request: AggregateDevices) -> StatesByKind:
+    def _aggregate_devices(self, request: Aggregate | Latest) -> StatesByKind:
         shares = self._device_shares(request)
-        return merge_answers([aggregate_devices(units, structs.replace(request, parts=s.parts)) for s, units in shares])
+        return merge_answers([execute(units, structs.replace(request, parts=s.parts)) for s, units in shares])
 
 
 def _schemas_of(named: Sequence[_Named]) -> list[SchemaRead]:
@@ -422,12 +388,9 @@ def _path(series: SeriesInfo) -> str:
 _HANDLERS: dict[type, Callable[[LocalReads, Any], Any]] = {
     MatchSeries: LocalReads._match,
     MatchSets: LocalReads._match_sets,
-    ScanDevices: LocalReads._scan_devices,
-    AggregateDevices: LocalReads._aggregate_devices,
-    OpenScan: LocalReads._open_scan,
+    Scan: LocalReads._scan_devices,
+    Aggregate: LocalReads._aggregate_devices,
     Pull: LocalReads._pull,
     CloseScan: LocalReads._close_scan,
-    Aggregate: LocalReads._aggregate,
-    Last: LocalReads._last,
-    Nearest: LocalReads._nearest,
+    Latest: LocalReads._aggregate_devices,
 }

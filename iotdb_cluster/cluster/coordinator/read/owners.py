@@ -13,9 +13,10 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Answer, Deadline, Method, messages, packed
 from iotdb_cluster.common.errors import CallerError, StaleSchema, Status
 from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.compat import point_requests
 from iotdb_cluster.query import codec
 from iotdb_cluster.query.budget import shortage_key
-from iotdb_cluster.query.requests import Request
+from iotdb_cluster.query.requests import PointRequest
 from iotdb_cluster.runtime.world import Pool
 
 T = TypeVar("T")
@@ -70,7 +71,7 @@ class Owners:
         return await self._node.leaders.nearest(owner, read_any, self.deadline)
 
     async def points(
-        self, share: Share, method: Method[messages.ReadPoints, Answer], series: int, part: Callable[[], Request]
+        self, share: Share, method: Method[messages.ReadPoints, Answer], series: int, part: Callable[[], PointRequest]
     ) -> tuple[int, Answer]:
         """(the node that answered, its answer). `part` creates the request, which covers `series` series."""
 
@@ -105,7 +106,8 @@ class Owners:
             await asyncio.sleep(pause_ms / 1000)
         return await self.at_leader(owner, attempt)
 
-    def _packed(self, share: Share, part: Callable[[], Request], consistency: str) -> bytes:
+    def _packed(self, share: Share, part: Callable[[], PointRequest], consistency: str) -> bytes:
+        encode = codec.encode_request if self._node.meta.state.features.unified_reads else point_requests.encode_request
         asked = messages.ReadPoints(
             group=share.owner,
             consistency=consistency,
@@ -114,6 +116,6 @@ class Owners:
             units=share.units,
             interval=self._node.partition_interval,
             client=self._client,
-            buffers=[codec.encode_request(part())],
+            buffers=[encode(part())],
         )
         return bytes(packed(asked))

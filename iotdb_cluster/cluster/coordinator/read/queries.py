@@ -31,7 +31,7 @@ from iotdb_cluster.query import Plan, QueryContext, Steps, prepare
 from iotdb_cluster.query.budget import Account, Shortage, shortage_key
 from iotdb_cluster.query.requests import (
     Aggregate,
-    AggregateDevices,
+    Latest,
     ListLiveDevices,
     ListQueries,
     ListTableDevices,
@@ -39,7 +39,7 @@ from iotdb_cluster.query.requests import (
     Pull,
     Request,
     RunningQuery,
-    ScanDevices,
+    Scan,
     Write,
 )
 from iotdb_cluster.rpc.handler import ResultHeader, ResultSet, Session
@@ -56,7 +56,7 @@ SHORTAGES_MAX = 4  # attempts that lack memory despite the largest grant
 SHORTAGE_PAUSE_MS = 50  # before the next attempt; it doubles with each of those
 LARGE_RESPONSES_MAX = 3  # results of more than SMALL_QUERY_BYTES that are being collected for a single response
 # Processing the answers to these requests may take long: it runs on a worker thread, ...
-HEAVY = (Pull, Aggregate, MatchSets, ListTableDevices, ListLiveDevices, ScanDevices, AggregateDevices)
+HEAVY = (Pull, MatchSets, ListTableDevices, ListLiveDevices, Scan, Aggregate, Latest)
 ITEMS_INLINE_MAX = 500  # ... like processing an answer with more series, devices or points than this
 CHECKED_INLINE_MAX = 500  # series whose privileges are checked before yielding to the event loop
 STATEMENT_INLINE_CHARS = 4_096  # longer statements are planned on a worker thread

@@ -7,6 +7,7 @@ series and partitions of a storage group with the first question to its schema s
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -17,26 +18,25 @@ from msgspec import structs
 from iotdb_cluster.auth import AuthState
 from iotdb_cluster.cluster.coordinator.read.live_devices import list_live_devices
 from iotdb_cluster.cluster.coordinator.read.owners import MID_TIMEOUT_MS, SERIES_INLINE_MAX, Owners, Share
-from iotdb_cluster.cluster.coordinator.read.scans import Scan, ScanContext, close_scans
+from iotdb_cluster.cluster.coordinator.read.scans import Scan as CursorScan
+from iotdb_cluster.cluster.coordinator.read.scans import ScanContext, close_scans
 from iotdb_cluster.cluster.coordinator.read.selections import HANDLERS as SELECTIONS
 from iotdb_cluster.cluster.coordinator.read.shard_routes import Directory, Route
 from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog, Place, reference
-from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef, places_by_storage_group
+from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, messages
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.common.limits import INT64_MAX, MIB
+from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.packing import typed
 from iotdb_cluster.query import codec
 from iotdb_cluster.query.device_pages import Page, merge_scans, parts_by_database
 from iotdb_cluster.query.device_sets import DatabaseSets, Fleet, SelectedSets, flat_patterns, fleet_of
 from iotdb_cluster.query.device_states import StatesByKind, merge_answers
 from iotdb_cluster.query.device_subsets import Subset
-from iotdb_cluster.query.partials import Partials, empty, merge
 from iotdb_cluster.query.requests import (
     Aggregate,
-    AggregateDevices,
     CloseScan,
     CountNodes,
     CountSeries,
@@ -45,7 +45,7 @@ from iotdb_cluster.query.requests import (
     FlushTasks,
     FlushTasksInfo,
     IsTag,
-    Last,
+    Latest,
     ListLiveDevices,
     ListQueries,
     ListStorageGroups,
@@ -56,13 +56,12 @@ from iotdb_cluster.query.requests import (
     MatchSets,
     MergeInfo,
     MergeTasks,
-    Nearest,
-    OpenScan,
-    Point,
+    PointRequest,
     Pull,
+    ReadCounters,
     Request,
     RunningQuery,
-    ScanDevices,
+    Scan,
     SeriesInfo,
     StorageGroupInfo,
     Stream,
@@ -116,8 +115,9 @@ class StatementReads:
         self._directories: dict[int, Directory] = {}
         self._epochs: dict[int, int] = {}  # of the schemas, when the series were found
         self._groups: dict[int, StorageGroupRef] = {}
-        self._scans: dict[int, Scan] = {}
+        self._scans: dict[int, CursorScan] = {}
         self._streams = 0
+        self._counters = Counter[str]()
 
     def require_latest(self) -> None:
         """Read at strong consistency, whatever the configured level is, because a change depends on the result."""
@@ -369,22 +369,8 @@ class StatementReads:
         group, epoch = self._groups[database], self._epochs[database]
         return [Share(group, epoch, owner, tuple(units)) for owner, units in owners.items()]
 
-    async def _series_shares(self, series: Sequence[SeriesInfo], low: int, high: int) -> list[tuple[Share, list[int]]]:
-        """Return the shards with times in [low, high] by owner, with the indexes of the series that they may hold."""
-
-        def routed() -> list[tuple[int, Route, list[int]]]:
-            return [
-                (database, route, route.select(indexes))
-                for database, indexes in places_by_storage_group(series).items()
-                for route in self._directory(database, low, high).series_routes(series, indexes)
-            ]
-
-        inline = len(series) <= SERIES_INLINE_MAX
-        routes = routed() if inline else await self._node.world.workers.run(routed, pool=Pool.SHORT)
-        return [(share, indexes) for database, route, indexes in routes for share in self._shares(database, route)]
-
-    async def _device_shares(self, request: ScanDevices | AggregateDevices) -> list[tuple[Share, Subset]]:
-        """As `_series_shares`, each with the devices that it may hold."""
+    async def _device_shares(self, request: PointRequest) -> list[tuple[Share, Subset]]:
+        """Return the shards by owner, each with the devices that it may hold."""
         by_database = parts_by_database(request.parts)
         directories = {database: self._directory(database, *request.span) for database in by_database}
 
@@ -400,18 +386,15 @@ class StatementReads:
         routes = routed() if inline else await self._node.world.workers.run(routed, pool=Pool.SHORT)
         return [(share, subset) for database, route, subset in routes for share in self._shares(database, route)]
 
-    async def _open_scan(self, request: OpenScan) -> list[Stream]:
+    async def _open_scan(self, request: Scan) -> list[Stream]:
         context = ScanContext(self._node, self._s.catalog, self._owners)
 
-        def part(places: tuple[int, ...]) -> OpenScan:
-            series = tuple(request.series[at] for at in places)
-            return OpenScan(series, request.low, request.high, request.ascending, request.batch_rows)
-
         streams: list[Stream] = []
-        for share, places in await self._series_shares(request.series, request.low, request.high):
+        for share, subset in await self._device_shares(request):
             self._streams += 1
-            self._scans[self._streams] = Scan(context, share, partial(part, tuple(places)), len(places))
-            streams.append(Stream(self._streams, tuple(places)))
+            columns, own = subset.columns(request.parts), partial(structs.replace, request, parts=subset.parts)
+            self._scans[self._streams] = CursorScan(context, share, own, len(columns))
+            streams.append(Stream(self._streams, columns))
         # Wait for all, even if one fails: each has recorded what `close` must end.
         opening = (self._scans[stream.id].open() for stream in streams)
         for failure in await asyncio.gather(*opening, return_exceptions=True):
@@ -431,80 +414,28 @@ class StatementReads:
         if self._scans:
             await self._close_scan(CloseScan(tuple(self._scans)))
 
-    async def _gather(
-        self, series: Sequence[SeriesInfo], low: int, high: int, part: Callable[[list[int]], Request]
-    ) -> list[tuple[list[int], memoryview]]:
-        """Send a request to all owners of the series' data; (places in `series`, answer) of each."""
-        jobs = await self._series_shares(series, low, high)
-        answers = await asyncio.gather(
-            *(self._owners.points(share, messages.POINTS, len(places), partial(part, places)) for share, places in jobs)
-        )
-        return [(places, answer) for (_, places), (_, answer) in zip(jobs, answers, strict=True)]
+    async def _scan(self, request: Scan) -> Any:
+        return await (self._open_scan if request.batch_rows else self._read_devices)(request)
 
-    async def _aggregate(self, request: Aggregate) -> list[Partials]:
-        def part(places: list[int]) -> Request:
-            return Aggregate(
-                tuple(request.series[at] for at in places),
-                tuple(request.needs[at] for at in places),
-                request.starts,
-                request.ends,
-            )
+    async def _read_counters(self, _: ReadCounters) -> Counter[str]:
+        return self._counters
 
-        low = int(request.starts[0]) if len(request.starts) else 0
-        high = int(request.ends[-1]) if len(request.ends) else -1
-        answers = await self._gather(request.series, low, high, part)
-        if (
-            len(request.series) <= SERIES_INLINE_MAX
-            and sum(len(answer) for _, answer in answers) <= DECODE_INLINE_BYTES
-        ):
-            return _merged(request, answers)
-        return await self._node.world.workers.run(_merged, request, answers, pool=Pool.LONG)
-
-    async def _last(self, request: Last) -> list[Point | None]:
-        def part(places: list[int]) -> Request:
-            return Last(tuple(request.series[at] for at in places), request.low)
-
-        found: list[Point | None] = [None] * len(request.series)
-        for places, answer in await self._gather(request.series, request.low, INT64_MAX, part):
-            for at, point in zip(places, codec.decode_answer(request, answer), strict=True):
-                known = found[at]
-                if point is not None and (known is None or point.time > known.time):
-                    found[at] = point
-        return found
-
-    async def _nearest(self, request: Nearest) -> list[tuple[Point | None, Point | None]]:
-        def part(places: list[int]) -> Request:
-            series = tuple(request.series[at] for at in places)
-            return Nearest(series, request.time, request.low, request.high)
-
-        previous: list[Point | None] = [None] * len(request.series)
-        following: list[Point | None] = [None] * len(request.series)
-        for places, answer in await self._gather(request.series, request.low, request.high, part):
-            for at, (before, after) in zip(places, codec.decode_answer(request, answer), strict=True):
-                known = previous[at]
-                if before is not None and (known is None or before.time > known.time):
-                    previous[at] = before
-                known = following[at]
-                if after is not None and (known is None or after.time < known.time):
-                    following[at] = after
-        return list(zip(previous, following, strict=True))
-
-    async def _read_devices(self, request: ScanDevices | AggregateDevices) -> list[Page] | StatesByKind:
+    async def _read_devices(self, request: PointRequest) -> list[Page] | StatesByKind:
         """Send each owner of shards the devices that these may hold, and merge the responses."""
         jobs = await self._device_shares(request)
         total = sum(subset.share for _, subset in jobs)
 
         def send(share: Share, subset: Subset) -> Awaitable[tuple[int, memoryview]]:
             own = structs.replace(request, parts=subset.parts)
-            if isinstance(own, ScanDevices):
+            if isinstance(own, Scan):
                 own = structs.replace(own, bytes_max=int(own.bytes_max * subset.share / total))
             return self._owners.points(share, messages.POINTS, len(subset.parts), lambda: own)
 
         responses = [response for _, response in await asyncio.gather(*(send(*job) for job in jobs))]
 
         def merged() -> list[Page] | StatesByKind:
-            answers = [codec.decode_answer(request, response) for response in interruptible(responses)]
-            if isinstance(request, AggregateDevices):
+            answers = [codec.decode_answer(request, response, self._counters) for response in interruptible(responses)]
+            if not isinstance(request, Scan):
                 return merge_answers(answers)
             pages = [subset.restored(request.parts, own) for (_, subset), own in zip(jobs, answers, strict=True)]
             return merge_scans(request, pages)
@@ -532,26 +463,16 @@ class StatementReads:
         return await self._s.running(self._owners.deadline)
 
 
-def _merged(request: Aggregate, answers: Sequence[tuple[list[int], memoryview]]) -> list[Partials]:
-    """Merge the partial results of each series; `answers` are (places in `request.series`, answer)."""
-    found: list[list[Partials]] = [[] for _ in request.series]
-    for places, answer in interruptible(answers):
-        for at, states in zip(places, codec.decode_answer(request, answer), strict=True):
-            found[at].append(states)
-    return [
-        merge(parts) if parts else empty(one.type, need, len(request.starts))
-        for one, need, parts in zip(request.series, request.needs, found, strict=True)
-    ]
-
-
 _HANDLERS: dict[type, Any] = {
     **SELECTIONS,
     MatchSeries: StatementReads._match_series,
     MatchSets: StatementReads._match_sets,
     ListTableDevices: StatementReads._list_table_devices,
     ListLiveDevices: StatementReads._list_live_devices,
-    ScanDevices: StatementReads._read_devices,
-    AggregateDevices: StatementReads._read_devices,
+    Scan: StatementReads._scan,
+    ReadCounters: StatementReads._read_counters,
+    Latest: StatementReads._read_devices,
+    Aggregate: StatementReads._read_devices,
     MatchDevices: StatementReads._match_devices,
     MatchChildren: StatementReads._match_children,
     CountSeries: StatementReads._count_series,
@@ -559,12 +480,8 @@ _HANDLERS: dict[type, Any] = {
     CountNodes: StatementReads._count_nodes,
     IsTag: StatementReads._is_tag,
     ListStorageGroups: StatementReads._list_storage_groups,
-    OpenScan: StatementReads._open_scan,
     Pull: StatementReads._pull,
     CloseScan: StatementReads._close_scan,
-    Aggregate: StatementReads._aggregate,
-    Last: StatementReads._last,
-    Nearest: StatementReads._nearest,
     Write: StatementReads._write,
     FlushTasks: StatementReads._flush_tasks,
     MergeTasks: StatementReads._merge_tasks,

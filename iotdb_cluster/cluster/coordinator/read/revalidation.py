@@ -6,39 +6,27 @@ it reads a column that was dropped, or a series that was created again with anot
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog
 from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.table_paths import is_table_path
-from iotdb_cluster.query.requests import Aggregate, AggregateDevices, Last, Nearest, OpenScan, Request, ScanDevices
+from iotdb_cluster.query.requests import PointRequest
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.layout import ROW_MARKER, measurement_name
 
 DEVICES_PER_LOOKUP = 1_000
 
 
-def _columns(request: Request) -> Iterator[tuple[dict[str, str], list[str]]]:
-    """Yield the declared type of each measurement that a request reads, with the devices that it is read from."""
-    if isinstance(request, ScanDevices | AggregateDevices):
-        for part in request.parts:
-            yield {item.name: item.declared_type for item in part.measurements}, part.devices
-    elif isinstance(request, Aggregate | Last | Nearest | OpenScan):
-        by_device: dict[str, dict[str, str]] = {}
-        for series in request.series:
-            by_device.setdefault(series.device, {})[series.measurement] = series.declared_type
-        alike: dict[tuple[tuple[str, str], ...], list[str]] = {}
-        for device, types in by_device.items():
-            alike.setdefault(tuple(types.items()), []).append(device)
-        yield from ((dict(types), devices) for types, devices in alike.items())
+def _columns(request: PointRequest) -> list[tuple[dict[str, str], list[str]]]:
+    """Return the declared type of each measurement that a request reads, with the devices that it is read from."""
+    return [({item.name: item.declared_type for item in part.measurements}, part.devices) for part in request.parts]
 
 
-async def is_still_valid(node: NodeContext, group: StorageGroupRef, request: Request, deadline: Deadline) -> bool:
+async def is_still_valid(node: NodeContext, group: StorageGroupRef, request: PointRequest, deadline: Deadline) -> bool:
     """Return whether the points that a request has just read mean what its plan assumes. Raises CallerError."""
-    columns = await node.world.workers.run(lambda: list(_columns(request)), pool=Pool.SHORT)
+    columns = await node.world.workers.run(_columns, request, pool=Pool.SHORT)
     if is_table_path(group.path):
         await node.meta.barrier(deadline)
         tables = [table for table in node.meta.state.tables.all_tables() if table.storage_path == group.path]

@@ -18,9 +18,9 @@ from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import SCAN_FAILURES_MAX
 from iotdb_cluster.common.shard_keys import key_partition
-from iotdb_cluster.query import codec
+from iotdb_cluster.query import codec, requests
 from iotdb_cluster.query.budget import shortage_key
-from iotdb_cluster.query.requests import OpenScan, Pull
+from iotdb_cluster.query.requests import Pull
 from iotdb_cluster.runtime.world import Pool
 
 CLOSE_TIMEOUT_MS = 5_000
@@ -47,7 +47,7 @@ class ScanContext:
 class Scan:
     """One stream of rows in the order of time: the units of a share, read through one cursor at a time."""
 
-    def __init__(self, context: ScanContext, share: Share, wanted: Callable[[], OpenScan], series: int) -> None:
+    def __init__(self, context: ScanContext, share: Share, wanted: Callable[[], requests.Scan], series: int) -> None:
         """`wanted` creates the request, which covers `series` series."""
         self._context = context
         self._wanted = wanted
@@ -56,14 +56,14 @@ class Scan:
         self._last_time: int | None = None  # of the rows pulled so far
         self.cursor: tuple[int, int] | None = None  # (node, its number there) of the cursor that is open
 
-    def _remaining(self) -> OpenScan:
+    def _remaining(self) -> requests.Scan:
         """What is left of the request behind the last row."""
         wanted = self._wanted()
         if self._last_time is None:
             return wanted
-        if wanted.ascending:
-            return structs.replace(wanted, low=self._last_time + 1)
-        return structs.replace(wanted, high=self._last_time - 1)
+        low, high = wanted.span
+        remaining = (self._last_time + 1, high) if wanted.ascending else (low, self._last_time - 1)
+        return structs.replace(wanted, intervals=(remaining,))
 
     async def open(self) -> tuple[int, int]:
         """Open the next cursor."""

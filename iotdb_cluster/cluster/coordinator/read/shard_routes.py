@@ -16,7 +16,7 @@ from iotdb_cluster.data.shards import ShardMap
 from iotdb_cluster.data.state import StorageGroupState
 from iotdb_cluster.partition.buckets import Buckets, Layout, Roster, device_hashes, members_by_bucket, roster_of
 from iotdb_cluster.partition.slots import SlotMap
-from iotdb_cluster.query.requests import DevicePart, SeriesInfo
+from iotdb_cluster.query.requests import DevicePart
 
 CACHED_DEVICES_MIN = 1_000  # shorter lists of devices are hashed each time
 BUCKETS_CACHE_BYTES = 8 << 20
@@ -96,10 +96,6 @@ class Directory(NamedTuple):
                     route.shards.append((shard_key(partition, bucket), slot))
         routes = (route for _, route in chain.from_iterable(by_layout.values()))
         return [common, *(route for route in routes if route is not common and route.shards)]
-
-    def series_routes(self, series: Sequence[SeriesInfo], indexes: Sequence[int]) -> list[Route]:
-        """Return the routes of the series at these indexes."""
-        return self.routes(lambda: [series[index].device for index in indexes])
 
     def part_routes(self, parts: Sequence[DevicePart], indexes: Sequence[int]) -> list[Route]:
         """Return the routes of the devices of the parts at these indexes, which are numbered one after another."""

@@ -13,16 +13,11 @@ from iotdb_cluster.cluster.transport import Waits
 from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.limits import STATEMENT_SHOWN_CHARS_MAX
 from iotdb_cluster.query.requests import (
-    Aggregate,
-    AggregateDevices,
-    Last,
     MatchSeries,
     MatchSets,
-    Nearest,
-    OpenScan,
+    PointRequest,
     Pull,
     Request,
-    ScanDevices,
 )
 from iotdb_cluster.runtime.world import Clock
 
@@ -88,11 +83,9 @@ def _items(request: Request, answer: Any) -> int:
     """Return the number of series that a request reads, of series or devices that it matches, or of pulled rows."""
     if isinstance(request, MatchSeries):
         return sum(map(len, answer))
-    if isinstance(request, OpenScan | Aggregate | Last | Nearest):
-        return len(request.series)
     if isinstance(request, MatchSets):
         return len(answer)
-    if isinstance(request, ScanDevices | AggregateDevices):
+    if isinstance(request, PointRequest):
         return sum(len(part.devices) * len(part.measurements) for part in request.parts)
     if isinstance(request, Pull):
         return sum(len(batch) for batch in answer if isinstance(batch, RowBatch))

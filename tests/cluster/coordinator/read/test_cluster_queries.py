@@ -23,15 +23,16 @@ from iotdb_cluster.dialects import V0_12
 from iotdb_cluster.query import codec
 from iotdb_cluster.query.budget import Account, NodeBudget
 from iotdb_cluster.query.requests import (
-    Last,
+    Latest,
     MatchSeries,
-    OpenScan,
     Pull,
     Request,
     RunningQuery,
+    Scan,
     SeriesInfo,
     Steps,
 )
+from iotdb_cluster.query.series_reads import scan_parts, state_parts
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.simulation.loop import VirtualLoop
@@ -123,7 +124,9 @@ class Serving:
         return await self.ask(method, asked)
 
     async def opened(self, client: str = "127.0.0.1:50000") -> messages.Cursor:
-        return await self.read(messages.SCAN_OPEN, OpenScan((series("root.sg.d1.s1"),), 0, 99, True, 10), client)
+        return await self.read(
+            messages.SCAN_OPEN, Scan(scan_parts([series("root.sg.d1.s1")]), ((0, 99),), batch_rows=10), client
+        )
 
 
 @pytest.mark.parametrize("how", ["cancelled", "closed", "both"])
@@ -214,7 +217,9 @@ def test_a_client_that_leaves_results_open_ends_its_own(monkeypatch: pytest.Monk
 def test_an_aggregation_that_is_cancelled_keeps_its_pins_until_the_worker_is_done() -> None:
     async def main() -> None:
         serving = Serving(1.0)
-        reading = serving.read(messages.POINTS, Last((series("root.sg.d1.s1"),), 0))  # which fails: `Reader` has none
+        reading = serving.read(
+            messages.POINTS, Latest(state_parts([series("root.sg.d1.s1")]))
+        )  # which fails: `Reader` has none
         task = asyncio.create_task(reading)
         await asyncio.sleep(0.1)
         task.cancel()
@@ -308,7 +313,7 @@ def reader_of(*paths: str) -> AuthState:
 def asks(*read: str) -> Steps[str]:
     yield MatchSeries(("root.sg.d1",))
     if read:
-        yield OpenScan(tuple(map(series, read)), 0, 9, True, 10)
+        yield Scan(scan_parts(list(map(series, read))), ((0, 9),), batch_rows=10)
     return "done"
 
 

@@ -17,8 +17,8 @@ from iotdb_cluster.cluster.transport import Calls, Deadline, messages
 from iotdb_cluster.common.columns import Column, DataType, RowBatch
 from iotdb_cluster.common.errors import CallerError, Moved, Status
 from iotdb_cluster.common.packing import pack
-from iotdb_cluster.query import codec
-from iotdb_cluster.query.requests import OpenScan, Pull
+from iotdb_cluster.query import codec, requests
+from iotdb_cluster.query.requests import Pull
 from tests.cluster.shell import context_of, run_virtual, world_of
 
 LOST = (Status.NO_CONNECTION, Status.NO_LEADER, Status.QUERY_ID_NOT_EXIST)
@@ -51,12 +51,16 @@ class Cluster(Catalog):
     async def moved(self, *_: object) -> None:
         await asyncio.sleep(0.01)
 
-    async def points(self, share: Share, _: Any, __: int, part: Callable[[], OpenScan]) -> tuple[int, messages.Cursor]:
+    async def points(
+        self, share: Share, _: Any, __: int, part: Callable[[], requests.Scan]
+    ) -> tuple[int, messages.Cursor]:
         if any(self.owner[partition] != share.owner for partition, _, _ in share.units):
             raise Moved("slots have moved")
         wanted = part()
         times = [time for partition, _, _ in share.units for time in self.times[partition]]
-        rows = sorted((time for time in times if wanted.low <= time <= wanted.high), reverse=not wanted.ascending)
+        rows = sorted(
+            (time for time in times if wanted.span[0] <= time <= wanted.span[1]), reverse=not wanted.ascending
+        )
         number = len(self.cursors) + 1
         self.cursors[number] = [rows[at : at + 3] for at in range(0, len(rows), 3)]
         return share.owner, messages.Cursor(number)
@@ -76,7 +80,12 @@ class Cluster(Catalog):
         """A scan of the units that group 1 owns."""
         units = tuple((partition, partition, 1) for partition, owner in self.owner.items() if owner == 1)
         context = ScanContext(context_of(world_of(1), calls=self), self, self)  # type: ignore[arg-type]
-        return Scan(context, Share(GROUP, 1, 1, units), lambda: OpenScan((), low, high, ascending, 3), 1)
+        return Scan(
+            context,
+            Share(GROUP, 1, 1, units),
+            lambda: requests.Scan((), ((low, high),), batch_rows=3, ascending=ascending),
+            1,
+        )
 
 
 async def rows_of(scan: Scan) -> list[int]:

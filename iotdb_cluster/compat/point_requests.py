@@ -1,0 +1,180 @@
+"""Translates between the point requests of the previous release and `Scan`, `Aggregate` and `Latest`.
+
+That release has six requests, whose names begin with a capital letter on the wire. Its responses for sets of devices
+and for cursors have the current format, so only those for individual series are translated.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple
+
+import msgspec
+
+from iotdb_cluster.common.columns import Int64Array
+from iotdb_cluster.common.errors import CorruptData, check
+from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.common.packing import join, pack, pack_columns, split
+from iotdb_cluster.query import codec
+from iotdb_cluster.query.requests import Aggregate, DevicePart, Latest, Needs, PointRequest, Scan, SeriesInfo
+from iotdb_cluster.query.series_reads import (
+    Point,
+    scan_parts,
+    series_of_parts,
+    split_points,
+    split_states,
+    state_parts,
+    unrounded,
+)
+
+PART_FIELDS = 9  # the leading fields of `DevicePart` that the previous release has
+
+
+class _Previous(msgspec.Struct, array_like=True, tag=lambda name: name.removeprefix("_")):
+    """The head of a request of the previous release. Windows follow it as two buffers."""
+
+
+class _OpenScan(_Previous):
+    series: list[SeriesInfo]
+    low: int
+    high: int
+    ascending: bool
+    batch_rows: int
+
+
+class _Aggregate(_Previous):
+    series: list[SeriesInfo]
+    needs: list[int]
+
+
+class _Last(_Previous):
+    series: list[SeriesInfo]
+    low: int
+
+
+class _Nearest(_Previous):
+    series: list[SeriesInfo]
+    time: int
+    low: int
+    high: int
+
+
+class _ScanDevices(_Previous):
+    parts: tuple[DevicePart, ...]
+    intervals: tuple[tuple[int, int], ...]
+    bytes_max: int
+    rows_each: int
+
+
+class _AggregateDevices(_Previous):
+    parts: tuple[DevicePart, ...]
+    with_times: bool
+    latest: bool
+
+
+_DECODER = msgspec.json.Decoder(_OpenScan | _Aggregate | _Last | _Nearest | _ScanDevices | _AggregateDevices)
+
+
+# --- sending ----------------------------------------------------------------------------------------------------------
+
+
+def encode_request(request: PointRequest) -> bytes:
+    """Encode a request for a node that may run the previous release."""
+    check(not any(part.computed for part in request.parts), "the previous release cannot aggregate expressions")
+    parts: Any = [msgspec.structs.astuple(part)[:PART_FIELDS] for part in request.parts]
+    head: _Previous
+    windows: Sequence[Any] = ()
+    if isinstance(request, Aggregate):
+        head, windows = _AggregateDevices(parts, request.with_times, False), (request.starts, request.ends)
+    elif isinstance(request, Latest):
+        # Its search for the latest point has no upper bound and does not round; first and last values do the rest.
+        latest = request.high == INT64_MAX and not request.earliest and unrounded(request.parts) == request.parts
+        head, windows = _AggregateDevices(parts, True, latest), ([request.low], [request.high])
+    elif request.batch_rows:
+        head = _OpenScan(series_of_parts(request.parts), *request.span, request.ascending, request.batch_rows)
+    else:
+        head = _ScanDevices(parts, request.intervals, request.bytes_max, request.rows_each)
+    return join(msgspec.json.encode(head), codec.pack_windows(windows))
+
+
+# --- serving ----------------------------------------------------------------------------------------------------------
+
+
+class Received(NamedTuple):
+    """The requests that a message amounts to, and the function that encodes their results and counters as the reply."""
+
+    requests: tuple[PointRequest, ...]
+    respond: Callable[[Sequence[Any], Counter[str] | None], bytes]
+
+
+def decode_request(data: bytes | memoryview) -> Received:
+    """Decode a request of this or the previous release. Raises CorruptData."""
+    text, buffers = split(data)
+    if not bytes(text[2:3]).isupper():
+        return _current(codec.decode_request(data))
+    try:
+        return _translate(_DECODER.decode(text), codec.unpack_windows(buffers))
+    except (IndexError, ValueError, msgspec.DecodeError) as error:
+        raise CorruptData(f"a packed request is corrupt: {error!r}") from None
+
+
+def _current(request: PointRequest) -> Received:
+    return Received((request,), lambda results, counters: codec.encode_answer(request, results[0], counters))
+
+
+def _translate(head: Any, windows: list[Int64Array]) -> Received:
+    match head:
+        case _OpenScan(series, low, high, ascending, batch_rows):
+            return _current(Scan(scan_parts(series), ((low, high),), batch_rows=batch_rows, ascending=ascending))
+        case _ScanDevices(parts, intervals, bytes_max, rows_each):
+            return _current(Scan(parts, intervals, bytes_max, rows_each))
+        case _AggregateDevices(parts, _, True):
+            return _current(Latest(unrounded(parts), int(windows[0][0])))
+        case _AggregateDevices(parts, with_times):
+            return _current(Aggregate(parts, with_times, windows[0], windows[1]))
+        case _Aggregate(series, needs):
+            return _series_states(series, list(map(Needs, needs)), windows[0], windows[1])
+    return _series_points(head)
+
+
+def _series_states(series: list[SeriesInfo], needs: list[Needs], starts: Int64Array, ends: Int64Array) -> Received:
+    def respond(results: Sequence[Any], _: object) -> bytes:
+        types = [item.type for item in series]
+        heads, buffers = [], []
+        for data_type, state in zip(types, split_states(results[0], types, needs, len(starts)), strict=True):
+            present, columns = codec.state_columns(state)
+            kinds, packed = pack_columns(columns)
+            heads.append([int(data_type), present, kinds, 1, len(starts)])
+            buffers += packed
+        return pack(heads, buffers)
+
+    return Received((Aggregate(state_parts(series, needs), True, starts, ends),), respond)
+
+
+def _series_points(head: _Last | _Nearest) -> Received:
+    slots = {series: slot for slot, series in enumerate(dict.fromkeys(head.series))}
+    parts = state_parts(list(slots))
+    if isinstance(head, _Last):
+        requests = [Latest(unrounded(parts), head.low)]
+    else:
+        requests = [Latest(parts, head.low, head.time), Latest(parts, head.time, head.high, earliest=True)]
+
+    def respond(results: Sequence[Any], _: object) -> bytes:
+        sides = [
+            split_points(result, len(slots), earliest=request.earliest)
+            for request, result in zip(requests, results, strict=True)
+        ]
+        buffers: list[bytes] = []
+        rows = [[_point_head(side[slots[series]], buffers) for side in sides] for series in head.series]
+        return pack([row[0] for row in rows] if isinstance(head, _Last) else rows, buffers)
+
+    return Received(tuple(requests), respond)
+
+
+def _point_head(point: Point | None, buffers: list[bytes]) -> Any:
+    """Return a point as JSON. A string is appended to `buffers`, and represented by a list with its index."""
+    if point is None or not isinstance(point.value, bytes):
+        return point
+    buffers.append(point.value)
+    return [point.time, [len(buffers) - 1]]

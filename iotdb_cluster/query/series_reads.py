@@ -1,0 +1,136 @@
+"""Expresses reads of individual series as requests for sets of devices, and splits the responses by series."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import groupby
+from typing import Any, NamedTuple
+
+from msgspec import structs
+
+from iotdb_cluster.common.columns import DataType, Int64Array
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.query.device_sets import measurement_of, series_of
+from iotdb_cluster.query.device_states import StatesByKind, dense, state_kind
+from iotdb_cluster.query.partials import Partials
+from iotdb_cluster.query.requests import (
+    Aggregate,
+    DevicePart,
+    Latest,
+    Measurement,
+    Needs,
+    Output,
+    SeriesInfo,
+    Steps,
+)
+
+
+class Point(NamedTuple):
+    """A timestamp and its value: a bool, int, float or bytes."""
+
+    time: int
+    value: Any
+
+
+def device_key(series: SeriesInfo) -> tuple[int, int, str]:
+    """Return what the series of one device share: the database, the lowest visible time and the device's path."""
+    return series.storage_group_id, series.visible_from, series.device
+
+
+def scan_parts(series: Sequence[SeriesInfo]) -> tuple[DevicePart, ...]:
+    """Return the parts of a cursor whose columns are these distinct series, in the same order."""
+    parts: list[DevicePart] = []
+    previous = None
+    for (database, visible_from, device), run in groupby(series, device_key):
+        measurements = tuple(map(measurement_of, run))
+        if previous == (database, visible_from, measurements):
+            parts[-1].devices.append(device)
+        else:
+            previous = database, visible_from, measurements
+            parts.append(DevicePart(database, visible_from, [device], measurements, returned=len(measurements)))
+    return tuple(parts)
+
+
+def series_of_parts(parts: Sequence[DevicePart]) -> list[SeriesInfo]:
+    """Return the series of each column of a cursor."""
+    return [
+        series_of(device, measurement, "", part.database_id, part.visible_from)
+        for part in parts
+        for device in part.devices
+        for measurement in part.measurements
+    ]
+
+
+def state_parts(
+    series: Sequence[SeriesInfo], needs: Sequence[Needs] | None = None, first_slot: int = 0
+) -> tuple[DevicePart, ...]:
+    """Return parts that put these distinct series in consecutive slots. Omit `needs` for a `Latest` request."""
+    needs = (Needs.ENDS,) * len(series) if needs is None else tuple(needs)
+    alike: dict[tuple[int, int, tuple[Measurement, ...], tuple[Needs, ...]], dict[str, int]] = {}
+    slot = 0
+    for (database, visible_from, device), run in groupby(series, device_key):
+        measurements = tuple(map(measurement_of, run))
+        key = database, visible_from, measurements, needs[slot : slot + len(measurements)]
+        alike.setdefault(key, {})[device] = first_slot + slot
+        slot += len(measurements)
+    return tuple(
+        DevicePart(
+            database,
+            visible_from,
+            list(slots),
+            measurements,
+            outputs=tuple(Output(position, need, position) for position, need in enumerate(run_needs)),
+            groups=list(slots.values()),
+        )
+        for (database, visible_from, measurements, run_needs), slots in alike.items()
+    )
+
+
+def split_states(
+    response: StatesByKind, types: Sequence[DataType], needs: Sequence[Needs], windows: int
+) -> list[Partials]:
+    """Return the states of all windows for each slot."""
+    kinds = map(state_kind, types, needs)
+    return [dense(response.get(kind), kind, slot * windows, windows) for slot, kind in enumerate(kinds)]
+
+
+def split_points(response: StatesByKind, slots: int, *, earliest: bool = False) -> list[Point | None]:
+    """Return the point in each slot of the response to a `Latest` request."""
+    points: list[Point | None] = [None] * slots
+    for states in response.values():
+        state = states.partials
+        values: Any = state.first if earliest else state.last
+        times = state.first_time if earliest else state.last_time
+        for slot, time, value in zip(states.keys.tolist(), times.tolist(), values.tolist(), strict=True):
+            points[slot] = Point(time, value)
+    return points
+
+
+def read_states(
+    series: Sequence[SeriesInfo], needs: Sequence[Needs], starts: Int64Array, ends: Int64Array
+) -> Steps[list[Partials]]:
+    """Return the states of distinct series over at least one window."""
+    response = yield Aggregate(state_parts(series, needs), True, starts, ends)
+    return split_states(response, [item.type for item in series], needs, len(starts))
+
+
+def read_points(
+    series: Sequence[SeriesInfo], low: int = INT64_MIN, high: int = INT64_MAX, *, earliest: bool = False
+) -> Steps[list[Point | None]]:
+    """Return the latest or earliest point of each series with low <= time <= high."""
+    if not series or low > high:
+        return [None] * len(series)
+    distinct = list(dict.fromkeys(series))
+    response = yield Latest(state_parts(distinct), low, high, earliest)
+    points = dict(zip(distinct, split_points(response, len(distinct), earliest=earliest), strict=True))
+    return [points[item] for item in series]
+
+
+def unrounded(parts: Sequence[DevicePart]) -> tuple[DevicePart, ...]:
+    """Return parts that read values as they were written, whatever precision their series declare."""
+    return tuple(
+        structs.replace(part, measurements=tuple(structs.replace(item, decimals=None) for item in part.measurements))
+        if any(item.decimals is not None for item in part.measurements)
+        else part
+        for part in parts
+    )
