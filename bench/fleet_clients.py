@@ -205,17 +205,14 @@ class ApacheClient(TreeClient):
         """Do nothing: IoTDB 2.0 has no statement that starts a compaction."""
 
 
-class LineClient:
-    """A database that takes the Influx line protocol over HTTP."""
+class HttpClient:
+    """One HTTP connection to a server on loopback. It reconnects after `close`."""
 
-    consistent = probed = False
     headers: ClassVar[dict[str, str]] = {}
 
-    def __init__(self, fleet: Fleet, port: int, timeout_s: float) -> None:
-        self.fleet, self.timeout_s = fleet, timeout_s
+    def __init__(self, port: int, timeout_s: float) -> None:
         self.connection = http.client.HTTPConnection("127.0.0.1", port, timeout=timeout_s + 10)
         self.connection.connect()
-        self.keys = np.array([[f",{name}=".encode() for name in names] for names in fleet.names], object)
 
     def close(self) -> None:
         self.connection.close()
@@ -233,6 +230,17 @@ class LineClient:
         if response.status >= 300:
             raise RequestFailed(f"{response.status}: {content[:300].decode(errors='replace')}")
         return content
+
+
+class LineClient(HttpClient):
+    """A database that takes the Influx line protocol over HTTP."""
+
+    consistent = probed = False
+
+    def __init__(self, fleet: Fleet, port: int, timeout_s: float) -> None:
+        super().__init__(port, timeout_s)
+        self.fleet, self.timeout_s = fleet, timeout_s
+        self.keys = np.array([[f",{name}=".encode() for name in names] for names in fleet.names], object)
 
     def prepare(self) -> None:
         """Do nothing: the first lines create the schema."""

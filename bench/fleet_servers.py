@@ -1,4 +1,4 @@
-"""Starts each database of the fleet benchmark on loopback, in a temporary directory."""
+"""Starts the databases of the benchmarks on loopback, by default in a temporary directory."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import tempfile
 import time
 import urllib.request
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, nullcontext
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -21,9 +21,11 @@ from fleet_tables import TableLineClient
 from peer_commands import free_port, questdb_command, victoria_command
 from thrift_session import RequestFailed
 
+from iotdb_cluster.cli.local_cluster.loopback import Loopback
+
 sys.path.append(str(Path(__file__).parents[1] / "tests" / "cluster"))
 
-from processes import Processes
+from processes import Processes, free_offset, hold
 
 FAILURES = (RequestFailed, OSError, http.client.HTTPException)
 START_TIMEOUT_S, STOP_TIMEOUT_S = 180, 30
@@ -59,13 +61,18 @@ def node_pids(cluster: Processes) -> list[int]:
 
 
 @contextmanager
-def this_server(nodes: int = 1, client: type[TreeClient] = TreeClient, **settings: Any) -> Iterator[Server]:
-    with (
-        tempfile.TemporaryDirectory(prefix="iotdb-fleet-") as directory,
-        Processes(Path(directory), nodes, **SHIPPED_SETTINGS, **settings) as cluster,
-    ):
-        data = [cluster.member(1).directory / "data" / "data"]
-        yield Server(client, cluster.ports, node_pids(cluster), data, cluster)
+def this_server(
+    nodes: int = 1, client: type[TreeClient] = TreeClient, directory: Path | None = None, **settings: Any
+) -> Iterator[Server]:
+    """Run a cluster. If a directory is given, it is kept, and a cluster that it already has is restarted."""
+    with nullcontext(directory) if directory else tempfile.TemporaryDirectory(prefix="iotdb-fleet-") as home:
+        stored = Loopback(Path(home))
+        if stored.nodes and not hold(stored.offset):
+            stored.move_ports(free_offset())
+        with Processes(Path(home), nodes, **SHIPPED_SETTINGS, **settings) as cluster:
+            one_copy = cluster.members if cluster.loopback.replication == 1 else cluster.members[:1]
+            data = [member.directory / "data" / "data" for member in one_copy]
+            yield Server(client, cluster.ports, node_pids(cluster), data, cluster)
 
 
 @contextmanager
@@ -119,8 +126,8 @@ def victoria_metrics() -> Iterator[Server]:
 
 
 @contextmanager
-def questdb(jar: str) -> Iterator[Server]:
-    with tempfile.TemporaryDirectory(prefix="questdb-") as directory:
+def questdb(jar: str, kept: Path | None = None) -> Iterator[Server]:
+    with nullcontext(str(kept)) if kept else tempfile.TemporaryDirectory(prefix="questdb-") as directory:
         port = free_port()
         with _process(*questdb_command(str(Path(jar).resolve()), directory, port), directory, port) as pid:
             yield Server(QuestClient, [port], [pid], [])  # its open files are preallocated, so their size says little

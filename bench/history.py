@@ -1,0 +1,246 @@
+"""Measures the server CPU time of queries over long histories, and compares every result with DuckDB's.
+
+Parts:
+  history    twelve queries on a table of meters
+  tree       the same in the tree model
+  nodes      the same on four nodes with replication 1
+  short      the same with a history of --short-weeks
+  untidy     the same with 5 % late rows and some deletes
+  analytics  the 27 query types of the Time Series Benchmark Suite
+  billion    the twelve queries on --billion-points; runs only if named
+
+If QUESTDB_JAR is set, `history` and `analytics` also run on QuestDB. The last line is JSON. Exits with 1 if a request
+fails, a result is wrong or, at the default sizes, a target is missed. docs/performance.md describes the method.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import shutil
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, closing
+from dataclasses import dataclass, replace
+from itertools import groupby
+from pathlib import Path
+
+from cpu import cpu_ms, memory_mb
+from fleet_servers import FAILURES, Server, questdb, this_server
+from history_analytics import QUERIES as ANALYTIC_QUERIES
+from history_analytics import analytics_sql
+from history_analytics_data import Analytics
+from history_clients import Client, Lines, Quest, Tables, Tree
+from history_meters import FIELDS, QUERIES, TICKS_PER_WEEK, Meters
+from history_reference import Reference
+from history_run import Figures, Run, WrongResult, load, settle
+from history_targets import SCALED_QUERIES, group_means, targets
+from measuring import commit
+
+from iotdb_cluster.cli.local_cluster import loopback
+
+PARTS = ("history", "tree", "nodes", "short", "untidy", "analytics", "billion")
+SIZES = {  # the default, and that of --small
+    "meters": (1_000, 100),
+    "weeks": (52, 3),
+    "short_weeks": (5, 1),
+    "billion_points": (1_000_000_000, 2_000_000),
+    "hosts": (1_000, 100),
+    "cpu_hours": (14, 2),
+    "trucks": (500, 50),
+    "iot_hours": (12, 2),
+}
+IN_MEMORY_ROWS_MAX = 60_000_000  # DuckDB needs about 80 bytes for each
+LOAD_REPORT = "loaded.json"  # marks a directory whose load has finished
+
+
+@dataclass(frozen=True)
+class Part:
+    name: str
+    data: Meters | Analytics
+    client: type[Client]
+    queries: list[str]
+    nodes: int = 1
+
+
+def parse_options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    add = parser.add_argument
+    add("--parts", nargs="+", choices=PARTS, default=PARTS[:-1])
+    add("--queries", nargs="+", metavar="NAME", help="names of queries, or the groups narrow, latest, wide and rows")
+    for name, (default, _) in SIZES.items():
+        add(f"--{name.replace('_', '-')}", type=int, metavar="N", help=f"default: {default:,}")
+    add("--seed", type=int, default=1)
+    add("--small", action="store_true", help="use small sizes and --brief")
+    add("--brief", action="store_true", help="run each query twice, without a warm-up")
+    add("--lines", action="store_true", help="load tables with line protocol instead of tablets")
+    add("--data", type=Path, metavar="DIR", help="keep loaded servers here, and reuse those that are here")
+    add("--load-only", action="store_true", help="fill --data and run no queries")
+    add("--checkout", type=Path, metavar="DIR", help="run the server of another source tree")
+    add("--baseline", type=Path, metavar="FILE", help="the output of an earlier run, to compare with")
+    add("--show", action="store_true", help="only print one query of each type")
+    options = parser.parse_args()
+    options.brief |= options.small
+    for name, defaults in SIZES.items():
+        if getattr(options, name) is None:
+            setattr(options, name, defaults[options.small])
+        elif getattr(options, name) < 1:
+            parser.error("sizes must be positive")
+    known = {*QUERIES, *ANALYTIC_QUERIES, *(query.group for query in ANALYTIC_QUERIES.values())}
+    if unknown := set(options.queries or ()) - known:
+        parser.error(f"unknown queries: {', '.join(sorted(unknown))}; --show lists all")
+    if not any(selected_parts(options)):
+        parser.error("the selected parts have none of the selected queries")
+    if options.load_only and not options.data:
+        parser.error("--load-only needs --data")
+    if options.checkout and not (options.checkout / "iotdb_cluster").is_dir():
+        parser.error(f"{options.checkout} is not a source tree of this server")
+    return options
+
+
+def selected_parts(options: argparse.Namespace) -> Iterator[Part]:
+    """Yield the parts to run. Those with the same data are adjacent, so that they can share DuckDB's copy."""
+    meters, tables = Meters(options.meters, options.weeks, options.seed), Lines if options.lines else Tables
+    analytics = Analytics(options.hosts, options.cpu_hours, options.trucks, options.iot_hours, options.seed)
+    billion_weeks = -(-options.billion_points // (options.meters * TICKS_PER_WEEK * len(FIELDS)))
+    chosen = set(options.queries or [*QUERIES, *ANALYTIC_QUERIES])
+    queries = [name for name in QUERIES if name in chosen]
+    types = [name for name, query in ANALYTIC_QUERIES.items() if chosen & {name, query.group}]
+    for part in (
+        Part("history", meters, tables, queries),
+        Part("tree", meters, Tree, queries),
+        Part("nodes", meters, tables, queries if options.queries else [*SCALED_QUERIES], nodes=4),
+        Part("short", replace(meters, weeks=options.short_weeks), tables, queries),
+        Part("untidy", replace(meters, untidy=True), tables, queries),
+        Part("analytics", analytics, tables, types),
+        Part("billion", replace(meters, weeks=billion_weeks), tables, queries),
+    ):
+        if part.name in options.parts and part.queries:
+            yield part
+            if part.name in ("history", "analytics") and os.environ.get("QUESTDB_JAR"):
+                yield replace(part, name=f"{part.name} on questdb", client=Quest)
+
+
+class Benchmark:
+    def __init__(self, options: argparse.Namespace, root: Path) -> None:
+        self.options, self.root = options, root
+        self.figures: dict[str, Figures] = {}
+        self.problems: list[str] = []
+
+    def run(self) -> None:
+        for data, parts in groupby(selected_parts(self.options), lambda part: part.data):
+            in_memory = isinstance(data, Meters) and data.meters * data.weeks * TICKS_PER_WEEK <= IN_MEMORY_ROWS_MAX
+            file = None if in_memory else self.root / f"{data}.duckdb"
+            with closing(Reference(file, timestamps=isinstance(data, Analytics))) as reference:
+                for part in parts:
+                    try:
+                        self._run_part(part, None if in_memory and self.options.load_only else reference)
+                    except FAILURES as error:
+                        self._fail(part.name, error)
+                        if not reference.is_loaded:
+                            break
+
+    def _fail(self, subject: str, error: Exception) -> None:
+        self.problems.append(f"{subject}: {error!r}")
+        print(f"  FAILED {self.problems[-1]}", flush=True)
+
+    @staticmethod
+    def _start(part: Part, directory: Path) -> AbstractContextManager[Server]:
+        if directory.exists() and not (directory / LOAD_REPORT).exists():
+            shutil.rmtree(directory)
+        directory.mkdir(exist_ok=True)
+        if part.client is Quest:
+            return questdb(os.environ["QUESTDB_JAR"], directory)
+        return this_server(part.nodes, directory=directory, replication=1)
+
+    def _run_part(self, part: Part, reference: Reference | None) -> None:
+        directory, began = self.root / f"{part.data}-{part.client.name}-nodes{part.nodes}", time.monotonic()
+        report = directory / LOAD_REPORT
+        with self._start(part, directory) as server, closing(part.client(server, part.data.database)) as client:
+            print(f"{part.name}: {directory.name}, process ids {server.pids}", flush=True)
+            unloaded = [reference] if reference and not reference.is_loaded else []
+            if not report.exists():
+                report.write_text(json.dumps(self._load(part, server, [client, *unloaded])))
+            elif unloaded:
+                load(part.data, unloaded)
+            figures = self.figures[part.name] = json.loads(report.read_text())
+            if reference and not self.options.load_only:
+                brief = self.options.brief or part.name == "billion"
+                figures |= self._measure(part, Run(client, server.pids, reference, settle(server.pids, 1), brief))
+            figures["peak_mb"] = max(figures["load_peak_mb"], _peak_mb(server))
+            if server.cluster:
+                figures["bytes_per_point"] = round(server.stored_bytes() / figures["points"], 3)
+                self.problems += server.cluster.complaints()[:5]
+        figures["seconds"] = round(time.monotonic() - began)
+        print(" ", *(f"{key}={value}" for key, value in figures.items() if not isinstance(value, dict)), flush=True)
+        if not self.options.data:
+            shutil.rmtree(directory)
+
+    def _load(self, part: Part, server: Server, databases: list[Client | Reference]) -> Figures:
+        before = cpu_ms(*server.pids)
+        points = load(part.data, databases)
+        settle(server.pids, 1 if self.options.small else 6)
+        cost = round(1e6 * (cpu_ms(*server.pids) - before) / points)
+        return {"points": points, "load_ns_per_point": cost, "load_peak_mb": _peak_mb(server)}
+
+    def _measure(self, part: Part, run: Run) -> Figures:
+        print(f"  {'CPU ms':34}{'server':>10}{'DuckDB':>10}{'ratio':>8}{'first':>10}")
+        data, queries = part.data, {}
+        for name in part.queries:
+            try:
+                costs = run.history(data, name) if isinstance(data, Meters) else run.analytics(data, name)
+            except (*FAILURES, WrongResult) as error:
+                self._fail(f"{part.name}, {name}", error)
+            else:
+                queries[name] = {key: round(float(cost), 2) for key, cost in costs.items()}
+                _print_costs(name, costs)
+        means = group_means(queries)
+        for group, costs in means.items():
+            _print_costs(f"geometric mean: {group}", costs)
+        return {"queries": queries, "means": means}
+
+
+def _peak_mb(server: Server) -> int:
+    return round(max(memory_mb(pid, peak=True) for pid in server.pids))
+
+
+def _print_costs(name: str, costs: Figures) -> None:
+    server, duckdb = costs["ms"], costs["duckdb_ms"]
+    first = f"{costs['first_ms']:10.1f}" if "first_ms" in costs else ""
+    print(f"  {name:34}{server:10.1f}{duckdb:10.1f}{server / duckdb:8.2f}{first}", flush=True)
+
+
+def main() -> int:
+    options = parse_options()
+    if options.show:
+        for part in selected_parts(options):
+            build = Meters.sql if isinstance(part.data, Meters) else analytics_sql
+            for name in part.queries:
+                print(f"{part.name}, {name}: {build(part.data, name, part.client.dialect, 0)}")
+        return 0
+    baseline = json.loads(options.baseline.read_text().splitlines()[-1])["parts"] if options.baseline else {}
+    if options.checkout:
+        loopback.CHECKOUT = options.checkout.resolve()
+    with tempfile.TemporaryDirectory(prefix="iotdb-history-") as temporary:
+        benchmark = Benchmark(options, (options.data or Path(temporary)).resolve())
+        benchmark.root.mkdir(parents=True, exist_ok=True)
+        benchmark.run()
+    sizes, missed = {name: getattr(options, name) for name in SIZES}, []
+    enforced = not options.brief and all(size == SIZES[name][0] for name, size in sizes.items())
+    print("targets" if enforced else "targets (not enforced in a brief run or at other sizes)")
+    for name, value, limit in targets(benchmark.figures, baseline):
+        print(f"  {name:44}{value:10.2f}  at most {limit:g}{'  MISSED' * (value > limit)}")
+        if value > limit:
+            missed.append(name)
+    ok = not benchmark.problems and not (enforced and missed)
+    outcome = {"target": "bench-history", "ok": ok, "problems": benchmark.problems, "missed": missed}
+    source = {"checkout": str(options.checkout)} if options.checkout else {"commit": commit()}
+    print(json.dumps(outcome | source | sizes | {"seed": options.seed, "parts": benchmark.figures}))
+    return 0 if ok else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,138 @@
+"""How the history benchmark loads and queries each server. All queries use HTTP and JSON."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from contextlib import closing
+from typing import Any, ClassVar
+
+import msgspec
+import numpy as np
+from fleet_clients import POLL_S, HttpClient, InfluxClient
+from fleet_servers import Server
+from history_encoding import Chunk, line_bodies, table_tablets, tree_tablets
+from thrift_session import RequestFailed, Session
+
+TIMEOUT_S, ROW_LIMIT = 300, 100_000_000
+Columns = list[Sequence[Any]]
+
+
+def _decode(content: bytes, member: str) -> dict[str, Any]:
+    result = msgspec.json.decode(content)
+    if member not in result:
+        raise RequestFailed(content[:300].decode(errors="replace"))
+    return result
+
+
+class Tables(HttpClient):
+    """The table model, loaded with binary tablets."""
+
+    name = dialect = "table"
+    reference_dialect = "duckdb"
+    warm_up_ms = 500  # of CPU time, before each type of analytic query
+    headers: ClassVar[dict[str, str]] = InfluxClient.headers | {"Content-Type": "application/json"}
+
+    def __init__(self, server: Server, database: str) -> None:
+        assert server.cluster is not None
+        super().__init__(server.cluster.member(1).web_port, TIMEOUT_S)
+        self.database, self.client_port = database, server.ports[0]
+
+    def _session(self) -> closing[Session]:
+        session = Session(self.client_port, TIMEOUT_S)
+        if self.dialect == "table":
+            for sql in ("SET SQL_DIALECT = TABLE", "CREATE DATABASE IF NOT EXISTS {}", "USE {}"):
+                session.execute(sql.format(self.database))
+        return closing(session)
+
+    def write(self, chunk: Chunk) -> None:
+        with self._session() as session:
+            for table, rows in chunk.items():
+                for request in table_tablets(session.id, table, rows):
+                    session.call("insertTablet", request)
+
+    def finish_load(self, deletes: Sequence[str]) -> None:
+        with self._session() as session:
+            for sql in (*deletes, "FLUSH"):
+                session.execute(sql)
+
+    def query(self, sql: str) -> bytes:
+        body = {"database": self.database, "sql": sql, "row_limit": ROW_LIMIT}
+        return self.request("/rest/table/v1/query", msgspec.json.encode(body))
+
+    def columns(self, content: bytes) -> Columns:
+        return list(zip(*_decode(content, "values")["values"], strict=True))
+
+
+class Lines(Tables):
+    """The table model, loaded with line protocol."""
+
+    name = "lines"
+
+    def write(self, chunk: Chunk) -> None:
+        _write_lines(self, self.database, chunk)
+
+
+def _write_lines(client: HttpClient, database: str, chunk: Chunk) -> None:
+    for table, rows in chunk.items():
+        for body in line_bodies(table, rows):
+            client.request("/write", body, db=database, precision="ms")
+
+
+class Tree(Tables):
+    """The tree model, with a level for each tag."""
+
+    name = dialect = "tree"
+    reference_dialect = "duckdb for tree"
+
+    def write(self, chunk: Chunk) -> None:
+        (rows,) = chunk.values()
+        with self._session() as session:
+            for request in tree_tablets(session.id, self.database, rows):
+                session.call("insertTablets", request)
+
+    def query(self, sql: str) -> bytes:
+        return self.request("/rest/v2/query", msgspec.json.encode({"sql": sql, "row_limit": ROW_LIMIT}))
+
+    def columns(self, content: bytes) -> Columns:
+        """Return the times if there are any, the meters if there is a column of paths, and the values."""
+        result = _decode(content, "values")
+        columns = result["values"]
+        if columns and result["expressions"][0] in ("Device", "Timeseries"):
+            columns = [[path.split(".")[3] for path in columns[0]], columns[1]]
+        return [result["timestamps"], *columns] if any(result["timestamps"] or ()) else columns
+
+
+class Quest(HttpClient):
+    name = dialect = "questdb"
+    reference_dialect = "duckdb"
+    warm_up_ms = 4_000  # the JVM compiles meanwhile
+
+    def __init__(self, server: Server, database: str) -> None:
+        super().__init__(server.ports[0], TIMEOUT_S)
+        self.database = database
+
+    def write(self, chunk: Chunk) -> None:
+        _write_lines(self, self.database, chunk)
+
+    def finish_load(self, deletes: Sequence[str]) -> None:
+        """Wait until the acknowledged rows are visible."""
+        assert not deletes, "QuestDB has no DELETE"
+        deadline = time.monotonic() + TIMEOUT_S
+        while self.columns(self.query("SELECT name FROM wal_tables() WHERE writerTxn < sequencerTxn")):
+            if time.monotonic() > deadline:
+                raise RequestFailed(f"the write-ahead log is not applied after {TIMEOUT_S} s")
+            time.sleep(POLL_S)
+
+    def query(self, sql: str) -> bytes:
+        return self.request("/exec", query=sql)
+
+    def columns(self, content: bytes) -> Columns:
+        result = _decode(content, "dataset")
+        return [
+            np.array(cells, "U23").astype("datetime64[ms]").astype(np.int64) if "TIMESTAMP" in column["type"] else cells
+            for column, cells in zip(result["columns"], zip(*result["dataset"], strict=True), strict=False)
+        ]
+
+
+Client = Tables | Quest
