@@ -13,6 +13,7 @@ PASSWORD_CHARS_MIN = 4
 PASSWORD_CHARS_MAX = 1_024
 SALT_BYTES = 16
 COST = 1 << 13  # scrypt's N with r = 8: 8 MiB and some 20 ms a login
+REJECTED_PASSWORDS_MAX = 1_000
 _BLOCK = 8
 _HASH_BYTES = 32
 
@@ -53,7 +54,7 @@ def verify_password(password: str, hashed: str) -> bool:
 
 
 class VerifiedPasswords:
-    """Caches successful verifications, because all clients log in again after a node restarts.
+    """Caches verifications, because many devices share a password, and may keep sending it after it has changed.
 
     The cache holds only hashes with a key that is private to this process.
     """
@@ -61,6 +62,8 @@ class VerifiedPasswords:
     def __init__(self, key: bytes) -> None:
         self._key = key
         self._known = Cache[bytes, bool]("verified_passwords", entries_max=VERIFIED_PASSWORDS_MAX)
+        # Separate, so that guesses cannot displace correct passwords.
+        self._rejected = Cache[bytes, bool]("rejected_passwords", entries_max=REJECTED_PASSWORDS_MAX)
 
     def fingerprint(self, password: str, hashed: str) -> bytes:
         return hmac.digest(self._key, f"{hashed} {password}".encode("utf-8", "surrogatepass"), "sha256")
@@ -69,14 +72,20 @@ class VerifiedPasswords:
         """Whether it was verified before."""
         return len(password) <= PASSWORD_CHARS_MAX and bool(self._known.get(self.fingerprint(password, hashed)))
 
-    def verify(self, password: str, hashed: str) -> bool:
-        """As `verify_password`."""
+    def cached_result(self, password: str, hashed: str) -> bool | None:
+        """Return whether the password is correct, or None if only hashing it can tell."""
         if self.knows(password, hashed):
             return True
-        if not verify_password(password, hashed):
-            return False
-        self._known.put(self.fingerprint(password, hashed), True)
-        return True
+        is_wrong = len(password) > PASSWORD_CHARS_MAX or self._rejected.get(self.fingerprint(password, hashed))
+        return False if is_wrong else None
+
+    def verify(self, password: str, hashed: str) -> bool:
+        """As `verify_password`."""
+        is_correct = self.cached_result(password, hashed)
+        if is_correct is None:
+            is_correct = verify_password(password, hashed)
+            (self._known if is_correct else self._rejected).put(self.fingerprint(password, hashed), True)
+        return is_correct
 
 
 def _digest(password: str, salt: bytes, cost: int, block: int) -> bytes:

@@ -120,7 +120,7 @@ class SessionLimit:
 
     def __init__(self, log: LimitLog, key: str, idle_s_max: float) -> None:
         self._log = log
-        self._key = key
+        self.key = key
         self._idle_s_max = idle_s_max
         self._anonymous = ConnectionsByClient()
         self.logged_in = ConnectionsByClient()
@@ -132,10 +132,10 @@ class SessionLimit:
         """Return whether a new connection may try to log in. `capacity` includes the reserve."""
         if len(self) >= capacity:
             if not self._anonymous:
-                self._log.reached(self._key, "refusing connections", host)
+                self._log.reached(self.key, "refusing connections", host)
                 return False
             victim = self._anonymous.most_wasteful_client()
-            self._log.reached(self._key, "closing connections that have not logged in", victim)
+            self._log.reached(self.key, "closing connections that have not logged in", victim)
             self._anonymous.evict(victim)
         self._anonymous.add(connection, host)
         return True
@@ -148,9 +148,9 @@ class SessionLimit:
             largest = self.logged_in.largest_client()
             is_unfair = self.logged_in.count(largest) > self.logged_in.count(client) + 1
             if not is_unfair and self.logged_in.idle_s(largest) < self._idle_s_max:
-                self._log.reached(self._key, "refusing logins", client)
+                self._log.reached(self.key, "refusing logins", client)
                 return False
-            self._log.reached(self._key, "closing connections of the client that has the most", largest)
+            self._log.reached(self.key, "closing connections of the client that has the most", largest)
             self.logged_in.evict(largest)
         self._anonymous.discard(connection)
         self.logged_in.add(connection, client)

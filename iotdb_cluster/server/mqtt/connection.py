@@ -9,7 +9,7 @@ import asyncio
 import itertools
 import logging
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import cast
 
@@ -24,31 +24,65 @@ from iotdb_cluster.common.limits import (
 )
 from iotdb_cluster.common.outcomes import outcome_of
 from iotdb_cluster.rpc.handler import Session
-from iotdb_cluster.rpc.port_limits import RESERVED_CONNECTIONS, LimitLog, SessionLimit, TransferBuffers
+from iotdb_cluster.rpc.port_limits import (
+    FILE_LIMIT,
+    RESERVED_CONNECTIONS,
+    SMALL_REQUEST_BYTES,
+    LimitLog,
+    SessionLimit,
+    TransferBuffers,
+)
+from iotdb_cluster.runtime.fair_pool import FairPool
 from iotdb_cluster.runtime.tls import is_encrypted
 from iotdb_cluster.server.mqtt import packets
-from iotdb_cluster.server.mqtt.ingest import Ingest
+from iotdb_cluster.server.mqtt.ingest import Errors, Ingest
 from iotdb_cluster.server.mqtt.packets import Kind, Packet, ProtocolError, Publish, Reason, Version
 from iotdb_cluster.server.mqtt.sessions import Sessions, SessionState
 
 logger = logging.getLogger(__name__)
 
 HEADER_BYTES_MAX = 128 * KIB  # of a packet besides its payload: the topic, properties, or the fields of CONNECT
+CONNECTIONS_PER_LOGIN = 10  # a full port admits a tenth more, for devices that replace their connections
+# Connections of one client that write at a time; all clients together may have a quarter more.
+SMALL_WRITES_MAX, OTHER_WRITES_MAX = 1_024, 64
+SMALL_WRITE_MESSAGES = 10
+_KEY = "mqtt_max_connections"
 _LOGIN_REFUSALS = {Status.WRONG_LOGIN_PASSWORD: Reason.BAD_CREDENTIALS, Status.NO_PERMISSION: Reason.NOT_AUTHORIZED}
 
 
 class Server:
-    """What the connections of one port share."""
+    """The state that the connections of one port share.
 
-    def __init__(self, ingest: Ingest, message_bytes_max: int, connections_max: int, buffer_bytes: int) -> None:
+    `allowance` is given the number of open connections, and returns how many the open file limit allows.
+    """
+
+    def __init__(
+        self,
+        ingest: Ingest,
+        message_bytes_max: int,
+        connections_max: int,
+        buffer_bytes: int,
+        allowance: Callable[[int], int],
+    ) -> None:
         self.ingest = ingest
         self.message_bytes_max = message_bytes_max
-        self.connections_max = connections_max
+        self._configured_max = self.connections_max = connections_max
+        self._allowance = allowance
         self.sessions = Sessions[Connection]()
         self.tasks: set[asyncio.Task[None]] = set()
-        log = LimitLog("MQTT")
-        self.limit = SessionLimit(log, "mqtt_max_connections", math.inf)  # devices may be silent for any time
-        self.buffers = TransferBuffers(log, buffer_bytes, 2 * buffer_bytes)
+        self.log = log = LimitLog("MQTT")
+        self.limit = SessionLimit(log, _KEY, math.inf)  # devices may be silent for any time
+        self.buffers = TransferBuffers(log, buffer_bytes, 2 * buffer_bytes, SMALL_REQUEST_BYTES)
+        self.backlog_bytes = 0  # received by connections that are logging in or writing
+        self.small_writes = FairPool(SMALL_WRITES_MAX * 5 // 4, SMALL_WRITES_MAX)
+        self.other_writes = FairPool(OTHER_WRITES_MAX * 5 // 4, OTHER_WRITES_MAX)
+
+    def connect(self, connection: Connection, host: str) -> bool:
+        """Return whether a new connection may try to log in."""
+        self.connections_max = min(self._configured_max, self._allowance(len(self.limit)))
+        self.limit.key = _KEY if self.connections_max == self._configured_max else FILE_LIMIT
+        reserve = max(RESERVED_CONNECTIONS, self.connections_max // CONNECTIONS_PER_LOGIN)
+        return self.limit.connect(connection, host, self.connections_max + reserve)
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,8 +102,12 @@ class Connection(asyncio.Protocol):
         self._server = server
         self._body_bytes_max = server.message_bytes_max + HEADER_BYTES_MAX
         self._buffer = bytearray()
-        self._arrived = asyncio.Event()
-        self._finished = asyncio.Event()
+        self._backlog_bytes = 0  # this connection's part of the server's
+        self._loop = asyncio.get_running_loop()
+        self._waiter: asyncio.Future[None] | None = None  # set while the task waits for a packet
+        self._timer_s = math.inf
+        self._timer: asyncio.TimerHandle | None = None
+        self._is_paused = False
         self._version = Version.V3_1_1
         self._reading = True
         self._is_accepted = False
@@ -81,10 +119,10 @@ class Connection(asyncio.Protocol):
         server = self._server
         peer = transport.get_extra_info("peername") or ("", 0)
         self._address = place_text(*peer[:2])
-        if not server.limit.connect(self, client_host(self._address), server.connections_max + RESERVED_CONNECTIONS):
+        if not server.connect(self, client_host(self._address)):
             self._transport.abort()
             return
-        self._task = asyncio.get_running_loop().create_task(self._serve())
+        self._task = self._loop.create_task(self._serve())
         server.tasks.add(self._task)
         self._task.add_done_callback(server.tasks.discard)
 
@@ -101,9 +139,37 @@ class Connection(asyncio.Protocol):
             return
         self._buffer += data
         self._server.limit.logged_in.touch(self)
-        self._arrived.set()
+        if self._waiter is None:
+            self._add_backlog(len(data))
+        self._wake()
         if len(self._buffer) > self._body_bytes_max + HEADER_BYTES_MAX:
+            self._pause()
+
+    def _pause(self) -> None:
+        if not (self._is_paused or self._transport.is_closing()):
+            self._is_paused = True
             self._transport.pause_reading()
+
+    def _add_backlog(self, size: int) -> None:
+        """Count bytes that wait for the node. Slow the client down, or disconnect it, if the port holds too many."""
+        server = self._server
+        others = server.backlog_bytes - self._backlog_bytes
+        self._backlog_bytes += size
+        server.backlog_bytes += size
+        if others > server.buffers.soft_bytes // 2:
+            self._pause()
+            if others > 2 * server.buffers.soft_bytes and self._backlog_bytes > SMALL_REQUEST_BYTES:
+                server.log.reached("client_buffer_memory_mb", "closing connections that have a backlog", self._address)
+                self._buffer.clear()
+                self._stop_reading(Reason.SERVER_BUSY)
+
+    def _end_backlog(self) -> None:
+        self._server.backlog_bytes -= self._backlog_bytes
+        self._backlog_bytes = 0
+
+    def _wake(self) -> None:
+        if self._waiter is not None and not self._waiter.done():
+            self._waiter.set_result(None)
 
     def eof_received(self) -> bool:
         """Keep a half-closed connection open for the acknowledgements, which TLS does not allow."""
@@ -117,7 +183,7 @@ class Connection(asyncio.Protocol):
         """End the connection after the packets that have arrived: QoS 0 messages among them are not sent again."""
         self._reading = False
         self._closing_reason = self._closing_reason or reason
-        self._arrived.set()
+        self._wake()
 
     def _end_session(self) -> None:
         """Disconnect the client of a dropped user, without storing its buffered messages."""
@@ -137,13 +203,14 @@ class Connection(asyncio.Protocol):
         try:
             client = await self._connect()
             if client is not None:
-                loop = asyncio.get_running_loop()
-                with client.session.account.watch(lambda: loop.call_soon_threadsafe(self._end_session)):
+                with client.session.account.watch(lambda: self._loop.call_soon_threadsafe(self._end_session)):
                     await self._serve_client(client)
         except Exception:
             logger.exception("unexpected failure on the MQTT connection of %s", self._address)
         finally:
-            self._finished.set()
+            self._end_backlog()
+            if self._timer is not None:
+                self._timer.cancel()
             self._server.limit.disconnect(self)
             if self._transport.get_write_buffer_size():  # `close` would wait for a peer that may never read
                 self._transport.abort()
@@ -171,7 +238,7 @@ class Connection(asyncio.Protocol):
         self._send(packets.accept(self._version, resumed, self._server.message_bytes_max, assigned_id))
         if replaced is not None:
             replaced._stop_reading(Reason.SESSION_TAKEN_OVER)
-            await replaced._finished.wait()  # its messages are older than those of this connection
+            await asyncio.wait([replaced._task])  # its messages are older than those of this connection
         return _Client(client_id, session, state, connect.keep_alive_s)
 
     def _admit(self, session: Session, client_id: str) -> None:
@@ -179,8 +246,9 @@ class Connection(asyncio.Protocol):
         replaced = server.sessions.owner(session.account.id, client_id)
         if replaced is not None:  # a device can replace its own connection even if the port is full
             server.limit.log_out(replaced, host)
-        if not server.limit.log_in(self, f"{session.user} at {host}", server.connections_max):
-            text = f"the node has reached mqtt_max_connections ({server.connections_max})"
+        self._quota_owner = f"{session.user} at {host}"
+        if not server.limit.log_in(self, self._quota_owner, server.connections_max):
+            text = f"the node has reached {server.limit.key}: {server.connections_max} connections"
             raise ProtocolError(Reason.SERVER_UNAVAILABLE, text)
         self._is_accepted = True
 
@@ -196,6 +264,7 @@ class Connection(asyncio.Protocol):
             while (packet := await self._wait_for_packet(client.keep_alive_s * 1.5 or None)) is not None:
                 if not await self._handle_arrived(client, packet):
                     break
+                del packet  # an idle connection must not keep its last message in memory
         except ProtocolError as error:
             logger.warning("MQTT client %r at %s was disconnected: %s", client.id, self._address, error)
             self._closing_reason = error.reason
@@ -207,22 +276,43 @@ class Connection(asyncio.Protocol):
 
     async def _wait_for_packet(self, timeout_s: float | None) -> Packet | None:
         """Return the next packet, or None at the end. Without a timeout, only a packet that has begun must finish."""
-        loop = asyncio.get_running_loop()
+        self._end_backlog()
+        deadline_s = math.inf if timeout_s is None else self._loop.time() + timeout_s
+        is_partial = False
         try:
-            async with asyncio.timeout(timeout_s) as timeout:
-                while (packet := packets.take_packet(self._buffer, self._body_bytes_max)) is None and self._reading:
-                    if self._buffer and timeout.when() is None:
-                        timeout.reschedule(loop.time() + CLIENT_STALL_MS_MAX / 1000)
-                    self._arrived.clear()
+            while not packets.has_packet(self._buffer, self._body_bytes_max):
+                if self._buffer:
+                    is_partial = True
                     self._server.buffers.update(self, len(self._buffer), self._address)
-                    if not self._transport.is_closing():
-                        self._transport.resume_reading()
-                    await self._arrived.wait()
-                return packet
-        except TimeoutError:
-            raise ProtocolError(Reason.KEEP_ALIVE_TIMEOUT, "no complete packet arrived in time") from None
+                    if deadline_s == math.inf:
+                        deadline_s = self._loop.time() + CLIENT_STALL_MS_MAX / 1000
+                if not self._reading:
+                    return None
+                if self._loop.time() >= deadline_s:
+                    raise ProtocolError(Reason.KEEP_ALIVE_TIMEOUT, "no complete packet arrived in time")
+                if self._is_paused and not self._transport.is_closing():
+                    self._is_paused = False
+                    self._transport.resume_reading()
+                self._wake_by(deadline_s)
+                self._waiter = self._loop.create_future()
+                await self._waiter
         finally:
-            self._server.buffers.update(self, 0, self._address)
+            self._waiter = None
+            if is_partial:
+                self._server.buffers.update(self, 0, self._address)
+        self._add_backlog(len(self._buffer))
+        return packets.take_packet(self._buffer, self._body_bytes_max)
+
+    def _wake_by(self, deadline_s: float) -> None:
+        """Wake the task at the deadline or earlier. An earlier timer is kept, so most packets need no new one."""
+        if deadline_s < self._timer_s:
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer, self._timer_s = self._loop.call_at(deadline_s, self._on_timer), deadline_s
+
+    def _on_timer(self) -> None:
+        self._timer, self._timer_s = None, math.inf
+        self._wake()
 
     # --- packets ------------------------------------------------------------------------------------------------------
 
@@ -277,12 +367,11 @@ class Connection(asyncio.Protocol):
             await asyncio.sleep(0)  # a flood of other packets must not starve the other connections
             return True
         is_new = [not client.state.is_duplicate(message) for message in messages]
-        payloads = [message.payload for message in itertools.compress(messages, is_new)]
-        results = iter(await self._server.ingest.store(client.session, client.id, payloads))
+        results = iter(await self._write(client, list(itertools.compress(messages, is_new))))
         responses, available = [], True
         for message, new in zip(messages, is_new, strict=True):
             error = next(results) if new else None
-            if outcome_of(error).is_final:
+            if error is None or outcome_of(error).is_final:
                 response = self._acknowledge(client, message, error)
                 if self._acknowledging:
                     responses.append(response)
@@ -296,6 +385,18 @@ class Connection(asyncio.Protocol):
                 self._stop_reading(Reason.NOT_AUTHORIZED)
         self._send(b"".join(responses))
         return available
+
+    async def _write(self, client: _Client, messages: Sequence[Publish]) -> Errors:
+        """Decode and write messages when it is the client's turn. Decoded, they need many times their size."""
+        server, owner = self._server, self._quota_owner
+        is_small = self._backlog_bytes <= SMALL_REQUEST_BYTES and len(messages) <= SMALL_WRITE_MESSAGES
+        pool = server.small_writes if is_small else server.other_writes
+        if not pool.try_acquire(owner):
+            await pool.wait(owner)
+        try:
+            return await server.ingest.store(client.session, client.id, messages)
+        finally:
+            pool.release(owner)
 
     def _acknowledge(self, client: _Client, message: Publish, error: CallerError | None) -> bytes:
         if not message.qos:

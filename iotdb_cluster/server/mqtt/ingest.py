@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import itertools
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from typing import Any, Protocol
@@ -12,6 +14,8 @@ from iotdb_cluster.common.outcomes import Outcome, most_severe, outcome_of
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.rpc.handler import Session, TextRow
 from iotdb_cluster.rpc.service import ClientService
+from iotdb_cluster.server.mqtt.lines import database_of, independent_runs, is_line_protocol
+from iotdb_cluster.server.mqtt.packets import Publish
 from iotdb_cluster.server.mqtt.payloads import read_points
 
 logger = logging.getLogger(__name__)
@@ -19,9 +23,11 @@ logger = logging.getLogger(__name__)
 METHOD = "mqtt publish"  # under which metrics count the inserts
 LOGGED_IN_FULL = 10  # failures of one kind and client; after that only the 16th, 32nd and so on are logged
 VALUES_TOGETHER_MAX = 1_000  # of one write, unless a single row has more
+UNIT_BY_MAGNITUDE = 0  # see `ClientHandler.insert_lines`
 LOG_COUNTERS_MAX = 10_000
 _REASONS = {
     Status.ILLEGAL_PARAMETER: "payload",
+    Status.SQL_PARSE_ERROR: "payload",
     Status.NO_PERMISSION: "permission",
     Status.PATH_ILLEGAL: "path",
     Status.EXECUTE_STATEMENT_ERROR: "path",
@@ -29,6 +35,7 @@ _REASONS = {
     Status.STORAGE_ENGINE_ERROR: "value",
 }
 _NOT_SERVING = CallerError(Status.PARTITION_NOT_READY, "the node is not serving clients")
+_NO_DATABASE = CallerError(Status.PATH_ILLEGAL, "the topic of line protocol must start with the name of a database")
 Errors = list[CallerError | None]
 
 
@@ -55,6 +62,16 @@ def _chunks(rows: Sequence[tuple[int, TextRow]]) -> Iterator[list[tuple[int, Tex
         yield chunk
 
 
+async def _error_of(clients: ClientService, session: Session, write: Awaitable[None]) -> CallerError | None:
+    try:
+        await clients.counted(METHOD, session, write)
+    except CallerError as error:
+        return error
+    except Exception as error:
+        return CallerError(Status.INTERNAL_SERVER_ERROR, clients.unexpected(error, "writing MQTT messages"))
+    return None
+
+
 class Ingest:
     """Runs on the MQTT port's thread. `on_node` runs a coroutine on the node's event loop."""
 
@@ -67,7 +84,7 @@ class Ingest:
         """Check a password. Raises CallerError."""
         clients = self._node.clients
         if clients is None:
-            raise _NOT_SERVING
+            raise CallerError(_NOT_SERVING.code, _NOT_SERVING.message)  # a shared one would collect tracebacks
         if clients.limits.tls_only and not encrypted:
             raise CallerError(Status.NO_PERMISSION, "this server accepts passwords only over TLS")
 
@@ -78,21 +95,51 @@ class Ingest:
         session: Session = await self._on_node(login())
         return session
 
-    async def store(self, session: Session, client_id: str, payloads: Sequence[bytes]) -> Errors:
+    async def store(self, session: Session, client_id: str, messages: Sequence[Publish]) -> Errors:
         """Write messages in order. Return for each None if all its points are stored, else its most severe error."""
-        messages = list(map(read_points, payloads))
+        errors: Errors = []
+        for is_lines, group in itertools.groupby(messages, lambda message: is_line_protocol(message.payload)):
+            same_format = list(group)
+            for run in independent_runs(same_format) if is_lines else (same_format,):
+                if errors and outcome_of(errors[-1]) is Outcome.UNKNOWN:  # each further write would wait as long
+                    errors += errors[-1:] * len(run)
+                elif is_lines:
+                    errors += await self._on_node(self._write_lines(session, run))
+                else:
+                    errors += await self._store_json(session, run)
+        for error in errors:
+            self._record(session, client_id, error)
+        return errors
+
+    async def _write_lines(self, session: Session, messages: Sequence[Publish]) -> Errors:
+        """Write messages concurrently, so that they can share a batch. Runs on the node's loop."""
+        if len(messages) == 1:
+            return [await self._write_message(session, messages[0])]
+        return await asyncio.gather(*(self._write_message(session, message) for message in messages))
+
+    async def _write_message(self, session: Session, message: Publish) -> CallerError | None:
+        clients, database = self._node.clients, database_of(message.topic)
+        if clients is None:
+            return _NOT_SERVING
+        if not database:
+            return _NO_DATABASE
+        write = clients.handler.insert_lines(session, f"{database}/", message.payload, UNIT_BY_MAGNITUDE)
+        return await _error_of(clients, session, write)
+
+    async def _store_json(self, session: Session, published: Sequence[Publish]) -> Errors:
+        messages = [read_points(message.payload) for message in published]
         errors = [message.error for message in messages]
         rows = [(index, row) for index, message in enumerate(messages) for row in message.rows]
         outage: CallerError | None = None
         for chunk in _chunks(rows):
             # After one timeout the other chunks would each wait as long; the client sends them again anyway.
             results = [outage] * len(chunk) if outage else await self._write(session, [row for _, row in chunk])
+            if not any(results):
+                continue
             if all(outcome_of(error) is Outcome.UNKNOWN for error in results):
                 outage = results[0]
             for (index, _), error in zip(chunk, results, strict=True):
                 errors[index] = most_severe((errors[index], error))
-        for error in errors:
-            self._record(session, client_id, error)
         return errors
 
     async def _write(self, session: Session, rows: Sequence[TextRow]) -> Errors:
@@ -101,13 +148,7 @@ class Ingest:
             return [_NOT_SERVING] * len(rows)
 
         async def write() -> CallerError | None:
-            try:
-                await clients.counted(METHOD, session, clients.handler.insert_published(session, rows))
-            except CallerError as error:
-                return error
-            except Exception as error:
-                return CallerError(Status.INTERNAL_SERVER_ERROR, clients.unexpected(error, "writing MQTT messages"))
-            return None
+            return await _error_of(clients, session, clients.handler.insert_published(session, rows))
 
         failure: CallerError | None = await self._on_node(write())
         if failure is not None and failure.parts:

@@ -10,11 +10,14 @@ from iotdb_cluster.runtime.tls import Tls
 from iotdb_cluster.runtime.world import Network
 from iotdb_cluster.server.mqtt.connection import Connection, Server
 from iotdb_cluster.server.mqtt.ingest import Ingest, Node
+from iotdb_cluster.server.open_files import DescriptorBudget
 from iotdb_cluster.server.port_threads import PortThread
 
 
 class MqttPort(PortThread):
-    def __init__(self, network: Network, settings: Settings, node: Node, tls: Tls | None) -> None:
+    def __init__(
+        self, network: Network, settings: Settings, node: Node, descriptors: DescriptorBudget, tls: Tls | None
+    ) -> None:
         super().__init__("mqtt")
         self._network = network
         self._place = settings.mqtt_listen_host, settings.mqtt_port
@@ -24,7 +27,9 @@ class MqttPort(PortThread):
             settings.mqtt_message_bytes_max,
             settings.mqtt_connections_max,
             settings.client_buffer_bytes,
+            descriptors.allowance,
         )
+        descriptors.register(self._server.limit.__len__)
 
     async def serve(self, listens: Callable[[], None], ended: asyncio.Event) -> None:
         listener = await self._network.listen(*self._place, lambda: Connection(self._server), self._tls)
@@ -37,8 +42,10 @@ class MqttPort(PortThread):
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-def start_mqtt(network: Network, settings: Settings, node: Node, tls: Tls | None = None) -> MqttPort:
+def start_mqtt(
+    network: Network, settings: Settings, node: Node, descriptors: DescriptorBudget, tls: Tls | None = None
+) -> MqttPort:
     """Serve until `close`; OSError if the port is taken. The running loop must be the node's."""
-    port = MqttPort(network, settings, node, tls)
+    port = MqttPort(network, settings, node, descriptors, tls)
     port.start()
     return port

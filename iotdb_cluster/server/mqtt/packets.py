@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import Enum, IntEnum
 
+import msgspec
+
 
 class Version(IntEnum):
     """Protocol levels."""
@@ -111,8 +113,7 @@ def _malformed(message: str) -> ProtocolError:
     return ProtocolError(Reason.MALFORMED_PACKET, message)
 
 
-@dataclass(frozen=True, slots=True)
-class Packet:
+class Packet(msgspec.Struct, frozen=True, gc=False):
     """A packet whose body is not decoded yet."""
 
     kind: int
@@ -132,12 +133,12 @@ class Connect:
     persists: bool
 
 
-@dataclass(frozen=True, slots=True)
-class Publish:
+class Publish(msgspec.Struct, frozen=True, gc=False):
     """`packet_id` is 0 for QoS 0."""
 
     qos: int
     packet_id: int
+    topic: str
     payload: bytes
 
 
@@ -221,18 +222,28 @@ def _read_length(data: bytes | bytearray, offset: int) -> tuple[int, int] | None
     return None
 
 
-def take_packet(buffer: bytearray, body_bytes_max: int) -> Packet | None:
-    """Remove the first packet from the buffer and return it, or None if it is incomplete."""
+def _body_span(buffer: bytearray, body_bytes_max: int) -> tuple[int, int] | None:
+    """Return the start and end of the first packet's body, or None if the packet is incomplete."""
     length = _read_length(buffer, 1)
     if length is None:
         return None
     size, start = length
     if size > body_bytes_max:
         raise too_large(size)
-    if len(buffer) < start + size:
+    return (start, start + size) if len(buffer) >= start + size else None
+
+
+def has_packet(buffer: bytearray, body_bytes_max: int) -> bool:
+    return bool(buffer and _body_span(buffer, body_bytes_max))
+
+
+def take_packet(buffer: bytearray, body_bytes_max: int) -> Packet | None:
+    """Remove the first packet from the buffer and return it, or None if it is incomplete."""
+    if not buffer or (span := _body_span(buffer, body_bytes_max)) is None:
         return None
-    packet = Packet(buffer[0] >> 4, buffer[0] & 0x0F, bytes(buffer[start : start + size]))
-    del buffer[: start + size]
+    start, end = span
+    packet = Packet(buffer[0] >> 4, buffer[0] & 0x0F, bytes(buffer[start:end]))
+    del buffer[:end]
     return packet
 
 
@@ -296,7 +307,7 @@ def read_connect(packet: Packet, version: Version) -> Connect:
 
 
 def read_publish(packet: Packet, version: Version) -> Publish:
-    """Decode PUBLISH. The topic is validated and dropped: the payload names the device."""
+    """Decode PUBLISH."""
     qos = packet.flags >> 1 & 3
     if qos == 3 or (not qos and packet.flags & _DUPLICATE and version is not Version.V3_1):
         raise _malformed(f"PUBLISH has the invalid flags {packet.flags}")
@@ -306,7 +317,7 @@ def read_publish(packet: Packet, version: Version) -> Publish:
         raise ProtocolError(Reason.INVALID_TOPIC_ALIAS, "topic aliases are not supported")
     if not topic or "#" in topic or "+" in topic:
         raise ProtocolError(Reason.INVALID_TOPIC, "the topic of a message must not be empty or contain # or +")
-    return Publish(qos, packet_id, reader.rest())
+    return Publish(qos, packet_id, topic, reader.rest())
 
 
 def read_release(packet: Packet, version: Version) -> int:
@@ -354,7 +365,9 @@ def disconnect(version: Version, reason: Reason) -> bytes:
 
 def acknowledge(version: Version, kind: Kind, packet_id: int, reason: Reason = Reason.SUCCESS) -> bytes:
     """Encode PUBACK, PUBREC or PUBCOMP. Only MQTT 5 can carry the reason."""
-    return _encoded(kind, packet_id.to_bytes(2) + (bytes([reason]) if reason and version is Version.V5 else b""))
+    if reason and version is Version.V5:
+        return _encoded(kind, packet_id.to_bytes(2) + bytes([reason]))
+    return bytes((kind << 4, 2, packet_id >> 8, packet_id & 0xFF))
 
 
 def refuse_subscription(packet: Packet, version: Version) -> bytes:

@@ -18,6 +18,8 @@ FORM = (
     'with "timestamps" and a list of values for each, or a list of such objects'
 )
 _TIMESTAMP_DIGITS_MAX = 19  # of a 64-bit integer; converting 1e999999999 would take minutes
+# Numbers stay text, so that the type of their series decides how they are rounded.
+_DECODER = json.JSONDecoder(parse_int=str, parse_float=str, parse_constant=str)
 
 
 @dataclass(slots=True)
@@ -35,10 +37,9 @@ def read_points(payload: bytes) -> Points:
     """Read a message. An invalid object, row or value does not affect the others."""
     points = Points()
     try:
-        # Numbers stay text, so that the type of their series decides how they are rounded.
-        document = json.loads(payload, parse_int=str, parse_float=str, parse_constant=str)
+        document = _DECODER.decode(payload.decode(json.detect_encoding(payload), "surrogatepass"))
     except (ValueError, RecursionError) as error:
-        points.reject(f"the payload is not JSON ({error})")
+        points.reject(f"the payload is not JSON or line protocol ({error})")
         return points
     for item in document if isinstance(document, list) else [document]:
         _read_object(item, points)
@@ -72,7 +73,9 @@ def _read_row(device: str, names: list[str], time: Any, row: Any, points: Points
         return
     cells = {}
     for name, value in zip(names, row, strict=True):
-        if isinstance(value, bool) or _is_text(value):
+        if isinstance(value, str) and value.isascii() and value[:1] not in "'\"":
+            cells[name] = value
+        elif isinstance(value, bool) or _is_text(value):
             cells[name] = _literal(value)
         elif value is not None:
             points.reject("a value must be a number, a string, true, false or null")
@@ -89,6 +92,8 @@ def _timestamp(text: Any) -> int | None:
     """Return the integer part of a JSON number, as Apache IoTDB does."""
     if not isinstance(text, str):
         return None
+    if text.isdecimal() and len(text) <= _TIMESTAMP_DIGITS_MAX:
+        return int(text)
     try:
         number = Decimal(text)
     except InvalidOperation:

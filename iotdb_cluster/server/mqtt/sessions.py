@@ -17,9 +17,13 @@ def _digest(data: bytes) -> bytes:
     return blake2b(data, digest_size=16).digest()
 
 
+def _message_digest(message: Publish) -> bytes:
+    return _digest(b"%b\0%b" % (message.topic.encode(), message.payload))
+
+
 @dataclass(slots=True)
 class SessionState(Generic[T]):
-    """`unreleased`: payload digests of the QoS 2 messages that are stored and wait for PUBREL, by packet id."""
+    """`unreleased`: digests of the QoS 2 messages that are stored and wait for PUBREL, by packet id."""
 
     key: tuple[str, bytes]  # account, and digest of the client identifier
     owner: T | None
@@ -27,12 +31,12 @@ class SessionState(Generic[T]):
     unreleased: dict[int, bytes] = field(default_factory=dict)
 
     def is_duplicate(self, message: Publish) -> bool:
-        """The payload is compared too: a client that has lost its own state reuses packet ids for new messages."""
+        """The content is compared too: a client that has lost its own state reuses packet ids for new messages."""
         known = self.unreleased.get(message.packet_id) if message.qos == 2 else None
-        return known is not None and known == _digest(message.payload)
+        return known is not None and known == _message_digest(message)
 
     def await_release(self, message: Publish) -> None:
-        self.unreleased[message.packet_id] = _digest(message.payload)
+        self.unreleased[message.packet_id] = _message_digest(message)
         if len(self.unreleased) > UNRELEASED_MAX:
             del self.unreleased[next(iter(self.unreleased))]
 

@@ -253,7 +253,8 @@ async def test_an_unexpected_failure_is_not_acknowledged_and_spares_the_other_me
         published=PublishedMessages(),
     )
     ingest = Ingest(SimpleNamespace(clients=clients), asyncio.ensure_future)
-    errors = await ingest.store(Session(1, "root", "Z", ""), "id", [message("root.a.d", time) for time in range(6)])
+    messages = [packets.Publish(0, 0, "t", message("root.a.d", time)) for time in range(6)]
+    errors = await ingest.store(Session(1, "root", "Z", ""), "id", messages)
     assert [outcome_of(error) for error in errors] == [
         Outcome.UNKNOWN if time == 3 else Outcome.STORED for time in range(6)
     ]
@@ -293,7 +294,7 @@ async def test_a_login_without_a_quorum_is_unavailable_not_unauthorized() -> Non
     async def login(*_: object) -> None:
         raise CallerError(Status.CONSISTENCY_FAILURE, "no quorum")
 
-    server = Server(SimpleNamespace(login=login), 1_000, 10, 10_000)
+    server = Server(SimpleNamespace(login=login), 1_000, 10, 10_000, lambda _: 10)
     async with await asyncio.get_running_loop().create_server(lambda: Connection(server), "127.0.0.1") as listener:
         reader, writer = await asyncio.open_connection(*listener.sockets[0].getsockname())
         writer.write(connect())

@@ -141,10 +141,12 @@ class Logins:
         raise CallerError(Status.WRONG_LOGIN_PASSWORD, "Authentication failed.")
 
     async def _is_right(self, password: str, hashed: str, who: _Who) -> bool:
-        if self._passwords.knows(password, hashed):
-            return True
+        if (is_correct := self._passwords.cached_result(password, hashed)) is not None:
+            return is_correct
         user, host = who
         async with self._hashing.permit((host, user == self._node.meta.state.auth.administrator)):
+            if (is_correct := self._passwords.cached_result(password, hashed)) is not None:
+                return is_correct  # a login that was ahead in the queue had the same password
             return await self._node.world.workers.run(self._passwords.verify, password, hashed, pool=Pool.PASSWORD)
 
     def _remember(self, who: _Who) -> _Attempts:
