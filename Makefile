@@ -16,7 +16,7 @@ PRECISION ?= ms
 export PYTHONPATH := $(CURDIR)
 unexport PYTHONDONTWRITEBYTECODE  # tests start hundreds of processes: they must share compiled bytecode
 
-.PHONY: help env test test-slow test-times package test-clients lint check ci format docs sim sim-membership sim-zones soak soak-fleet soak-mixed soak-membership raft-oracle failover upgrade mutants catch-up bench bench-fleet bench-join bench-scale bench-peers bench-restart curves bench-storage storage-model powercut bitflips fuzz fuzz-sql agree conformance
+.PHONY: help env test test-slow test-times package test-clients lint check ci format docs sim sim-membership sim-zones soak soak-fleet soak-mixed soak-mqtt soak-membership raft-oracle failover upgrade mutants catch-up bench bench-fleet bench-join bench-scale bench-peers bench-restart curves bench-storage storage-model powercut bitflips fuzz fuzz-sql agree conformance
 
 help:            ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*##/\t/' | expand -t 18
@@ -64,6 +64,9 @@ soak-fleet: env  ## DEVICES=100000 send a row every 10 s for MINUTES=30: checks 
 
 soak-mixed: env  ## three nodes of 1 GiB under collectors, queries and misbehaving clients for MINUTES=20: nothing valid fails, memory levels off
 	$(PY) bench/mixed_soak.py --minutes $(or $(MINUTES),20) --seed $(SEED)
+
+soak-mqtt: env   ## DEVICES=10000 publish by MQTT to three nodes for MINUTES=10, and one is killed: checks latency, recovery and every row
+	$(PY) bench/mqtt_soak.py --minutes $(or $(MINUTES),10) --seed $(SEED) $(if $(DEVICES),--devices $(DEVICES))
 
 raft-oracle: env ## N random directives through our Raft core and etcd's, comparing the output (needs Go); JOBS=n processes
 	$(PY) tests/raft/oracle.py --n $(N) --seed $(SEED) $(if $(JOBS),--jobs $(JOBS))

@@ -27,6 +27,8 @@ _TYPES = (ClientType.DOUBLE, ClientType.INT64, ClientType.BOOLEAN, *[ClientType.
 _KIND_BY_LAST_BYTE = np.zeros(256, np.int8)
 _KIND_BY_LAST_BYTE[list(b"iu")], _KIND_BY_LAST_BYTE[list(b"tTfFeE")] = _INTEGER, _BOOLEAN
 _KIND_BY_LAST_BYTE[ord('"')] = _STRING
+# The bounds of InfluxDB 3, which give the right unit for times from March 1970 to the year 2128.
+_UNITS_NS, _UNIT_BOUNDS = np.array([10**9, 10**6, 10**3, 1]), np.array([5 * 10**9, 5 * 10**12, 5 * 10**15])
 _EXPECTED = 'a finite number, a 64-bit integer such as 1i, a boolean or a "string"'
 
 
@@ -35,6 +37,7 @@ class Clock:
     """The lines' timestamps count `unit_ns` nanoseconds, and are stored in the cluster's `precision`.
 
     A line without a timestamp gets `now_ns`, or is rejected if that is None. `exact` forbids truncation.
+    If `unit_ns` is 0, the magnitude of each timestamp decides its unit.
     """
 
     unit_ns: int
@@ -169,14 +172,15 @@ class _Chunk:
         rows, _, _, starts, ends = records[:, has_time]
         given, valid = read_integers(self._tokens.data, starts, ends)
         self._reject(rows[~valid], syntax_error("unable to parse: the timestamp is not a 64-bit integer"))
-        factor, divisor = max(clock.unit_ns // stored_ns, 1), max(stored_ns // clock.unit_ns, 1)
+        unit_ns = clock.unit_ns or _UNITS_NS[_UNIT_BOUNDS.searchsorted(np.abs(given), side="right")]
+        factor, divisor = np.maximum(unit_ns // stored_ns, 1), np.maximum(stored_ns // unit_ns, 1)
         whole, rest = np.divmod(given, divisor)
         limit = min(INSERTED_TIME_MS_MAX * PER_MS[clock.precision], INT64_MAX) // factor
         text = "the timestamp is out of range: check the precision of the request"
         self._reject(rows[(whole > limit) | (whole < -limit)], syntax_error(text))
         if clock.exact:
             self._reject(rows[rest != 0], fine_timestamp())
-        times[rows], remainders[rows] = whole * factor, rest * clock.unit_ns
+        times[rows], remainders[rows] = whole * factor, rest * unit_ns
         return times, remainders
 
     def _check_names(self, names: list[str], indexes: Array, rows: Int64Array) -> None:
