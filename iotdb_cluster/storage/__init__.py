@@ -13,15 +13,21 @@ Failures: `SystemFault` where the disk fails, `CorruptData` (a SystemFault) wher
 `InvariantViolation` where the caller breaks the order of positions.
 """
 
+from iotdb_cluster.storage.bounds import ValueBounds
 from iotdb_cluster.storage.chunk.inspection import chunk_facts
 from iotdb_cluster.storage.compaction import hidden_upto
 from iotdb_cluster.storage.copies import PinnedUnit
+from iotdb_cluster.storage.counters import ScanCounters
 from iotdb_cluster.storage.device_scan import DeviceRows, has_long_history, scan_devices
+from iotdb_cluster.storage.device_totals import DeviceTotals
 from iotdb_cluster.storage.digest import digest_of
+from iotdb_cluster.storage.extents import time_bands, time_extent
 from iotdb_cluster.storage.interface import ReadInterface
 from iotdb_cluster.storage.latest import latest_points
 from iotdb_cluster.storage.reader import UnitReader
+from iotdb_cluster.storage.shard_scan import scan_shards, summarize_shards
 from iotdb_cluster.storage.shared.jobs import AnyCompactionJob, AnyFlushJob
+from iotdb_cluster.storage.skipping import statistics_disabled, statistics_enabled
 from iotdb_cluster.storage.stage import Stage, StagedUnit
 from iotdb_cluster.storage.statistics.point_counts import PointCounts
 from iotdb_cluster.storage.statistics.segments import segment_bounds
@@ -34,11 +40,13 @@ __all__ = [
     "AnyCompactionJob",
     "AnyFlushJob",
     "DeviceRows",
+    "DeviceTotals",
     "FileInfo",
     "MergeRequest",
     "PinnedUnit",
     "PointCounts",
     "ReadInterface",
+    "ScanCounters",
     "Stage",
     "StagedUnit",
     "Statistics",
@@ -46,6 +54,7 @@ __all__ = [
     "StoreOptions",
     "UnitId",
     "UnitReader",
+    "ValueBounds",
     "chunk_facts",
     "digest_of",
     "has_long_history",
@@ -54,6 +63,12 @@ __all__ = [
     "merged_sums",
     "round_values",
     "scan_devices",
+    "scan_shards",
     "segment_bounds",
+    "statistics_disabled",
+    "statistics_enabled",
     "statistics_of",
+    "summarize_shards",
+    "time_bands",
+    "time_extent",
 ]

@@ -1,7 +1,7 @@
-"""Scans the rows of many devices at once.
+"""Scans the rows of many devices in the order of device and time.
 
-Devices are read in slices: each table contributes its rows of the slice's devices, and these are merged by one sort.
-A device that has row groups, or more rows than a slice holds, is merged page by page instead.
+Devices are read in slices: each table contributes its rows of the slice's devices, which are sorted only if they
+overlap. A device that has row groups, or more rows than a slice holds, is merged page by page instead.
 """
 
 from __future__ import annotations
@@ -14,8 +14,13 @@ import numpy as np
 
 from iotdb_cluster.common.columns import BoolArray, Column, DataType, Int32Array, Int64Array, TextColumn, offsets_of
 from iotdb_cluster.runtime.cancellation import interruption_point
+from iotdb_cluster.storage.bounds import ValueBounds
 from iotdb_cluster.storage.chunk.grouping import SeriesKey
+from iotdb_cluster.storage.chunk.table_reader import TableGroup
+from iotdb_cluster.storage.counters import ScanCounters
 from iotdb_cluster.storage.device_table import RowIndex, group_starts, row_ranges, sort_rows
+from iotdb_cluster.storage.overlap import clusters
+from iotdb_cluster.storage.skipping import Skipper
 from iotdb_cluster.storage.snapshot import SnapshotReader
 from iotdb_cluster.storage.table_sources import Located, Piece, Selection, file_uses, reporting, table_sources
 from iotdb_cluster.storage.tables import Table, collapse, concat_optional, finished
@@ -40,6 +45,14 @@ class DeviceRows:
     def __len__(self) -> int:
         return len(self.times)
 
+    @classmethod
+    def of(cls, piece: Piece, wanted: Sequence[SeriesKey]) -> DeviceRows:
+        count = len(piece.times)
+        columns = [_finished(kind, column, count) for (_, kind), column in zip(wanted, piece.columns, strict=True)]
+        return cls(
+            piece.positions.astype(np.int32), offsets_of(piece.counts), np.ascontiguousarray(piece.times), columns
+        )
+
 
 class Scan(NamedTuple):
     """What to read. Of the `presence_only` columns only `valid` is meaningful."""
@@ -53,6 +66,37 @@ class Scan(NamedTuple):
     high: int
     presence_only: Collection[SeriesKey] = ()
     slice_cells: int = SLICE_CELLS
+    skipper: Skipper | None = None
+
+    @classmethod
+    def of(cls, readers: Sequence[SnapshotReader], selection: Selection, skipper: Skipper, slice_cells: int) -> Scan:
+        """Find the selected devices in the tables of some shards."""
+        devices, wanted, low, high = selection.devices, skipper.wanted, skipper.low, skipper.high
+        uses = file_uses(readers, low, high)
+        located = selection.locate(table_sources(readers, uses, devices, wanted, low, high))
+        for source, _, _ in located:
+            if isinstance(source.table, TableGroup):
+                source.table.counters = skipper.counters
+        streamed, undecoded = selection.with_row_groups(uses), skipper.presence_only
+        return cls(readers, devices.__getitem__, located, streamed, wanted, low, high, undecoded, slice_cells, skipper)
+
+    def cells(self, located: Located) -> Int64Array:
+        """Estimate the size of each device's rows in a table, in the unit of `slice_cells`."""
+        table, decoded = located.source.table, [key for key in self.wanted if key not in self.presence_only]
+        begins, ends = table.starts[located.indexes], table.starts[located.indexes + 1]
+        cells = (ends - begins) * (1 + len(decoded) + (len(self.wanted) - len(decoded)) // 8)
+        if (before := table.text_bytes(decoded, begins)) is not None and (
+            after := table.text_bytes(decoded, ends)
+        ) is not None:
+            cells += (after - before) // 8
+        return cells
+
+    def device_cells(self) -> Int64Array:
+        """Return the sum of `cells` over all tables, by position."""
+        cells = np.zeros(len(self.has_row_groups), np.int64)
+        for item in self.located:
+            cells[item.positions] += self.cells(item)
+        return cells
 
 
 def scan_devices(
@@ -64,24 +108,23 @@ def scan_devices(
     *,
     presence_only: Collection[int] = (),
     slice_cells: int = SLICE_CELLS,
+    bounds: Sequence[ValueBounds] = (),
+    counters: ScanCounters | None = None,
 ) -> Iterator[DeviceRows]:
     """Yield the live rows with low <= time <= high in non-empty slices, in the order of `devices`.
 
     `readers` are units with disjoint times, in ascending order. `devices` are distinct; sorted ones are read fastest.
     A device with more rows than a slice holds continues in the next slice. Of the columns numbered in `presence_only`,
-    only `valid` is meaningful, which saves decoding their values.
+    only `valid` is meaningful, which saves decoding their values. Rows outside any of the `bounds` may be left out.
     """
-    uses = file_uses(readers, low, high)
-    sources, selection = table_sources(readers, uses, devices, wanted, low, high), Selection(devices)
-    decoded = {key for number, key in enumerate(wanted) if number not in presence_only}
-    located, has_row_groups = selection.locate(sources), selection.with_row_groups(uses)
-    undecoded = set(wanted) - decoded
-    scan = Scan(readers, devices.__getitem__, located, has_row_groups, wanted, low, high, undecoded, slice_cells)
-    for piece in pieces_of(scan):
-        count = len(piece.times)
-        columns = [_finished(kind, column, count) for (_, kind), column in zip(wanted, piece.columns, strict=True)]
-        times = np.ascontiguousarray(piece.times)
-        yield DeviceRows(piece.positions.astype(np.int32), offsets_of(piece.counts), times, columns)
+    skipper = Skipper.of(wanted, low, high, presence_only, bounds, counters)
+    scan = Scan.of(readers, Selection(devices), skipper, slice_cells)
+    if skipper.filters:
+        located = [item for cluster in clusters(scan.located) for part in skipper.narrowed(cluster) for item in part]
+    else:
+        located = skipper.in_pages(scan.located, ())
+    for piece in pieces_of(scan._replace(located=located)):
+        yield DeviceRows.of(piece, wanted)
 
 
 def has_long_history(readers: Sequence[SnapshotReader], devices: Sequence[str]) -> BoolArray:
@@ -101,13 +144,14 @@ def pieces_of(scan: Scan) -> Iterator[Piece]:
     """Yield the merged live rows of a scan, slice by slice."""
     complete = _complete_columns(scan)
     read = [key for key in scan.wanted if key not in complete]
-    for begin, end, is_streamed in _slices(scan, read):
+    located = sorted(scan.located, key=lambda item: item.source.table.first_time)
+    for begin, end, is_streamed in _slices(scan):
         interruption_point()
         if is_streamed:
-            yield from _streamed(scan, begin)
+            yield from device_pieces(scan, begin)
             continue
         pieces, distinct = [], True
-        for source, positions, indexes in scan.located:
+        for source, positions, indexes in located:
             first, last = positions.searchsorted((begin, end)).tolist()
             if first < last:
                 selected = positions[first:last], indexes[first:last]
@@ -117,7 +161,7 @@ def pieces_of(scan: Scan) -> Iterator[Piece]:
                     distinct = distinct and source.distinct
         if not pieces:
             continue
-        merged = (_joined(pieces) if distinct else None) or _merged(pieces)
+        merged = merge_pieces(pieces, distinct=distinct)
         if complete:
             columns, full = iter(merged.columns), Column(DataType.BOOLEAN, np.zeros(len(merged.times), np.bool_))
             merged.columns = [full if key in complete else next(columns) for key in scan.wanted]
@@ -136,17 +180,9 @@ def _complete_columns(scan: Scan) -> set[SeriesKey]:
     }
 
 
-def _slices(scan: Scan, read: Sequence[SeriesKey]) -> Iterator[tuple[int, int, bool]]:
+def _slices(scan: Scan) -> Iterator[tuple[int, int, bool]]:
     """Yield ranges of device positions, and whether the range is a single device that must be streamed."""
-    decoded = [key for key in read if key not in scan.presence_only]
-    row_cells = 1 + len(decoded) + (len(scan.wanted) - len(decoded)) // 8
-    cells = np.zeros(len(scan.has_row_groups), np.int64)
-    for source, positions, indexes in scan.located:
-        begins, ends = source.table.starts[indexes], source.table.starts[indexes + 1]
-        cells[positions] += (ends - begins) * row_cells
-        before, after = source.table.text_bytes(decoded, begins), source.table.text_bytes(decoded, ends)
-        if before is not None and after is not None:
-            cells[positions] += (after - before) // 8
+    cells = scan.device_cells()
     streamed = np.flatnonzero(scan.has_row_groups | (cells > scan.slice_cells)).tolist()
     totals, begin = offsets_of(cells), 0
     for stop in [*streamed, len(cells)]:
@@ -160,10 +196,16 @@ def _slices(scan: Scan, read: Sequence[SeriesKey]) -> Iterator[tuple[int, int, b
         begin = stop + 1
 
 
-def _streamed(scan: Scan, position: int) -> Iterator[Piece]:
+def device_pieces(scan: Scan, position: int) -> Iterator[Piece]:
+    """Yield the rows of one device from all of its sources, merged page by page."""
+    device, skipper = scan.device_at(position), scan.skipper
     for reader in scan.readers:
         with reporting((reader,)):
-            for table in reader.rows(scan.device_at(position), scan.wanted, scan.low, scan.high):
+            ranges = [(scan.low, scan.high)] if skipper is None else skipper.time_ranges(reader.snapshot, device)
+            for rows in (rows for span in ranges for rows in reader.rows(device, scan.wanted, *span)):
+                if skipper is not None:
+                    skipper.counters.pages_read += sum(column is not None for column in rows.columns)
+                table = _without_values(rows, scan) if scan.presence_only else rows
                 cells = max(len(table) * (len(scan.wanted) + 1), table.nbytes // 8)
                 step = max(1, len(table) * scan.slice_cells // cells)
                 for begin in range(0, len(table), step):
@@ -171,20 +213,35 @@ def _streamed(scan: Scan, position: int) -> Iterator[Piece]:
                     yield Piece(np.array([position]), np.array([len(part)]), part.times, part.columns, 0)
 
 
-def _joined(pieces: Sequence[Piece]) -> Piece | None:
-    """Put pieces into the order of their devices without sorting rows; None if two of them share a device."""
-    if len(pieces) == 1:
+def _without_values(rows: Table, scan: Scan) -> Table:
+    """Replace the presence-only columns by the stand-ins that `TableSource.read` returns, so that both combine."""
+    zeros = np.zeros(len(rows), np.bool_)
+    columns = [
+        Column(DataType.BOOLEAN, zeros, column.valid) if column is not None and key in scan.presence_only else column
+        for key, column in zip(scan.wanted, rows.columns, strict=True)
+    ]
+    return Table(rows.times, columns)
+
+
+def merge_pieces(pieces: Sequence[Piece], *, distinct: bool = True) -> Piece:
+    """Combine pieces into one. `distinct` says that none of them has a time of a device twice."""
+    if distinct and len(pieces) == 1:
         return pieces[0]
-    pieces = sorted(pieces, key=lambda piece: piece.positions.item(0))
+    return (in_device_order(pieces) if distinct else None) or _merged(pieces)
+
+
+def in_device_order(pieces: Sequence[Piece]) -> Piece | None:
+    """Order pieces by device without sorting rows; return None unless each device's times then ascend."""
     positions = np.concatenate([piece.positions for piece in pieces])
-    order = positions.argsort(kind="stable")
-    positions = positions[order]
-    if (positions[1:] == positions[:-1]).any():
-        return None
     counts = np.concatenate([piece.counts for piece in pieces])
-    rows = row_ranges(offsets_of(counts)[order], counts[order])
-    times = np.concatenate([piece.times for piece in pieces])[rows]
-    return Piece(positions, counts[order], times, _concatenated(pieces, rows), 0)
+    times = np.concatenate([piece.times for piece in pieces])
+    order = positions.argsort(kind="stable")
+    positions, begins, counts = positions[order], offsets_of(counts)[order], counts[order]
+    (continued,) = (positions[1:] == positions[:-1]).nonzero()
+    if (times[begins[continued] + counts[continued] - 1] >= times[begins[continued + 1]]).any():
+        return None
+    rows, firsts = row_ranges(begins, counts), group_starts(positions)[:-1]
+    return Piece(positions[firsts], np.add.reduceat(counts, firsts), times[rows], _concatenated(pieces, rows), 0)
 
 
 def _concatenated(pieces: Sequence[Piece], rows: RowIndex | None) -> list[Column | None]:

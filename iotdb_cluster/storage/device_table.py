@@ -11,7 +11,7 @@ from iotdb_cluster.common.columns import BoolArray, Column, Int64Array
 from iotdb_cluster.storage.chunk.grouping import SeriesKey
 from iotdb_cluster.storage.device_names import DeviceNames
 
-RowIndex: TypeAlias = slice | Int64Array  # a slice has a start and a stop; an array is not empty
+RowIndex: TypeAlias = slice | Int64Array  # a slice has a start and a stop; an array is not empty and has no row twice
 SORTED_RUNS_MAX = 64  # up to this many, merging sorted runs is faster than sorting afresh
 
 
@@ -43,6 +43,14 @@ class DeviceTable(Protocol):
         """Return native cells; None if there is no such column."""
         ...
 
+    def columns(self, keys: Sequence[SeriesKey], rows: RowIndex) -> list[Column | None]:
+        """Return `column` of each key."""
+        ...
+
+    def spans(self, indexes: Int64Array) -> tuple[Int64Array, Int64Array]:
+        """Return a lower and an upper bound for the times of each of the devices `devices[indexes]`."""
+        ...
+
     def presence(self, key: SeriesKey, rows: RowIndex) -> BoolArray | None:
         """Return which cells of one of the columns hold a value; None if all do."""
         ...
@@ -60,6 +68,10 @@ def device_shape(table: DeviceTable, rows: slice) -> tuple[list[SeriesKey], int,
     return [key for key in cells if cells[key]], count, sum(cells.values())
 
 
+def row_count(rows: RowIndex) -> int:
+    return int(rows.stop - rows.start) if isinstance(rows, slice) else len(rows)
+
+
 def row_ranges(begins: Int64Array, counts: Int64Array) -> RowIndex:
     """Return the rows of these non-empty ranges, one range after another."""
     if len(begins) == 1 or np.array_equal(begins[1:], begins[:-1] + counts[:-1]):
@@ -74,6 +86,16 @@ def group_starts(owners: Int64Array) -> Int64Array:
     edges = np.ones(len(owners) + 1, np.bool_)
     np.not_equal(owners[1:], owners[:-1], out=edges[1:-1])
     return np.flatnonzero(edges)
+
+
+def intersection(left: Int64Array, right: Int64Array) -> tuple[Int64Array, Int64Array]:
+    """Return the indexes of the numbers that two ascending arrays have in common, for each of them."""
+    if len(left) > len(right):
+        in_right, in_left = intersection(right, left)
+        return in_left, in_right
+    indexes = right.searchsorted(left)
+    common = np.flatnonzero(right.take(indexes, mode="clip") == left)
+    return common, indexes[common]
 
 
 class Sorting(NamedTuple):

@@ -15,7 +15,7 @@ from iotdb_cluster.storage.chunk.grouping import SPARSE_FACTOR, SeriesKey, famil
 from iotdb_cluster.storage.chunk.reader import Group
 from iotdb_cluster.storage.device_names import sorted_union
 from iotdb_cluster.storage.device_scan import Scan, pieces_of
-from iotdb_cluster.storage.device_table import device_shape, group_starts
+from iotdb_cluster.storage.device_table import device_shape, group_starts, intersection
 from iotdb_cluster.storage.snapshot import SnapshotReader
 from iotdb_cluster.storage.table_sources import Located, Piece, Selection, file_uses, reporting, table_sources
 
@@ -169,7 +169,7 @@ class Inventory:
         """Yield the live rows of a group; their positions are those in `names`."""
         located = []
         for source, positions, indexes in interruptible(group.located):
-            local, rows = _intersection(group.positions, positions)
+            local, rows = intersection(group.positions, positions)
             if len(local):
                 located.append(Located(source, local, indexes[rows]))
 
@@ -183,13 +183,3 @@ class Inventory:
         for piece in pieces_of(scan):
             piece.positions = group.positions[piece.positions]
             yield piece
-
-
-def _intersection(left: Int64Array, right: Int64Array) -> tuple[Int64Array, Int64Array]:
-    """Return the indexes of the numbers that two ascending arrays have in common, for each of them."""
-    if len(left) > len(right):
-        in_right, in_left = _intersection(right, left)
-        return in_left, in_right
-    indexes = right.searchsorted(left)
-    common = np.flatnonzero(right.take(indexes, mode="clip") == left)
-    return common, indexes[common]

@@ -34,9 +34,8 @@ class Surroundings(Protocol):
     options: StoreOptions
     cache: Cache
     shared: SharedFiles
+    allows_page_statistics: Callable[[], bool]
 
-    @property
-    def table_groups(self) -> bool: ...
     def flush_finished(self, unit: Unit, upto: Sealed) -> None: ...
     def compaction_finished(self, unit: Unit, old: Sequence[UnitFile], new: UnitFile | None) -> None: ...
     def discard(self, path: str) -> None: ...
@@ -60,7 +59,7 @@ def write_file(
 
     Rests with the bytes written so far, wherever `fill` rests; to close it then is to give the file up.
     """
-    writer = ChunkWriter(store.files, path, level, page_rows, table_groups=store.table_groups)
+    writer = ChunkWriter(store.files, path, level, page_rows, page_statistics=store.allows_page_statistics())
     try:
         for _ in fill(writer):
             yield writer.size

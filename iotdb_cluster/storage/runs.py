@@ -143,6 +143,13 @@ class Run:
         column = self._columns.get(key)
         return None if column is None else column[rows if self._order is None else self._order[rows]]
 
+    def columns(self, keys: Sequence[SeriesKey], rows: RowIndex) -> list[Column | None]:
+        cells = rows if self._order is None else self._order[rows]
+        return [None if column is None else column[cells] for column in map(self._columns.get, keys)]
+
+    def spans(self, indexes: Int64Array) -> tuple[Int64Array, Int64Array]:
+        return self.all_times[self.starts[indexes]], self.all_times[self.starts[indexes + 1] - 1]
+
     def presence(self, key: SeriesKey, rows: RowIndex) -> BoolArray | None:
         valid = self._columns[key].valid
         return None if valid is None else valid[rows if self._order is None else self._order[rows]]

@@ -13,10 +13,11 @@ from iotdb_cluster.common.columns import BoolArray, Column, DataType, Int64Array
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.runtime.cancellation import interruptible
+from iotdb_cluster.storage.bounds import ColumnFilter
 from iotdb_cluster.storage.chunk.grouping import SeriesKey
 from iotdb_cluster.storage.chunk.reader import ChunkFile
 from iotdb_cluster.storage.device_names import NO_DEVICES, DeviceNames
-from iotdb_cluster.storage.device_table import DeviceTable, RowIndex, row_ranges
+from iotdb_cluster.storage.device_table import DeviceTable, RowIndex, row_count, row_ranges
 from iotdb_cluster.storage.shared.parts import UnitFile, whole_file
 from iotdb_cluster.storage.snapshot import Snapshot, SnapshotReader
 from iotdb_cluster.storage.tables import Table, live_rows
@@ -24,6 +25,7 @@ from iotdb_cluster.storage.tombstones import Ranges, Tombstone
 from iotdb_cluster.storage.unit import settled_at
 
 FIRST_FILE_RANK = -(1 << 32)  # rows of files rank below all sequence numbers of memtables
+SELECTIVE_SHARE = 0.2  # rows are filtered by value only if at most this share remains; otherwise copying costs more
 
 
 class Deletion(NamedTuple):
@@ -57,6 +59,34 @@ class Piece:
         return Piece(self.positions[present], counts[present], self.times[rows], columns, ranks)
 
 
+@dataclass(slots=True)
+class _Rows:
+    """The rows of a table that a read still needs, with what it has decoded of them."""
+
+    positions: Int64Array
+    indexes: Int64Array
+    counts: Int64Array
+    index: RowIndex
+    times: Int64Array | None = None
+    columns: dict[SeriesKey, Column | None] = field(default_factory=dict)
+
+    def keep(self, mask: BoolArray | None) -> bool:
+        """Keep the marked rows (None: all); return whether there are any."""
+        if mask is None:
+            return True
+        (kept,) = mask.nonzero()
+        if len(kept) in (0, len(mask)):
+            return len(kept) > 0
+        bounds = kept.searchsorted(offsets_of(self.counts))
+        counts = bounds[1:] - bounds[:-1]
+        (present,) = counts.nonzero()
+        self.positions, self.indexes, self.counts = self.positions[present], self.indexes[present], counts[present]
+        self.index = kept + self.index.start if isinstance(self.index, slice) else self.index[kept]
+        self.times = None if self.times is None else self.times[kept]
+        self.columns = {key: None if column is None else column[kept] for key, column in self.columns.items()}
+        return True
+
+
 @dataclass(slots=True, eq=False)
 class TableSource:
     """A table as some readers see it: those of several units if they share its file."""
@@ -69,6 +99,8 @@ class TableSource:
     ranks: Sequence[int] = ()  # of the file, for each span
     share: float = 1.0  # of the file that those parts are
     distinct: bool = True  # no device has a time twice
+    kept_rows: tuple[Int64Array, Int64Array] | None = None  # begins and ends of the unskipped ranges; None: all rows
+    filters: Sequence[ColumnFilter] = ()  # only if the rows that are read need no merge
 
     def read(
         self,
@@ -80,30 +112,64 @@ class TableSource:
         presence_only: Collection[SeriesKey] = (),
         *,
         empty_rows: bool = False,
+        with_times: bool = True,
     ) -> Piece | None:
         """Return the visible rows of the devices `table.devices[indexes]`; deleted cells are null.
 
         Rows without a value in any wanted column are left out, unless `empty_rows` is set.
+        Unless `with_times` is set, the times may be zeros.
         """
-        table, begins = self.table, self.table.starts[indexes]
-        counts = table.starts[indexes + 1] - begins
-        rows = row_ranges(begins, counts)
+        table, rows = self.table, self._rows(positions, indexes)
         with reporting(self.readers):
-            times, sequences = table.times(rows), table.sequences(rows)
-            keep = self.visible(times, sequences, low, high)
-            if keep is not None and not keep.any():
+            if low > table.first_time or high < table.last_time or self.spans is not None or self.limit is not None:
+                rows.times = table.times(rows.index)
+                if not rows.keep(self.visible(rows.times, table.sequences(rows.index), low, high)):
+                    return None
+            if self.filters and not self._filter(rows):
                 return None
+            count, times = row_count(rows.index), rows.times
+            if times is None:
+                times = table.times(rows.index) if with_times or self.deletions else np.zeros(count, np.int64)
+            if unread := [key for key in wanted if key not in presence_only and key not in rows.columns]:
+                rows.columns.update(zip(unread, table.columns(unread, rows.index), strict=True))
             columns = [
-                _presence(table, key, rows, len(times)) if key in presence_only else table.column(key, rows)
+                _presence(table, key, rows.index, count) if key in presence_only else rows.columns[key]
                 for key in wanted
             ]
-        piece = Piece(positions, counts, times, columns, self.ranks_of(times) if sequences is None else sequences)
+        sequences, indexes = table.sequences(rows.index), rows.indexes
+        piece = Piece(
+            rows.positions, rows.counts, times, columns, self.ranks_of(times) if sequences is None else sequences
+        )
         self.delete(piece, indexes, wanted)
         live = None if empty_rows else live_rows(Table(times, piece.columns))
-        keep = live if keep is None else keep if live is None else keep & live
-        if keep is not None and len(wanted) == 1 and (column := piece.columns[0]) is not None:
-            piece.columns[0] = Column(column.type, column.values, column.valid if empty_rows else None)
-        return piece if keep is None else piece.where(keep)
+        if live is not None and len(wanted) == 1 and (column := piece.columns[0]) is not None:
+            piece.columns[0] = Column(column.type, column.values)
+        return piece if live is None else piece.where(live)
+
+    def _rows(self, positions: Int64Array, indexes: Int64Array) -> _Rows:
+        """Return the unskipped rows of devices that each have some."""
+        begins, ends = self.table.starts[indexes], self.table.starts[indexes + 1]
+        if self.kept_rows is None:
+            counts = ends - begins
+            return _Rows(positions, indexes, counts, row_ranges(begins, counts))
+        lows, highs = self.kept_rows
+        first = highs.searchsorted(begins, "right")
+        parts = lows.searchsorted(ends) - first
+        ranges = row_ranges(first, parts)
+        begins = np.maximum(begins.repeat(parts), lows[ranges])
+        counts = np.minimum(ends.repeat(parts), highs[ranges]) - begins
+        return _Rows(positions, indexes, np.add.reduceat(counts, parts.cumsum() - parts), row_ranges(begins, counts))
+
+    def _filter(self, rows: _Rows) -> bool:
+        """Read the filtered columns, and drop the rows that fail if these are most; return whether any remain."""
+        for condition in self.filters:
+            column = rows.columns.get(condition.key) or self.table.column(condition.key, rows.index)
+            if column is None:
+                return False
+            rows.columns[condition.key], matches = column, condition.matches(column)
+            if np.count_nonzero(matches) <= SELECTIVE_SHARE * len(matches) and not rows.keep(matches):
+                return False
+        return True
 
     def visible(self, times: Int64Array, sequences: Int64Array | None, low: int, high: int) -> BoolArray | None:
         """Return which rows are in the time range and in the readers' snapshots; None if that is true of all."""
@@ -167,7 +233,7 @@ def reporting(readers: Sequence[SnapshotReader]) -> Iterator[None]:
 
 @dataclass(slots=True)
 class FileUse:
-    """What some readers have of one chunk file: all of it, or a part each."""
+    """The parts of one chunk file that a query reads."""
 
     file: ChunkFile
     readers: list[SnapshotReader] = field(default_factory=list)
@@ -212,6 +278,20 @@ def file_uses(readers: Sequence[SnapshotReader], low: int = INT64_MIN, high: int
     return list(uses.values())
 
 
+def shard_batches(readers: Sequence[SnapshotReader]) -> list[list[SnapshotReader]]:
+    """Divide shards, in the order of time, into the smallest consecutive batches that have no file in common."""
+    last_user = {file.info.path: number for number, reader in enumerate(readers) for file in reader.snapshot.files}
+    batches: list[list[SnapshotReader]] = []
+    reach = -1
+    for number, reader in enumerate(readers):
+        if number > reach:
+            batches.append([])
+        batches[-1].append(reader)
+        for file in reader.snapshot.files:
+            reach = max(reach, last_user[file.info.path])
+    return batches
+
+
 def table_sources(
     readers: Sequence[SnapshotReader],
     uses: Sequence[FileUse],
@@ -249,6 +329,13 @@ class Located(NamedTuple):
     source: TableSource
     positions: Int64Array
     indexes: Int64Array
+
+    def where(self, mask: BoolArray) -> list[Located]:
+        """Return the marked devices, as a list that is empty if there are none."""
+        count = np.count_nonzero(mask)
+        if count in (0, len(mask)):
+            return [self] if count else []
+        return [Located(self.source, self.positions[mask], self.indexes[mask])]
 
 
 class _Numbers(NamedTuple):

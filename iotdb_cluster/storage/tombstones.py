@@ -145,6 +145,13 @@ class Ranges:
         at = int(np.searchsorted(self.lows, low, "right")) - 1
         return at >= 0 and int(self.highs[at]) >= high
 
+    def within(self, low: int, high: int) -> list[tuple[int, int]]:
+        """Return the parts of the ranges that are in [low, high]."""
+        met = slice(self.highs.searchsorted(low), self.lows.searchsorted(high, "right"))
+        return list(
+            zip(np.maximum(self.lows[met], low).tolist(), np.minimum(self.highs[met], high).tolist(), strict=True)
+        )
+
     def touch_each(self, lows: Int64Array, highs: Int64Array) -> BoolArray:
         """bool[n]: `touches` for each pair."""
         if not len(self.lows):

@@ -45,8 +45,9 @@ class UnitTable:
         self.shared = SharedFiles(files, directory, self.cache)
         # So many thin units of a storage group that are flushed together share a file; 0: none, for older programs
         self.shared_units_min = 0
-        # Whether every node that may receive this store's files can read table groups; see `table_groups`
-        self.allows_table_groups: Callable[[], bool] = lambda: True
+        # Whether every node that may receive this store's files can read version 4. Called from any thread.
+        self.allows_page_statistics: Callable[[], bool] = lambda: True
+        self.table_groups = True
         self.last_points = LastCache()
         self.corrupt: dict[UnitId, str] = {}
         self.resting: set[UnitId] = set()  # units of which no compaction begins: they are being copied
@@ -67,11 +68,6 @@ class UnitTable:
         self.mirrors_finished = 0  # copies that took the place of damaged units, in this life
         self._turns: dict[int, UnitId] = {}  # by storage group, in the order of service: the unit compacted last
         self._retired: set[int] = set()  # id() of flushed memtables that readers still pin
-
-    @property
-    def table_groups(self) -> bool:
-        """Whether new files have version 3; otherwise they have version 2. From any thread."""
-        return self.allows_table_groups()
 
     @classmethod
     def open(cls, files: FileSystem, directory: str, options: StoreOptions | None = None) -> Self:

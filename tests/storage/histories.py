@@ -23,6 +23,7 @@ from pathlib import Path
 from types import ModuleType
 
 HERE = Path(__file__).parent
+sys.path.insert(0, str(HERE.parents[1]))
 LIMIT_S = 7_200
 
 

@@ -85,12 +85,12 @@ def test_only_a_long_history_gets_row_groups(fleet: Fleet) -> None:
         assert np.flatnonzero(has_long_history([reader], names(50))).tolist() == [7]
 
 
-@pytest.mark.parametrize(("allowed", "version", "table_groups"), [(False, 2, 0), (True, 3, 1)])
-def test_table_groups_wait_for_the_cluster_level(fleet: Fleet, allowed: bool, version: int, table_groups: int) -> None:
-    fleet.store.allows_table_groups = lambda: allowed
-    fleet.write(names(5), 1, ["a"])
-    (file,) = fleet.flushed("file")
-    assert (file["version"], file["devices"], file["table_groups"]) == (version, 5, table_groups)
+@pytest.mark.parametrize(("allowed", "version"), [(False, 3), (True, 4)])
+def test_version_4_waits_for_the_cluster_level(fleet: Fleet, allowed: bool, version: int) -> None:
+    fleet.store.allows_page_statistics = lambda: allowed
+    fleet.write(names(5) * 100, np.arange(500) // 5, ["a"])
+    assert [file["version"] for file in fleet.flushed("file")] == [version]
+    assert any(page["codec"] == "LINES" for page in fleet.flushed("page")) == allowed
 
 
 def test_long_strings_make_slices_short(fleet: Fleet) -> None:

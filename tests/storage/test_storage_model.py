@@ -188,7 +188,7 @@ def run_history(tools: Any, script: list[tuple[str, int]], seed: int) -> None:
                 apply(store, entry)
                 apply_to_model(model, entry)
             elif op == "flush":
-                with patch.object(store, "allows_table_groups", return_value=argument % 4 > 0):  # also older files
+                with patch.object(store, "allows_page_statistics", return_value=argument % 4 > 0):  # also older files
                     tools.flush(store)
                 assert old or store.memory_bytes() == 0
             elif op == "half":  # sealed, run but not finished: a snapshot is taken in between

@@ -93,7 +93,7 @@ class DataMachine:
         if candidate is not None:
             self.replaced.append(self.data)
             candidate.decided = self.data.decided
-            candidate.store.allows_table_groups = self.data.store.allows_table_groups
+            candidate.store.allows_page_statistics = self.data.store.allows_page_statistics
             self.data = candidate
             self.configured(snapshot.conf_state, snapshot.index)
             self.checkpointed = (snapshot.index, snapshot.conf_state)

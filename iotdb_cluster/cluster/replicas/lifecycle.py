@@ -284,6 +284,7 @@ class Replicas:
         base = await self._world.workers.run(self._base, record, replica)
         data = await self._world.workers.run(self._load, record.id, base, view.first_index() - 1)
         data.decided = self._decided
+        data.store.allows_page_statistics = self._allows_page_statistics
         machine = DataMachine(data, self._changed)
         machine.configured(view.initial_state()[1], view.configured)
         if view.generation < record.generation and self._recovery is not None:
@@ -322,6 +323,9 @@ class Replicas:
     def _decided(self, slot: int) -> int:
         """The epoch of the last decision about a slot that this node's meta state has."""
         return self._meta.state.table.owner(slot)[1] if self._meta is not None and 0 <= slot < SLOTS else 0
+
+    def _allows_page_statistics(self) -> bool:
+        return self._meta is not None and self._meta.state.features.page_statistics
 
     def _base(self, record: GroupRecord, replica: int) -> str:
         """The common prefix of a replica's directories; its name has the generation in which the replica was made."""

@@ -7,9 +7,10 @@ from typing import NamedTuple
 
 import numpy as np
 
-ROW_GROUPS_VERSION = 2
+ROW_GROUPS_VERSION = 2  # no longer written
 TABLES_VERSION = 3  # adds table groups
-VERSIONS = (ROW_GROUPS_VERSION, TABLES_VERSION)
+STATISTICS_VERSION = 4  # adds statistics to table groups, and the LINES codec
+VERSIONS = (ROW_GROUPS_VERSION, TABLES_VERSION, STATISTICS_VERSION)
 TABLE_PAGE_ROWS = 8_192  # at most; a reader of one device decodes a whole page
 MAGIC = b"ITSCHUNK"
 END_MAGIC = b"KNUHCSTI"
@@ -91,6 +92,9 @@ TABLE = struct.Struct("<QIIIIQqq")
 
 # head of a table group: columns, pages
 TABLE_HEAD = struct.Struct("<II")
+
+# the location and CRC32C of device totals
+SECTION = np.dtype([("offset", "<u8"), ("length", "<u4"), ("crc", "<u4")])
 
 # the last bytes of a file: offset, length, unpacked length and CRC32C of the index, version, nothing, magic;
 # behind them their own CRC32C (u32)

@@ -10,13 +10,12 @@ import numpy as np
 from crc32c import crc32c
 
 from iotdb_cluster.common.columns import Array, BoolArray, Column, DataType, Int64Array, TextColumn, spread
-from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.errors import CorruptData, SystemFault
 from iotdb_cluster.runtime.world import File, FileSystem
 from iotdb_cluster.storage.caches import Cache
 from iotdb_cluster.storage.codecs.ids import Codec, take_nested
-from iotdb_cluster.storage.codecs.numbers import Parts, decode_some
+from iotdb_cluster.storage.codecs.numbers import Parts, decode_into, decode_some
 from iotdb_cluster.storage.codecs.pages import decode_bits, decode_values
-from iotdb_cluster.storage.durable import disk_faults
 
 LZ4_FACTOR_MAX = 260  # LZ4 never shrinks data by more, which bounds what a corrupt length can allocate
 CHEAP_FACTOR = 64  # a line or runs that shrink this much, such as regular times, are decoded faster than cached
@@ -93,22 +92,29 @@ class PageReader:
                 self._file.close()
                 self._file = None
 
-    def read(self, offset: int, length: int, crc: int, what: str) -> bytes:
+    def _open(self) -> File:
         with self._lock:
             if self._file is None:
-                with disk_faults(self.path):
-                    self._file = self._files.open(self.path)
-            file = self._file
-        with disk_faults(self.path):
-            data = file.read(offset, length)
+                self._file = self._files.open(self.path)
+            return self._file
+
+    def read(self, offset: int, length: int, crc: int, what: str) -> bytes:
+        try:
+            data = (self._file or self._open()).read(offset, length)
+        except OSError as error:  # as `disk_faults`, which would cost as much as the read
+            raise SystemFault(f"{self.path}: {error}") from error
         if len(data) != length or crc32c(data) != crc:
             raise CorruptData(f"{self.path}: {what} at {offset} ({length} bytes) does not match its checksum")
         return data
 
-    def cells(self, kind: DataType, record: PageRecord, bitmap: PageRecord, rows: int) -> Column | None:
+    def cells(
+        self, kind: DataType, record: PageRecord, bitmap: PageRecord, rows: int, *, cached: bool = True
+    ) -> Column | None:
         """Return the cells of a page, which must not be modified; None if the page has no value."""
         if not record[1]:
             return None
+        if not cached:
+            return self._decode(kind, record, bitmap, rows)
         key, pages = (self.path, record[0]), self.cache.pages
         column = pages.get(key)
         if column is None:
@@ -127,7 +133,16 @@ class PageReader:
         if valid is None:
             return Column(kind, values)
         valid.flags.writeable = False
-        return Column(kind, spread(values, np.flatnonzero(valid), rows), valid)
+        return Column(kind, spread(values, valid, rows), valid)
+
+    def numbers_into(self, record: PageRecord, out: Array) -> None:
+        """Decode the values of a page into `out`, bypassing the cache."""
+        offset, length, crc, _, codec, version, _ = record
+        data = self.read(offset, length, crc, "a page")
+        try:
+            decode_into(codec, version, data, out)
+        except CorruptData as error:
+            raise CorruptData(f"{self.path}: the page at {offset}: {error}") from error
 
     def times(self, record: PageRecord, rows: int) -> Int64Array:
         column = self.cells(DataType.INT64, record, NO_BITMAP, rows)

@@ -61,6 +61,11 @@ class Group:
     def page_rows(self, page: int) -> int:
         return min(self.rows_of_page, self.rows - page * self.rows_of_page)
 
+    def page_spans(self) -> tuple[Int64Array, Int64Array]:
+        """Return the first and the last time of each page."""
+        ends = np.minimum(np.arange(1, len(self.time_pages) + 1) * self.blocks_of_page, len(self.last_times))
+        return self.first_times[:: self.blocks_of_page], self.last_times[ends - 1]
+
 
 class ChunkFile:
     """An immutable file of a unit, opened at its first use. For any thread.
@@ -132,7 +137,7 @@ class ChunkFile:
         directory = self._directory()
         numbers = range(len(records)) if devices is None else directory.groups_near(devices)
         return [
-            TableGroup(self._pages, number, records[number], directory)
+            TableGroup(self._pages, number, records[number], directory, self.index.version)
             for number in interruptible(numbers)
             if records[number].first_time <= high and records[number].last_time >= low
         ]
@@ -337,9 +342,7 @@ class GroupSource:
         self._wanted = wanted
         self._hidden = hidden
         self._loaded: tuple[int, Table] | None = None
-        self.firsts = group.first_times[:: group.blocks_of_page]
-        ends = np.minimum(np.arange(1, len(self.firsts) + 1) * group.blocks_of_page, len(group.last_times))
-        self.lasts = group.last_times[ends - 1]
+        self.firsts, self.lasts = group.page_spans()
 
     def load(self, page: int) -> Table:
         """The rows of a page; the last one is remembered."""

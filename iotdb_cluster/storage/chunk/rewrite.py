@@ -9,6 +9,7 @@ import numpy as np
 from iotdb_cluster.common.columns import BoolArray, Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.storage.chunk.grouping import SeriesKey
+from iotdb_cluster.storage.chunk.table_statistics import totals_pay
 from iotdb_cluster.storage.chunk.writer import ChunkWriter
 from iotdb_cluster.storage.inventory import DeviceGroup, Inventory
 from iotdb_cluster.storage.snapshot import SnapshotReader
@@ -16,11 +17,11 @@ from iotdb_cluster.storage.table_sources import reporting
 from iotdb_cluster.storage.tables import Table
 from iotdb_cluster.storage.types import Position
 
-# Row groups have statistics, which make aggregates over long histories cheap, but each costs about a kilobyte to store
-# and Python work to read. A device gets them if it has LONG_ROWS in the file, or SHORT_ROWS where few devices do.
+# Row groups have statistics within a device's history, but each costs about a kilobyte to store and Python work to
+# read. A device gets them if it has LONG_ROWS in the file, or SHORT_ROWS if few devices have that many.
 LONG_ROWS = 16_384
 SHORT_ROWS = 256
-FEW_DEVICES = 128
+FEW_DEVICES = 16
 
 
 def rewrite(
@@ -47,14 +48,17 @@ def rewrite(
             on_rows(piece.times)
             yield piece.positions, piece.counts, Table(piece.times, piece.columns)
 
-    own = _get_row_groups(inventory.row_counts()) if writer.table_groups else np.ones(len(inventory.names), np.bool_)
+    row_counts = inventory.row_counts()
+    own = gets_row_groups(row_counts)
     for device in map(inventory.names.__getitem__, np.flatnonzero(own).tolist()):
         for keys in inventory.key_groups(device):
             yield from writer.write_pages(device, keys, device_rows(device, keys), *positions)
     for group in () if own.all() else inventory.groups(~own):
-        yield from writer.write_table(inventory.names, group.keys, group_rows(group))
+        with_totals = totals_pay(row_counts[group.positions])
+        yield from writer.write_table(inventory.names, group.keys, group_rows(group), with_totals=with_totals)
 
 
-def _get_row_groups(rows: Int64Array) -> BoolArray:
+def gets_row_groups(rows: Int64Array) -> BoolArray:
+    """Return which devices of a file are stored in row groups, given their numbers of rows."""
     candidates = rows >= SHORT_ROWS
     return candidates if np.count_nonzero(candidates) <= FEW_DEVICES else rows >= LONG_ROWS

@@ -4,20 +4,30 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 
 import numpy as np
 
 from iotdb_cluster.common.columns import Array, BoolArray, Column, DataType, Int64Array, offsets_of
-from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.errors import CorruptData, InvariantViolation
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.chunk.grouping import SeriesKey
 from iotdb_cluster.storage.chunk.index import Directory
-from iotdb_cluster.storage.chunk.pages import Fields, PageReader
-from iotdb_cluster.storage.device_table import RowIndex
+from iotdb_cluster.storage.chunk.pages import NO_BITMAP, Fields, PageReader, PageRecord
+from iotdb_cluster.storage.chunk.table_statistics import TableStatistics
+from iotdb_cluster.storage.counters import ScanCounters
+from iotdb_cluster.storage.device_table import RowIndex, row_count
+from iotdb_cluster.storage.statistics.segments import unpack_blocks
 from iotdb_cluster.storage.tables import Table, concat_optional
 from iotdb_cluster.storage.tombstones import Ranges
+
+ENTRY_BYTES = 300  # of the cache, besides its arrays
+ROWS_PER_STEP = 1 << 20  # whose times or bitmaps are held at once while a whole group is examined
+_TIMES = -1  # in place of a column number
+
+_PagePart = tuple[int, int, RowIndex]  # a page, its number of rows, and those that are wanted
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,9 +41,11 @@ class TableHead:
     bitmaps: Array  # PAGE[columns, pages]
     text_bytes: dict[SeriesKey, Int64Array]  # of TEXT columns: the bytes before each page, and in total
     cell_counts: list[int]
+    page_offsets: Int64Array  # `page_starts` as an array
+    statistics: TableStatistics | None  # None before version 4
 
 
-def load_head(record: layout.TableRecord, pages: PageReader) -> tuple[TableHead, int]:
+def load_head(record: layout.TableRecord, pages: PageReader, version: int) -> tuple[TableHead, int]:
     """Return the head of a table group and its size in memory. Raises CorruptData."""
     packed = pages.read(record.offset, record.length, record.crc, "a table group")
     fields = Fields.of_lz4(packed, record.raw, pages.path)
@@ -49,22 +61,38 @@ def load_head(record: layout.TableRecord, pages: PageReader) -> tuple[TableHead,
     if page_starts[-1] != record.rows:
         raise CorruptData(f"{pages.path}: a table group of {record.rows} rows has pages of {page_starts[-1]}")
     columns = {key: number for number, key in enumerate(keys)}
-    head = TableHead(columns, page_starts, times, values, bitmaps, text_bytes, values["count"].sum(axis=1).tolist())
-    return head, record.raw + 200 * column_count + 40 * page_count + 1000
+    statistics = TableStatistics.read(fields, keys, page_count) if version >= layout.STATISTICS_VERSION else None
+    cells = values["count"].sum(axis=1).tolist()
+    head = TableHead(columns, page_starts, times, values, bitmaps, text_bytes, cells, np.array(page_starts), statistics)
+    return head, record.raw + 500 * column_count + 48 * page_count + 1000
 
 
 class TableGroup:
-    """A `DeviceTable` in a file."""
+    """A `DeviceTable` in a file. Each read has its own instances."""
 
-    def __init__(self, pages: PageReader, number: int, record: layout.TableRecord, directory: Directory) -> None:
+    def __init__(
+        self, pages: PageReader, number: int, record: layout.TableRecord, directory: Directory, version: int
+    ) -> None:
+        self.counters: ScanCounters | None = None
+        self._cached = True
+        self._last_pages: dict[int, tuple[int, Column | None]] | None = None  # by column
         self.pages = pages
         self.number = number
         self.names = directory.names
         self.devices, self.starts = directory.devices[number], directory.starts[number]
         self.first_time, self.last_time = record.first_time, record.last_time
-        self.head: TableHead = pages.cache.get((pages.path, "table", number), lambda: load_head(record, pages))
+        self.head: TableHead = pages.cache.get((pages.path, "table", number), lambda: load_head(record, pages, version))
         if self.starts.item(-1) != record.rows:
             raise CorruptData(f"{pages.path}: the devices of table group {number} do not have {record.rows} rows")
+
+    @contextmanager
+    def sequential(self, *, cached: bool) -> Iterator[None]:
+        """Read in row order: a page that two slices share is decoded once. `cached` enables the page cache."""
+        self._last_pages, self._cached = {}, cached
+        try:
+            yield
+        finally:
+            self._last_pages, self._cached = None, True
 
     def rows_of(self, device: str) -> slice:
         """Return the rows of one of the group's devices."""
@@ -83,27 +111,67 @@ class TableGroup:
         return np.interp(rows, self.head.page_starts, np.sum(totals, axis=0)).astype(np.int64) if totals else None
 
     def times(self, rows: RowIndex) -> Int64Array:
-        plan, restore = self._plan(rows)
-        pieces = [self.pages.times(self.head.times.item(page), size)[part] for page, size, part in plan]
-        times = pieces[0] if len(pieces) == 1 else np.concatenate(pieces)
-        return times if restore is None else times[restore]
+        column = self._read(DataType.INT64, _TIMES, *self._plan(rows))
+        if column is None:
+            raise CorruptData(f"{self.pages.path}: table group {self.number} has rows without timestamps")
+        return np.asarray(column.values)
 
     def column(self, key: SeriesKey, rows: RowIndex) -> Column | None:
-        number = self.head.columns.get(key)
-        if number is None:
-            return None
-        plan, restore = self._plan(rows)
-        pieces = []
-        for page, size, part in plan:
-            cells = self.page_cells(key[1], number, page, size)
-            count = part.stop - part.start if isinstance(part, slice) else len(part)
-            pieces.append((count, None if cells is None else cells[part]))
-        column = pieces[0][1] if len(pieces) == 1 else concat_optional(pieces)
+        return self.columns([key], rows)[0]
+
+    def columns(self, keys: Sequence[SeriesKey], rows: RowIndex) -> list[Column | None]:
+        numbers, plan = self.head.columns, self._plan(rows)
+        return [self._read(key[1], numbers[key], *plan) if key in numbers else None for key in keys]
+
+    def _read(self, kind: DataType, number: int, plan: list[_PagePart], restore: Int64Array | None) -> Column | None:
+        if len(plan) > 1 and kind.is_numeric:
+            column: Column | None = self._numbers(kind, number, plan)
+        else:
+            pieces = []
+            for page, size, part in plan:
+                interruption_point()
+                cells = self.page_cells(kind, number, page, size)
+                pieces.append((row_count(part), None if cells is None else cells[part]))
+            column = pieces[0][1] if len(pieces) == 1 else concat_optional(pieces)
         return column if column is None or restore is None else column[restore]
+
+    def _numbers(self, kind: DataType, number: int, plan: list[_PagePart]) -> Column:
+        """Read parts of several pages into one array."""
+        counts = [row_count(part) for _, _, part in plan]
+        values, valid, end = np.empty(sum(counts), kind.dtype), None, 0
+        for (page, size, part), count in zip(plan, counts, strict=True):
+            interruption_point()
+            begin, end = end, end + count
+            if count == size and not self._cached and (record := self._records(number, page)[0])[3] == size:
+                self._count_page(number)
+                self.pages.numbers_into(record, values[begin:end])
+                continue
+            cells = self.page_cells(kind, number, page, size) or Column.nulls(kind, size)
+            values[begin:end] = cells.values[part]
+            if cells.valid is not None:
+                valid = np.ones(len(values), np.bool_) if valid is None else valid
+                valid[begin:end] = cells.valid[part]
+        return Column(kind, values, valid)
+
+    def _records(self, number: int, page: int) -> tuple[PageRecord, PageRecord]:
+        if number == _TIMES:
+            return self.head.times.item(page), NO_BITMAP
+        return self.head.values.item(number, page), self.head.bitmaps.item(number, page)
+
+    def _count_page(self, number: int) -> None:
+        if self.counters is not None and number != _TIMES:
+            self.counters.pages_read += 1
 
     def page_cells(self, kind: DataType, number: int, page: int, size: int) -> Column | None:
         """Return one page, which has `size` rows, of the column with this number."""
-        return self.pages.cells(kind, self.head.values.item(number, page), self.head.bitmaps.item(number, page), size)
+        recent = self._last_pages
+        if recent is not None and number in recent and recent[number][0] == page:
+            return recent[number][1]
+        self._count_page(number)
+        cells = self.pages.cells(kind, *self._records(number, page), size, cached=self._cached)
+        if recent is not None:
+            recent[number] = page, cells
+        return cells
 
     def presence(self, key: SeriesKey, rows: RowIndex) -> BoolArray | None:
         number = self.head.columns[key]
@@ -112,7 +180,8 @@ class TableGroup:
         plan, restore = self._plan(rows)
         pieces = []
         for page, size, part in plan:
-            valid = self.pages.presence(self.head.values.item(number, page), self.head.bitmaps.item(number, page), size)
+            interruption_point()
+            valid = self.pages.presence(*self._records(number, page), size)
             pieces.append((np.ones(size, np.bool_) if valid is None else valid)[part])
         valid = np.concatenate(pieces)
         return valid if restore is None else valid[restore]
@@ -120,20 +189,79 @@ class TableGroup:
     def sequences(self, rows: RowIndex) -> None:
         del rows
 
-    def _plan(self, rows: RowIndex) -> tuple[Iterator[tuple[int, int, RowIndex]], Int64Array | None]:
+    @property
+    def has_totals(self) -> bool:
+        return self.head.statistics is not None and len(self.head.statistics.totals) > 0
+
+    def _totals_section(self, number: int) -> bytes:
+        if self.head.statistics is None:
+            raise InvariantViolation(f"{self.pages.path}: table group {self.number} has no totals")
+        offset, length, crc = self.head.statistics.totals.item(number)
+        return self.pages.read(offset, length, crc, "a section of device totals")
+
+    def spans(self, indexes: Int64Array) -> tuple[Int64Array, Int64Array]:
+        if not self.has_totals:
+            return np.full(len(indexes), self.first_time), np.full(len(indexes), self.last_time)
+
+        def load() -> tuple[list[Int64Array], int]:
+            fields, count = Fields(self._totals_section(0), self.pages.path), len(self.devices)
+            return [fields.integers(count), fields.integers(count)], 16 * count + ENTRY_BYTES
+
+        firsts, lasts = self.pages.cache.get((self.pages.path, "spans", self.number), load)
+        return firsts[indexes], lasts[indexes]
+
+    def totals(self, key: SeriesKey) -> Array:
+        """Return a BLOCK record of one of the columns for each device. Requires `has_totals`."""
+
+        def load() -> tuple[Array, int]:
+            data = self._totals_section(1 + self.head.columns[key])
+            blocks = unpack_blocks(key[1], data, *self.spans(np.arange(len(self.devices))))
+            return blocks, blocks.nbytes + ENTRY_BYTES
+
+        return self.pages.cache.get((self.pages.path, "device totals", self.number, key), load, passing=True)
+
+    def steps(self) -> list[slice]:
+        """Divide all rows into ranges of bounded size."""
+        rows = self.head.page_starts[-1]
+        return [slice(begin, min(rows, begin + ROWS_PER_STEP)) for begin in range(0, rows, ROWS_PER_STEP)]
+
+    def cell_counts(self, key: SeriesKey) -> Array:
+        """Return the number of values in one of the columns for each device, from its bitmaps."""
+
+        def load() -> tuple[Array, int]:
+            before = np.zeros(len(self.starts), np.int64)  # the values before each device's rows, and in total
+            for rows in self.steps():
+                valid = self.presence(key, rows)
+                filled = np.arange(row_count(rows)) if valid is None else np.flatnonzero(valid)
+                before += filled.searchsorted(self.starts - rows.start)
+            counts = np.diff(before)
+            counts = counts.astype(np.min_scalar_type(-int(counts.max()) - 1))
+            return counts, counts.nbytes + ENTRY_BYTES
+
+        return self.pages.cache.get((self.pages.path, "counts", self.number, key), load)
+
+    def pages_with(self, indexes: Int64Array) -> BoolArray:
+        """Return which pages have rows of the devices `devices[indexes]`."""
+        offsets = self.head.page_offsets
+        if len(indexes) == len(self.devices):
+            return np.ones(len(offsets) - 1, np.bool_)
+        indexes = np.sort(indexes)
+        begun, ended = self.starts[indexes].searchsorted(offsets[1:]), self.starts[indexes + 1]
+        return begun > ended.searchsorted(offsets[:-1], "right")
+
+    def _plan(self, rows: RowIndex) -> tuple[list[_PagePart], Int64Array | None]:
         """Return (page, its size, its wanted rows) in file order, and the index that restores the order of `rows`."""
         if isinstance(rows, slice) or bool((rows[1:] >= rows[:-1]).all()):
-            return self._pages_of(rows), None
+            return list(self._pages_of(rows)), None
         order = np.argsort(rows, kind="stable")
         restore = np.empty_like(order)
         restore[order] = np.arange(len(order))
-        return self._pages_of(rows[order]), restore
+        return list(self._pages_of(rows[order])), restore
 
-    def _pages_of(self, rows: RowIndex) -> Iterator[tuple[int, int, RowIndex]]:
+    def _pages_of(self, rows: RowIndex) -> Iterator[_PagePart]:
         starts, done = self.head.page_starts, 0
         row: int = rows.start if isinstance(rows, slice) else rows.item(0)
         while True:
-            interruption_point()
             page = bisect_right(starts, row) - 1
             begin, end = starts[page], starts[page + 1]
             if isinstance(rows, slice):
@@ -143,7 +271,9 @@ class TableGroup:
                 row = end
             else:
                 stop = int(rows.searchsorted(end))
-                yield page, end - begin, rows[done:stop] - begin
+                last = rows.item(stop - 1)
+                is_range = last - row == stop - 1 - done
+                yield page, end - begin, slice(row - begin, last + 1 - begin) if is_range else rows[done:stop] - begin
                 if stop == len(rows):
                     return
                 done, row = stop, rows.item(stop)

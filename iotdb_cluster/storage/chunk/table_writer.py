@@ -12,8 +12,9 @@ from iotdb_cluster.common.columns import Column, DataType, Int64Array, TextColum
 from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.chunk.grouping import SeriesKey
 from iotdb_cluster.storage.chunk.pages import PageRecord
+from iotdb_cluster.storage.chunk.table_statistics import StatisticsWriter
 from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, Codec
-from iotdb_cluster.storage.codecs.numbers import Hints
+from iotdb_cluster.storage.codecs.numbers import Hints, encode_lines
 from iotdb_cluster.storage.codecs.pages import PageEncoder, encode_bits
 from iotdb_cluster.storage.tables import Table, together
 
@@ -24,7 +25,17 @@ NO_PAGE: PageRecord = (0, 0, 0, 0, 0, CODEC_VERSION, 0)
 class TableWriter:
     """One table group on its way into a file. `write` appends bytes to the file and returns their offset."""
 
-    def __init__(self, write: Callable[[bytes], int], keys: Sequence[SeriesKey], level: int, hints: Hints) -> None:
+    def __init__(
+        self,
+        write: Callable[[bytes], int],
+        keys: Sequence[SeriesKey],
+        level: int,
+        hints: Hints,
+        statistics: StatisticsWriter | None,
+    ) -> None:
+        """Without `statistics`, the group is for a file of version 3."""
+        self._statistics = statistics
+        self._page_bytes = 0
         self.rows = 0
         self._write = write
         self._keys = keys
@@ -43,7 +54,10 @@ class TableWriter:
 
     def append(self, devices: Int64Array, counts: Int64Array, rows: Table) -> None:
         """Add rows of further devices; the first of them may continue the last one."""
-        if self._devices and self._devices[-1][-1] == devices[0]:
+        continues = self.rows > 0 and self.continues(int(devices[0]))
+        if self._statistics is not None:
+            self._statistics.add_devices(counts, rows, continues=continues)
+        if continues:
             self._counts[-1][-1] += counts[0]
             devices, counts = devices[1:], counts[1:]
         if len(devices):
@@ -75,7 +89,11 @@ class TableWriter:
         self._waiting_rows, self._waiting_bytes = sum(map(len, self._waiting)), sum(t.nbytes for t in self._waiting)
 
     def _write_page(self, rows: Table) -> None:
-        self._times.append(self._page(len(rows), *self._time_encoder.encode(np.ascontiguousarray(rows.times))))
+        times, lines = np.ascontiguousarray(rows.times), None
+        if self._statistics is not None:
+            self._statistics.add_time_page(times)
+            lines = encode_lines(times, self._level)
+        self._times.append(self._page(len(rows), *(lines or self._time_encoder.encode(times))))
         for number, column in enumerate(rows.columns):
             values, bitmap, size = self._cells(number, column)
             self._values[number].append(values)
@@ -90,9 +108,12 @@ class TableWriter:
         if column.valid is not None and not column.valid.all():
             values = values[column.valid]
             bitmap = self._page(len(values), *encode_bits(column.valid, self._level))
+        if self._statistics is not None and column.type.is_numeric:
+            self._statistics.add_value_page(number, np.asarray(values))
         return self._page(len(values), *self._encoders[number].encode(native(values))), bitmap, values.nbytes
 
     def _page(self, count: int, codec: Codec, data: bytes) -> PageRecord:
+        self._page_bytes += len(data)
         return self._write(data), len(data), crc32c(data), count, int(codec), CODEC_VERSION, 0
 
     def finish(self) -> tuple[layout.TableRecord, Int64Array, Int64Array]:
@@ -111,6 +132,7 @@ class TableWriter:
                 bytes([self._keys[number][1] for number in used]),
                 np.array(pages, layout.PAGE).tobytes(),
                 np.array(sizes, "<i8").tobytes(),
+                b"" if self._statistics is None else self._statistics.finish(self._write, used, self._page_bytes),
             )
         )
         packed: bytes = lz4.block.compress(plain, store_size=False)

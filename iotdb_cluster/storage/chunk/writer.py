@@ -16,6 +16,7 @@ from iotdb_cluster.common.limits import PAGE_ROWS, STATISTICS_ROWS
 from iotdb_cluster.runtime.world import FileSystem
 from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.chunk.index import encode_directory
+from iotdb_cluster.storage.chunk.table_statistics import StatisticsWriter
 from iotdb_cluster.storage.chunk.table_writer import TableWriter
 from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, Codec, pack_nested
 from iotdb_cluster.storage.codecs.numbers import Hints
@@ -37,12 +38,12 @@ WIDE_COLUMNS = 64  # row groups of more columns have pages of PAGE_ROWS at most
 class ChunkWriter:
     """One new chunk file: row groups and table groups, then `finish`.
 
-    Without `table_groups` the file has version 2, which nodes below cluster level 5 can read.
+    Without `page_statistics` the file has version 3, which the previous release can read.
     """
 
-    def __init__(self, files: FileSystem, path: str, level: int, page_rows: int, *, table_groups: bool) -> None:
-        self.table_groups = table_groups
-        self._version = layout.TABLES_VERSION if table_groups else layout.ROW_GROUPS_VERSION
+    def __init__(self, files: FileSystem, path: str, level: int, page_rows: int, *, page_statistics: bool) -> None:
+        self.page_statistics = page_statistics
+        self._version = layout.STATISTICS_VERSION if page_statistics else layout.TABLES_VERSION
         self._page_rows = page_rows
         self._out = SyncedWriter(files, path)
         self._level = level
@@ -114,20 +115,23 @@ class ChunkWriter:
         names: Sequence[str],
         series: Sequence[tuple[str, DataType]],
         slices: Iterable[tuple[Int64Array, Int64Array, Table]],
+        *,
+        with_totals: bool,
     ) -> Iterator[None]:
         """Write rows of many devices as table groups. Yields after each slice.
 
         `names` are sorted, and the same in every call. A slice is (devices as ascending indexes into `names`, their
         row counts, the rows).
         """
-        check(self.table_groups, "a table group in a file of version %d", self._version)
         self._table_names = names
         table: TableWriter | None = None
         for devices, counts, rows in slices:
             if table is not None and table.rows >= TABLE_ROWS_MAX and not table.continues(int(devices[0])):
                 self._tables.append(table.finish())
                 table = None
-            table = table or TableWriter(self._append, series, self._level, self.hints)
+            if table is None:
+                statistics = StatisticsWriter(series, with_totals=with_totals) if self.page_statistics else None
+                table = TableWriter(self._append, series, self._level, self.hints, statistics)
             table.append(devices, counts, rows)
             yield
         if table is not None:
@@ -156,7 +160,7 @@ class ChunkWriter:
                 lengths,
                 *names,
                 np.array(self._groups, layout.GROUP).tobytes(),
-                self._write_directory() if self.table_groups else b"",
+                self._write_directory(),
             )
         )
         packed: bytes = lz4.block.compress(plain, store_size=False)

@@ -23,6 +23,7 @@ class Codec(IntEnum):
     RUNS = 6
     TEXTS = 7
     DICTIONARY = 8
+    LINES = 9  # only in chunk files of version 4 or later
 
 
 Encoded: TypeAlias = tuple[Codec, bytes]

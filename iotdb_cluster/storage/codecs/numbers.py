@@ -6,6 +6,7 @@
     DECIMAL  floating numbers with few decimals as whole numbers, bit for bit: what does not come back exactly (NaN,
              infinities, -0.0, other numbers) stands beside them as it was
     RUNS     each run of equal numbers once, and the lengths of the runs
+    LINES    several straight lines with one step: the regular times of several devices
 
 A `NumberEncoder` finds on the first page of a column what suits it, by trial on a sample, and stays with that until
 pages grow: trials cost more than encoding.
@@ -22,8 +23,10 @@ import numpy as np
 import numpy.typing as npt
 from pcodec import ChunkConfig, DeltaSpec, ModeSpec, standalone
 
+from iotdb_cluster.common.cache import cached
 from iotdb_cluster.common.columns import Array
 from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.limits import COMPACTED_PAGE_ROWS
 from iotdb_cluster.storage.codecs.compression import THOROUGH_LEVEL
 from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, Codec, Encoded, pack_nested, take_nested
 
@@ -40,9 +43,12 @@ EXPONENT_MAX = 10
 _POWERS = 10.0 ** np.arange(EXPONENT_MAX + 1)[:, None]
 DECIMAL_BITS_MAX = 2.0**50  # of a scaled number; beyond it decimals are no sparser than doubles
 EXCEPTIONS_PART = 32  # of so many cells one may be an exception
+LINE_CELLS_MIN = 16  # the average length of the lines of a LINES page
+SLOW_PLAN_FACTOR = 1.08  # a plan that decodes more slowly must save this much space
 
 _DECIMAL = struct.Struct("<BBxxI")  # exponent, bytes of a whole number, exceptions
 _STRIDE = struct.Struct("<qq")  # first number, step
+_LINES = struct.Struct("<qqqI")  # first number, step, unit of the jumps between lines, number of jumps
 PCO_BATCH = 256  # numbers that pcodec decodes at once: it stops only behind such a batch
 
 
@@ -54,6 +60,11 @@ class _Plan:
     exponent: int | None = None
     trend: bool = False
     runs: bool = False
+
+    @property
+    def weight(self) -> float:
+        """The factor by which the size of a trial is multiplied, to account for the time to decode it."""
+        return SLOW_PLAN_FACTOR if self.trend or self.delta in (None, 2) else 1.0
 
 
 # (column's name, dtype's character, (decimals, likely order)) -> (plan, bytes a cell); ("", character, None) for
@@ -172,7 +183,7 @@ def _sample(values: Array, level: int) -> Array:
 
 
 def _choose(values: Array, level: int, exponent: int | None) -> _Plan:
-    """The plan that makes a sample smallest; the first of equal ones."""
+    """Return the plan with the best trade-off between the size of a sample and decoding speed."""
     thorough, sample = level >= THOROUGH_LEVEL, _sample(values, level)
     bits = _bits(sample)
     if RUNS_FACTOR * (1 + np.count_nonzero(bits[1:] != bits[:-1])) <= len(sample):
@@ -188,7 +199,7 @@ def _choose(values: Array, level: int, exponent: int | None) -> _Plan:
         plans += [_Plan(order, trend=True) for order in (0, 1)]
     if len(values) >= AUTO_CELLS_MIN:
         plans.append(_Plan(None))
-    return min(plans, key=lambda plan: len(_encode(sample, plan, level)[1]))
+    return min(plans, key=lambda plan: plan.weight * len(_encode(sample, plan, level)[1]))
 
 
 def _likely_order(values: Array) -> int:
@@ -246,23 +257,22 @@ def _encode_decimal(values: Array, exponent: int, delta: int | None, level: int)
     )
 
 
-def _decode_decimal(dtype: np.dtype[Any], data: bytes, count: int) -> Array:
+def _decode_decimal(data: bytes, out: Array) -> None:
     exponent, width, exceptions = _DECIMAL.unpack_from(data)
-    at = _DECIMAL.size
+    count = len(out)
     if exponent > EXPONENT_MAX or width not in (4, 8) or exceptions > count:
         raise CorruptData(f"a decimal page of {count} numbers has exponent {exponent}, {exceptions} exceptions")
-    places = np.frombuffer(data, "<u4", exceptions, at)
-    at += places.nbytes
-    odd = np.frombuffer(data, dtype.newbyteorder("<"), exceptions, at)
-    at += odd.nbytes
-    codec, version, inner, end = take_nested(data, at)
-    whole = decode_numbers(np.dtype(f"i{width}"), codec, version, inner, count)
-    if end != len(data) or (exceptions and int(places.max()) >= count):
-        raise CorruptData(f"a decimal page of {count} numbers has bytes or exceptions that do not belong to it")
-    values: Array = np.divide(whole, 10.0**exponent).astype(dtype, copy=False)
+    codec, version, inner, end = take_nested(data, _DECIMAL.size + exceptions * (4 + out.itemsize))
+    if end != len(data):
+        raise CorruptData(f"a decimal page of {count} numbers has {len(data) - end} bytes too many")
+    whole = np.empty(count, np.int32 if width == 4 else np.int64)
+    decode_into(codec, version, inner, whole)
+    np.divide(whole, 10.0**exponent, out=out)
     if exceptions:
-        _bits(values)[places] = _bits(odd.astype(dtype))
-    return values
+        indexes = np.frombuffer(data, "<u4", exceptions, _DECIMAL.size)
+        if int(indexes.max()) >= count:
+            raise CorruptData(f"a decimal page of {count} numbers has an exception at index {indexes.max()}")
+        _bits(out)[indexes] = np.frombuffer(data, f"<u{out.itemsize}", exceptions, _DECIMAL.size + indexes.nbytes)
 
 
 # --- STRIDE -----------------------------------------------------------------------------------------------------------
@@ -281,23 +291,67 @@ def _encode_trend(values: Array, delta: int | None, level: int) -> Encoded | Non
     return Codec.STRIDE, _STRIDE.pack(first, step) + pack_nested(_pco(rest.astype(np.int32), level, delta))
 
 
+@cached("line_steps", 16)
+def _cached_multiples(step: int, count: int) -> Array:
+    return np.arange(count, dtype=np.int64) * step
+
+
+def _multiples(step: int, count: int) -> Array:
+    """Return the first multiples of a step, which must not be modified. Those for pages are cached."""
+    return _cached_multiples(step, count) if count <= COMPACTED_PAGE_ROWS else np.arange(count, dtype=np.int64) * step
+
+
 def _line(dtype: np.dtype[Any], first: int, step: int, count: int) -> Array:
-    line = np.arange(count, dtype=np.int64)
-    line *= step
-    line += (first + (1 << 63)) % (1 << 64) - (1 << 63)
-    return line.astype(dtype, copy=False)
+    return (_multiples(step, count) + first).astype(dtype, copy=False)
 
 
-def _decode_stride(dtype: np.dtype[Any], data: bytes, count: int) -> Array:
+def _decode_stride(data: bytes, out: Array) -> None:
     first, step = _STRIDE.unpack_from(data)
-    values = _line(dtype, first, step, count)
+    np.add(_multiples(step, len(out)), first, out=out)
     if len(data) > _STRIDE.size:
         codec, version, inner, end = take_nested(data, _STRIDE.size)
         if end != len(data):
-            raise CorruptData(f"a page of {count} numbers has {len(data) - end} bytes too many")
-        with np.errstate(over="ignore"):
-            values += decode_numbers(np.dtype(np.int32), codec, version, inner, count).astype(dtype, copy=False)
-    return values
+            raise CorruptData(f"a page of {len(out)} numbers has {len(data) - end} bytes too many")
+        out += decode_numbers(np.dtype(np.int32), codec, version, inner, len(out))
+
+
+# --- LINES ------------------------------------------------------------------------------------------------------------
+
+
+def encode_lines(times: Array, level: int) -> Encoded | None:
+    """Encode INT64 as several long lines with a common step; return None if they do not have that form."""
+    if len(times) < 2 * LINE_CELLS_MIN:
+        return None
+    steps = times[1:] - times[:-1]
+    step = int(np.sort(steps[:LINE_CELLS_MIN])[LINE_CELLS_MIN // 2])
+    (breaks,) = (steps != step).nonzero()
+    if not 0 < len(breaks) < len(times) // LINE_CELLS_MIN:
+        return None
+    jumps = steps[breaks] - step
+    scale = max(1, int(np.gcd.reduce(jumps)))
+    lengths = np.diff(breaks, prepend=-1).astype(np.int32)
+    nested = (
+        _stride(part) if len(part) > 2 and _is_line(part) else _pco(part, level, 0)
+        for part in (jumps // scale, lengths)
+    )
+    return Codec.LINES, _LINES.pack(int(times[0]), step, scale, len(breaks)) + b"".join(map(pack_nested, nested))
+
+
+def _decode_lines(data: bytes, out: Array) -> None:
+    first, step, scale, breaks = _LINES.unpack_from(data)
+    if not 0 < breaks < len(out):
+        raise CorruptData(f"a page of {len(out)} numbers has {breaks + 1} lines")
+    offsets, lengths = np.zeros(breaks + 1, np.int64), np.zeros(breaks + 1, np.int32)
+    codec, version, inner, end = take_nested(data, _LINES.size)
+    decode_into(codec, version, inner, offsets[1:])
+    codec, version, inner, end = take_nested(data, end)
+    decode_into(codec, version, inner, lengths[:-1])
+    if end != len(data):
+        raise CorruptData(f"a page of {len(out)} numbers has {len(data) - end} bytes too many")
+    lengths[-1] = len(out) - sum(lengths.tolist())  # `repeat` rejects negative lengths
+    offsets *= scale
+    offsets[0] = first
+    np.add(offsets.cumsum().repeat(lengths), _multiples(step, len(out)), out=out)
 
 
 # --- RUNS -------------------------------------------------------------------------------------------------------------
@@ -406,39 +460,49 @@ def decode_some(
 def _decode_first(dtype: np.dtype[Any], codec: int, version: int, data: bytes, count: int, needed: int) -> Array:
     """At least the first `needed` of what `decode_numbers` gives."""
     if version == CODEC_VERSION and codec == Codec.PCO:
-        return _decode_pco(dtype, data, count, min(count, -(-needed // PCO_BATCH) * PCO_BATCH))
+        values = np.empty(min(count, -(-needed // PCO_BATCH) * PCO_BATCH), dtype)
+        _decode_pco(data, count, values)
+        return values
     return decode_numbers(dtype, codec, version, data, count)
 
 
 def decode_numbers(dtype: np.dtype[Any], codec: int, version: int, data: bytes, count: int) -> Array:
     """Exactly `count` numbers of a native dtype; CorruptData where the bytes do not give them."""
+    values = np.empty(count, dtype)
+    decode_into(codec, version, data, values)
+    return values
+
+
+def decode_into(codec: int, version: int, data: bytes, out: Array) -> None:
+    """Decode a page into a contiguous native array. Raises CorruptData unless it has exactly that many numbers."""
     if version != CODEC_VERSION:
         raise CorruptData(f"a page has unsupported codec version {version} (supported: {CODEC_VERSION})")
-    if codec == Codec.PCO:
-        return _decode_pco(dtype, data, count, count)
-    if codec == Codec.PLAIN:
-        if len(data) != count * dtype.itemsize:
-            raise CorruptData(f"a page of {count} numbers holds {len(data)} bytes")
-        return np.frombuffer(data, dtype.newbyteorder("<")).astype(dtype, copy=False)
     try:
-        if codec == Codec.STRIDE and dtype.kind == "i":
-            return _decode_stride(dtype, data, count)
-        if codec == Codec.DECIMAL and dtype.kind == "f":
-            return _decode_decimal(dtype, data, count)
-        if codec == Codec.RUNS:
-            return decode_runs(dtype, data, count)
+        if codec == Codec.PCO:
+            _decode_pco(data, len(out), out)
+        elif codec == Codec.DECIMAL and out.dtype.kind == "f":
+            _decode_decimal(data, out)
+        elif codec == Codec.PLAIN:
+            if len(data) != out.nbytes:
+                raise CorruptData(f"a page of {len(out)} numbers holds {len(data)} bytes")
+            out[:] = np.frombuffer(data, out.dtype.newbyteorder("<"))
+        elif codec == Codec.STRIDE and out.dtype.kind == "i":
+            _decode_stride(data, out)
+        elif codec == Codec.LINES and out.dtype == np.int64:
+            _decode_lines(data, out)
+        elif codec == Codec.RUNS:
+            out[:] = decode_runs(out.dtype, data, len(out))
+        else:
+            raise CorruptData(f"a numeric page has unsupported codec {codec}")
     except (struct.error, ValueError, OverflowError) as error:
-        raise CorruptData(f"a page of {count} numbers cannot be decoded: {error}") from error
-    raise CorruptData(f"a numeric page has unsupported codec {codec}")
+        raise CorruptData(f"a page of {len(out)} numbers cannot be decoded: {error}") from error
 
 
-def _decode_pco(dtype: np.dtype[Any], data: bytes, count: int, needed: int) -> Array:
-    """The first `needed` of `count`; fewer than all of them must be whole batches."""
-    values = np.empty(needed, dtype)
+def _decode_pco(data: bytes, count: int, out: Array) -> None:
+    """Fill `out` with the first of `count` numbers: either all of them, or whole batches."""
     try:
-        progress = standalone.simple_decompress_into(data, values)
+        progress = standalone.simple_decompress_into(data, out)
     except (RuntimeError, TypeError) as error:
         raise CorruptData(f"a page of {count} numbers cannot be decoded: {error}") from error
-    if progress.n_processed != needed or (needed == count and not progress.finished):
+    if progress.n_processed != len(out) or (len(out) == count and not progress.finished):
         raise CorruptData(f"a page of {count} numbers holds {progress.n_processed} or more")
-    return values

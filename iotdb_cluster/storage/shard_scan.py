@@ -1,0 +1,156 @@
+"""Scans the rows of many devices in storage order, which decodes each page once and merges only what overlaps."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import nullcontext
+
+import numpy as np
+
+from iotdb_cluster.common.columns import Int64Array, offsets_of
+from iotdb_cluster.common.limits import PAGE_CACHE_BYTES
+from iotdb_cluster.runtime.cancellation import interruptible, interruption_point
+from iotdb_cluster.storage.bounds import ValueBounds
+from iotdb_cluster.storage.chunk.grouping import SeriesKey
+from iotdb_cluster.storage.chunk.table_reader import TableGroup
+from iotdb_cluster.storage.counters import ScanCounters
+from iotdb_cluster.storage.device_scan import (
+    SLICE_CELLS,
+    DeviceRows,
+    Scan,
+    device_pieces,
+    in_device_order,
+    merge_pieces,
+    pieces_of,
+)
+from iotdb_cluster.storage.device_totals import DeviceTotals, Summarizer
+from iotdb_cluster.storage.overlap import Cluster, clusters
+from iotdb_cluster.storage.skipping import Skipper, statistics_enabled
+from iotdb_cluster.storage.snapshot import SnapshotReader
+from iotdb_cluster.storage.table_sources import Located, Piece, Selection, shard_batches
+from iotdb_cluster.storage.tables import Table
+
+SMALL_PIECE_CELLS = 1 << 15  # copying fewer cells into a common slice costs less than handling a slice of their own
+COMBINED_PIECES_MAX = 64  # each may keep a page of every column in memory
+
+
+def scan_shards(
+    readers: Sequence[SnapshotReader],
+    devices: Sequence[str],
+    wanted: Sequence[SeriesKey],
+    low: int,
+    high: int,
+    *,
+    presence_only: Collection[int] = (),
+    slice_cells: int = SLICE_CELLS,
+    bounds: Sequence[ValueBounds] = (),
+    counters: ScanCounters | None = None,
+    with_times: bool = True,
+) -> Iterator[DeviceRows]:
+    """Yield the rows of `scan_devices` in slices that are each sorted, but in no order among themselves.
+
+    Unless `with_times` is set, the times of a slice may be meaningless.
+    """
+    skipper = Skipper.of(wanted, low, high, presence_only, bounds, counters)
+    results = _ShardScan(skipper, None, slice_cells, with_times).run(readers, devices)
+    return (rows for rows in results if isinstance(rows, DeviceRows))
+
+
+def summarize_shards(
+    readers: Sequence[SnapshotReader],
+    devices: Sequence[str],
+    wanted: Sequence[SeriesKey],
+    starts: Int64Array,
+    ends: Int64Array,
+    *,
+    counts_only: bool = False,
+    with_rows: bool = False,
+    presence_only: Collection[int] = (),
+    slice_cells: int = SLICE_CELLS,
+    counters: ScanCounters | None = None,
+    with_times: bool = True,
+) -> Iterator[DeviceTotals | DeviceRows]:
+    """Yield each live point from `starts[0]` to `ends[-1]` once: in totals if possible, otherwise as a row.
+
+    The windows `starts[i] <= time <= ends[i]` are disjoint and ascending. Totals have unrounded sums and no strings.
+    With `counts_only` they have neither values nor times, and are available for every table group. `with_rows` adds
+    the totals of rows.
+    """
+    skipper = Skipper.of(wanted, int(starts[0]), int(ends[-1]), presence_only, (), counters)
+    summarizer = Summarizer(wanted, starts, ends, counts_only, with_rows, skipper.counters)
+    return _ShardScan(skipper, summarizer if statistics_enabled() else None, slice_cells, with_times).run(
+        readers, devices
+    )
+
+
+class _ShardScan:
+    def __init__(self, skipper: Skipper, summarizer: Summarizer | None, slice_cells: int, with_times: bool) -> None:
+        self._skipper, self._summarizer = skipper, summarizer
+        self._slice_cells, self._with_times = slice_cells, with_times
+        self._small: list[Piece] = []
+        self._small_cells = 0
+
+    def run(self, readers: Sequence[SnapshotReader], devices: Sequence[str]) -> Iterator[DeviceTotals | DeviceRows]:
+        selection, batches = Selection(devices), shard_batches(readers)
+        for batch in interruptible(batches):
+            scan = Scan.of(batch, selection, self._skipper, self._slice_cells)
+            cells, located = scan.device_cells(), scan.located
+            is_streamed = scan.has_row_groups | (cells > self._slice_cells)
+            if streamed := is_streamed.nonzero()[0].tolist():
+                for piece in (piece for position in streamed for piece in device_pieces(scan, position)):
+                    yield from self._emit(piece)
+                located = [part for item in located for part in item.where(~is_streamed[item.positions])]
+                scan = scan._replace(has_row_groups=np.zeros_like(is_streamed))
+            # A scan that exceeds the page cache would only evict the pages of other queries.
+            cached = 8 * int(cells.sum()) * len(batches) <= PAGE_CACHE_BYTES
+            for cluster in clusters(located):
+                yield from self._cluster(scan, cluster, cached)
+        yield from self._flush()
+
+    def _cluster(self, scan: Scan, cluster: Cluster, cached: bool) -> Iterator[DeviceTotals | DeviceRows]:
+        independent, overlapping = self._skipper.narrowed(cluster)
+        for item in independent:
+            totals, remaining = (None, [item]) if self._summarizer is None else self._summarizer.split(item)
+            if totals is not None:
+                yield totals
+            for part in remaining:
+                table = part.source.table
+                with table.sequential(cached=cached) if isinstance(table, TableGroup) else nullcontext():
+                    yield from self._table(scan, part)
+        for piece in pieces_of(scan._replace(located=overlapping)) if overlapping else ():
+            yield from self._emit(piece)
+
+    def _table(self, scan: Scan, located: Located) -> Iterator[DeviceRows]:
+        """Read independent rows. A file is read in its own order of devices, which may not be that of the scan."""
+        source, positions, indexes = located
+        is_shuffled = len(indexes) > 1 and isinstance(source.table, TableGroup) and (indexes[1:] < indexes[:-1]).any()
+        if is_shuffled:
+            order = indexes.argsort()
+            positions, indexes = positions[order], indexes[order]
+        cells, end = offsets_of(scan.cells(Located(source, positions, indexes))), 0
+        with_times = self._with_times or cells.item(-1) < SMALL_PIECE_CELLS  # small pieces are combined by time
+        while (begin := end) < len(indexes):
+            interruption_point()
+            end = int(cells.searchsorted(cells.item(begin) + self._slice_cells, "right")) - 1
+            selected = positions[begin:end], indexes[begin:end]
+            piece = source.read(*selected, scan.wanted, scan.low, scan.high, scan.presence_only, with_times=with_times)
+            if piece is not None and is_shuffled:
+                piece = in_device_order([piece])
+            if piece is not None:
+                yield from self._emit(piece) if with_times else (DeviceRows.of(piece, scan.wanted),)
+
+    def _emit(self, piece: Piece) -> Iterator[DeviceRows]:
+        """Yield a piece, or hold it back to combine it with other small ones."""
+        cells = max(len(piece.times) * (1 + len(piece.columns)), Table(piece.times, piece.columns).nbytes // 8)
+        if cells >= SMALL_PIECE_CELLS:
+            yield DeviceRows.of(piece, self._skipper.wanted)
+            return
+        if self._small_cells + cells > self._slice_cells or len(self._small) == COMBINED_PIECES_MAX:
+            yield from self._flush()
+        self._small.append(piece)
+        self._small_cells += cells
+
+    def _flush(self) -> Iterator[DeviceRows]:
+        pieces, self._small, self._small_cells = self._small, [], 0
+        if pieces:
+            yield DeviceRows.of(merge_pieces(pieces), self._skipper.wanted)
