@@ -25,7 +25,15 @@ class TableStatus(IntEnum):
     DIVISION_BY_ZERO = 751
 
 
-class PartialWrite(CallerError):
+class RejectedLines(CallerError):
+    """Lines of line protocol are rejected. `lines` has the numbers and messages of the first ones."""
+
+    def __init__(self, cause: CallerError, message: str, lines: list[tuple[int, str]]) -> None:
+        super().__init__(cause.code, message, detailed_code=cause.detailed_code)
+        self.lines = lines
+
+
+class PartialWrite(RejectedLines):
     """Some lines of a request are rejected, and at least one is stored."""
 
 

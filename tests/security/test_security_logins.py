@@ -6,11 +6,12 @@ import time
 from collections.abc import Callable, Iterator
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from iotdb.Session import Session
 
-from iotdb_cluster.auth import hash_password
+from iotdb_cluster.auth import hash_password, passwords
 from iotdb_cluster.cluster.coordinator.access import logins
 from iotdb_cluster.cluster.coordinator.access.audit import Audit
 from iotdb_cluster.cluster.coordinator.access.logins import Logins
@@ -128,6 +129,15 @@ async def test_clients_with_an_outdated_password_do_not_lock_out_their_address(c
         login.cancel()
     await asyncio.gather(*outdated, return_exceptions=True)
     assert checked.accepted == 1
+
+
+async def test_devices_that_connect_at_once_share_one_hash(checked: Logins, monkeypatch: pytest.MonkeyPatch) -> None:
+    verify = Mock(wraps=passwords.verify_password)
+    monkeypatch.setattr(passwords, "verify_password", verify)
+    current = [checked.check("root", "right", f"10.0.0.{number % 20}:1") for number in range(1_000)]
+    outdated = [checked.check("root", "old", f"10.0.1.{number}:1") for number in range(200)]
+    await asyncio.gather(*outdated, *current, return_exceptions=True)
+    assert (checked.accepted, checked.refused, verify.call_count) == (1_000, 200, 2)
 
 
 async def test_what_is_remembered_of_failures_has_a_limit(checked: Logins, monkeypatch: pytest.MonkeyPatch) -> None:

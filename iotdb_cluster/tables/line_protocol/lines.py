@@ -84,6 +84,12 @@ class Rejections:
         groups = [(error, np.sort(np.concatenate(parts))) for error, parts in self._groups.values()]
         return sorted(groups, key=lambda group: group[1][0])
 
+    def first_lines(self) -> list[tuple[int, str]]:
+        """Return the numbers and messages of the first rejected lines."""
+        groups = self.groups()[:LINES_SHOWN_MAX]
+        lines = [(number, error.message) for error, numbers in groups for number in numbers[:LINES_SHOWN_MAX].tolist()]
+        return sorted(lines)[:LINES_SHOWN_MAX]
+
     def summary(self) -> str:
         """Describe the rejections. Telegraf recognizes "partial write" and does not send the lines again."""
         groups = self.groups()

@@ -12,9 +12,11 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from click.testing import CliRunner
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from iotdb_cluster.cli.doctor import doctor
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.outcomes import Outcome, outcome_of
 from iotdb_cluster.rpc.handler import Session
@@ -23,6 +25,7 @@ from iotdb_cluster.server.mqtt import packets
 from iotdb_cluster.server.mqtt.connection import Connection, Server
 from iotdb_cluster.server.mqtt.ingest import Ingest
 from iotdb_cluster.server.mqtt.packets import Packet, ProtocolError, Version
+from tests.cluster.coordinator.write import interfaces
 from tests.cluster.coordinator.write.conftest import target as target  # a fixture
 from tests.cluster.coordinator.write.interfaces import Point, Target, password_of, rows_of, unique, until
 
@@ -228,6 +231,35 @@ def test_a_value_stays_on_its_line_of_the_log(target: Target, link: Any) -> None
     device = f"root.m.{unique('d')}"
     assert link().acknowledged(message(device, 1), message(device, 2, "x\nFORGED")) == [0, 1]
     assert "x\\nFORGED" in target.cluster.log(1)
+
+
+def test_line_protocol_is_stored_in_the_database_of_the_topic(target: Target, link: Any) -> None:
+    def reasons(sender: Link, topic: str, *payloads: bytes) -> list[bytes]:
+        sender.socket.sendall(b"".join(publish(1, payload, 1, topic, b"\0") for payload in payloads))
+        return [sender.receive()[4:] for _ in payloads]
+
+    database, device, gateway = unique("site"), f"root.m.{unique('d')}", link(connect(5))
+    overwrites = [b"m,id=a v=%d 1700000000" % value for value in range(5)]
+    others = b"m,id=b v=7 1700000000001000000\nm v=", message(device, 1), b"m,id=c v=8 1700000000002"
+    assert reasons(gateway, f"/{database}/hall", *overwrites, *others) == [b""] * 5 + [b"\x99", b"", b""]
+    assert reasons(gateway, database, *[b"untimed v=1"] * 5) == [b""] * 5
+    assert reasons(gateway, "/", b"m v=1") == [b"\x99"]
+    assert reasons(link(connect(5, target.user())), database, b"m,id=a v=9 1700000000") == [b"\x87"]
+    with closing(interfaces.connect(target.port, tables=True)) as session:
+        rows = rows_of(session, f"SELECT time, v FROM {database}.m ORDER BY id")
+        assert rows == [(1_700_000_000_000, 4), (1_700_000_000_001, 7), (1_700_000_000_002, 8)]
+        assert rows_of(session, f"SELECT count(*) FROM {database}.untimed") == [(5,)]
+    assert count(target, device) == 1
+
+
+def test_doctor_and_the_log_name_timestamps_in_the_wrong_unit(target: Target, link: Any) -> None:
+    device = f"root.{unique('future')}.d"
+    assert link().acknowledged(message(device, 1_700_000_000 * 10**9)) == [0]
+    assert count(target, device) == 1
+    report = CliRunner().invoke(doctor, ["-p", str(target.cluster.member(1).nodetool_port), "--json"]).output
+    (finding,) = [finding for finding in json.loads(report)["findings"] if device in finding["what"]]
+    assert finding["wrong"]
+    assert until(lambda: "timestamps after the year 2286" in target.cluster.log(1))
 
 
 def test_qos_0_messages_are_stored_after_the_client_has_gone(target: Target) -> None:

@@ -29,7 +29,7 @@ from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.catalog import LineSource, Table
-from iotdb_cluster.tables.errors import PartialWrite, TableStatus
+from iotdb_cluster.tables.errors import PartialWrite, RejectedLines, TableStatus
 from iotdb_cluster.tables.line_protocol.collisions import reject_collisions
 from iotdb_cluster.tables.line_protocol.counters import reason_of
 from iotdb_cluster.tables.line_protocol.escapes import with_legacy_escapes
@@ -117,8 +117,8 @@ def _summarize(request: _Request) -> tuple[CallerError, dict[str, tuple[int, str
         reasons[reason] = count + len(numbers), message
     ranks = {Status.NO_PERMISSION: 2, Status.SQL_PARSE_ERROR: 1}
     error = max((error for error, _ in groups), key=lambda error: ranks.get(error.code, 0))
-    kind = PartialWrite if request.has_stored else CallerError
-    return kind(error.code, request.rejections.summary(), detailed_code=error.detailed_code), reasons
+    kind = PartialWrite if request.has_stored else RejectedLines
+    return kind(error, request.rejections.summary(), request.rejections.first_lines()), reasons
 
 
 class _Request:
