@@ -148,20 +148,27 @@ class StorageGroupState:
     last_cleanup: int = 0
     cleanup: BeginCleanup | None = None  # the last one, while it is open
     directory_changes: int = 0  # since this object was created; not stored
+    _partitions: list[int] | None = field(default=None, init=False, compare=False)
 
     @property
     def partition_count(self) -> int:
         return len(self.directory) - self.sharding.further_shards
 
     def partitions(self) -> list[int]:
-        """Return the listed time partitions, ascending."""
-        keys = sorted(self.directory)
-        return keys[: len(keys) - self.sharding.further_shards]  # the keys of further buckets are the highest
+        """Return the listed time partitions, ascending. The list is shared and never modified."""
+        if self._partitions is None:
+            self._partitions = sorted(self.directory)[: self.partition_count]  # further buckets have the highest keys
+        return self._partitions
+
+    def version(self, slot_epoch: int, generation: int) -> str:
+        """Return a string that is the same only for the same tree, on any replica and after slot moves."""
+        return f"{slot_epoch}.{generation}.{self.changed}"
 
     def add_shard(self, key: int, listed: Listed) -> None:
         self.directory[key] = listed
         self.sharding.note_listed(key, listed.slot)
         self.directory_changes += 1
+        self._partitions = None
 
     def shards_of(self, partition: int) -> list[int]:
         """Return the keys of a partition's listed shards."""
@@ -177,6 +184,7 @@ class StorageGroupState:
                 intent.partitions.pop(key, None)
         self.sharding.remove(partition)
         self.directory_changes += 1
+        self._partitions = None
 
     def is_locked(self, key: int) -> bool:
         """Return whether the open cleanup may close this shard."""

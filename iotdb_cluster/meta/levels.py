@@ -24,11 +24,10 @@ class Features(NamedTuple):
     cleanup: bool  # removal of empty shards, devices without points and dropped columns
     exempt_partitions: bool  # a full database still accepts current and restored partitions
     line_sources: bool  # the catalog records retention policies and the exact names of line protocol
-    paged_listings: bool  # the schema of a database is listed in pages
     page_statistics: bool  # chunk files with bounds per page and totals per device
     unified_reads: bool  # the scan, aggregate and latest requests
     table_fragments: bool  # data groups execute parts of table queries
-    typed_schema_reads: bool  # schema requests are structs, not names with arguments
+    typed_schema_reads: bool  # schema requests are structs, and the devices of a table are listed in pages
 
 
 ALL_FEATURES = Features(*[True] * len(Features._fields))

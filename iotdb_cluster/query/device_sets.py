@@ -125,17 +125,6 @@ class SelectedSets(msgspec.Struct, frozen=True, array_like=True):
     matched: list[str]
 
 
-def flat_patterns(groups: Sequence[Sequence[str]]) -> list[str]:
-    """Return groups of patterns as the one list that a schema request has: each group ends with an empty string."""
-    return [pattern for group in groups for pattern in (*group, "")]
-
-
-def pattern_groups(patterns: Sequence[str]) -> list[Sequence[str]]:
-    """Invert `flat_patterns`."""
-    ends = [index for index, pattern in enumerate(patterns) if not pattern]
-    return [patterns[before + 1 : end] for before, end in pairwise([-1, *ends])]
-
-
 def select_sets(tree: SchemaView, groups: Sequence[Sequence[str]], choice: Choice, decimals: int) -> SelectedSets:
     """Match groups of patterns. `decimals` is the precision of rounded series that declare none."""
     matches: list[tuple[list[str], int, tuple[Measurement, ...]]] = []

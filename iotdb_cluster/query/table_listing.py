@@ -13,6 +13,7 @@ from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.query.device_sets import DEVICE_BYTES
 from iotdb_cluster.query.requests import ListTableDevices
 
+DEVICES_PER_STRING = 10_000  # splitting one holds the GIL for a millisecond
 ATTRIBUTE_BYTES = 100  # of one value, besides its characters
 
 
@@ -56,6 +57,12 @@ class TableListing:
     def estimated_bytes(self) -> int:
         """Return its size once all tags and attributes are decoded."""
         return 2 * self.size - DEVICE_BYTES * len(self.devices)
+
+
+def joined_lines(devices: list[str]) -> list[str]:
+    """Return strings with one device per line."""
+    starts = range(0, len(devices), DEVICES_PER_STRING)
+    return ["\n".join(devices[start : start + DEVICES_PER_STRING]) for start in starts]
 
 
 def split_lines(strings: Iterable[str]) -> list[str]:

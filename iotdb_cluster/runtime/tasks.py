@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from typing import Any, TypeVar
 
 T = TypeVar("T")
@@ -64,3 +64,13 @@ async def completes(work: Awaitable[object], timeout_ms: float) -> bool:
     except TimeoutError:
         return False
     return True
+
+
+async def gather_all(work: Iterable[Awaitable[T]]) -> list[T]:
+    """Run awaitables concurrently and return their results. The first error is raised only after all have ended."""
+    results = []
+    for outcome in await asyncio.gather(*work, return_exceptions=True):
+        if isinstance(outcome, BaseException):
+            raise outcome
+        results.append(outcome)
+    return results

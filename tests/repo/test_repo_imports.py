@@ -31,7 +31,7 @@ LAYERS: dict[str, set[str]] = {
     "meta": {"partition", "schema", "auth", "tables.catalog", "tables.changes", "tables.errors"},
     "data": {"storage", "schema", "query", WORLD},
     "rpc": {WORLD},
-    "compat": {"meta", "data", "query", "storage", "schema", "sql"},
+    "compat": {"tables", "meta", "data", "query", "storage", "schema", "sql"},
     "cluster": {
         "compat",
         *("rpc", "raft", "meta", "data", "partition", "schema", "sql", "query", "auth", "storage", WORLD),

@@ -11,7 +11,7 @@ import pytest
 from iotdb_cluster.cluster.coordinator.read import local_queries
 from iotdb_cluster.cluster.coordinator.read.local_reads import LocalReads
 from iotdb_cluster.cluster.coordinator.read.reads import StatementReads
-from iotdb_cluster.cluster.serving import points, schema
+from iotdb_cluster.cluster.serving import points
 from iotdb_cluster.common.errors import OutcomeUnknown
 from iotdb_cluster.query.requests import Aggregate, MatchSets, Scan
 from iotdb_cluster.simulation.client import Record, SimulatedClient
@@ -93,7 +93,8 @@ def fleet(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> It
     fast = request.param == "fast path"
     set_fast_path(monkeypatch, works=fast)
     monkeypatch.setattr(local_queries, "INLINE_SKIPS_FIRST", 0)
-    monkeypatch.setattr(schema, "NODES_INLINE_MAX", 0)  # the schema's leader caches every match
+    if not fast:  # the schema's leader caches every match
+        monkeypatch.setattr("iotdb_cluster.query.schema_reads.NODES_INLINE_MAX", 0)
     with Trial(1, nodes=1 if fast else 3, replication=1 if fast else 3, partition_interval_ms=PARTITION_MS) as trial:
         cluster, reads = Fleet(trial), LocalReads if fast else StatementReads
         monkeypatch.setattr(reads, "answer", recording(reads.answer, cluster.requests))

@@ -34,7 +34,7 @@ from iotdb_cluster.common.limits import MIB, UPKEEP_THREADS
 from iotdb_cluster.data.copies import GroupCopy
 from iotdb_cluster.query.requests import FlushTasksInfo
 from iotdb_cluster.raft import ConfState, Snapshot
-from iotdb_cluster.runtime.tasks import completes
+from iotdb_cluster.runtime.tasks import completes, gather_all
 from iotdb_cluster.runtime.world import disk_is_full
 from iotdb_cluster.storage import AnyFlushJob, PinnedUnit, Store, UnitId
 
@@ -320,9 +320,7 @@ class Checkpointer:
                 together = [waiting.popleft()]
                 while waiting and len(together) < SMALL_FLUSHES and _is_small(together[-1]) and _is_small(waiting[0]):
                     together.append(waiting.popleft())
-                ended = await asyncio.gather(*map(self._carry_out, together), return_exceptions=True)
-                for failure in filter(None, ended):
-                    raise failure
+                await gather_all(map(self._carry_out, together))
         finally:
             for job in waiting:
                 job.give_up()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, compress
@@ -31,6 +30,7 @@ from iotdb_cluster.data.cleanup_entries import (
 from iotdb_cluster.data.entries import Header, encode
 from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.data.state import StorageGroupState
+from iotdb_cluster.runtime.tasks import gather_all
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.schema import SchemaView
 
@@ -173,10 +173,6 @@ class DatabaseCleanup:
             if unlock.passed:
                 self.is_incomplete = True
                 break
-            removals = map(remove, batches[start : start + REMOVALS_IN_FLIGHT])
-            for outcome in await asyncio.gather(*removals, return_exceptions=True):
-                if isinstance(outcome, BaseException):
-                    raise outcome
-                removed += outcome
+            removed += sum(await gather_all(map(remove, batches[start : start + REMOVALS_IN_FLIGHT])))
         await self.finish()
         return removed

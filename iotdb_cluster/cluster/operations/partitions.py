@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from iotdb_cluster.cluster.coordinator import Directory
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport import messages
+from iotdb_cluster.cluster.transport import schema_call
+from iotdb_cluster.data.shards import ShardMap
 from iotdb_cluster.meta import MetaState, StorageGroup
+from iotdb_cluster.query.schema_reads import (
+    PrefixDevices,
+)
 
 SCHEMA_TIMEOUT_MS = 3_000
 
@@ -34,22 +36,22 @@ async def shards_of(node: NodeContext, database: StorageGroup, path: str, partit
     directory = Directory(database.path, state.slot_map, partitions, None)
     if state.slot_map.is_pinned(database.path):
         return directory.all().shards
-    response = await _ask(node, database, "devices", pattern=path, limit=2)
-    if response.shards is None:
+    devices, shards = await _devices(node, database, PrefixDevices(path, 2))
+    if shards is None:
         return directory.all().shards
-    directory, devices = directory._replace(shard_map=response.shards), response.value
+    directory = directory._replace(shard_map=shards)
     if not devices:  # it may be a series
-        devices = (await _ask(node, database, "devices", pattern=path.rpartition(".")[0], limit=1)).value
+        devices, _ = await _devices(node, database, PrefixDevices(path.rpartition(".")[0], 1))
         devices = [device for device in devices if device == path.rpartition(".")[0]]
     if len(devices) == 1 and path != database.path:
         return directory.routes(lambda: devices)[0].shards
     return directory.all().shards
 
 
-async def _ask(node: NodeContext, database: StorageGroup, question: str, **details: Any) -> messages.SchemaAnswer:
+async def _devices(node: NodeContext, database: StorageGroup, read: PrefixDevices) -> tuple[list[str], ShardMap | None]:
     slot = node.meta.state.slot_map.schema_slot_of(database.path)
     owner, epoch = node.meta.state.owner_of_slot(slot)
     items = [(database.id, database.path, slot, epoch)]
-    request = messages.SchemaQuestion(owner.id, "strong", question, items, **details)
-    (response,) = await node.ask_leader(owner.id, messages.SCHEMA, request, node.deadline(SCHEMA_TIMEOUT_MS))
-    return response
+    method, request = schema_call(node.meta.state.features, owner.id, "strong", items, read)
+    (response,) = await node.ask_leader(owner.id, method, request, node.deadline(SCHEMA_TIMEOUT_MS))
+    return read.decode(response.value), response.shards

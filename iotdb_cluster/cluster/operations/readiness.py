@@ -5,8 +5,11 @@ from __future__ import annotations
 import asyncio
 
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport import Deadline, messages
+from iotdb_cluster.cluster.transport import Deadline, schema_call
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.query.schema_reads import (
+    HasTag,
+)
 
 READY_MS_MAX = 2_000  # longer than an election, so that a failover does not fail the probe
 
@@ -25,11 +28,11 @@ async def unready_reason(node: NodeContext) -> str:
 
 
 async def _is_available(node: NodeContext, group: int, deadline: Deadline) -> bool:
-    # A strong read of no databases costs only the leader's barrier, and nodes of every release support it.
-    request = messages.SchemaQuestion(group, "strong", "is tag", [])
+    # A strong read of no databases costs only the leader's barrier.
+    method, request = schema_call(node.meta.state.features, group, "strong", [], HasTag(""))
     try:
         async with deadline.timeout():
-            await node.ask_leader(group, messages.SCHEMA, request, deadline)
+            await node.ask_leader(group, method, request, deadline)
     except (CallerError, TimeoutError):
         return False
     return True

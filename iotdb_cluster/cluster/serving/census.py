@@ -14,7 +14,6 @@ import numpy as np
 
 from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader, replica_that_leads
 from iotdb_cluster.cluster.serving.points import corruption_error
-from iotdb_cluster.cluster.serving.tables import joined_lines
 from iotdb_cluster.cluster.transport import (
     DELETIONS,
     EMPTY_SHARDS,
@@ -35,6 +34,7 @@ from iotdb_cluster.common.packing import Buffer
 from iotdb_cluster.data.cleanup_entries import HASH, hash_devices
 from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.query.budget import Account, Reservation
+from iotdb_cluster.query.table_listing import joined_lines
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.storage import UnitReader
 from iotdb_cluster.storage.device_names import sorted_union

@@ -29,6 +29,13 @@ from iotdb_cluster.cluster.transport.proposals import (
     step_after,
 )
 from iotdb_cluster.cluster.transport.request_ids import RequestIds
+from iotdb_cluster.cluster.transport.schema_messages import (
+    NAMED_SCHEMA,
+    READ_SCHEMA,
+    ReadSchema,
+    SchemaResponse,
+    schema_call,
+)
 from iotdb_cluster.cluster.transport.shard_messages import (
     DIGEST_PAGE,
     INSERT_COMPARED,
@@ -50,6 +57,8 @@ __all__ = [
     "INSERT_COMPARED",
     "LIVE_DEVICES",
     "LIVE_HASHES",
+    "NAMED_SCHEMA",
+    "READ_SCHEMA",
     "SHARD_DEVICES",
     "SHARD_SURVEY",
     "Answer",
@@ -72,12 +81,15 @@ __all__ = [
     "ProposedEntry",
     "Question",
     "ReadDigestPage",
+    "ReadSchema",
     "RequestIds",
+    "SchemaResponse",
     "ShardSurvey",
     "Step",
     "Waits",
     "failure_of",
     "messages",
     "packed",
+    "schema_call",
     "step_after",
 ]

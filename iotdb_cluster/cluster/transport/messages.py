@@ -15,10 +15,8 @@ import msgspec
 
 from iotdb_cluster.cluster.transport.methods import Message, Method, WithBuffers
 from iotdb_cluster.data.set_lookups import SetLookup
-from iotdb_cluster.data.shards import ShardMap
 from iotdb_cluster.meta import NodeAddress
 from iotdb_cluster.partition.domains import Domain
-from iotdb_cluster.schema import EVERYTHING, Choice
 
 Run: TypeAlias = tuple[int, int, int]  # a range of slots that have one epoch: first, last, epoch
 
@@ -107,30 +105,6 @@ class Retired(Message, frozen=True):
     intent: int
 
 
-class SchemaQuestion(Message, frozen=True):
-    """`storage_groups`: id, path, slot and epoch of each. The fields with defaults are used by some questions only."""
-
-    group: int
-    consistency: str
-    question: str
-    storage_groups: list[tuple[int, str, int, int]]
-    patterns: Sequence[str] = ()
-    pattern: str = "root"
-    limit: int | None = None
-    level: int = 0
-    key: str = ""
-    choice: Choice = EVERYTHING
-
-
-class SchemaAnswer(Message, frozen=True, omit_defaults=True):
-    """The answer for one storage group."""
-
-    epoch: int
-    partitions: list[int]
-    value: Any
-    shards: ShardMap | None = None
-
-
 # Question: `u32 group`, then the entry. Answer: the applied entry's value.
 PROPOSE: Method[memoryview, Any] = Method("propose", memoryview, object)
 # Question: `u32 group`, then a packed message with the entries. Answer: a value or a failure per entry.
@@ -139,7 +113,6 @@ RESOLVE = Method("resolve", Resolve, Resolved)
 LOOK_UP_SETS = Method("look up sets", LookUpSets, SetLookup)
 PURGE_COLUMNS = Method("purge columns", PurgeColumns, NoneType, needs=lambda features: features.cleanup)
 RETIRED = Method("retired", Retired, NoneType)
-SCHEMA = Method("schema", SchemaQuestion, list[SchemaAnswer], read=True)
 
 
 # --- points, at the leader of a group ---------------------------------------------------------------------------------

@@ -7,11 +7,11 @@ from types import SimpleNamespace
 from typing import Any
 
 from iotdb_cluster.cluster.serving.schema import SchemaServing
-from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.cluster.transport.messages import SCHEMA, SchemaQuestion
+from iotdb_cluster.cluster.transport import READ_SCHEMA, Deadline, ReadSchema
 from iotdb_cluster.common.columns import DataType
-from iotdb_cluster.data.shards import Sharding
-from iotdb_cluster.schema import SchemaTree, SeriesSpec
+from iotdb_cluster.data.state import StorageGroupState
+from iotdb_cluster.query.schema_reads import FindSeries, FindSets
+from iotdb_cluster.schema import EVERYTHING, SchemaTree, SeriesSpec
 from tests.cluster.shell import context_of, run_virtual, world_of
 
 
@@ -30,10 +30,10 @@ class Tree(SchemaTree):
         return view
 
 
-def responses(tree: Tree, question: str, patterns: list[str], count: int) -> list[Any]:
+def responses(tree: Tree, read: Any, count: int) -> list[Any]:
     async def main() -> list[Any]:
         def schema(*_: Any) -> Any:
-            return SimpleNamespace(tree=tree, epoch=3, changed=len(tree), partitions=list, sharding=Sharding())
+            return StorageGroupState(5, tree, epoch=3, changed=len(tree))
 
         data = SimpleNamespace(schema=schema)
         node = context_of(
@@ -43,12 +43,12 @@ def responses(tree: Tree, question: str, patterns: list[str], count: int) -> lis
             settings=SimpleNamespace(read_lag_max=None, float_precision=2),
         )
         SchemaServing(node)
-        request = SchemaQuestion(7, "weak", question, [(1, "root.sg", 5, 2)], patterns=patterns)
+        request = ReadSchema(7, "weak", [(1, "root.sg", 5, 2)], read)
         values = []
         for number in range(count):
             tree.changing = number % 2 == 0
-            (answer,) = await node.calls.call(node.id, SCHEMA, request, Deadline(node.world, 1_000))
-            values.append(answer.value)
+            (answer,) = await node.calls.call(node.id, READ_SCHEMA, request, Deadline(node.world, 1_000))
+            values.append(read.decode(answer.value))
         await asyncio.sleep(0)
         return values
 
@@ -56,10 +56,10 @@ def responses(tree: Tree, question: str, patterns: list[str], count: int) -> lis
 
 
 def test_a_search_sees_the_schema_as_it_was_when_it_began() -> None:
-    values = responses(Tree("root.sg"), "series", ["root.sg"], 4)
+    values = responses(Tree("root.sg"), FindSeries(("root.sg",), exact=False), 4)
     assert [len(series) for (series,) in values] == [0, 1, 1, 2]
 
 
 def test_cached_sets_follow_changes_of_the_schema() -> None:
-    values = responses(Tree("root.sg"), "selected sets", ["root.sg.*.s", ""], 4)
-    assert [devices for devices, *_ in values] == [[], ["root.sg.d0"], ["root.sg.d0"], ["root.sg.d0", "root.sg.d1"]]
+    values = responses(Tree("root.sg"), FindSets((("root.sg.*.s",),), EVERYTHING, 2), 4)
+    assert [sets.devices for sets in values] == [[], ["root.sg.d0"], ["root.sg.d0"], ["root.sg.d0", "root.sg.d1"]]

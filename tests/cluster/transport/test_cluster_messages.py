@@ -10,17 +10,20 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from msgspec import Raw
 
 from iotdb_cluster.cluster.config import NodeAddress
-from iotdb_cluster.cluster.transport import Method, failure_of, packed
+from iotdb_cluster.cluster.transport import Method, ReadSchema, SchemaResponse, failure_of, packed, schema_messages
 from iotdb_cluster.cluster.transport import messages as m
 from iotdb_cluster.cluster.transport.failures import read_answer, refusal
 from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, NotLeader, OutcomeUnknown, StaleSchema, Status
 from iotdb_cluster.common.packing import join, pack, unpack
+from iotdb_cluster.compat.schema_requests import NamedSchemaRequest
 from iotdb_cluster.data.outcomes import NotReady, Retiring, StaleRequest
 from iotdb_cluster.data.set_lookups import SetLookup, SetSchema
+from iotdb_cluster.query.schema_reads import FindSeries
 
-METHODS = {method.name: method for method in vars(m).values() if isinstance(method, Method)}
+METHODS = {method.name: method for method in (vars(m) | vars(schema_messages)).values() if isinstance(method, Method)}
 DIGEST = "2de65720d4aa706aa38daa2f1d060b156f3c6854e88cf2266b72743b897a35ba"
 SETTINGS = {
     "admin_name": "root",
@@ -67,6 +70,12 @@ QUESTIONS: list[tuple[str, str | bytes, Any]] = [
         m.LookUpSets(3, 7, 7396, 1, [(["s1", "é"], ["root.a.d"])]),
     ),
     (
+        "read schema",
+        '{"consistency":"weak","databases":[[7,"root.a",7396,1]],"group":3,'
+        '"read":{"type":"FindSeries","patterns":["root.a.*"],"limit":5}}',
+        ReadSchema(3, "weak", [(7, "root.a", 7396, 1)], FindSeries(("root.a.*",), 5)),
+    ),
+    (
         "retired",
         '{"epoch":1,"group":3,"intent":4,"slot":7396,"storage_group":7}',
         m.Retired(3, 7, 7396, 1, 4),
@@ -75,18 +84,18 @@ QUESTIONS: list[tuple[str, str | bytes, Any]] = [
         "schema",
         '{"consistency":"strong","group":3,"limit":1001,"patterns":["root.a.*"],"question":"series",'
         '"storage_groups":[[7,"root.a",7396,1]]}',
-        m.SchemaQuestion(3, "strong", "series", [(7, "root.a", 7396, 1)], patterns=["root.a.*"], limit=1001),
+        NamedSchemaRequest(3, "strong", "series", [(7, "root.a", 7396, 1)], patterns=["root.a.*"], limit=1001),
     ),
     (
         "schema",
         '{"consistency":"weak","group":3,"level":1,"pattern":"root.a","question":"count by level",'
         '"storage_groups":[[7,"root.a",7396,1]]}',
-        m.SchemaQuestion(3, "weak", "count by level", [(7, "root.a", 7396, 1)], pattern="root.a", level=1),
+        NamedSchemaRequest(3, "weak", "count by level", [(7, "root.a", 7396, 1)], pattern="root.a", level=1),
     ),
     (
         "schema",
         '{"consistency":"weak","group":3,"key":"k","question":"is tag","storage_groups":[[7,"root.a",7396,1]]}',
-        m.SchemaQuestion(3, "weak", "is tag", [(7, "root.a", 7396, 1)], key="k"),
+        NamedSchemaRequest(3, "weak", "is tag", [(7, "root.a", 7396, 1)], key="k"),
     ),
     (
         "points",
@@ -238,10 +247,11 @@ ANSWERS: list[tuple[str, str | bytes, Any]] = [
     (
         "schema",
         '[{"epoch":0,"partitions":[-1,2],"value":[[["root.a.d.s1",4,8,1]]]}]',
-        [m.SchemaAnswer(0, [-1, 2], [[["root.a.d.s1", 4, 8, 1]]])],
+        [SchemaResponse(0, [-1, 2], Raw(b'[[["root.a.d.s1",4,8,1]]]'))],
     ),
     ("points", b"\x01\x00\x00\x00\x12[[[1, 1.0], null]]", b"\1\0\0\0\22[[[1, 1.0], null]]"),
     ("scan pull", b"\x01\x00\x00\x00\x06[null]", b"\1\0\0\0\6[null]"),
+    ("read schema", '[{"epoch":0,"partitions":[2],"value":7}]', [SchemaResponse(0, [2], Raw(b"7"))]),
     ("scan open", '{"cursor":5}', m.Cursor(5)),
     ("copy piece", b"\x01\x00\x00\x00\x04null\x00\x00\x00\x05bytes", pack(None, [b"bytes"])),
     (

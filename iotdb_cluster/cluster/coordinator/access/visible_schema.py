@@ -1,6 +1,6 @@
 """Hides from the SHOW and COUNT statements of the 0.12 dialect the schema that the user may not read.
 
-The current dialect sends the readable patterns to the data groups (`selections`); the requests of 0.12 have no field
+The current dialect sends the readable patterns to the data groups; the requests of 0.12 have no field
 for them, so their results are filtered here.
 """
 

@@ -12,13 +12,14 @@ from collections.abc import Hashable
 from iotdb_cluster.cluster.coordinator.access.query_privileges import QueryPrivileges
 from iotdb_cluster.cluster.coordinator.read.buffered_result import BufferedResult, result_header
 from iotdb_cluster.cluster.coordinator.read.dependencies import Dependencies
-from iotdb_cluster.cluster.coordinator.read.local_reads import LocalReads, Matches, NotHere, Unconfirmed
+from iotdb_cluster.cluster.coordinator.read.local_reads import LocalReads, Matches
+from iotdb_cluster.cluster.coordinator.read.local_transport import NotHere, Unconfirmed
 from iotdb_cluster.cluster.coordinator.read.result_cache import CachedResult, ResultCache
 from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog
 from iotdb_cluster.cluster.replicas import NodeContext, current_here, is_current
 from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.errors import CallerError, CorruptData
-from iotdb_cluster.common.limits import INLINE_SKIPS_FIRST, INLINE_SKIPS_MAX, INLINE_SLOW_SHAPES_MAX
+from iotdb_cluster.common.limits import INLINE_SKIPS_FIRST, INLINE_SKIPS_MAX, INLINE_SLOW_SHAPES_MAX, MATCHES_CACHED_MAX
 from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.query import Plan, QueryContext, Steps, prepare
 from iotdb_cluster.query.budget import Account
@@ -98,7 +99,7 @@ class _Run:
                 return False
             except StopIteration as stop:
                 self.result = stop.value
-        return not self._reads.unconfirmed
+        return not self._reads.transport.unconfirmed
 
     def _answer(self, request: Request) -> object:
         for path in self._privileges.asked(request):
@@ -125,7 +126,7 @@ class LocalQueries:
     def __init__(self, node: NodeContext, catalog: Catalog) -> None:
         self._node = node
         self._catalog = catalog
-        self._matches = Matches()
+        self._matches = Matches("matched_series", entries_max=MATCHES_CACHED_MAX)
         self._results = ResultCache()
         self._slow = _SlowShapes()
 
@@ -193,18 +194,18 @@ class LocalQueries:
         account = Account(node.query_budget, node.settings)
         try:
             while not node.world.workers.inline(lambda: account.run(run.advance)):
-                await current_here(node.driver, reads.unconfirmed, node.deadline(CONFIRM_MS_MAX))
-                reads.confirm()
-                if not reads.is_unchanged:
+                await current_here(node.driver, reads.transport.unconfirmed, node.deadline(CONFIRM_MS_MAX))
+                reads.transport.confirm()
+                if not reads.transport.is_unchanged:
                     return None
             if run.result is None or not run.result[0].ended:
                 raise Abandoned
             plan, first = run.result
-            header, dependencies = result_header(plan.header), reads.dependencies()
+            header, dependencies = result_header(plan.header), reads.transport.recorder.dependencies()
             if dependencies is not None:
                 self._results.add(key, statement, dependencies, header, first)
             return BufferedResult(header, first)
         finally:
             account.close()
             steps.close()
-            reads.close()
+            reads.transport.close()

@@ -71,15 +71,15 @@ class Owners:
         return await self._node.leaders.nearest(owner, read_any, self.deadline)
 
     async def points(
-        self, share: Share, method: Method[messages.ReadPoints, Answer], series: int, part: Callable[[], PointRequest]
+        self, share: Share, method: Method[messages.ReadPoints, Answer], request: PointRequest
     ) -> tuple[int, Answer]:
-        """(the node that answered, its answer). `part` creates the request, which covers `series` series."""
+        """Send a request for the shards of a share. Return the node that responded, and its response."""
 
         async def attempt(node: int, within: Deadline, consistency: str) -> tuple[int, Answer]:
-            if series > SERIES_INLINE_MAX:
-                body = await self._node.world.workers.run(self._packed, share, part, consistency, pool=Pool.SHORT)
+            if len(request.parts) > SERIES_INLINE_MAX:
+                body = await self._node.world.workers.run(self._packed, share, request, consistency, pool=Pool.SHORT)
             else:
-                body = self._packed(share, part, consistency)
+                body = self._packed(share, request, consistency)
             return node, await self._node.calls.call(node, method, body, within)
 
         try:
@@ -87,7 +87,7 @@ class Owners:
         except StaleSchema:
             share = replace(share, schema_epoch=INT64_MAX)
             node, response = await self.when_memory_allows(share.owner, attempt)
-            if await is_still_valid(self._node, share.group, part(), self.deadline):
+            if await is_still_valid(self._node, share.group, request, self.deadline):
                 return node, response
             if isinstance(response, messages.Cursor):
                 await self._node.calls.ask_each(
@@ -106,7 +106,7 @@ class Owners:
             await asyncio.sleep(pause_ms / 1000)
         return await self.at_leader(owner, attempt)
 
-    def _packed(self, share: Share, part: Callable[[], PointRequest], consistency: str) -> bytes:
+    def _packed(self, share: Share, request: PointRequest, consistency: str) -> bytes:
         encode = codec.encode_request if self._node.meta.state.features.unified_reads else point_requests.encode_request
         asked = messages.ReadPoints(
             group=share.owner,
@@ -116,6 +116,6 @@ class Owners:
             units=share.units,
             interval=self._node.partition_interval,
             client=self._client,
-            buffers=[encode(part())],
+            buffers=[encode(request)],
         )
         return bytes(packed(asked))

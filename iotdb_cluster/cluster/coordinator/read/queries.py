@@ -206,11 +206,12 @@ class Queries:
         if needed := runner.query.needed_bytes:
             await runner.bounded(partial(self.queue.acquire, runner.query, needed, needed))
         context = self._context(call, runner.start_ms)
-        if only_reads_points(statement):
-            runner.recorder = DependencyRecorder(self._services.node, self._services.catalog)
+        node, transport = self._services.node, runner.reads.transport
+        if only_reads_points(statement) and node.settings.consistency == "strong":  # otherwise it may read older data
+            transport.recorder = DependencyRecorder(node)
         plan = await runner.run(prepare(statement, context))
         first = await runner.run(plan.fetch(call.fetch_rows), inline=not _by_months(statement))
-        recorder, runner.recorder = runner.recorder, None
+        recorder, transport.recorder = transport.recorder, None
         dependencies = recorder.dependencies() if recorder is not None and plan.ended else None
         if dependencies is not None:
             self._local.cache(call.text, statement, context, call.fetch_rows, dependencies, plan, first)
@@ -337,12 +338,11 @@ class Runner:
         account: Account,
     ) -> None:
         self._world = world
-        self._reads = reads
+        self.reads = reads
         self.query = entry
         self._deadline = deadline
         self.account = account
         self._privileges = QueryPrivileges(reads.auth, entry.session.user, entry.session.dialect, statement)
-        self.recorder: DependencyRecorder | None = None  # while the result may still be cached
         self.release: Callable[[], Awaitable[None]] | None = None  # frees memory that the account does not count
 
     @property
@@ -366,7 +366,7 @@ class Runner:
     async def fetch(self, work: Callable[[], Awaitable[T]], timeout_ms: float) -> T:
         """As `bounded`, under a new deadline: the time between two fetches does not count."""
         self._deadline = Deadline(self._world, timeout_ms, self._deadline.waits)
-        self._reads.extend(timeout_ms)
+        self.reads.extend(timeout_ms)
         try:
             return await self.bounded(work)
         finally:
@@ -380,7 +380,7 @@ class Runner:
             if release is not None:
                 await release()
         finally:
-            await self._reads.close()
+            await self.reads.close()
 
     async def bounded(self, work: Callable[[], Awaitable[T]]) -> T:
         """The result of `work`; 701 after the timeout, 411 if the query is killed."""
@@ -406,11 +406,9 @@ class Runner:
             await self._check(self._privileges.asked(request))
             if isinstance(request, Write):
                 self.query.forbid_restart()
-            if self.recorder is not None:
-                self.recorder.record(request)
             began_ms = self._world.clock.monotonic_ms()
             try:
-                answer = await self._privileges.answer(self._reads, request)
+                answer = await self._privileges.answer(self.reads, request)
             except CallerError as error:
                 throw = partial(self.account.run, _throw, steps, error)
                 ended, found = throw() if submit is None else await submit(throw)
@@ -418,7 +416,7 @@ class Runner:
             if self.query.trace is not None:
                 self.query.trace.asked(request, answer, self._world.clock.monotonic_ms() - began_ms)
             await self._check(self._privileges.answered(request, answer))
-            if isinstance(request, ListQueries) and not self._reads.has_exact_patterns:  # these list themselves, too
+            if isinstance(request, ListQueries) and not self.reads.has_exact_patterns:  # these list themselves, too
                 answer = [query for query in answer if query.id != self.query.info.id]
             heavy = long_text or isinstance(request, HEAVY) or _items(answer) > ITEMS_INLINE_MAX
             ended, found = await self._advance(steps, answer, heavy, submit)

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections import Counter, deque
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from itertools import groupby
 
@@ -18,9 +18,9 @@ from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import SCAN_FAILURES_MAX
 from iotdb_cluster.common.shard_keys import key_partition
-from iotdb_cluster.query import codec, requests
+from iotdb_cluster.query import codec
 from iotdb_cluster.query.budget import shortage_key
-from iotdb_cluster.query.requests import Pull
+from iotdb_cluster.query.requests import Pull, Scan
 from iotdb_cluster.runtime.world import Pool
 
 CLOSE_TIMEOUT_MS = 5_000
@@ -42,23 +42,23 @@ class ScanContext:
     node: NodeContext
     catalog: Catalog
     owners: Owners
+    counters: Counter[str]
 
 
-class Scan:
+class RemoteCursor:
     """One stream of rows in the order of time: the units of a share, read through one cursor at a time."""
 
-    def __init__(self, context: ScanContext, share: Share, wanted: Callable[[], requests.Scan], series: int) -> None:
-        """`wanted` creates the request, which covers `series` series."""
+    def __init__(self, context: ScanContext, share: Share, request: Scan) -> None:
         self._context = context
-        self._wanted = wanted
-        self._series = series
+        self._request = request
+        self._series = sum(len(part.devices) * len(part.measurements) for part in request.parts)
         self._left = deque([share])  # what is not read to its end; the cursor reads the first one
         self._last_time: int | None = None  # of the rows pulled so far
         self.cursor: tuple[int, int] | None = None  # (node, its number there) of the cursor that is open
 
-    def _remaining(self) -> requests.Scan:
+    def _remaining(self) -> Scan:
         """What is left of the request behind the last row."""
-        wanted = self._wanted()
+        wanted = self._request
         if self._last_time is None:
             return wanted
         low, high = wanted.span
@@ -68,7 +68,7 @@ class Scan:
     async def open(self) -> tuple[int, int]:
         """Open the next cursor."""
         owners = self._context.owners
-        node, answer = await owners.points(self._left[0], messages.SCAN_OPEN, self._series, self._remaining)
+        node, answer = await owners.points(self._left[0], messages.SCAN_OPEN, self._remaining())
         self.cursor = node, answer.cursor
         return self.cursor
 
@@ -107,9 +107,11 @@ class Scan:
         answer = await context.node.calls.call(node, messages.SCAN_PULL, question, context.owners.deadline)
         rows: RowBatch | None
         if self._series <= SERIES_INLINE_MAX:
-            (rows,) = codec.decode_answer(_ONE_PULL, answer)
+            (rows,) = codec.decode_answer(_ONE_PULL, answer, context.counters)
         else:
-            (rows,) = await context.node.world.workers.run(codec.decode_answer, _ONE_PULL, answer, pool=Pool.SHORT)
+            (rows,) = await context.node.world.workers.run(
+                codec.decode_answer, _ONE_PULL, answer, context.counters, pool=Pool.SHORT
+            )
         return rows
 
     async def _resume(self) -> None:
@@ -121,13 +123,13 @@ class Scan:
         share, catalog = self._left[0], self._context.catalog
         units = sorted((unit for share in self._left for unit in share.units), key=lambda unit: key_partition(unit[0]))
         places = [(key, catalog.place_of(slot)) for key, slot, _ in units]
-        step = 1 if self._wanted().ascending else -1
+        step = 1 if self._request.ascending else -1
         for owner, run in groupby(places[::step], key=lambda one: one[1].group):
             own = [(key, place.slot, place.epoch) for key, place in run]
             yield replace(share, owner=owner, units=tuple(own[::step]))
 
 
-async def close_scans(node: NodeContext, scans: Iterable[Scan]) -> None:
+async def close_scans(node: NodeContext, scans: Iterable[RemoteCursor]) -> None:
     """Close the cursors of scans, with one call per node."""
     by_node: dict[int, list[int]] = {}
     for scan in scans:

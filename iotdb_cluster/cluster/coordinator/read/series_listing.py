@@ -25,16 +25,10 @@ class DatabaseListing:
 
     @classmethod
     def of_table(cls, response: Sequence[Any], info: Callable[[Series], SeriesInfo]) -> DatabaseListing:
-        """Read a response to "selected series table"."""
+        """Read the result of a `ListSeries`."""
         pages, numbers, declarations = response
         paths = [path for page in pages for path in page.split("\n")]
         return cls(paths, numbers, Memo(lambda number: Series.from_json(declarations[number])), info)
-
-    @classmethod
-    def of_series(cls, response: Sequence[Any], info: Callable[[Series], SeriesInfo]) -> DatabaseListing:
-        """Read a response to "selected series", which nodes below the fleet level understand."""
-        paths = [item[0] for item in response]
-        return cls(paths, range(len(paths)), Memo(lambda number: Series.from_json(response[number])), info)
 
     def described(self, index: int) -> Described:
         like = self.declarations[self.numbers[index]]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Sequence
 from itertools import chain
 from typing import NamedTuple
@@ -54,7 +55,16 @@ class Directory(NamedTuple):
         """Return the part that has times in [low, high]."""
         first = INT64_MIN if low == INT64_MIN else low // interval
         last = INT64_MAX if high == INT64_MAX else high // interval
-        partitions, shard_map = [one for one in self.partitions if first <= one <= last], self.shard_map
+        return self._with(self.partitions[bisect_left(self.partitions, first) : bisect_right(self.partitions, last)])
+
+    def split(self, count: int, *, oldest: bool) -> tuple[Directory, Directory]:
+        """Return the `count` newest, or oldest, partitions, and the remaining ones."""
+        partitions = self.partitions
+        taken, rest = (partitions[:count], partitions[count:]) if oldest else (partitions[-count:], partitions[:-count])
+        return self._with(taken), Directory(self.database, self.slot_map, rest, self.shard_map)
+
+    def _with(self, partitions: Sequence[int]) -> Directory:
+        shard_map = self.shard_map
         if shard_map is not None and shard_map.partitions.keys().isdisjoint(partitions):
             shard_map = None
         return Directory(self.database, self.slot_map, partitions, shard_map)

@@ -78,6 +78,10 @@ class Catalog:
                 found.setdefault(touched.id, touched)
         return [reference(one) for one in sorted(found.values(), key=lambda one: one.path)]
 
+    def at_or_below(self, prefix: str) -> list[StorageGroup]:
+        """Return the databases that a 0.12 pattern matches, by path."""
+        return self._node.meta.state.storage_groups(PathPattern.parse(prefix))
+
     def info(self, group: StorageGroupRef, series: Series, visible_from: int) -> SeriesInfo:
         """A series as queries know it; `visible_from`: the oldest time that its TTL leaves."""
         return SeriesInfo(

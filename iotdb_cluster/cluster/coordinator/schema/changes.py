@@ -14,12 +14,20 @@ from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog, reference
 from iotdb_cluster.cluster.coordinator.schema.series_creation import create_declared
 from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.cluster.transport.messages import RETIRED, SCHEMA, Retired, SchemaQuestion
+from iotdb_cluster.cluster.transport import Deadline, schema_call
+from iotdb_cluster.cluster.transport.messages import RETIRED, Retired
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.data.entries import AlterSeries, DeleteIntent, IntentKind
 from iotdb_cluster.meta import commands, marked
+from iotdb_cluster.query.schema_reads import (
+    CoveringPatterns,
+    FindSeries,
+    ListDevices,
+    PrefixAliases,
+    SchemaRead,
+)
+from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.schema import (
     EVERYTHING,
     Aliases,
@@ -353,7 +361,8 @@ class SchemaChanges:
         deadline: Deadline,
     ) -> AsyncIterator[DeleteIntent]:
         """Yield the deletes for the chosen series."""
-        patterns = map(tuple, await self.ask(group, "selected patterns", deadline, pattern=str(glob), choice=choice))
+        covering = await self.ask(group, CoveringPatterns(str(glob), choice), deadline)
+        patterns = iter(covering)
         while step := tuple(PathPattern(nodes, below=False) for nodes in islice(patterns, PATTERNS_PER_DELETE)):
             yield structs.replace(DeleteIntent(kind, step, *times), template=choice.template)
 
@@ -361,7 +370,7 @@ class SchemaChanges:
         """Return (path, whether it is aligned, its template) of the devices that match a glob."""
         glob = Glob.parse(pattern)
         groups = [group for group in self._node.meta.state.storage_groups() if glob.touches(split_path(group.path))]
-        found = [await self.ask(reference(group), "selected devices", deadline, pattern=pattern) for group in groups]
+        found = [await self.ask(reference(group), ListDevices(pattern, EVERYTHING), deadline) for group in groups]
         return [device for devices in found for device in devices]
 
     async def select(self, pattern: str, choice: Choice, deadline: Deadline, limit: int | None = None) -> list[str]:
@@ -384,18 +393,20 @@ class SchemaChanges:
         choice: Choice = EVERYTHING,
     ) -> list[list[str]]:
         """For each pattern of the tree dialect the paths of the storage group's series that match."""
-        matches = await self.ask(group, "selected series", deadline, patterns=patterns, limit=limit, choice=choice)
-        return [[series[0] for series in matching] for matching in matches]
+        matches = await self.ask(group, FindSeries(tuple(patterns), limit, choice), deadline)
+        return [[series.path for series in matching] for matching in matches]
 
-    async def ask(self, group: StorageGroupRef, question: str, deadline: Deadline, **details: Any) -> Any:
-        """Return the response of the schema slot's leader to a `SchemaQuestion`."""
+    async def ask(self, group: StorageGroupRef, read: SchemaRead[T], deadline: Deadline) -> T:
+        """Run a read at the leader of a database's schema slot."""
 
-        async def ask() -> Any:
+        async def ask() -> T:
             place = self._catalog.schema_place(group)
             item = (group.id, group.path, place.slot, place.epoch)
-            request = SchemaQuestion(place.group, "strong", question, [item], **details)
-            (response,) = await self._node.ask_leader(place.group, SCHEMA, request, deadline)
-            return response.value
+            method, request = schema_call(self._node.meta.state.features, place.group, "strong", [item], read)
+            (response,) = await self._node.ask_leader(place.group, method, request, deadline)
+            if len(response.value) <= read.decoded_inline_bytes:
+                return read.decode(response.value)
+            return await self._node.world.workers.run(read.decode, response.value, pool=Pool.SHORT)
 
         return await self._catalog.following(ask, deadline)
 
@@ -425,7 +436,8 @@ class SchemaChanges:
         found = False
         may_name_aliases = pattern.has_wildcard and not pattern.is_wildcard(pattern.nodes[-1])
         if intent.intent is IntentKind.TIMESERIES and may_name_aliases:
-            paths = iter(await self.ask(group, "aliased series", deadline, pattern=pattern.text))
+            aliased = await self.ask(group, PrefixAliases(pattern.text), deadline)
+            paths = iter(aliased)
             while step := tuple(map(PathPattern.exact, islice(paths, PATTERNS_PER_DELETE))):
                 found |= await self.delete_in(group, DeleteIntent(IntentKind.TIMESERIES, step), deadline)
         return await self.delete_in(group, intent, deadline) or found

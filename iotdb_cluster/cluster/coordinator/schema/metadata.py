@@ -8,6 +8,9 @@ from typing import Any
 
 from iotdb_cluster.cluster.coordinator.read.reads import ReadServices, StatementReads
 from iotdb_cluster.query.requests import MatchSeries
+from iotdb_cluster.query.schema_reads import (
+    FindSeries,
+)
 from iotdb_cluster.rpc.handler import MetadataKind
 from iotdb_cluster.schema import Choice, PathPattern, Series, path_does_not_exist, split_path
 
@@ -25,7 +28,11 @@ class Metadata:
         await reads.begin()
         visible = Choice(readable=reads.auth.readable(user, schema=True))
         if kind == "METADATA_IN_JSON":
-            everything = [series for series in await reads.everything() if visible.covers(split_path(series.path))]
+            results = await reads.routing.read_schemas(FindSeries(("root",), exact=False))
+            everything = sorted(
+                (series for _, (matches,) in results for series in matches), key=lambda series: series.path
+            )
+            everything = [series for series in everything if visible.covers(split_path(series.path))]
             return "===  Timeseries Tree  ===\n\n" + json.dumps(self._tree(everything), indent=2)
         PathPattern.parse(pattern)
         (matches,) = await reads.answer(MatchSeries((pattern,)))

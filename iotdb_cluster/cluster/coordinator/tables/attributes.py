@@ -6,8 +6,6 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import TypeAlias
 
-import msgspec
-
 from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog
 from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
 from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
@@ -17,6 +15,7 @@ from iotdb_cluster.common.limits import KIB, MIB, TABLE_ATTRIBUTE_BYTES_MAX
 from iotdb_cluster.data.entries import SetAttributes
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.layout import ROW_MARKER
+from iotdb_cluster.tables.schema_reads import ChangedAttributes
 
 KNOWN_BYTES_MAX = 64 * MIB
 VALUE_BYTES = 100  # of a cached or sent value, besides its characters and those of its device
@@ -97,8 +96,7 @@ class AttributeWriter:
         """Return the schema's version, or "" if it changed meanwhile, and the devices with other values."""
         versions, changed = set(), []
         for piece in _pieces(values, COMPARED_BYTES):
-            key = msgspec.json.encode(piece).decode()
-            version, devices = await self._changes.ask(group, "table attributes", deadline, key=key)
+            version, devices = await self._changes.ask(group, ChangedAttributes(piece), deadline)
             versions.add(version)
             changed += devices
         return versions.pop() if len(versions) == 1 else "", changed

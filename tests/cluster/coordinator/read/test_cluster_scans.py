@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Callable
+from collections import Counter
 from typing import Any
 
 import pytest
 
 from iotdb_cluster.cluster.coordinator.read.owners import Share
-from iotdb_cluster.cluster.coordinator.read.scans import Interrupted, Scan, ScanContext, close_scans
+from iotdb_cluster.cluster.coordinator.read.scans import Interrupted, RemoteCursor, ScanContext, close_scans
 from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog, Place
 from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
 from iotdb_cluster.cluster.transport import Calls, Deadline, messages
@@ -51,12 +51,9 @@ class Cluster(Catalog):
     async def moved(self, *_: object) -> None:
         await asyncio.sleep(0.01)
 
-    async def points(
-        self, share: Share, _: Any, __: int, part: Callable[[], requests.Scan]
-    ) -> tuple[int, messages.Cursor]:
+    async def points(self, share: Share, _: Any, wanted: requests.Scan) -> tuple[int, messages.Cursor]:
         if any(self.owner[partition] != share.owner for partition, _, _ in share.units):
             raise Moved("slots have moved")
-        wanted = part()
         times = [time for partition, _, _ in share.units for time in self.times[partition]]
         rows = sorted(
             (time for time in times if wanted.span[0] <= time <= wanted.span[1]), reverse=not wanted.ascending
@@ -76,19 +73,18 @@ class Cluster(Catalog):
             rows = RowBatch(Column.of(DataType.INT64, times).values, [Column.of(DataType.INT64, times)])
         return codec.encode_answer(Pull((0,)), [rows])
 
-    def scan(self, ascending: bool, low: int, high: int) -> Scan:
+    def scan(self, ascending: bool, low: int, high: int) -> RemoteCursor:
         """A scan of the units that group 1 owns."""
         units = tuple((partition, partition, 1) for partition, owner in self.owner.items() if owner == 1)
-        context = ScanContext(context_of(world_of(1), calls=self), self, self)  # type: ignore[arg-type]
-        return Scan(
+        context = ScanContext(context_of(world_of(1), calls=self), self, self, Counter())  # type: ignore[arg-type]
+        return RemoteCursor(
             context,
             Share(GROUP, 1, 1, units),
-            lambda: requests.Scan((), ((low, high),), batch_rows=3, ascending=ascending),
-            1,
+            requests.Scan((), ((low, high),), batch_rows=3, ascending=ascending),
         )
 
 
-async def rows_of(scan: Scan) -> list[int]:
+async def rows_of(scan: RemoteCursor) -> list[int]:
     found: list[int] = []
     while (rows := await scan.pull()) is not None:
         found += rows.times.tolist()

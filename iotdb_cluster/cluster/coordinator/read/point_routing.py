@@ -1,0 +1,150 @@
+"""Divides scan, aggregate and latest requests by shard, and merges their results."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import Any, TypeAlias
+
+import numpy as np
+from msgspec import structs
+
+from iotdb_cluster.cluster.coordinator.read.routing import Routing
+from iotdb_cluster.cluster.coordinator.read.shard_routes import Directory, Route
+from iotdb_cluster.common.columns import RowBatch
+from iotdb_cluster.query.device_pages import Page, merge_scans, parts_by_database
+from iotdb_cluster.query.device_states import StatesByKind, merge_answers
+from iotdb_cluster.query.device_subsets import Subset
+from iotdb_cluster.query.requests import (
+    Aggregate,
+    CloseScan,
+    DevicePart,
+    Latest,
+    PointRequest,
+    Pull,
+    ReadCounters,
+    Scan,
+    Stream,
+)
+from iotdb_cluster.runtime.world import Pool
+
+Division: TypeAlias = list[tuple[Any, Subset]]  # each target of the transport, with the devices that it may hold
+
+ROUTED_INLINE_MAX = 10_000  # devices that are divided on the event loop, ...
+PART_WEIGHT = 50  # ... where a part counts as this many
+ROUND_GROWTH = 8  # each round of a latest request reads this many times more partitions than the one before
+
+
+def _directories(routing: Routing, request: PointRequest) -> dict[int, Directory]:
+    """Return the shards within the request's time range, by database."""
+    (low, high), interval = request.span, routing.node.partition_interval
+    databases = dict.fromkeys([part.database_id for part in request.parts])
+    if routing.transport.recorder is not None:
+        routing.transport.recorder.record_parts(request.parts)
+    return {database: routing.transport.directory(database).between(low, high, interval) for database in databases}
+
+
+def _is_small(parts: Sequence[DevicePart]) -> bool:
+    return sum([len(part.devices) + PART_WEIGHT for part in parts]) <= ROUTED_INLINE_MAX
+
+
+def _routes(parts: Sequence[DevicePart], directories: Mapping[int, Directory]) -> list[tuple[int, Route, Subset]]:
+    return [
+        (database, route, Subset.of(parts, indexes, route.members))
+        for database, indexes in parts_by_database(parts).items()
+        for route in directories[database].part_routes(parts, indexes)
+    ]
+
+
+async def _divide(routing: Routing, parts: Sequence[DevicePart], directories: Mapping[int, Directory]) -> Division:
+    if _is_small(parts) or all(directory.shard_map is None for directory in directories.values()):
+        routes = _routes(parts, directories)
+    else:
+        routes = await routing.transport.offload(partial(_routes, parts, directories), Pool.SHORT)
+    division: Division = []
+    for database, route, subset in routes:
+        routing.shards_read.setdefault(database, set()).update(route.shards)
+        if route.shards:
+            division += [(target, subset) for target in routing.transport.targets(database, route)]
+    return division
+
+
+def _calls(request: PointRequest, division: Division) -> list[tuple[Any, Any]]:
+    return [(target, structs.replace(request, parts=subset.parts)) for target, subset in division]
+
+
+async def scan(routing: Routing, request: Scan) -> list[Page] | list[Stream]:
+    division = await _divide(routing, request.parts, _directories(routing, request))
+    subsets = [subset for _, subset in division]
+    if request.batch_rows:
+        cursors = await routing.transport.open_cursors(_calls(request, division))
+        return [Stream(cursor, subset.columns(request.parts)) for cursor, subset in zip(cursors, subsets, strict=True)]
+
+    def merge(results: list[list[Page]]) -> list[Page]:
+        pages = [subset.restored(request.parts, result) for subset, result in zip(subsets, results, strict=True)]
+        return merge_scans(request, pages)
+
+    total = sum([subset.share for subset in subsets])
+    calls = [
+        (target, structs.replace(request, parts=subset.parts, bytes_max=int(request.bytes_max * subset.share / total)))
+        for target, subset in division
+    ]
+    return await routing.transport.read_points(calls, merge)
+
+
+async def pull(routing: Routing, request: Pull) -> list[RowBatch | None]:
+    return await routing.transport.pull(request.streams)
+
+
+async def close_scan(routing: Routing, request: CloseScan) -> None:
+    await routing.transport.close_cursors(request.streams)
+
+
+async def aggregate(routing: Routing, request: Aggregate) -> StatesByKind:
+    division = await _divide(routing, request.parts, _directories(routing, request))
+    return await routing.transport.read_points(_calls(request, division), merge_answers)
+
+
+async def latest(routing: Routing, request: Latest) -> StatesByKind:
+    """Read partitions from the requested end in growing rounds, each only for the devices that still lack a point."""
+    unread, parts, count = _directories(routing, request), request.parts, 1
+    results: list[StatesByKind] = []
+    pending: Sequence[DevicePart] = parts
+    while True:
+        current = {}
+        for database, directory in unread.items():
+            current[database], unread[database] = directory.split(count, oldest=request.earliest)
+        division = await _divide(routing, pending, current)
+        states = await routing.transport.read_points(_calls(request, division), partial(_merged, results))
+        pending = [part for part in pending if unread[part.database_id].partitions]
+        if not pending or sum(map(len, states.values())) == sum([len(p.devices) * len(p.outputs) for p in parts]):
+            return states
+        if states:
+            results = [states]
+            pending = await routing.compute(partial(_without_points, pending, states), inline=_is_small(pending))
+        count *= ROUND_GROWTH
+
+
+def _merged(earlier: list[StatesByKind], results: list[StatesByKind]) -> StatesByKind:
+    return merge_answers([*earlier, *results])
+
+
+def _without_points(parts: Sequence[DevicePart], states: StatesByKind) -> Sequence[DevicePart]:
+    """Return the devices of these parts that have a series without a state."""
+    keys = np.sort(np.concatenate([own.keys for own in states.values()]))
+    lacking = []
+    for part in parts:
+        groups = np.arange(len(part.devices)) * part.stride if part.groups is None else np.array(part.groups, np.int64)
+        slots = groups[:, None] + np.array([output.slot for output in part.outputs], np.int64)
+        lacking.append((keys.searchsorted(slots) == keys.searchsorted(slots, "right")).any(axis=1))
+    return Subset.of(parts, list(range(len(parts))), np.flatnonzero(np.concatenate(lacking))).parts
+
+
+async def read_counters(routing: Routing, _: ReadCounters) -> Counter[str]:
+    counters: Counter[str] = Counter()
+    for database, shards in routing.shards_read.items():
+        skipped = set(routing.transport.directory(database).all().shards) - shards
+        counters.update(shards_read=len(shards), shards_skipped=len(skipped))
+    counters.update(routing.transport.counters)
+    return counters

@@ -1,0 +1,135 @@
+"""The transport of the distributed path: each read is a call to the data group that owns its slots."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Sequence
+from itertools import count
+from typing import Any, NamedTuple, TypeVar
+
+from msgspec import Raw
+
+from iotdb_cluster.cluster.coordinator.read.dependencies import DependencyRecorder
+from iotdb_cluster.cluster.coordinator.read.owners import Owners, Share
+from iotdb_cluster.cluster.coordinator.read.scans import RemoteCursor, ScanContext, close_scans
+from iotdb_cluster.cluster.coordinator.read.shard_routes import Directory, Route
+from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog
+from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import Deadline, SchemaResponse, messages, schema_call
+from iotdb_cluster.common.columns import RowBatch
+from iotdb_cluster.common.limits import KIB
+from iotdb_cluster.query import codec
+from iotdb_cluster.query.requests import PointRequest, Scan
+from iotdb_cluster.query.schema_reads import SchemaRead
+from iotdb_cluster.runtime.cancellation import interruptible
+from iotdb_cluster.runtime.tasks import gather_all
+from iotdb_cluster.runtime.world import Pool
+
+T = TypeVar("T")
+
+DECODE_INLINE_BYTES = 64 * KIB  # longer responses are decoded on a worker, ...
+PARTS_INLINE_MAX = 50  # ... and so are those with more parts
+
+
+class _Database(NamedTuple):
+    """A database as its schema slot described it."""
+
+    reference: StorageGroupRef
+    schema_epoch: int
+    directory: Directory
+
+
+class RemoteTransport:
+    """The `routing.Transport` of one statement. `close` must be called in any case."""
+
+    def __init__(self, node: NodeContext, catalog: Catalog, owners: Owners) -> None:
+        self._node = node
+        self._catalog = catalog
+        self._owners = owners
+        self._databases: dict[int, _Database] = {}
+        self._cursors: dict[int, RemoteCursor] = {}
+        self._cursor_ids = count(1)
+        self.counters: Counter[str] = Counter()
+        self.recorder: DependencyRecorder | None = None  # while the result may still be cached
+
+    async def read_schemas(self, databases: Sequence[StorageGroupRef], read: SchemaRead[T]) -> list[T]:
+        by_owner: dict[int, list[tuple[int, str, int, int]]] = {}
+        for database in databases:
+            place = self._catalog.schema_place(database)
+            by_owner.setdefault(place.group, []).append((database.id, database.path, place.slot, place.epoch))
+            if self.recorder is not None:
+                self.recorder.record_schema(database, place)
+        responses: dict[int, SchemaResponse] = {}
+
+        async def call(owner: int, items: list[tuple[int, str, int, int]]) -> None:
+            async def attempt(node: int, within: Deadline, consistency: str) -> list[SchemaResponse]:
+                method, request = schema_call(self._node.meta.state.features, owner, consistency, items, read)
+                return await self._node.calls.call(node, method, request, within)
+
+            received = await self._owners.at_leader(owner, attempt)
+            responses.update(zip([item[0] for item in items], received, strict=True))
+
+        await asyncio.gather(*map(call, by_owner, by_owner.values()))
+        values = [self._accept(database, responses[database.id]) for database in databases]
+        if sum(map(len, values)) <= read.decoded_inline_bytes:
+            return list(map(read.decode, values))
+        return await self.offload(lambda: list(map(read.decode, interruptible(values))), Pool.LONG)
+
+    def _accept(self, database: StorageGroupRef, response: SchemaResponse) -> Raw:
+        # Keep the lowest epoch: points of series that were deleted and created again since must not be read.
+        earlier = self._databases.get(database.id)
+        epoch = response.epoch if earlier is None else min(earlier.schema_epoch, response.epoch)
+        directory = Directory(database.path, self._node.meta.state.slot_map, response.partitions, response.shards)
+        self._databases[database.id] = _Database(database, epoch, directory)
+        return response.value
+
+    def directory(self, database: int) -> Directory:
+        return self._databases[database].directory
+
+    def targets(self, database: int, route: Route) -> list[Share]:
+        by_owner: dict[int, list[tuple[int, int, int]]] = {}
+        for key, slot in route.shards:
+            place = self._catalog.place_of(slot)
+            by_owner.setdefault(place.group, []).append((key, slot, place.epoch))
+            if self.recorder is not None:
+                self.recorder.record_shard(database, key, place)
+        reference, epoch, _ = self._databases[database]
+        return [Share(reference, epoch, owner, tuple(shards)) for owner, shards in by_owner.items()]
+
+    async def read_points(self, calls: Sequence[tuple[Share, PointRequest]], merge: Callable[[list[Any]], T]) -> T:
+        sent = await asyncio.gather(*(self._owners.points(share, messages.POINTS, request) for share, request in calls))
+        responses = [(request, response) for (_, request), (_, response) in zip(calls, sent, strict=True)]
+
+        def merged() -> T:
+            return merge([codec.decode_answer(*response, self.counters) for response in interruptible(responses)])
+
+        # A single response is only viewed, not copied.
+        is_short = len(calls) == 1 or sum(len(response) for _, response in responses) <= DECODE_INLINE_BYTES
+        if is_short and sum(len(request.parts) for _, request in calls) <= PARTS_INLINE_MAX:
+            return merged()
+        return await self.offload(merged, Pool.LONG)
+
+    async def open_cursors(self, calls: Sequence[tuple[Share, Scan]]) -> list[int]:
+        context = ScanContext(self._node, self._catalog, self._owners, self.counters)
+        cursors = {next(self._cursor_ids): RemoteCursor(context, share, request) for share, request in calls}
+        self._cursors |= cursors
+        await gather_all(cursor.open() for cursor in cursors.values())  # each must record what `close` has to end
+        return list(cursors)
+
+    async def pull(self, cursors: Sequence[int]) -> list[RowBatch | None]:
+        return await asyncio.gather(*(self._cursors[cursor].pull() for cursor in cursors))
+
+    async def close_cursors(self, cursors: Sequence[int]) -> None:
+        await close_scans(self._node, [self._cursors.pop(cursor) for cursor in cursors if cursor in self._cursors])
+
+    async def close(self) -> None:
+        if self._cursors:
+            await self.close_cursors(list(self._cursors))
+
+    async def offload(self, work: Callable[[], T], pool: Pool) -> T:
+        return await self._node.world.workers.run(work, pool=pool)
+
+    async def pause(self) -> None:
+        await asyncio.sleep(0)

@@ -1,0 +1,39 @@
+"""The router: divides each request of a plan among databases and shards, and merges the results.
+
+It does no I/O. The distributed path (`reads`) and the fast path (`local_reads`) differ only in their `Transport`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from typing import Any
+
+from iotdb_cluster.cluster.coordinator.read import point_routing, schema_routing
+from iotdb_cluster.cluster.coordinator.read.routing import Routing
+from iotdb_cluster.query import requests
+
+HANDLERS: dict[type, Callable[[Routing, Any], Coroutine[Any, Any, Any]]] = {
+    requests.Scan: point_routing.scan,
+    requests.Aggregate: point_routing.aggregate,
+    requests.Latest: point_routing.latest,
+    requests.Pull: point_routing.pull,
+    requests.CloseScan: point_routing.close_scan,
+    requests.ReadCounters: point_routing.read_counters,
+    requests.MatchSeries: schema_routing.match_series,
+    requests.MatchSets: schema_routing.match_sets,
+    requests.DescribeSeries: schema_routing.describe_series,
+    requests.CountSelected: schema_routing.count_series,
+    requests.SelectDevices: schema_routing.select_devices,
+    requests.CountSelectedDevices: schema_routing.count_devices,
+    requests.SelectNodes: schema_routing.select_nodes,
+    requests.CountSelectedNodes: schema_routing.count_nodes,
+    requests.ListDatabases: schema_routing.list_databases,
+    requests.ListTtls: schema_routing.list_ttls,
+    requests.MatchDevices: schema_routing.prefix_devices,
+    requests.MatchChildren: schema_routing.prefix_children,
+    requests.CountSeries: schema_routing.prefix_count,
+    requests.CountSeriesByLevel: schema_routing.prefix_count_by_level,
+    requests.CountNodes: schema_routing.prefix_node_count,
+    requests.ListStorageGroups: schema_routing.prefix_databases,
+    requests.IsTag: schema_routing.is_tag,
+}

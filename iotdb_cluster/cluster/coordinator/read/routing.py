@@ -1,0 +1,106 @@
+"""What the router knows about one statement, and the transport through which it reads."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Protocol, TypeVar
+
+from iotdb_cluster.cluster.coordinator.read.dependencies import DependencyRecorder
+from iotdb_cluster.cluster.coordinator.read.shard_routes import Directory, Route
+from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog, reference
+from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.columns import RowBatch
+from iotdb_cluster.query.requests import PointRequest, Scan
+from iotdb_cluster.query.schema_reads import PATTERNS_INLINE_MAX, SchemaRead
+from iotdb_cluster.runtime.world import Pool
+
+T = TypeVar("T")
+Target = TypeVar("Target")
+
+
+class Transport(Protocol[Target]):
+    """Executes the reads that the router has divided. A `Target` is a set of shards that one call can read."""
+
+    @property
+    def recorder(self) -> DependencyRecorder | None:
+        """The versions of what was read, while the result may still be cached."""
+
+    @property
+    def counters(self) -> Mapping[str, int]:
+        """What the data groups have read and skipped."""
+
+    async def read_schemas(self, databases: Sequence[StorageGroupRef], read: SchemaRead[T]) -> list[T]:
+        """Return the result for each database."""
+
+    def directory(self, database: int) -> Directory:
+        """Return the shards of a database whose schema was read."""
+
+    def targets(self, database: int, route: Route) -> list[Target]:
+        """Divide the shards of a route, which is not empty."""
+
+    async def read_points(self, calls: Sequence[tuple[Target, PointRequest]], merge: Callable[[list[Any]], T]) -> T:
+        """Execute the calls, of which there may be none, and return `merge` of their results."""
+
+    async def open_cursors(self, calls: Sequence[tuple[Target, Scan]]) -> Sequence[int]:
+        """Return the id of a new cursor for each call."""
+
+    async def pull(self, cursors: Sequence[int]) -> list[RowBatch | None]:
+        """Return the next batch of each cursor, or None at its end."""
+
+    async def close_cursors(self, cursors: Sequence[int]) -> None: ...
+
+    async def offload(self, work: Callable[[], T], pool: Pool, /) -> T:
+        """Run a long computation without blocking the event loop."""
+
+    async def pause(self) -> None:
+        """Let other tasks run."""
+
+
+class Routing:
+    """The context of one statement's requests. Matches by glob hide what the user `reader`, if any, may not read."""
+
+    def __init__(
+        self, node: NodeContext, catalog: Catalog, transport: Transport[Any], now_ms: int, reader: str
+    ) -> None:
+        self.node = node
+        self.catalog = catalog
+        self.transport = transport
+        self.reader = reader
+        self.shards_read: dict[int, set[tuple[int, int]]] = {}  # by database
+        self._now_ms = now_ms
+
+    def readable(self, *, schema: bool) -> tuple[str, ...] | None:
+        """Return patterns for the series whose schema, or data, the reader may see; None for all series."""
+        return self.node.meta.state.auth.readable(self.reader, schema=schema) if self.reader else None
+
+    def oldest(self, database: StorageGroupRef) -> Callable[[str], int]:
+        """Return a function that gives the oldest time of a device that has not expired."""
+        return self.node.oldest_of(self._now_ms, database)
+
+    async def compute(self, work: Callable[[], T], *, inline: bool, pool: Pool = Pool.LONG) -> T:
+        return work() if inline else await self.transport.offload(work, pool)
+
+    async def read_schemas(self, read: SchemaRead[T]) -> list[tuple[StorageGroupRef, T]]:
+        """Run a read in each database in which its patterns can match. The results are sorted by database."""
+        patterns, by_path = read.scope, dict[str, StorageGroupRef]()
+        for start in range(0, len(patterns), PATTERNS_INLINE_MAX):
+            if start:
+                await self.transport.pause()
+            self._add_databases(by_path, read, patterns[start : start + PATTERNS_INLINE_MAX])
+        databases = [by_path[path] for path in sorted(by_path)]
+        return list(zip(databases, await self.transport.read_schemas(databases, read), strict=True))
+
+    def _add_databases(
+        self, by_path: dict[str, StorageGroupRef], read: SchemaRead[Any], patterns: Sequence[str]
+    ) -> None:
+        # Databases do not nest and have no wildcard in their names, so a pattern within one needs no search.
+        prefix = None
+        for pattern in patterns:
+            if prefix and pattern.startswith(prefix):
+                continue
+            database = self.node.meta.state.storage_group_of(pattern)
+            if database is None or database.dropping:
+                by_path |= {touched.path: touched for touched in self.catalog.touched(read.parse(pattern))}
+            else:
+                by_path[database.path], prefix = reference(database), f"{database.path}."

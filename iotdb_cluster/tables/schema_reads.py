@@ -1,0 +1,108 @@
+"""The schema reads about the devices of a table. Each result has the version of the schema that it describes."""
+
+# ruff: noqa: ARG002 - overriding methods keep the signatures of `SchemaRead`
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Mapping
+from itertools import accumulate
+from typing import Any, TypeAlias
+
+from iotdb_cluster.query.schema_reads import SchemaRead
+from iotdb_cluster.query.table_listing import joined_lines
+from iotdb_cluster.schema import Memo, SchemaView
+from iotdb_cluster.schema.facts import Pairs
+from iotdb_cluster.schema.measurement_sets import LabelSet
+from iotdb_cluster.tables.layout import ROW_MARKER
+
+DEVICES_INLINE_MAX = 5_000  # below the requested paths, if they are listed on the event loop
+PATHS_INLINE_MAX = 50
+COMPARED_INLINE_MAX = 500  # attribute values
+
+
+class TableDevices(SchemaRead[list[Any] | int | None], frozen=True):
+    """Lists the devices at or below the paths for `TableListing.of`. Returns None if the version is still `cached`.
+
+    The list starts after the device `after` of the first path, and ends after about `chars_max` characters. If there
+    may be `counted_from` or more devices, and that is not 0, the result is an upper bound of their number.
+    """
+
+    paths: tuple[str, ...]
+    cached: str = ""
+    after: str = ""
+    chars_max: int | None = None
+    counted_from: int = 0
+
+    def _count_over_limit(self, tree: SchemaView) -> int:
+        count = tree.devices_below_max(self.paths) if self.counted_from else 0
+        return count if count >= self.counted_from else 0
+
+    def is_quick(self, tree: SchemaView, version: str) -> bool:
+        if len(self.paths) > PATHS_INLINE_MAX:
+            return False
+        if self.cached == version or self._count_over_limit(tree):
+            return True
+        return tree.devices_below_max(self.paths) <= DEVICES_INLINE_MAX
+
+    def run(self, tree: SchemaView, version: str) -> list[Any] | int | None:
+        if count := self._count_over_limit(tree):
+            return count
+        if self.cached == version:
+            return None
+        devices, labels, chars = list[str](), list[LabelSet](), 0
+        for index, prefix in enumerate(self.paths):
+            for page in tree.pages_below(prefix, "" if index else self.after):
+                devices += page.paths
+                labels += page.labels
+                chars += sum(map(len, page.paths)) + sum(map(_attribute_chars, set(page.labels)))
+                if self.chars_max is not None and chars >= self.chars_max:
+                    return [version, joined_lines(devices), *_numbered(labels), index]
+        return [version, joined_lines(devices), *_numbered(labels)]
+
+
+class NamedTableDevices(SchemaRead[list[Any]], frozen=True):
+    """Lists, like `TableDevices`, as many of these devices as have about `chars_max` characters of attributes."""
+
+    devices: tuple[str, ...]
+    chars_max: int
+
+    def is_quick(self, tree: SchemaView, version: str) -> bool:
+        return len(self.devices) <= PATHS_INLINE_MAX
+
+    def run(self, tree: SchemaView, version: str) -> list[Any]:
+        labels = list(map(tree.labels, self.devices))
+        count = bisect_left(list(accumulate(map(Memo(_attribute_chars).__getitem__, labels))), self.chars_max) + 1
+        return [version, joined_lines(list(self.devices[:count])), *_numbered(labels[:count])]
+
+
+class ChangedAttributes(SchemaRead[tuple[str, list[str]]], frozen=True):
+    """Finds the devices whose attributes differ from `values`, which are those of a `SetAttributes` entry."""
+
+    values: Mapping[str, Mapping[str, str | None]]
+
+    def is_quick(self, tree: SchemaView, version: str) -> bool:
+        return sum(map(len, self.values.values())) <= COMPARED_INLINE_MAX
+
+    def run(self, tree: SchemaView, version: str) -> tuple[str, list[str]]:
+        changed, oversized = tree.changed_attributes(ROW_MARKER, self.values)
+        return version, [*changed, *oversized]
+
+
+TableSchemaRead: TypeAlias = TableDevices | NamedTableDevices | ChangedAttributes
+
+
+def _attributes(labels: LabelSet) -> Pairs:
+    return labels.items.get(ROW_MARKER, ((), ()))[1]
+
+
+def _attribute_chars(labels: LabelSet) -> int:
+    return sum([len(value) for _, value in _attributes(labels)])
+
+
+def _numbered(labels: list[LabelSet]) -> tuple[list[int], list[Pairs]]:
+    """Return the number of each device's attributes, or nothing if all are 0, and the distinct attributes."""
+    distinct: Memo[Pairs, int] = Memo(lambda _: len(distinct))
+    number_of: Memo[LabelSet, int] = Memo(lambda own: distinct[_attributes(own)])
+    numbers = list(map(number_of.__getitem__, labels))
+    return numbers if len(distinct) > 1 else [], list(distinct)
