@@ -12,7 +12,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from enum import IntEnum
 from functools import cached_property, lru_cache
 from itertools import pairwise
 from operator import itemgetter
@@ -21,117 +20,17 @@ from typing import Any, TypeAlias, TypeVar, overload
 import numpy as np
 import numpy.typing as npt
 
+from iotdb_cluster.common.value_types import ClientType as ClientType
+from iotdb_cluster.common.value_types import Compressor as Compressor
+from iotdb_cluster.common.value_types import DataType as DataType
+from iotdb_cluster.common.value_types import Encoding as Encoding
+
 Array: TypeAlias = npt.NDArray[Any]
 Int64Array: TypeAlias = npt.NDArray[np.int64]
 Int32Array: TypeAlias = npt.NDArray[np.int32]
 Float64Array: TypeAlias = npt.NDArray[np.float64]
 BoolArray: TypeAlias = npt.NDArray[np.bool_]
 T = TypeVar("T")
-
-
-class DataType(IntEnum):
-    """Value types; the numbers are those of the client protocol."""
-
-    BOOLEAN = 0
-    INT32 = 1
-    INT64 = 2
-    FLOAT = 3
-    DOUBLE = 4
-    TEXT = 5
-
-    @property
-    def dtype(self) -> np.dtype[Any]:
-        """The native numpy type of a cell; TEXT has none and raises KeyError."""
-        return _NATIVE[self]
-
-    @property
-    def wire_dtype(self) -> np.dtype[Any]:
-        """The big-endian type of a cell on the wire; TEXT has none and raises KeyError."""
-        return _WIRE[self]
-
-    @property
-    def width(self) -> int:
-        """Bytes of a cell; 0 for TEXT."""
-        return 0 if self is DataType.TEXT else _NATIVE[self].itemsize
-
-    @property
-    def is_numeric(self) -> bool:
-        return self in (DataType.INT32, DataType.INT64, DataType.FLOAT, DataType.DOUBLE)
-
-
-_NATIVE: dict[DataType, np.dtype[Any]] = {
-    DataType.BOOLEAN: np.dtype(np.bool_),
-    DataType.INT32: np.dtype(np.int32),
-    DataType.INT64: np.dtype(np.int64),
-    DataType.FLOAT: np.dtype(np.float32),
-    DataType.DOUBLE: np.dtype(np.float64),
-}
-_WIRE: dict[DataType, np.dtype[Any]] = {
-    kind: dtype.newbyteorder(">") if dtype.itemsize > 1 else dtype for kind, dtype in _NATIVE.items()
-}
-
-
-class ClientType(IntEnum):
-    """Types as clients name them. The last four came with later releases, and are kept as another one."""
-
-    BOOLEAN = 0
-    INT32 = 1
-    INT64 = 2
-    FLOAT = 3
-    DOUBLE = 4
-    TEXT = 5
-    TIMESTAMP = 8
-    DATE = 9  # the number yyyymmdd
-    BLOB = 10
-    STRING = 11
-
-    @property
-    def kept(self) -> DataType:
-        return _KEPT_AS[self]
-
-
-_KEPT_AS: dict[ClientType, DataType] = {
-    **{ClientType(kind): kind for kind in DataType},
-    ClientType.TIMESTAMP: DataType.INT64,
-    ClientType.DATE: DataType.INT32,
-    ClientType.BLOB: DataType.TEXT,
-    ClientType.STRING: DataType.TEXT,
-}
-
-
-class Encoding(IntEnum):
-    """Declared encodings (0.12 has those up to GORILLA). RLE and TS_2DIFF round floats; others are only shown."""
-
-    PLAIN = 0
-    PLAIN_DICTIONARY = 1
-    DICTIONARY = 1  # its later name
-    RLE = 2
-    DIFF = 3
-    TS_2DIFF = 4
-    BITMAP = 5
-    GORILLA_V1 = 6
-    REGULAR = 7
-    GORILLA = 8
-    ZIGZAG = 9
-    FREQ = 10  # of no type
-    CHIMP = 11
-    SPRINTZ = 12
-    RLBE = 13
-
-
-class Compressor(IntEnum):
-    """Declared compressors; remembered and shown. Formats of release 0.12 have those up to LZ4."""
-
-    UNCOMPRESSED = 0
-    SNAPPY = 1
-    GZIP = 2
-    LZO = 3
-    SDT = 4
-    PAA = 5
-    PLA = 6
-    LZ4 = 7
-    ZSTD = 8
-    LZMA2 = 9
 
 
 NULL = 254  # the type byte of a cell without a value, in clients' records and in packed rows
@@ -426,7 +325,7 @@ class Shape:
 
         That is the client's own layout of a typed record after its time. The value of a TEXT cell is its length.
         """
-        formats = [">i8", *(_WIRE.get(kind, ">u4") for kind in self.types)]
+        formats = [">i8", *(kind.wire_dtype if kind.width else ">u4" for kind in self.types)]
         names = ["time", *(f"c{i}" for i in range(len(self.types)))]
         return np.dtype({"names": names, "formats": formats, "offsets": [0, *(self.heads + 1).tolist()]})
 
@@ -456,9 +355,9 @@ def client_shape(measurements: tuple[str, ...], declared: tuple[ClientType, ...]
 
 @dataclass(slots=True)
 class Devices:
-    """The device of each row of a block: row i belongs to `names[index[i]]`, or to `names[i]` without an index.
+    """The device of each row of a block. A name may occur several times, and every name has at least one row.
 
-    A name may occur several times, and every name has at least one row.
+    Row i belongs to `names[index[i]]`. Without an index, there is one name for all rows or one for each.
     """
 
     names: Sequence[str]
@@ -474,15 +373,29 @@ class Devices:
 
     def take(self, rows: slice | Array) -> Devices:
         """Return the devices of these rows (a slice or row numbers)."""
+        if len(self.names) == 1:
+            return Devices(self.names)
         if self.index is None:
             return Devices(self.names[rows] if isinstance(rows, slice) else pick(self.names, rows))
         used, index = np.unique(self.index[rows], return_inverse=True)
         return Devices(pick(self.names, used), index.astype(np.int32))
 
+    def per_row(self, values: Array, count: int) -> Array:
+        """Given a value for each name, return one for each of the `count` rows."""
+        if self.index is not None:
+            return values[self.index]
+        return values.repeat(count) if len(values) == 1 else values
 
-def devices_of(names: Sequence[str]) -> str | Devices:
+    def of_rows(self, count: int) -> Sequence[str]:
+        """Return the name of each of the `count` rows."""
+        if self.index is not None:
+            return pick(self.names, self.index)
+        return self.names if len(self.names) == count else [self.names[0]] * count
+
+
+def devices_of(names: Sequence[str]) -> Devices:
     """Return the devices of a block that has one row for each of these names."""
-    return names[0] if names[0] == names[-1] and names.count(names[0]) == len(names) else Devices(names)
+    return Devices(names[:1] if names[0] == names[-1] and names.count(names[0]) == len(names) else names)
 
 
 def pick(items: Sequence[T], indexes: Array) -> Sequence[T]:
@@ -500,7 +413,21 @@ def factorize(keys: Sequence[T]) -> tuple[list[T], Int64Array]:
 
 
 @dataclass(slots=True)
-class Tablet:
+class _Block:
+    """The fields of both layouts. Their constructors also take the name of a single device."""
+
+    devices: Devices
+    shape: Shape
+
+    @property
+    def device(self) -> str:
+        """The device of a block that is known to have just one."""
+        (name,) = self.devices.names
+        return name
+
+
+@dataclass(slots=True, init=False)
+class Tablet(_Block):
     """Rows column by column, in any order; of two rows with the same device and time the later one wins.
 
     `times: int64[n]` and `columns[i].values[n]` may be big-endian views on received bytes.
@@ -510,29 +437,43 @@ class Tablet:
     coordinator uses it; it is not logged.
     """
 
-    device: str | Devices
-    shape: Shape
     times: Int64Array
     columns: list[Column]
     named: Array | None = None
+
+    def __init__(
+        self, devices: Devices | str, shape: Shape, times: Int64Array, columns: list[Column], named: Array | None = None
+    ) -> None:
+        self.devices = Devices([devices]) if isinstance(devices, str) else devices
+        self.shape, self.times, self.columns, self.named = shape, times, columns, named
 
     def __len__(self) -> int:
         return len(self.times)
 
 
-@dataclass(slots=True)
-class Rows:
+@dataclass(slots=True, init=False)
+class Rows(_Block):
     """Packed rows: `packed` is n rows of `shape.row_dtype`, and `texts` has their TEXT cells, row after row.
 
     If `nullable`, a cell may have the type byte `NULL` and a value of zero. For `named`, see `Tablet`.
     """
 
-    device: str | Devices
-    shape: Shape
     packed: bytes | bytearray | memoryview
-    texts: bytes | bytearray | memoryview = b""
-    nullable: bool = False
-    named: Array | None = None
+    texts: bytes | bytearray | memoryview
+    nullable: bool
+    named: Array | None
+
+    def __init__(
+        self,
+        devices: Devices | str,
+        shape: Shape,
+        packed: bytes | bytearray | memoryview,
+        texts: bytes | bytearray | memoryview = b"",
+        nullable: bool = False,
+        named: Array | None = None,
+    ) -> None:
+        self.devices = Devices([devices]) if isinstance(devices, str) else devices
+        self.shape, self.packed, self.texts, self.nullable, self.named = shape, packed, texts, nullable, named
 
     def __len__(self) -> int:
         return len(self.packed) // self.shape.row_bytes
@@ -559,25 +500,16 @@ class Rows:
             masks = np.not_equal(self.codes().T, NULL, order="C")
             for column, mask, is_full in zip(columns, masks, np.logical_and.reduce(masks, axis=1), strict=True):
                 column.valid = None if is_full else mask
-        return Tablet(self.device, shape, table["time"], columns, self.named)
+        return Tablet(self.devices, shape, table["time"], columns, self.named)
 
 
 Block: TypeAlias = Tablet | Rows
 
 
-def only_device(block: Block) -> str:
-    """Return the device of a block that is known to have just one."""
-    if not isinstance(block.device, str):
-        raise TypeError("the block has several devices")
-    return block.device
-
-
 def device_numbers(block: Block) -> tuple[list[str], Int64Array]:
     """Return the distinct devices of a block, and for each row the index of its device among them."""
-    if isinstance(block.device, str):
-        return [block.device], np.zeros(len(block), np.int64)
-    names, numbers = factorize(block.device.names)
-    return names, numbers if block.device.index is None else numbers[block.device.index]
+    names, numbers = factorize(block.devices.names)
+    return names, block.devices.per_row(numbers, len(block))
 
 
 @dataclass(slots=True)

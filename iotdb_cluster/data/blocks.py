@@ -131,12 +131,12 @@ def encode_blocks(blocks: Sequence[Block], parts: list[Any]) -> None:
         if number is None:
             number = numbers[id(shape)] = len(shapes)
             shapes.append(_shape_text(shape))
-        if isinstance(block.device, str):
-            device = block.device.encode()
+        if len(block.devices.names) == 1:
+            device = block.devices.joined
             flags, length = 0, len(device)
         else:
-            device = _encode_devices(block.device, len(block))
-            flags, length = _DEVICES if block.device.index is None else _DEVICES | _INDEXED, 0
+            device = _encode_devices(block.devices, len(block))
+            flags, length = _DEVICES if block.devices.index is None else _DEVICES | _INDEXED, 0
         if isinstance(block, Rows):
             rows = len(block)
             check(rows, "an insert has a block without rows")
@@ -193,15 +193,17 @@ def _is_little(dtype: np.dtype[Any]) -> bool:
 
 def block_overhead(block: Block) -> int:
     """The encoded size of a block without its rows, including the text of its shape."""
-    device = block.device
-    return _HEADS_BYTES + (4 * len(device) if isinstance(device, str) else _NAMES.size) + block.shape.entry_bytes
+    devices = block.devices
+    return (
+        _HEADS_BYTES + _NAMES.size + (len(devices.joined) if len(devices.names) == 1 else 0) + block.shape.entry_bytes
+    )
 
 
 def encoded_bytes(block: Block) -> int:
     """A close upper bound of the block's size in an entry."""
     size = block_overhead(block)
-    if isinstance(block.device, Devices):
-        size += len(block.device.joined) + (0 if block.device.index is None else 4 * len(block))
+    if len(block.devices.names) > 1:
+        size += len(block.devices.joined) + (0 if block.devices.index is None else 4 * len(block))
     if isinstance(block, Rows):
         return size + len(block.packed) + len(block.texts)
     rows = len(block.times)
@@ -241,11 +243,10 @@ def decode_blocks(payload: bytes, at: int, strict: bool) -> list[Block]:
             form = forms[number]
             if not rows or flags not in _BLOCK_FLAGS or (flags & _DEVICES and device_length):
                 raise CorruptData(f"an insert has a block of {rows} rows with flags {flags}")
-            device: str | Devices
             if flags & _DEVICES:
                 device, at = _decode_devices(payload, at, rows, flags, strict)
             else:
-                device = payload[at : at + device_length].decode()
+                device = Devices([payload[at : at + device_length].decode()])
                 at += device_length
             if flags & _PACKED:
                 block, at = _decode_rows(view, at, device, form.shape, rows, flags)
@@ -285,7 +286,7 @@ def _decode_devices(payload: bytes, at: int, rows: int, flags: int, strict: bool
 
 
 def _decode_rows(
-    payload: memoryview, start: int, device: str | Devices, shape: Shape, rows: int, flags: int
+    payload: memoryview, start: int, device: Devices, shape: Shape, rows: int, flags: int
 ) -> tuple[Rows, int]:
     end = start + shape.row_bytes * rows
     block = Rows(device, shape, payload[start:end], b"", bool(flags & _NULLABLE))
@@ -299,7 +300,7 @@ def _decode_rows(
 
 
 def _decode_tablet(
-    payload: bytes, at: int, device: str | Devices, form: _Form, rows: int, block_flags: int
+    payload: bytes, at: int, device: Devices, form: _Form, rows: int, block_flags: int
 ) -> tuple[Tablet, int]:
     count = len(form.columns)
     flags = payload[at : at + count]
@@ -351,7 +352,7 @@ def _check_rows(form: _Form, block: Rows) -> None:
     else:
         codes = block.codes()
         valid = bool(((codes == form.types) | (codes == NULL) if block.nullable else codes == form.types).all())
-    device = block.device if isinstance(block.device, str) else "a block of several devices"
+    device = block.device if len(block.devices.names) == 1 else "a block of several devices"
     if not valid:
         raise CorruptData(f"a packed row of {device} does not match the types of its columns")
     if len(form.booleans) and np.frombuffer(view, np.uint8).reshape(-1, width).take(form.booleans, axis=1).max() > 1:

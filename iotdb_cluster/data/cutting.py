@@ -24,6 +24,7 @@ from iotdb_cluster.common.columns import (
     Tablet,
     TextColumn,
     client_shape,
+    concat_columns,
     device_numbers,
     devices_of,
     factorize,
@@ -53,6 +54,23 @@ class Piece:
     block: Block
     origin: int
     rows: RowsOf = None
+
+    def rows_in_call(self, rows: RowsOf) -> RowsOf:
+        """Convert row numbers of this piece (None: all) to those of the call's block."""
+        return self.rows if rows is None else rows if self.rows is None else self.rows[rows]
+
+    def take(self, rows: Int64Array | slice) -> Piece:
+        """Return a piece with these rows."""
+        numbers = np.arange(*rows.indices(len(self.block))) if isinstance(rows, slice) else rows
+        return Piece(take_rows(self.block, rows), self.origin, self.rows_in_call(numbers))
+
+
+Batch: TypeAlias = list[Piece]  # rows of one call, in its order
+
+
+def batch_of(blocks: Iterable[Block]) -> Batch:
+    """Return all rows of a call that has these blocks."""
+    return [Piece(block, origin) for origin, block in enumerate(blocks)]
 
 
 def times_of(block: Block) -> Int64Array:
@@ -92,7 +110,7 @@ def nulls_in(block: Block) -> int:
 
 def take_rows(block: Block, rows: slice | Array) -> Block:
     """Return a block with these rows: a view for a contiguous slice, a copy for row numbers."""
-    device = block.device if isinstance(block.device, str) else block.device.take(rows)
+    device = block.devices.take(rows)
     shape, named = block.shape, None if block.named is None else block.named[:, rows]
     if isinstance(block, Tablet):
         return Tablet(device, shape, block.times[rows], [column[rows] for column in block.columns], named)
@@ -114,40 +132,38 @@ def joined_rows(blocks: Sequence[Block]) -> list[Block]:
     runs: list[list[Any]] = []
     previous = None
     for block in blocks:
-        device, shape = block.device, None
-        if isinstance(block, Rows) and (len(block) == 1 if isinstance(device, str) else device.index is None):
-            shape = block.shape
+        shape = block.shape if isinstance(block, Rows) and len(block) == len(block.devices.names) else None
         if shape is None or shape is not previous:
             runs.append([])
         runs[-1].append(block)
         previous = shape
-    return [run[0] if len(run) == 1 else concat_rows(run) for run in runs]
+    return [run[0] if len(run) == 1 else concat_blocks(run) for run in runs]
 
 
-def concat_rows(blocks: Sequence[Rows]) -> Rows:
-    """Concatenate blocks of one shape that have a device name per row. The result has no `named`."""
+def concat_blocks(blocks: Sequence[Block]) -> Block:
+    """Concatenate blocks of one shape. The result has no `named`, and is packed if all of them are."""
     names: list[str] = []
     for block in blocks:
-        names += (block.device,) if isinstance(block.device, str) else block.device.names
-    packed, texts = b"".join([block.packed for block in blocks]), b"".join([block.texts for block in blocks])
-    return Rows(devices_of(names), blocks[0].shape, packed, texts, any(block.nullable for block in blocks))
+        names += block.devices.of_rows(len(block))
+    devices, shape = devices_of(names), blocks[0].shape
+    if len(rows := [block for block in blocks if isinstance(block, Rows)]) == len(blocks):
+        packed, texts = b"".join([block.packed for block in rows]), b"".join([block.texts for block in rows])
+        return Rows(devices, shape, packed, texts, any(block.nullable for block in rows))
+    tablets = list(map(as_tablet, blocks))
+    columns = map(concat_columns, zip(*[tablet.columns for tablet in tablets], strict=True))
+    return Tablet(devices, shape, np.concatenate([tablet.times for tablet in tablets]), list(columns))
 
 
-def _take(piece: Piece, where: Int64Array | slice) -> Piece:
-    block = take_rows(piece.block, where)
-    if piece.rows is not None:
-        return Piece(block, piece.origin, piece.rows[where])
-    if isinstance(where, slice):
-        where = np.arange(*where.indices(len(piece.block)), dtype=np.int64)
-    return Piece(block, piece.origin, where)
+def as_tablet(block: Block) -> Tablet:
+    return block.to_tablet() if isinstance(block, Rows) else block
 
 
 def take_columns(block: Block, columns: Sequence[int]) -> Tablet:
     """Return a tablet with these columns of a block."""
-    tablet = block.to_tablet() if isinstance(block, Rows) else block
+    tablet = as_tablet(block)
     named = None if tablet.named is None else tablet.named[list(columns)]
     values = [tablet.columns[index] for index in columns]
-    return Tablet(tablet.device, shape_with(tablet.shape, columns), tablet.times, values, named)
+    return Tablet(tablet.devices, shape_with(tablet.shape, columns), tablet.times, values, named)
 
 
 def shape_with(shape: Shape, columns: Sequence[int]) -> Shape:
@@ -159,18 +175,17 @@ def shape_with(shape: Shape, columns: Sequence[int]) -> Shape:
 # --- by time partition ------------------------------------------------------------------------------------------------
 
 
-def split_by_partition(blocks: Sequence[Block], interval: int) -> dict[int, list[Piece]]:
+def split_by_partition(batch: Batch, interval: int) -> dict[int, list[Piece]]:
     """The blocks by time partition, floor(time / `interval`), with rows in the call's order.
 
     `interval` is in the server's time units. Partitions are in the order of their first rows.
     """
     found: dict[int, list[Piece]] = {}
-    for origin, block in enumerate(blocks):
-        if not len(block):
+    for complete in batch:
+        if not len(block := complete.block):
             continue
         low, high = span_of(block)
         first = low // interval
-        complete = Piece(block, origin)
         if first == high // interval:
             found.setdefault(first, []).append(complete)
             continue
@@ -181,7 +196,7 @@ def split_by_partition(blocks: Sequence[Block], interval: int) -> dict[int, list
         bounds = [*starts.tolist(), len(order)]
         for at in np.argsort(order[starts], kind="stable").tolist():
             rows = order[bounds[at] : bounds[at + 1]]
-            found.setdefault(int(numbers[at]), []).append(_take(complete, rows.astype(np.int64)))
+            found.setdefault(int(numbers[at]), []).append(complete.take(rows.astype(np.int64)))
     return found
 
 
@@ -226,7 +241,7 @@ def _device_ids(blocks: Sequence[Block]) -> Int64Array:
 
 def _last_cells(pieces: list[Piece], keys: list[Int64Array]) -> list[Piece | None]:
     """Drop the cells that a later one replaces. Rows with the same device and time have the same key."""
-    tablets = [piece.block.to_tablet() if isinstance(piece.block, Rows) else piece.block for piece in pieces]
+    tablets = [as_tablet(piece.block) for piece in pieces]
     holders: dict[str, list[tuple[int, int]]] = {}
     for index, tablet in enumerate(tablets):
         for column, name in enumerate(tablet.shape.measurements):
@@ -258,7 +273,7 @@ def _masked(piece: Piece, tablet: Tablet, masks: list[BoolArray]) -> Piece | Non
     if bool(alive.all()):
         return thinner
     where = np.flatnonzero(alive).astype(np.int64)
-    return _take(thinner, where) if len(where) else None
+    return thinner.take(where) if len(where) else None
 
 
 # --- by size ----------------------------------------------------------------------------------------------------------
@@ -315,17 +330,17 @@ def _small(pieces: Iterable[Piece], bytes_max: int) -> Iterable[Piece]:
                     Status.WRITE_PROCESS_REJECT,
                     f"a row of {device} has {int(ends[start]) - before} bytes; the limit is {bytes_max}",
                 )
-            yield _take(piece, slice(start, stop))
+            yield piece.take(slice(start, stop))
             start = stop
 
 
 def _name_bytes(block: Block) -> Int64Array | int:
     """Return an upper bound of the bytes that each row needs to name its device."""
-    if isinstance(block.device, str):
+    if len(block.devices.names) == 1:
         return 0
-    separators = np.flatnonzero(np.frombuffer(block.device.joined + b"\0", np.uint8) == 0)
+    separators = np.flatnonzero(np.frombuffer(block.devices.joined + b"\0", np.uint8) == 0)
     sizes = np.diff(separators, prepend=-1)
-    return sizes if block.device.index is None else sizes[block.device.index] + 4
+    return sizes if block.devices.index is None else sizes[block.devices.index] + 4
 
 
 def _row_bytes(block: Block) -> Int64Array:

@@ -355,9 +355,9 @@ def _read_small_tablets(insert: Insert, frame: Buffer, call: Tablets, items: Int
         is_first, row_items = rows[grouping.order] == 0, items[tablets[grouping.order]]
         for (start, stop), block in zip(grouping.bounds, blocks, strict=True):
             own = row_items[start:stop][is_first[start:stop]]
-            if len(own) < stop - start or isinstance(block.device, str):  # errors are reported by tablet
+            if len(own) < stop - start or len(block.devices.names) == 1:  # errors are reported by tablet
                 index = is_first[start:stop].cumsum(dtype=np.int32) - 1
-                block.device = call.devices[int(own[0])] if len(own) == 1 else Devices(pick(call.devices, own), index)
+                block.devices = Devices(pick(call.devices, own), index if len(own) > 1 else None)
             insert.blocks.append(loggable(block))
             insert.block_items += own.tolist()
     return cast(list[int], items[~regular].tolist())

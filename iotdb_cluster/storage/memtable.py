@@ -123,7 +123,7 @@ class Memtable:
         return self.bytes - before
 
     def _attach(self, block: Block, count: int, sequence: int) -> None:
-        shape, devices = block.shape, self._numbers(block.device, count)
+        shape, devices = block.shape, self._numbers(block.devices, count)
         device = devices if isinstance(devices, int) else None
         buffer = (
             self._own_buffer(shape, device, sequence) if device is not None and count >= OWN_BUFFER_ROWS_MIN else None
@@ -143,11 +143,10 @@ class Memtable:
         buffer.unsorted += count
         self.time_floor = min(self.time_floor, _first_time(block)) if self.bytes <= SHARED_MEMTABLE_BYTES else INT64_MIN
 
-    def _numbers(self, device: str | Devices, count: int) -> int | Int64Array:
-        if isinstance(device, str):
-            return self.names.add(device)
-        numbers = self.names.add_all(device.names)
-        numbers = numbers if device.index is None else numbers[device.index]
+    def _numbers(self, devices: Devices, count: int) -> int | Int64Array:
+        if len(devices.names) == 1:
+            return self.names.add(devices.names[0])
+        numbers = devices.per_row(self.names.add_all(devices.names), count)
         check(len(numbers) == count, "a block of %d rows names devices for %d", count, len(numbers))
         return numbers
 

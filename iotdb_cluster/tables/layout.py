@@ -63,13 +63,11 @@ def tag_node(value: str | None) -> str:
 # --- from tags to paths -----------------------------------------------------------------------------------------------
 
 
-def devices_of_tags(storage_path: str, tags: Sequence[Column | None], count: int) -> str | Devices:
+def devices_of_tags(storage_path: str, tags: Sequence[Column | None], count: int) -> Devices:
     """Return the devices of `count` rows. `tags` are in the table's order; None is a column of nulls."""
     if all(column is None or _is_constant(column) for column in tags):
         tags, count = [None if column is None else column[:1] for column in tags], 1
     paths = _paths(storage_path, tags, count)
-    if count == 1:
-        return paths[0]
     names, numbers = factorize(paths)
     return Devices(names, None if len(names) == count else numbers.astype(np.int32))
 

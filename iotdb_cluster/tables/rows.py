@@ -51,7 +51,7 @@ class TableRows:
 def with_remainders(tablet: Tablet, remainders: Int64Array) -> Tablet:
     shape = client_shape((*tablet.shape.measurements, REMAINDER), (*tablet.shape.client_types, ClientType.INT32))
     columns = [*tablet.columns, Column(DataType.INT32, remainders.astype(np.int32))]
-    return Tablet(tablet.device, shape, tablet.times, columns)
+    return Tablet(tablet.devices, shape, tablet.times, columns)
 
 
 def declared_columns(shape: Shape, categories: tuple[Category, ...]) -> list[TableColumn]:

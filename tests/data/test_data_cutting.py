@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from iotdb_cluster.common.columns import Block, Column, DataType, Rows, Tablet, TextColumn, shape_of
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.request_ids import RequestId
-from iotdb_cluster.data.cutting import Piece, cut, deduplicate, split_by_partition
+from iotdb_cluster.data.cutting import Piece, batch_of, cut, deduplicate, split_by_partition
 from iotdb_cluster.data.entries import Header, encode_insert
 
 HEADER = Header(RequestId(1, 1, 1, 1))
@@ -58,7 +58,7 @@ def play(pieces: list[Piece], into: Cells) -> int:
 @given(st.lists(blocks(), max_size=5), st.integers(1, 40))
 @settings(max_examples=120, deadline=None)
 def test_partitions_are_exact_and_point_back(call: list[Block], interval: int) -> None:
-    found = split_by_partition(call, interval)
+    found = split_by_partition(batch_of(call), interval)
     expected: Cells = {}
     together: Cells = {}
     total = play([Piece(block, 0) for block in call], expected)
@@ -111,7 +111,7 @@ def test_entries_are_small_and_in_any_order_the_same(call: list[Block], bytes_ma
 def test_the_common_tablet_passes_untouched() -> None:
     shape = shape_of(("a", "b"), NUMBERS)
     tablet = Tablet("d", shape, np.arange(1000), [Column(kind, np.zeros(1000, kind.dtype)) for kind in NUMBERS])
-    [(partition, [piece])] = split_by_partition([tablet], 604_800_000).items()
+    [(partition, [piece])] = split_by_partition(batch_of([tablet]), 604_800_000).items()
     assert (partition, piece.block, piece.rows) == (0, tablet, None)
     assert piece.block is tablet
     assert deduplicate([piece])[0] is piece
@@ -121,7 +121,7 @@ def test_the_common_tablet_passes_untouched() -> None:
 def test_negative_times_are_floored() -> None:
     shape = shape_of(("a",), (DataType.INT32,))
     tablet = Tablet("d", shape, np.array([-1, 0, 99, 100, -100, -101]), [Column.of(DataType.INT32, [1, 2, 3, 4, 5, 6])])
-    found = split_by_partition([tablet], 100)
+    found = split_by_partition(batch_of([tablet]), 100)
     assert {
         partition: pieces[0].rows.tolist() for partition, pieces in found.items() if pieces[0].rows is not None
     } == {

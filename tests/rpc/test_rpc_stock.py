@@ -67,6 +67,6 @@ async def test_stock_python_client(served: Any, wire: Wire) -> None:
     assert dict(zip(tablet.times.tolist(), tablet.columns[5].tolist(), strict=True)) == {2: b"text", 1: "ä".encode()}
     (rows,) = calls[3][1]
     assert isinstance(rows, Rows)
-    assert list(rows.device.names) == ["root.a.d", "root.a.e"]
+    assert list(rows.devices.names) == ["root.a.d", "root.a.e"]
     assert [column.tolist() for column in rows.to_tablet().columns] == [[cell] * 2 for cell in (True, 1, 2, 1.5, 2.5)]
     await served.settle(lambda: served.service.connections == 0)

@@ -81,9 +81,9 @@ def random_value(rng: random.Random, kind: DataType) -> Any:
 
 
 def devices_of_rows(tablet: Tablet) -> list[str]:
-    device = tablet.device
-    if isinstance(device, str):
-        return [device] * len(tablet)
+    device = tablet.devices
+    if len(device.names) == 1:
+        return [tablet.device] * len(tablet)
     return list(device.names) if device.index is None else [device.names[number] for number in device.index]
 
 

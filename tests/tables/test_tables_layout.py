@@ -18,9 +18,7 @@ VALUES = st.none() | st.sampled_from(["", "a", "b", "n", "*", "time", "a.b", "%4
 
 def paths_of(rows: list[tuple[str | None, ...]]) -> list[str]:
     devices = devices_of_tags("root.$1", [Column.of(DataType.TEXT, tag) for tag in zip(*rows, strict=True)], len(rows))
-    if isinstance(devices, str):
-        return [devices] * len(rows)
-    return list(devices.names) if devices.index is None else [devices.names[number] for number in devices.index]
+    return list(devices.of_rows(len(rows)))
 
 
 @given(st.lists(st.tuples(VALUES, VALUES, VALUES), min_size=1, max_size=8))

@@ -20,7 +20,6 @@ from iotdb_cluster.cli.import_export.import_rejects import RejectedRows
 from iotdb_cluster.cli.import_export.import_session import RETRY_S_DEFAULT, ImportSession, Unconfirmed
 from iotdb_cluster.cli.import_export.import_state import ImportState, Progress, state_path
 from iotdb_cluster.cli.import_export.tablets import TabletSender
-from iotdb_cluster.common.columns import only_device
 
 SAVE_EVERY_S = 1.0
 
@@ -151,7 +150,7 @@ class _Run:
             return batch, rejections
         for rejection, kind in mismatches:
             tablet = batch.tablets[rejection.tablet]
-            self._command.catalog.learn(only_device(tablet), tablet.shape.measurements[rejection.column], kind)
+            self._command.catalog.learn(tablet.device, tablet.shape.measurements[rejection.column], kind)
         batch = self._command.overwrites.apply(self._input, batch.convert_again())
         (result,) = self._command.resender.send([(batch, batch.tablets)])
         return result
@@ -209,4 +208,4 @@ def _stored_series(batch: Batch, rejections: list[Rejection]) -> Iterator[tuple[
     for number, tablet in enumerate(batch.tablets):
         for index, name in () if isinstance(tablet, TableTablet) else enumerate(tablet.shape.measurements):
             if (number, index) not in rejected or rejected[number, index] < tablet.columns[index].mask().sum():
-                yield only_device(tablet), name
+                yield tablet.device, name

@@ -20,7 +20,7 @@ from iotdb_cluster.cli.import_export.line_names import LineNames, add_tags
 from iotdb_cluster.cli.import_export.line_survey import UNITS_NS, Chunk, Context, LineFile, LineSurvey
 from iotdb_cluster.cli.import_export.line_tables import LineTables
 from iotdb_cluster.cli.import_export.tree_rows import tree_tablets
-from iotdb_cluster.common.columns import Array, ClientType, Int64Array
+from iotdb_cluster.common.columns import Array, ClientType, Devices, Int64Array
 from iotdb_cluster.tables.catalog import DEFAULT_POLICY, Category, TableColumn
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.line_protocol.fitting import table_rows
@@ -192,7 +192,7 @@ class _LineInput(Input):
         ):
             tablet, origin = _tablet(batch, lines, indexes, rows)
             if not scan.writes:  # sources get different tables only when those are created
-                tablet.device = plan.distinct_name(lines.measurement, context)
+                tablet.devices = Devices([plan.distinct_name(lines.measurement, context)])
             batch.add(tablet, origin)
             if rows.table.table != lines.table:
                 self._remark(f"{'/'.join(filter(None, (*context, lines.measurement)))} is stored in {rows.table}")
@@ -218,7 +218,7 @@ class _LineInput(Input):
 
 def _tablet(batch: _LineBatch, lines: Lines, indexes: Array, rows: TableRows) -> tuple[TableTablet, Origin]:
     tablet = TableTablet(
-        rows.table.table, rows.shape, rows.times, rows.columns, None, rows.table.database, rows.categories
+        Devices([rows.table.table]), rows.shape, rows.times, rows.columns, None, rows.table.database, rows.categories
     )
     # Lines have no column numbers. Unlike a position in the tablet, a hash of the name is the same in every scan.
     named = zip(rows.shape.measurements, rows.categories, strict=True)

@@ -23,7 +23,7 @@ from iotdb_cluster.cli.import_export.files.batch import (
     value_indexes,
 )
 from iotdb_cluster.cli.import_export.import_session import CONNECTION_ERRORS, ImportSession
-from iotdb_cluster.common.columns import ClientType, Column, Int64Array, RowBatch, Tablet, only_device
+from iotdb_cluster.common.columns import ClientType, Column, Int64Array, RowBatch, Tablet
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import KIB, TABLET_COLUMNS_MAX
 from iotdb_cluster.dialects import CURRENT_DIALECT
@@ -90,7 +90,7 @@ def request_of(session: int, tablet: Tablet, *, aligned: bool = False) -> Any:
     is_table = isinstance(tablet, TableTablet)
     request = client().TSInsertTabletReq(
         session,
-        tablet.device if is_table else shown_path(only_device(tablet)),
+        tablet.device if is_table else shown_path(tablet.device),
         [name if is_table else _measurement(name) for name in tablet.shape.measurements],
         b"".join([*values, _nulls(tablet.columns, len(tablet))]),
         np.ascontiguousarray(tablet.times, ">i8").tobytes(),
@@ -287,7 +287,7 @@ class TabletSender:
 
         status = self._session.write(_method([tablet]), request)
         if status is not None and status.code == _OTHER_ALIGNMENT:
-            self._other_alignment ^= {only_device(tablet)}
+            self._other_alignment ^= {tablet.device}
             status = self._session.write(_method([tablet]), request)
         return status
 

@@ -18,7 +18,7 @@ from iotdb_cluster.cli.import_export.files.batch import (
 from iotdb_cluster.cli.import_export.files.convert import TABLET_COLUMNS
 from iotdb_cluster.cli.import_export.files.hashes import device_hashes
 from iotdb_cluster.cli.import_export.files.paths import exact_node
-from iotdb_cluster.common.columns import Tablet, client_shape, only_device
+from iotdb_cluster.common.columns import Tablet, client_shape
 from iotdb_cluster.schema import join_path
 
 NODES_CACHED_MAX = 65_536
@@ -42,7 +42,7 @@ def tree_tablets(
     shape = client_shape(tuple(map(_node, fields.shape.measurements)), fields.shape.client_types)
     for device, rows in enumerate(np.split(np.argsort(devices, kind="stable"), counts.cumsum()[:-1])):
         cells = [tags[name][device] if name in tags else None for name in levels]
-        path = device_path(prefix, only_device(table), [cell and cell.decode() for cell in cells])
+        path = device_path(prefix, table.device, [cell and cell.decode() for cell in cells])
         tablet = take_rows(Tablet(path, shape, fields.times, fields.columns), rows)
         filled = [index for index, column in enumerate(tablet.columns) if column.mask().any()]
         remainders = None if origin.remainders is None else origin.remainders[rows]

@@ -32,7 +32,6 @@ from iotdb_cluster.common.columns import (
     TextColumn,
     client_shape,
     concat_columns,
-    only_device,
 )
 from iotdb_cluster.common.errors import Status
 from iotdb_cluster.common.limits import MIB
@@ -185,9 +184,7 @@ class DeviceBatch:
             for tablets, rejections in TabletSender(session).send((tablets, tablets) for tablets in groups):
                 for index, column, _, reason, _ in rejections:
                     tablet = tablets[index]
-                    reasons[self.devices.index(only_device(tablet)), names.index(tablet.shape.measurements[column])] = (
-                        reason
-                    )
+                    reasons[self.devices.index(tablet.device), names.index(tablet.shape.measurements[column])] = reason
         except BaseException:
             session.disconnect()  # responses may be outstanding
             raise

@@ -150,7 +150,7 @@ class ClientCalls:
         failures = await self._writes.write_blocks(session, batch, aligned, self._deadline())
         if failures:
             raise request_error(failures, blocks, kind)
-        return self._redirect(batch.blocks[0]) if kind.one_device else None
+        return self._redirect(batch[0].block) if kind.one_device else None
 
     async def insert_table(self, session: Session, tablet: Tablet, categories: bytes) -> None:
         session.require_open()
@@ -293,7 +293,7 @@ def request_error(failures: Sequence[Failure], blocks: Sequence[Block], kind: In
         return failures[0].error
     if (
         kind is InsertKind.TABLET
-        and isinstance(blocks[0].device, str)
+        and len(blocks[0].devices.names) == 1
         and all(failure.rows is None for failure in failures)
     ):
         return failures[0].error
@@ -301,11 +301,11 @@ def request_error(failures: Sequence[Failure], blocks: Sequence[Block], kind: In
     starts = list(accumulate(map(_tablets_in if by_tablet else len, blocks), initial=0))
     parts: list[CallerError | None] = [None] * starts[-1]
     for failure in failures:
-        start, devices = starts[failure.origin], blocks[failure.origin].device
+        start, devices = starts[failure.origin], blocks[failure.origin].devices
         failed: Iterable[int]
-        if failure.rows is None or (by_tablet and isinstance(devices, str)):
+        if failure.rows is None or (by_tablet and len(devices.names) == 1):
             failed = range(starts[failure.origin + 1] - start)
-        elif by_tablet and not isinstance(devices, str) and devices.index is not None:
+        elif by_tablet and devices.index is not None:
             failed = set(devices.index[failure.rows].tolist())
         else:
             failed = failure.rows.tolist()
@@ -317,4 +317,4 @@ def request_error(failures: Sequence[Failure], blocks: Sequence[Block], kind: In
 
 
 def _tablets_in(block: Block) -> int:
-    return 1 if isinstance(block.device, str) else len(block.device.names)
+    return len(block.devices.names)

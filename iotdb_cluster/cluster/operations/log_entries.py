@@ -16,7 +16,7 @@ def entry_text(payload: bytes) -> str:
             units = [(unit.storage_group, key_text(unit.partition)) for unit in units_of(kind, header, payload)]
             blocks = [block for some in decode_points(kind, payload) for block in some]
             places = ", ".join(f"storage group {group} partition {partition}" for group, partition in units[:3])
-            names = ([block.device] if isinstance(block.device, str) else block.device.names for block in blocks)
+            names = (block.devices.names for block in blocks)
             devices = ", ".join(sorted(set().union(*names))[:3])
             text = f"insert of {places}: {sum(map(len, blocks))} rows of {devices}"
         else:

@@ -34,6 +34,7 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.data.content import PinnedContent, digests_of, merged_digests
+from iotdb_cluster.data.cutting import batch_of
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.runtime.tasks import cancelled
@@ -309,7 +310,9 @@ class _Points:
 
     async def _insert(self, tablet: Tablet) -> None:
         for attempt in range(REFUSED_MAX):
-            failures = await self._writer.insert([tablet], self._world.clock.wall_ms(), Deadline(self._world, STEP_MS))
+            failures = await self._writer.insert(
+                batch_of([tablet]), self._world.clock.wall_ms(), Deadline(self._world, STEP_MS)
+            )
             if not failures:
                 break
             error = failures[0].error

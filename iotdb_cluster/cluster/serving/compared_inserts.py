@@ -129,5 +129,5 @@ def _decode(payload: bytes) -> tuple[Header, Tablet, frozenset[str]]:
     kind, header = decode_header(payload)
     match decode_insert(payload) if kind is Kind.INSERT else None:
         case [Tablet() as tablet] if len(tablet) and REMAINDER in tablet.shape.measurements:
-            return header, tablet, frozenset([tablet.device] if isinstance(tablet.device, str) else tablet.device.names)
+            return header, tablet, frozenset(tablet.devices.names)
     raise CallerError(Status.INTERNAL_SERVER_ERROR, "a compared insert must be one tablet with remainders")

@@ -56,7 +56,7 @@ def compare(reader: SnapshotReader, tablet: Tablet, gap: int) -> Comparison:
     if is_mixed[kept].any():
         columns = list(tablet.columns)
         columns[remainder_column] = Column(DataType.INT32, np.where(is_mixed, MIXED, remainders).astype(np.int32))
-        tablet = Tablet(tablet.device, tablet.shape, tablet.times, columns)
+        tablet = Tablet(tablet.devices, tablet.shape, tablet.times, columns)
     return Comparison(np.flatnonzero(collides), tablet)
 
 

@@ -9,7 +9,7 @@ from typing import NamedTuple
 import numpy as np
 
 from iotdb_cluster.cli.import_export.files.counts import Counts
-from iotdb_cluster.common.columns import BoolArray, ClientType, Column, Int64Array, Tablet, client_shape, only_device
+from iotdb_cluster.common.columns import BoolArray, ClientType, Column, Devices, Int64Array, Tablet, client_shape
 from iotdb_cluster.sql.names import shown_path
 from iotdb_cluster.tables.catalog import Category, TableColumn
 
@@ -28,7 +28,7 @@ class TableTablet(Tablet):
         cls, database: str, table: str, schema: Sequence[TableColumn], times: Int64Array, columns: list[Column]
     ) -> TableTablet:
         shape = client_shape(tuple(column.name for column in schema), tuple(column.type for column in schema))
-        return cls(table, shape, times, columns, None, database, tuple(column.category for column in schema))
+        return cls(Devices([table]), shape, times, columns, None, database, tuple(column.category for column in schema))
 
 
 def tag_indexes(tablet: Tablet) -> list[int]:
@@ -61,7 +61,7 @@ def take_columns(tablet: Tablet, indexes: Sequence[int]) -> Tablet:
 
 def destination_name(tablet: Tablet, column: int = ALL_COLUMNS) -> str:
     """Return the name of the device or table, or of one of its series or columns, for a message."""
-    name = only_device(tablet) + ("" if column == ALL_COLUMNS else f".{tablet.shape.measurements[column]}")
+    name = tablet.device + ("" if column == ALL_COLUMNS else f".{tablet.shape.measurements[column]}")
     return f"{tablet.database}.{name}" if isinstance(tablet, TableTablet) else shown_path(name)
 
 

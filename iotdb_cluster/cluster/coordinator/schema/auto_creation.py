@@ -11,7 +11,6 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from functools import cache, partial
-from itertools import starmap
 from typing import TypeAlias
 from weakref import WeakValueDictionary
 
@@ -20,7 +19,6 @@ from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog
 from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
 from iotdb_cluster.cluster.coordinator.schema.set_requests import Creation
 from iotdb_cluster.cluster.coordinator.schema.templates import propagate_template
-from iotdb_cluster.cluster.coordinator.write.bulk_creation import BulkCreation
 from iotdb_cluster.cluster.coordinator.write.resolved_series import (
     WRITE_FAILED,
     Known,
@@ -52,7 +50,6 @@ from iotdb_cluster.schema import (
 )
 
 BATCH_WEIGHT_MAX = 2_000  # devices plus columns of distinct column lists that are handled without yielding the loop
-BULK_DEVICES_MAX, BULK_CELLS_MAX = 1_000, 50_000  # of one `BulkCreation`; cells are devices times columns
 QUEUED_DEVICES_MIN = 200  # batches of one database with at least so many devices are resolved one at a time, ...
 QUEUED_MS_MAX = 1_000  # ... unless they have waited this long
 
@@ -164,46 +161,6 @@ class AutoCreation:
                     await asyncio.sleep(0)
             await pace.spend(len(devices) + len(shape))
         return wanted, refusals
-
-    async def resolve_masks(
-        self, shape: Shape, masks: Mapping[str, int], options: WriteOptions, deadline: Deadline
-    ) -> dict[str, Resolved]:
-        """Resolve devices that each name some columns of a shape, given as a bit mask; see `bulk_creation`.
-
-        Devices that are missing from the result, whatever the reason, must go through `resolve`.
-        """
-        names = shape.measurements
-        plain = len(set(names)) == len(names) and all(map(is_plain_measurement, names))
-        if not (plain and self._node.settings.auto_create_schema):
-            return {}
-        aligned = options.aligned and not options.is_lenient
-        defaults = partial(_default_facts, dialect=options.dialect, aligned=aligned)
-        accepted: dict[str, Resolved] = {}
-
-        async def create(group: StorageGroupRef, members: list[str]) -> None:
-            if self._may_change_all(options.user, "CREATE_TIMESERIES", group):
-                bulk = BulkCreation(shape, self._templates(members), aligned, defaults)
-                with suppress(CallerError):  # `resolve` tries again and reports the error for these rows only
-                    own = {device: masks[device] for device in members}
-                    async with self._queued(group, len(members)):
-                        accepted.update(await bulk.run(self._catalog, group, own, deadline))
-
-        devices, step = list(masks), max(1, min(BULK_DEVICES_MAX, BULK_CELLS_MAX // len(names)))
-        for start in range(0, len(devices), step):
-            if start:
-                await asyncio.sleep(0)
-            by_database: dict[StorageGroupRef, list[str]] = {}
-            prefix: str | tuple[()] = ()
-            for device in filter(is_plain_device, devices[start : start + step]):
-                if not device.startswith(prefix):
-                    try:
-                        group = await self.database(device, names, options.user, deadline)
-                    except CallerError:
-                        continue  # reported by `resolve`
-                    members, prefix = by_database.setdefault(group, []), f"{group.path}."
-                members.append(device)
-            await asyncio.gather(*starmap(create, by_database.items()))
-        return accepted
 
     # --- series -------------------------------------------------------------------------------------------------------
 

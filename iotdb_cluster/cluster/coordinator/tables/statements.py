@@ -30,7 +30,7 @@ from iotdb_cluster.cluster.coordinator.tables.queries import TableQueries
 from iotdb_cluster.cluster.coordinator.tables.writer import Creates, TableWriter
 from iotdb_cluster.cluster.coordinator.write.service import WriteService
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.common.columns import Tablet, only_device
+from iotdb_cluster.common.columns import Tablet
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import FETCH_ROWS_DEFAULT
 from iotdb_cluster.common.outcomes import most_severe
@@ -88,7 +88,7 @@ class TableStatements:
             raise no_database_selected()
         if max(codes, default=0) > max(Category):
             raise semantic_error(f"unknown column category {max(codes)}")
-        table = Scope(session.database, only_device(tablet).lower())
+        table = Scope(session.database, tablet.device.lower())
         rows = TableRows(table, tablet.shape, tuple(map(Category, codes)), tablet.times, tablet.columns)
         failures = await self.writer.write(session, rows, Creates.TABLE, self._deadline())
         if (error := most_severe(failure.error for failure in failures)) is not None:

@@ -20,6 +20,7 @@ from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.columns import Shape
 from iotdb_cluster.common.errors import CallerError, CreationDenied, OutcomeUnknown, Status
 from iotdb_cluster.common.outcomes import is_transient
+from iotdb_cluster.data.cutting import span_of
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables import changes
@@ -153,7 +154,8 @@ class TableWriter:
         tablet = await run(plan.tablet, rows, pool=Pool.SHORT) if is_long else plan.tablet(rows)
         if rows.remainders is not None:
             tablet = with_remainders(tablet, rows.remainders)
-        failures = await self._writes.write_table_rows(tablet, deadline, compared=rows.remainders is not None)
+        self._writes.check_plausible(span_of(tablet)[1])
+        failures = await self._writes.write_table_rows([tablet], deadline, compared=rows.remainders is not None)
         if plan.attributes:
             stored = np.ones(len(tablet), np.bool_)
             for failure in failures:

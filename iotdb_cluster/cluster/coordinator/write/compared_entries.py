@@ -8,15 +8,13 @@ from functools import partial
 import numpy as np
 
 from iotdb_cluster.cluster.coordinator.schema.catalog import Place
-from iotdb_cluster.cluster.coordinator.write.parts import Batch, Part, within
+from iotdb_cluster.cluster.coordinator.write.parts import Part
 from iotdb_cluster.cluster.coordinator.write.shared_entries import OpenUnit, Placed, Written
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import INSERT_COMPARED, Deadline, ProposedEntry
-from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.request_ids import RequestId
-from iotdb_cluster.data.blocks import encoded_bytes
-from iotdb_cluster.data.cutting import take_rows
+from iotdb_cluster.data.cutting import as_tablet
 from iotdb_cluster.data.entries import Header, encode_insert
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.errors import time_collision
@@ -35,9 +33,8 @@ class ComparedEntries:
         """Return the rows as new parts, each with its error. The blocks of a shard are written in order."""
         by_shard: dict[tuple[int, int], list[tuple[Part, Place]]] = {}
         for part, place in placed:
-            blocks = zip(part.batch.origins, part.batch.blocks, part.batch.rows, strict=True)
             by_shard.setdefault((part.group.id, part.partition), []).extend(
-                (_part_with(part, Batch([origin], [block], [rows])), place) for origin, block, rows in blocks
+                (part.with_rows([piece], part.partition), place) for piece in part.batch
             )
         pending, written = iter(by_shard.values()), Written()
 
@@ -54,7 +51,7 @@ class ComparedEntries:
             header = Header(
                 request, part.group.id, place.slot, place.epoch, part.epoch, part.partition, part.generation
             )
-            return encode_insert(header, part.batch.blocks)
+            return encode_insert(header, [as_tablet(part.batch[0].block)])
 
         open_unit = partial(self._open_unit, part, deadline)
         entry = ProposedEntry(payload, open_unit, method=INSERT_COMPARED)
@@ -70,16 +67,8 @@ class ComparedEntries:
 def _split(part: Part, collisions: list[int]) -> Written:
     """Separate the stored rows from the rejected ones."""
     rejected = np.array(collisions, np.int64)
-    stored = np.delete(np.arange(len(part.batch.blocks[0])), rejected)
+    stored = np.delete(np.arange(len(part.batch[0].block)), rejected)
     outcomes = (stored, None), (rejected, time_collision())
-    return [(_take(part, rows), outcome) for rows, outcome in outcomes if len(rows)]
-
-
-def _take(part: Part, rows: Int64Array) -> Part:
-    """Return some rows of a part that has one block."""
-    batch = part.batch
-    return _part_with(part, Batch(batch.origins, [take_rows(batch.blocks[0], rows)], [within(batch.rows[0], rows)]))
-
-
-def _part_with(part: Part, batch: Batch) -> Part:
-    return Part(part.group, part.partition, part.epoch, batch, encoded_bytes(batch.blocks[0]), part.generation)
+    return [
+        (part.with_rows([part.batch[0].take(rows)], part.partition), outcome) for rows, outcome in outcomes if len(rows)
+    ]

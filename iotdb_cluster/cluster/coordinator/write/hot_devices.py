@@ -33,7 +33,7 @@ class Heat:
 
     def add_block(self, block: Block) -> None:
         """Count the points of a block. Of many devices, only those with the most points can become the hottest."""
-        if isinstance(block.device, str):
+        if len(block.devices.names) == 1:
             self.add(block.device, len(block) * len(block.shape) - nulls_in(block))
             return
         names, numbers = device_numbers(block)

@@ -9,6 +9,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from dataclasses import dataclass, field
+from enum import Enum
+from operator import attrgetter
 from typing import Generic, NamedTuple, TypeVar
 
 from iotdb_cluster.cluster.replicas import NodeContext
@@ -19,6 +21,14 @@ GATHER_ROUNDS = 1  # clients send their next call soon after the response
 K = TypeVar("K", bound=Hashable)
 T = TypeVar("T")
 R = TypeVar("R")
+
+
+class Start(Enum):
+    """When a call starts. One that has waited for a round at an earlier stage does not wait for another."""
+
+    NOW = "at once"
+    TURN = "with the other calls of this turn of the event loop"
+    ROUND = "at once if there are no other calls, otherwise with the next round"
 
 
 class Load(NamedTuple):
@@ -62,6 +72,8 @@ class Lanes(Generic[K, T, R]):
         self._load_max = load_max
         self._describe = describe
         self._loop = asyncio.get_running_loop()
+        self._turn: list[_Call[K, T, R]] = []
+        self.in_progress = 0  # combined writes
         self._rounds: GroupCommit[_Call[K, T, R]] = GroupCommit(
             node.world.clock.monotonic_ms,
             self._start,
@@ -70,20 +82,28 @@ class Lanes(Generic[K, T, R]):
             merges=True,
         )
 
-    async def submit(self, writes: Sequence[tuple[K, T, Load]], deadline: Deadline) -> Sequence[R]:
+    async def submit(
+        self, writes: Sequence[tuple[K, T, Load]], deadline: Deadline, start: Start = Start.ROUND
+    ) -> Sequence[R]:
         """Perform the (lane, item, load) of one call and return their results. A large call does not wait."""
         size = blocks = 0
         for _, _, load in writes:
             size += load.bytes
             blocks += load.blocks
-        if size > self._load_max.bytes or blocks > self._load_max.blocks:
+        if start is Start.NOW or size > self._load_max.bytes or blocks > self._load_max.blocks:
             return await self.write_now(writes, deadline)
-        joined = self._rounds.start_alone()
+        joined = self._rounds.start_alone() if start is Start.ROUND else None
         try:
             if joined is not None:
                 return await self.write_now(writes, deadline)
             results = [self._loop.create_future() for _ in writes]
-            joined = self._rounds.enqueue(_Call(writes, deadline, results), size)
+            call = _Call(writes, deadline, results)
+            if start is Start.ROUND:
+                joined = self._rounds.enqueue(call, size)
+            else:
+                if not self._turn:
+                    self._loop.call_soon(self._end_turn)
+                self._turn.append(call)
             return [await results[0]] if len(results) == 1 else await asyncio.gather(*results)
         finally:
             if joined is not None:
@@ -97,6 +117,10 @@ class Lanes(Generic[K, T, R]):
         by_lane = await asyncio.gather(*(self._write(lane, [item], deadline) for lane, item, _ in writes))
         return [results[0] for results in by_lane]
 
+    def _end_turn(self) -> None:
+        calls, self._turn = self._turn, []
+        self._start(calls)
+
     def _start(self, calls: list[_Call[K, T, R]]) -> None:
         bytes_max, blocks_max = self._load_max
         batches: dict[K, _Batch[T, R]] = {}
@@ -107,6 +131,7 @@ class Lanes(Generic[K, T, R]):
                 batch = batches.get(lane)
                 if batch is None or batch.bytes + load.bytes > bytes_max or batch.blocks + load.blocks > blocks_max:
                     batch = batches[lane] = _Batch()
+                    self.in_progress += 1
                     self._node.tasks.start(self._write_batch(lane, batch))  # runs once the batch is complete
                 batch.items.append(item)
                 batch.deadlines.append(call.deadline)
@@ -115,14 +140,15 @@ class Lanes(Generic[K, T, R]):
                 batch.blocks += load.blocks
 
     async def _write_batch(self, lane: K, batch: _Batch[T, R]) -> None:
-        first = batch.deadlines[0]  # the others have about as much time left
-        began_ms = first.elapsed_ms
+        latest = max(batch.deadlines, key=attrgetter("at_ms"))  # a call that is short of time must not fail the others
+        began_ms = latest.elapsed_ms
         try:
-            results = await self._write(lane, batch.items, first)
+            results = await self._write(lane, batch.items, latest)
             if len(results) > 1:
-                reason, waited_ms = self._describe(lane), first.elapsed_ms - began_ms
-                for deadline in batch.deadlines[1:]:
-                    deadline.waits.add(reason, waited_ms)
+                reason, waited_ms = self._describe(lane), latest.elapsed_ms - began_ms
+                for deadline in batch.deadlines:
+                    if deadline is not latest:
+                        deadline.waits.add(reason, waited_ms)
             for future, result in zip(batch.results, results, strict=True):
                 if not future.done():
                     future.set_result(result)
@@ -131,5 +157,6 @@ class Lanes(Generic[K, T, R]):
                 if not future.done():
                     future.set_exception(error)
         finally:
+            self.in_progress -= 1
             for future in batch.results:
                 future.cancel()  # only has an effect if this task was cancelled because the node stops

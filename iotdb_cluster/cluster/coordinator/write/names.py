@@ -7,12 +7,11 @@ from dataclasses import replace
 
 import numpy as np
 
-from iotdb_cluster.cluster.coordinator.write.parts import Batch
 from iotdb_cluster.cluster.coordinator.write.routing import named_columns
 from iotdb_cluster.common.columns import Block, Devices, Shape, device_numbers
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MIB
-from iotdb_cluster.data.cutting import RowsOf, take_columns, take_rows
+from iotdb_cluster.data.cutting import Batch, Piece, RowsOf, take_columns, take_rows
 from iotdb_cluster.rpc.caches import ComputedCache
 from iotdb_cluster.rpc.row_order import group_rows
 from iotdb_cluster.sql.request_names import Quoting, guess_quoting, parse_path, parse_shape
@@ -37,25 +36,20 @@ _quoted_paths = ComputedCache(_parse_quoted, lambda text: 2 * len(text) + 200, Q
 
 def parse_blocks(blocks: Sequence[Block], *, current: bool) -> Batch:
     """Return the blocks with internal names. `current`: the client is 1.0 or later. Raises CallerError."""
-    batch = Batch()
+    batch: Batch = []
     for origin, block in enumerate(blocks):
-        device = block.device
-        if isinstance(device, str):
-            quoting = Quoting.REQUIRED if current else guess_quoting(device) if "`" in device else Quoting.LEGACY
-            device = parse_device(device)
-        elif b"`" in device.joined:
-            quoting = Quoting.REQUIRED if current else Quoting.LEGACY
-            device = Devices(list(map(_quoted_paths.__getitem__, device.names)), device.index)
-        else:
-            quoting = Quoting.REQUIRED if current else Quoting.LEGACY
+        devices, quoting = block.devices, Quoting.REQUIRED if current else Quoting.LEGACY
+        if b"`" in devices.joined:
+            if not current and len(devices.names) == 1:
+                quoting = guess_quoting(block.device)
+            devices = Devices(list(map(_quoted_paths.__getitem__, devices.names)), devices.index)
         shape = _common_shape(block, quoting)
         if shape is None:
-            for rows, part in _split(block, device, current):
-                batch.add(origin, part, rows)
-        elif device is block.device and shape is block.shape:
-            batch.add(origin, block, None)
+            batch += [Piece(part, origin, rows) for rows, part in _split(block, devices, current)]
+        elif devices is block.devices and shape is block.shape:
+            batch.append(Piece(block, origin))
         else:
-            batch.add(origin, replace(block, device=device, shape=shape), None)
+            batch.append(Piece(replace(block, devices=devices, shape=shape), origin))
     return batch
 
 
@@ -70,13 +64,13 @@ def _common_shape(block: Block, quoting: Quoting) -> Shape | None:
         raise
     if is_merged and shape is not block.shape and len(set(shape.measurements)) < len(shape):
         return None  # different rows spell one name in different ways
-    devices = block.device
-    if quoting is Quoting.LEGACY and not isinstance(devices, str) and b"`" in devices.joined:
+    devices = block.devices
+    if quoting is Quoting.LEGACY and len(devices.names) > 1 and b"`" in devices.joined:
         return shape if shape == parse_shape(block.shape, Quoting.OPTIONAL) else None
     return shape
 
 
-def _split(block: Block, devices: str | Devices, current: bool) -> Iterator[tuple[RowsOf, Block]]:
+def _split(block: Block, devices: Devices, current: bool) -> Iterator[tuple[RowsOf, Block]]:
     """Yield a parsed block for each measurement list and way of quoting."""
     names, numbers = device_numbers(block)
     quotings = [Quoting.REQUIRED] * 2 if current else [Quoting.LEGACY, Quoting.OPTIONAL]
@@ -84,7 +78,7 @@ def _split(block: Block, devices: str | Devices, current: bool) -> Iterator[tupl
     lists = list(named_columns(block, np.arange(len(block))))
     for number, (_, rows) in enumerate(lists):
         labels[rows] += 2 * number
-    block = replace(block, device=devices)
+    block = replace(block, devices=devices)
     order, bounds = group_rows(labels, device_numbers(block)[1])
     for start, stop in bounds:
         number, quoting = divmod(int(labels[order[start]]), 2)

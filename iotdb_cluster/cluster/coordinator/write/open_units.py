@@ -9,7 +9,7 @@ from typing import Any, NamedTuple, TypeAlias
 from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog, Place
 from iotdb_cluster.cluster.coordinator.write.parts import Part
 from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
-from iotdb_cluster.cluster.coordinator.write.shard_layouts import ShardLayouts, names_in, split_by_bucket, unplaced_in
+from iotdb_cluster.cluster.coordinator.write.shard_layouts import ShardLayouts, split_by_bucket, unplaced_in
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry
 from iotdb_cluster.common.cache import Cache
@@ -261,5 +261,5 @@ def _shard(part: Part) -> Shard:
 
 
 def _is_small(parts: Sequence[Part]) -> bool:
-    blocks = [block for part in parts for block in part.batch.blocks]
-    return len(blocks) <= SPLIT_INLINE_BLOCKS and sum(map(len, map(names_in, blocks))) <= SPLIT_INLINE_NAMES
+    names = [len(piece.block.devices.names) for part in parts for piece in part.batch]
+    return len(names) <= SPLIT_INLINE_BLOCKS and sum(names) <= SPLIT_INLINE_NAMES

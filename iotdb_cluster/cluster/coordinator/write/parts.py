@@ -3,30 +3,29 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 import numpy as np
 
 from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
-from iotdb_cluster.common.columns import Block, device_numbers
+from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import (
     ENTRY_BLOCKS_MAX,
     ENTRY_BYTES_MAX,
     ENTRY_POINTS_BYTES_MAX,
-    INT64_MAX,
-    INT64_MIN,
     MIB,
 )
 from iotdb_cluster.common.outcomes import limit_exceeded
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.data.blocks import encoded_bytes
 from iotdb_cluster.data.cutting import (
+    Batch,
+    Piece,
     RowsOf,
     cut,
     oversized_rows,
     split_by_partition,
-    take_rows,
 )
 
 WAVE_BYTES = 8 * MIB  # a huge call is proposed in waves of this size, to leave room for others in the group's window
@@ -41,31 +40,9 @@ class Failure:
     error: CallerError
 
 
-@dataclass(slots=True)
-class Batch:
-    """Rows of a call: `blocks[i]` has the `rows[i]` (None: all) of the call's block number `origins[i]`."""
-
-    origins: list[int] = field(default_factory=list)
-    blocks: list[Block] = field(default_factory=list)
-    rows: list[RowsOf] = field(default_factory=list)
-
-    @classmethod
-    def whole(cls, blocks: Sequence[Block]) -> Batch:
-        return cls(list(range(len(blocks))), list(blocks), [None] * len(blocks))
-
-    def add(self, origin: int, block: Block, rows: RowsOf) -> None:
-        self.origins.append(origin)
-        self.blocks.append(block)
-        self.rows.append(rows)
-
-    def extend(self, other: Batch) -> None:
-        self.origins += other.origins
-        self.blocks += other.blocks
-        self.rows += other.rows
-
-    def failures(self, error: CallerError) -> list[Failure]:
-        """All of it has failed."""
-        return [Failure(origin, rows, error) for origin, rows in zip(self.origins, self.rows, strict=True)]
+def failures_of(batch: Batch, error: CallerError) -> list[Failure]:
+    """Return the failures of a batch whose rows all have this error."""
+    return [Failure(piece.origin, piece.rows, error) for piece in batch]
 
 
 @dataclass(slots=True, eq=False)
@@ -82,66 +59,60 @@ class Part:
     bytes: int
     generation: int = 0  # of the partition whose layout was used for the split
 
+    def with_rows(self, batch: Batch, partition: int) -> Part:
+        """Return a part with some of the rows."""
+        return Part(self.group, partition, self.epoch, batch, _bytes_of(batch), self.generation)
 
-class Members:
-    """Rows of one database; the series of block i were resolved under schema epoch `epochs[i]`."""
 
-    __slots__ = ("batch", "epochs", "group", "high", "low")
+def _bytes_of(batch: Batch) -> int:
+    return sum([encoded_bytes(piece.block) for piece in batch])
 
-    def __init__(self, group: StorageGroupRef) -> None:
-        self.group = group
-        self.batch = Batch()
-        self.epochs: list[int] = []
-        self.low, self.high = INT64_MAX, INT64_MIN  # bounds of the times, not necessarily tight
 
-    def add(self, origin: int, block: Block, rows: RowsOf, epoch: int, span: tuple[int, int]) -> None:
-        """Add a block whose times are within `span`."""
-        self.batch.add(origin, block, rows)
-        self.epochs.append(epoch)
-        self.low, self.high = min(self.low, span[0]), max(self.high, span[1])
+def cut_parts(
+    group: StorageGroupRef, epoch: int, batch: Batch, span: tuple[int, int], interval: int, failures: list[Failure]
+) -> list[Part]:
+    """Cut the rows of one database, whose times are within `span`, into parts that each fit in an entry.
 
-    def cut(self, interval: int, failures: list[Failure]) -> list[Part]:
-        """Return the parts, each small enough for an entry, and add larger rows to `failures`. May run on a worker."""
-        blocks, partition = self.batch.blocks, self.low // interval
-        if self.high // interval == partition and len(blocks) <= ENTRY_BLOCKS_MAX:
-            size = sum(map(encoded_bytes, blocks))
-            if size <= ENTRY_POINTS_BYTES_MAX:
-                return [Part(self.group, partition, min(self.epochs), self.batch, size)]
-        return self._without_oversized_rows(failures)._cut_finely(interval)
+    Rows that are too large for an entry are added to `failures`. May run on a worker.
+    """
+    first, last = span[0] // interval, span[1] // interval
+    if first == last and len(batch) <= ENTRY_BLOCKS_MAX and (size := _bytes_of(batch)) <= ENTRY_POINTS_BYTES_MAX:
+        return [Part(group, first, epoch, batch, size)]
+    return [
+        Part(group, partition, epoch, entry, _bytes_of(entry))
+        for partition, pieces in split_by_partition(_without_oversized_rows(batch, failures), interval).items()
+        for entry in cut(pieces)
+    ]
 
-    def _without_oversized_rows(self, failures: list[Failure]) -> Members:
-        members, batch, span = Members(self.group), self.batch, (self.low, self.high)
-        for origin, block, rows, epoch in zip(batch.origins, batch.blocks, batch.rows, self.epochs, strict=True):
-            if not (oversized := oversized_rows(block)):
-                members.add(origin, block, rows, epoch, span)
-                continue
-            devices, numbers = device_numbers(block)
-            for row, size in oversized:
-                device = devices[numbers[row]]
-                owner = "the table" if is_table_path(device) else device
-                error = limit_exceeded(
-                    f"a row of {owner} has {size} bytes; the limit is about {ENTRY_BYTES_MAX // MIB} MiB"
-                )
-                failed = rows if len(oversized) == len(block) else within(rows, np.array([row]))
-                failures.append(Failure(origin, failed, error))
-            if len(kept := np.delete(np.arange(len(block)), [row for row, _ in oversized])):
-                members.add(origin, take_rows(block, kept), within(rows, kept), epoch, span)
-        return members
 
-    def _cut_finely(self, interval: int) -> list[Part]:
-        """As `cut`, for rows of several partitions, or more than fit into one entry."""
-        origins, rows, epochs = self.batch.origins, self.batch.rows, self.epochs
-        parts = []
-        for partition, pieces in split_by_partition(self.batch.blocks, interval).items():
-            for entry in cut(pieces):
-                batch = Batch(
-                    [origins[piece.origin] for piece in entry],
-                    [piece.block for piece in entry],
-                    [within(rows[piece.origin], piece.rows) for piece in entry],
-                )
-                epoch = min([epochs[piece.origin] for piece in entry])
-                parts.append(Part(self.group, partition, epoch, batch, sum(map(encoded_bytes, batch.blocks))))
-        return parts
+def without_rows(
+    piece: Piece, failed: Sequence[tuple[Int64Array, CallerError]], failures: list[Failure]
+) -> Piece | None:
+    """Move the `failed` rows of a piece to `failures`, and return the others if there are any."""
+    count = len(piece.block)
+    for rows, error in failed:
+        failures.append(Failure(piece.origin, piece.rows_in_call(None if len(rows) == count else rows), error))
+    kept = np.delete(np.arange(count), np.concatenate([rows for rows, _ in failed]))
+    return piece.take(kept) if len(kept) else None
+
+
+def _without_oversized_rows(batch: Batch, failures: list[Failure]) -> Batch:
+    kept: Batch = []
+    for piece in batch:
+        if not (oversized := oversized_rows(block := piece.block)):
+            kept.append(piece)
+            continue
+        devices = block.devices.of_rows(len(block))
+        for row, size in oversized:
+            owner = "the table" if is_table_path(devices[row]) else devices[row]
+            error = limit_exceeded(
+                f"a row of {owner} has {size} bytes; the limit is about {ENTRY_BYTES_MAX // MIB} MiB"
+            )
+            failed = None if len(oversized) == len(block) else np.array([row])
+            failures.append(Failure(piece.origin, piece.rows_in_call(failed), error))
+        if len(rows := np.delete(np.arange(len(block)), [row for row, _ in oversized])):
+            kept.append(piece.take(rows))
+    return kept
 
 
 def waves(parts: Sequence[Part]) -> Iterator[list[Part]]:
@@ -156,8 +127,3 @@ def waves(parts: Sequence[Part]) -> Iterator[list[Part]]:
         room -= part.bytes
     if wave:
         yield wave
-
-
-def within(rows: RowsOf, some: RowsOf) -> RowsOf:
-    """Return `some` rows of a block that has these `rows` of a call's block, as row numbers of the latter."""
-    return rows if some is None else some if rows is None else rows[some]

@@ -35,6 +35,7 @@ class WriteOptions(NamedTuple):
     widens: bool = False  # accept a narrower numeric type as for 1.0+ clients, whatever the dialect
     lenient: bool = False
     compared: bool = False  # rows have remainders, and fail if they would overwrite a value of another timestamp
+    cached_types: bool = False  # the rows' types are from the series cache, so they fail if it no longer has them
 
     @property
     def is_lenient(self) -> bool:
@@ -54,6 +55,7 @@ class Resolved:
     casts: tuple[ClientType, ...] | None = None  # types of the kept columns' series, if some are written as another
     aligned: bool | None = None  # whether the device's series are; None if that is not known
     of_old_clients: bool = False  # series are declared with later types, which clients before 1.0 do not see
+    series: frozenset[tuple[str, int]] = frozenset()  # names and types of all series of the device that were looked up
 
     def holds_for(self, options: WriteOptions) -> bool:
         """Whether a write may use this cached result, which another client may have produced."""
@@ -112,10 +114,20 @@ class Known:
             self.series_paths,
         )
 
+    def exact(self, group: StorageGroupRef, device: str) -> Resolved:
+        """Return the result for columns that have the names and types of the device's series."""
+        series: Iterable[tuple[str, int]] = self.types.get(device, {}).items()
+        if aliases := self.names.get(device):
+            series = [(name, kind) for name, kind in series if name not in aliases]
+        return Resolved(group, self.epoch, None, None, aligned=self.aligned.get(device), series=frozenset(series))
+
     def resolve(self, group: StorageGroupRef, device: str, shape: Shape, options: WriteOptions) -> Resolved:
         """Check a write's columns against the schema: missing series and other types are left out."""
         if device in self.refused:
             return Resolved(group, self.epoch, (), self.refused[device])
+        exact = self.exact(group, device)
+        if exact.series.issuperset(zip(shape.measurements, shape.client_types, strict=True)):
+            return exact
         dialect, errors = options.dialect, self.errors.get(device, {})
         kept, failed, missing = [], [], []
         casts: dict[int, ClientType] = {}

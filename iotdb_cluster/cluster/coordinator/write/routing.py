@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import TypeAlias
@@ -11,7 +10,6 @@ import numpy as np
 
 from iotdb_cluster.cluster.coordinator.schema.auto_creation import AutoCreation
 from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog
-from iotdb_cluster.cluster.coordinator.write.bulk_creation import column_masks
 from iotdb_cluster.cluster.coordinator.write.resolved_series import Resolved, WriteOptions
 from iotdb_cluster.cluster.coordinator.write.series_cache import Fit, Profile, SeriesCache
 from iotdb_cluster.cluster.transport import Deadline
@@ -94,8 +92,7 @@ class Router:
 
     def cached(self, block: Block, options: WriteOptions) -> Resolved | Resolution:
         """Return what the cache has: one result for the whole block, or a resolution that may need `complete`."""
-        devices, known = block.device, self.cache.profiles
-        profiles = [known.get(devices)] if isinstance(devices, str) else list(map(known.get, devices.names))
+        profiles = list(map(self.cache.profiles.get, block.devices.names))
         if profiles.count(profiles[0]) == len(profiles):
             fit = self._fit(profiles[0], block.shape, options)
             if fit is not None and fit.unknown is None:
@@ -104,8 +101,7 @@ class Router:
         else:
             distinct, labels = factorize(profiles)
             fits = [self._fit(profile, block.shape, options) for profile in distinct]
-            if not isinstance(devices, str) and devices.index is not None:
-                labels = labels[devices.index]
+            labels = block.devices.per_row(labels, len(block))
         if all(fit is not None and fit.unknown is None for fit in fits):
             return Resolution([fit.resolved for fit in fits if fit is not None], labels)
         width = len(block.shape)
@@ -132,18 +128,15 @@ class Router:
         self, blocks: Sequence[tuple[Block, Resolution]], options: WriteOptions, deadline: Deadline
     ) -> None:
         """Resolve the rows that the cache lacked, with exactly the columns that each named. Creates missing series."""
-        if any(block.named is not None for block, _ in blocks):
-            await self._complete_merged(blocks, options, deadline)
         requests: list[tuple[Shape, Sequence[str]]] = []
         pending: list[tuple[Resolution, list[int] | None, Int64Array, Int64Array]] = []
         for block, resolution in blocks:
             if not len(unknown := np.flatnonzero(resolution.labels == _UNKNOWN)):
                 continue
-            names, numbers = device_numbers(block)
+            names = block.devices.of_rows(len(block)) if len(block.devices.names) > 1 else None
             for columns, rows in named_columns(block, unknown):
-                devices, index = factorize(numbers[rows].tolist() if len(names) > 1 else [0])
-                shape = block.shape if columns is None else shape_with(block.shape, columns)
-                requests.append((shape, list(map(names.__getitem__, devices))))
+                devices, index = factorize(block.devices.names if names is None else pick(names, rows))
+                requests.append((block.shape if columns is None else shape_with(block.shape, columns), devices))
                 pending.append((resolution, columns, rows, index))
         responses = await self._creation.resolve(requests, options, deadline)
         for request, results, (resolution, columns, rows, index) in zip(requests, responses, pending, strict=True):
@@ -152,37 +145,6 @@ class Router:
             distinct = dict(zip(identities, results, strict=True)).values()
             resolution.labels[rows] = len(resolution.results) + factorize(identities)[1][index]
             resolution.results += [_in_block(result, request[0], columns) for result in distinct]
-
-    async def _complete_merged(
-        self, blocks: Sequence[tuple[Block, Resolution]], options: WriteOptions, deadline: Deadline
-    ) -> None:
-        """Resolve in bulk what is possible of the blocks whose rows name different columns."""
-
-        async def complete(resolution: Resolution, block: Block, masks: dict[str, int], rows: Int64Array) -> None:
-            accepted = await self._creation.resolve_masks(block.shape, masks, options, deadline)
-            self.cache.add(block.shape, list(accepted), list(accepted.values()))
-            labels = {id(None): _UNKNOWN}
-            by_schema: dict[tuple[int, int], int] = {}
-            for key, result in dict(zip(map(id, accepted.values()), accepted.values(), strict=True)).items():
-                labels[key] = by_schema.setdefault((result.group.id, result.epoch), len(resolution.results))
-                if labels[key] == len(resolution.results):
-                    resolution.results.append(replace(result, kept=None))  # columns that a row lacks are null
-            names, numbers = device_numbers(block)
-            by_device = map(labels.__getitem__, map(id, map(accepted.get, names)))
-            resolution.labels[rows] = np.fromiter(by_device, np.int64, len(names))[numbers[rows]]
-
-        earlier: set[str] = set()  # the first block that names a new series decides its type
-        jobs = []
-        for block, resolution in blocks:
-            names, numbers = device_numbers(block)
-            if block.named is not None and len(rows := np.flatnonzero(resolution.labels == _UNKNOWN)):
-                by_number = column_masks(block.named[:, rows], numbers[rows])
-                masks = {
-                    names[number]: mask for number, mask in by_number.items() if mask and names[number] not in earlier
-                }
-                jobs.append((resolution, block, masks, rows))
-            earlier.update(names)
-        await asyncio.gather(*(complete(*job) for job in jobs))
 
 
 def named_columns(block: Block, rows: Int64Array) -> Iterator[tuple[list[int] | None, Int64Array]]:

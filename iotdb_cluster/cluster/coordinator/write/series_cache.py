@@ -6,14 +6,14 @@ A stale entry is harmless: the data group refuses rows that were resolved before
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
-from itertools import compress, filterfalse, islice
+from itertools import filterfalse, islice
 from typing import NamedTuple, TypeAlias
 from weakref import WeakValueDictionary
 
-from iotdb_cluster.cluster.coordinator.write.resolved_series import Resolved, StorageGroupRef
+from iotdb_cluster.cluster.coordinator.write.resolved_series import Known, Resolved, StorageGroupRef
 from iotdb_cluster.common.cache import Cache, register
 from iotdb_cluster.common.columns import ClientType, Shape
 from iotdb_cluster.common.errors import CallerError
@@ -43,13 +43,18 @@ class Profile:
     group: StorageGroupRef
     epoch: int
     aligned: bool | None
-    columns: frozenset[_Column]
+    columns: frozenset[tuple[str, int]]
     conversions: _Conversions
     fits: dict[Shape, Fit] = field(default_factory=dict)
 
     @cached_property
     def measurements(self) -> frozenset[str]:
         return frozenset(name for name, _ in self.columns)
+
+    @cached_property
+    def types(self) -> dict[str, int]:
+        """The types of the series that have been written or looked up under their own names."""
+        return dict(self.columns.difference(written for written, _ in self.conversions))
 
     def fit(self, shape: Shape) -> Fit:
         """Compare a shape with this profile."""
@@ -106,9 +111,7 @@ class SeriesCache:
         keys = list(zip(map(self.profiles.get, devices), map(id, results), strict=True))
         distinct = dict(zip(keys, results, strict=True))
         merged = {key: self._merged(key[0], shape, result) for key, result in distinct.items()}
-        profiles = list(map(merged.__getitem__, keys))
-        self._chars += sum(map(len, set(filterfalse(self.profiles.__contains__, compress(devices, profiles)))))
-        self.profiles.update(compress(zip(devices, profiles, strict=True), profiles))  # type: ignore[arg-type]
+        self._put({device: profile for device, key in zip(devices, keys, strict=True) if (profile := merged[key])})
         self._sweep(filter(None, merged.values()), len(devices))
         while len(self.profiles) > DEVICES_MAX or self._chars > NAME_CHARS_MAX:
             oldest = list(islice(self.profiles, max(0, len(self.profiles) - DEVICES_MAX) + _EVICTED_AT_ONCE))
@@ -118,6 +121,14 @@ class SeriesCache:
             self._columns = sum(len(profile.columns) for profile in self._shared.values())
             if self._columns > SERIES_CACHE_MAX:
                 self.clear()
+
+    def add_known(self, group: StorageGroupRef, known: Known) -> None:
+        """Cache all series that a look-up has found or created."""
+        devices = [device for device, types in known.types.items() if types and device not in known.refused]
+        schemas = [id(known.types[device]) for device in devices]
+        examples = dict(zip(schemas, devices, strict=True))
+        results = {schema: known.exact(group, device) for schema, device in examples.items()}
+        self.add(Shape((), ()), devices, list(map(results.__getitem__, schemas)))
 
     def _sweep(self, profiles: Iterable[Profile], added: int) -> None:
         """Evict devices of outdated schema epochs faster than new ones arrive. Removed devices get no other notice."""
@@ -131,12 +142,12 @@ class SeriesCache:
         oldest = dict(islice(self.profiles.items(), min(2 * self._added, self._unswept)))
         self._unswept, self._added = self._unswept - 2 * self._added, 0
         current = {item for item in set(oldest.values()) if item.epoch >= (self._epochs.peek(item.group.id) or 0)}
-        for device, profile in oldest.items():
-            del self.profiles[device]
-            if profile in current:
-                self.profiles[device] = profile
-            else:
-                self._chars -= len(device)
+        self.evict(oldest)
+        self._put({device: profile for device, profile in oldest.items() if profile in current})
+
+    def _put(self, profiles: Mapping[str, Profile]) -> None:
+        self._chars += sum(map(len, filterfalse(self.profiles.__contains__, profiles)))
+        self.profiles.update(profiles)
 
     def _merged(self, old: Profile | None, shape: Shape, result: Resolved | CallerError) -> Profile | None:
         if not isinstance(result, Resolved) or result.error is not None or result.of_old_clients:
@@ -148,7 +159,7 @@ class SeriesCache:
             names, types = zip(*written, strict=True)
             stored = zip(result.names or names, result.casts or types, strict=True)
             conversions = {key: target for key, target in zip(written, stored, strict=True) if key != target}
-        columns = frozenset(written)
+        columns = result.series or frozenset(written)
         if old is not None and old.group.id == result.group.id and old.epoch == result.epoch:
             conversions |= {key: target for key, target in old.conversions if key not in columns}
             columns |= old.columns

@@ -1,8 +1,8 @@
 """The write service. Thrift, SQL INSERT, REST, MQTT, import, SELECT INTO and continuous queries all write through it.
 
 It parses names, checks timestamps, privileges and read-only mode, and reports an error or None for every row.
-`outcomes.outcome_of` says what such an error means for an acknowledgement. Types are inferred in `rows`, the schema
-is changed in `auto_creation`, and `writes` replicates the result.
+`outcomes.outcome_of` says what such an error means for an acknowledgement. Types are inferred in `untyped_rows`, the
+schema is changed in `auto_creation`, and `writer` replicates the result.
 """
 
 from __future__ import annotations
@@ -17,19 +17,19 @@ import numpy as np
 from iotdb_cluster.cluster.coordinator.access.privileges import Privileges
 from iotdb_cluster.cluster.coordinator.schema.auto_creation import AutoCreation
 from iotdb_cluster.cluster.coordinator.write.names import parse_device
-from iotdb_cluster.cluster.coordinator.write.parts import Batch, Failure
+from iotdb_cluster.cluster.coordinator.write.parts import Failure
 from iotdb_cluster.cluster.coordinator.write.resolved_series import WriteOptions
 from iotdb_cluster.cluster.coordinator.write.routing import named_columns
 from iotdb_cluster.cluster.coordinator.write.untyped_rows import RowsWriter, UntypedRows
 from iotdb_cluster.cluster.coordinator.write.writer import Writer
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.common.columns import Block, Tablet, device_numbers, pick
+from iotdb_cluster.common.columns import Block, device_numbers, pick
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INSERTED_TIME_MS_MAX, INT64_MAX, INT64_MIN, MIB
 from iotdb_cluster.common.outcomes import Outcome, most_severe, outcome_of
 from iotdb_cluster.common.precision import PER_MS
-from iotdb_cluster.data.cutting import shape_with, span_of
+from iotdb_cluster.data.cutting import Batch, batch_of, shape_with, span_of
 from iotdb_cluster.dialects import CURRENT_DIALECT, DEFAULT_DIALECT
 from iotdb_cluster.query.requests import Write
 from iotdb_cluster.rpc.caches import ComputedCache
@@ -44,6 +44,7 @@ from iotdb_cluster.tables.line_protocol.counters import FAR_FUTURE
 ROW_COLUMNS_MAX = 65_535  # a log entry counts the columns of a row in 16 bits
 NAMES_CACHED_BYTES_MAX = 8 * MIB
 INSERTS_TOGETHER_MAX = 1_000  # untyped ones; more are written in several steps, between which other tasks run
+_TABLE_ROWS, _COMPARED_ROWS = WriteOptions(CURRENT_DIALECT), WriteOptions(CURRENT_DIALECT, compared=True)
 
 Errors = list[CallerError | None]
 
@@ -64,26 +65,25 @@ class WriteService:
     async def write_blocks(self, session: Session, batch: Batch, aligned: bool, deadline: Deadline) -> list[Failure]:
         """Write the result of `parse_blocks`. A missing WRITE_DATA privilege refuses the whole request."""
         options = _options(session, aligned)
-        for block in batch.blocks:
-            if len(block) and (latest := span_of(block)[1]) > self._latest_plausible:
+        for piece in batch:
+            if len(block := piece.block) and (latest := span_of(block)[1]) > self._latest_plausible:
                 if options.dialect.strict_writes:
-                    self._check_plausible(latest)
+                    self.check_plausible(latest)
                 self._report_far_future(session.user, device_numbers(block)[0][0], latest)
                 break
         return await self._write_blocks(session, batch, options, deadline)
 
-    async def write_table_rows(self, tablet: Tablet, deadline: Deadline, *, compared: bool) -> list[Failure]:
-        """Write rows into the hidden storage group of a table. The caller has checked the table's privileges."""
-        self._check_plausible(span_of(tablet)[1])
+    async def write_table_rows(self, blocks: Sequence[Block], deadline: Deadline, *, compared: bool) -> list[Failure]:
+        """Write rows into the hidden storage groups of tables. The caller has checked privileges and timestamps."""
         self._privileges.require_writable()
-        options = WriteOptions(CURRENT_DIALECT, compared=compared)
-        return await self._writer.insert([tablet], self._node.world.clock.wall_ms(), deadline, options)
+        options = _COMPARED_ROWS if compared else _TABLE_ROWS
+        return await self._writer.insert(batch_of(blocks), self._node.world.clock.wall_ms(), deadline, options)
 
     async def write_query_result(self, request: Write, deadline: Deadline) -> None:
         """Write rows of SELECT INTO or a continuous query. Raises the most severe error; other rows are stored."""
         session = Session(0, request.user, "Z", "", CURRENT_DIALECT)
         failures = await self._write_blocks(
-            session, Batch.whole([request.tablet]), _options(session, request.aligned), deadline
+            session, batch_of([request.tablet]), _options(session, request.aligned), deadline
         )
         error = most_severe(failure.error for failure in failures)
         if error is not None:
@@ -93,14 +93,14 @@ class WriteService:
         self, session: Session, batch: Batch, options: WriteOptions, deadline: Deadline
     ) -> list[Failure]:
         if self._privileges.is_restricted(session.user):
-            for device, names in self._to_authorize(session.user, batch.blocks):
+            for device, names in self._to_authorize(session.user, [piece.block for piece in batch]):
                 await self._authorize(session, device, names, deadline)
         self._privileges.require_writable()
         return await self._writer.insert(batch, self._node.world.clock.wall_ms(), deadline, options)
 
     def _to_authorize(self, user: str, blocks: Sequence[Block]) -> dict[tuple[str, tuple[str, ...]], None]:
         """Return each (device, measurements) that no grant on a whole subtree covers."""
-        devices = [(block.device,) if isinstance(block.device, str) else block.device.names for block in blocks]
+        devices = [block.devices.names for block in blocks]
         unchecked = set(self._privileges.outside_granted_subtrees(user, list(chain.from_iterable(devices))))
         writes: dict[tuple[str, tuple[str, ...]], None] = {}
         for block in blocks if unchecked else ():
@@ -196,7 +196,7 @@ class WriteService:
         if earliest < INT64_MIN or latest > INT64_MAX:
             raise CallerError(Status.ILLEGAL_PARAMETER, f"a timestamp of {insert.device} does not fit in 64 bits")
         if insert.options.dialect.strict_writes and not insert.options.is_lenient:
-            self._check_plausible(latest)
+            self.check_plausible(latest)
         elif latest > self._latest_plausible:
             self._report_far_future(insert.options.user, insert.device, latest)
 
@@ -205,7 +205,7 @@ class WriteService:
         example = f"user {user}, timestamp {latest} in a request for {device}"
         self._node.line_counters.add(FAR_FUTURE, 1, example, self._node.world.clock.monotonic_ms())
 
-    def _check_plausible(self, latest: int) -> None:
+    def check_plausible(self, latest: int) -> None:
         """Refuse a timestamp that is so large that it is probably in a finer unit."""
         precision = self._node.settings.timestamp_precision
         if latest > self._latest_plausible:

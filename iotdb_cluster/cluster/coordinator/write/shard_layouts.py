@@ -6,15 +6,13 @@ from collections.abc import Sequence
 from itertools import chain
 from typing import Any
 
-from iotdb_cluster.cluster.coordinator.write.parts import Batch, Part, within
+from iotdb_cluster.cluster.coordinator.write.parts import Part
 from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.cache import Cache
-from iotdb_cluster.common.columns import Block
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.shard_keys import BUCKETS_MAX, ROSTER_DEVICES_MAX, key_bucket, key_partition, shard_key
-from iotdb_cluster.data.blocks import encoded_bytes
-from iotdb_cluster.data.cutting import take_rows
+from iotdb_cluster.data.cutting import Batch
 from iotdb_cluster.partition.buckets import UNDIVIDED, Layout, Roster, bucket_slot, device_hashes, members_by_bucket
 
 RECENT_PARTITIONS, UPCOMING_PARTITIONS = 1_000, 100  # around the current one; the limit on partitions spares them
@@ -61,9 +59,13 @@ class ShardLayouts:
         self._layouts.clear()
         self._rosters.clear()
 
-    def is_spread(self, group: StorageGroupRef) -> bool:
-        """Return whether the database is known to have more devices than its first bucket takes."""
-        return len(self.roster(group)) > self._node.settings.shard_min_devices
+    def buckets(self, group: StorageGroupRef, partition: int, devices: Sequence[str]) -> frozenset[int] | None:
+        """Return the buckets that these devices are expected in; None if the partition is not known to be divided."""
+        layout = self.layout(group, partition)
+        if layout is None or layout == UNDIVIDED:
+            return None
+        buckets = self.roster(group).buckets_of(device_hashes(devices), layout)
+        return frozenset([buckets] if isinstance(buckets, int) else buckets.tolist())
 
     # --- proposals; the first one that reaches the schema slot wins ---------------------------------------------------
 
@@ -112,14 +114,9 @@ class ShardLayouts:
         return self._owned[1]
 
 
-def names_in(block: Block) -> Sequence[str]:
-    """Return the device names of a block; a name may occur several times."""
-    return (block.device,) if isinstance(block.device, str) else block.device.names
-
-
 def unplaced_in(parts: Sequence[Part], layout: Layout, roster: Roster) -> list[int]:
     """Return the hashes that must join the roster before these parts can be split."""
-    names = chain.from_iterable(names_in(block) for part in parts for block in part.batch.blocks)
+    names = chain.from_iterable(piece.block.devices.names for part in parts for piece in part.batch)
     return roster.unplaced(device_hashes(names), layout)
 
 
@@ -134,23 +131,12 @@ def split_by_bucket(part: Part, layout: Layout, roster: Roster) -> list[Part] | 
         if len(roster) <= layout.fill:
             return [part]
     batches: dict[int, Batch] = {}
-    for origin, block, rows in zip(part.batch.origins, part.batch.blocks, part.batch.rows, strict=True):
-        buckets = roster.buckets_of(device_hashes(names_in(block)), layout)
+    for piece in part.batch:
+        devices = piece.block.devices
+        buckets = roster.buckets_of(device_hashes(devices.names), layout)
         if isinstance(buckets, int):
-            batches.setdefault(buckets, Batch()).add(origin, block, rows)
+            batches.setdefault(buckets, []).append(piece)
             continue
-        if not isinstance(block.device, str) and block.device.index is not None:
-            buckets = buckets[block.device.index]
-        for bucket, members in members_by_bucket(buckets):
-            batches.setdefault(bucket, Batch()).add(origin, take_rows(block, members), within(rows, members))
-    return [
-        Part(
-            part.group,
-            shard_key(part.partition, bucket),
-            part.epoch,
-            batch,
-            sum(map(encoded_bytes, batch.blocks)),
-            part.generation,
-        )
-        for bucket, batch in batches.items()
-    ]
+        for bucket, members in members_by_bucket(devices.per_row(buckets, len(piece.block))):
+            batches.setdefault(bucket, []).append(piece.take(members))
+    return [part.with_rows(batch, shard_key(part.partition, bucket)) for bucket, batch in batches.items()]

@@ -11,7 +11,7 @@ from itertools import chain
 from typing import TypeAlias
 
 from iotdb_cluster.cluster.coordinator.schema.catalog import Place
-from iotdb_cluster.cluster.coordinator.write.lanes import Lanes, Load
+from iotdb_cluster.cluster.coordinator.write.lanes import Lanes, Load, Start
 from iotdb_cluster.cluster.coordinator.write.parts import Part
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry, Step, step_after
@@ -41,7 +41,7 @@ class SharedEntries:
         load_max = Load(WAITING_BYTES_MAX, WAITING_BLOCKS_MAX)
         self._lanes = Lanes(node, self._write_calls, load_max, "an entry of group {} for several calls".format)
 
-    async def write(self, by_owner: Mapping[int, Placed], deadline: Deadline) -> Sequence[Written]:
+    async def write(self, by_owner: Mapping[int, Placed], deadline: Deadline, start: Start) -> Sequence[Written]:
         """Write the parts of one call, by data group; each part is accepted whole or not at all."""
         writes = []
         total = 0
@@ -49,12 +49,12 @@ class SharedEntries:
             size = blocks = 0
             for part, _ in placed:
                 size += part.bytes
-                blocks += len(part.batch.blocks)
+                blocks += len(part.batch)
             writes.append((owner, placed, Load(size, blocks)))
             total += size
         if not writes or (total > SINGLE_NODE_BYTES_MAX and self._node.is_single):
             return await self._lanes.write_now(writes, deadline)
-        return await self._lanes.submit(writes, deadline)
+        return await self._lanes.submit(writes, deadline, start)
 
     async def _write_calls(self, owner: int, calls: Sequence[Placed], deadline: Deadline) -> list[Written]:
         if len(calls) == 1:
@@ -95,7 +95,7 @@ class SharedEntries:
             key = part.group.id, place.slot, place.epoch, part.partition, part.generation
             epochs, blocks = units.setdefault(key, ([], []))
             epochs.append(part.epoch)
-            blocks += part.batch.blocks
+            blocks += [piece.block for piece in part.batch]
         by_unit = [joined_rows(blocks) if len(blocks) > 1 else blocks for _, blocks in units.values()]
 
         def payload(request: RequestId) -> bytes:
@@ -124,7 +124,7 @@ def _shares(placed: Placed) -> list[Placed]:
     shares: list[list[tuple[Part, Place]]] = []
     room = blocks = 0
     for part, place in placed:
-        size, count = part.bytes + UNIT_BYTES, len(part.batch.blocks)
+        size, count = part.bytes + UNIT_BYTES, len(part.batch)
         if size > room or count > blocks:
             shares.append([])
             room, blocks = ENTRY_POINTS_BYTES_MAX, ENTRY_BLOCKS_MAX

@@ -9,7 +9,7 @@ import numpy as np
 
 from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.common.columns import Block, Devices, Int64Array, device_numbers, factorize
+from iotdb_cluster.common.columns import Block, Int64Array, device_numbers, factorize
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.data.cutting import times_of
@@ -31,7 +31,7 @@ def expired_rows(
     state = node.meta.state
     if not state.ttl_rules and earliest >= node.valid_from(now_ms, state.ttl_in_force(group.ttl_ms)):
         return []
-    if isinstance(block.device, str):
+    if len(block.devices.names) == 1:
         limits = np.array([max(INT64_MIN, node.oldest_of(now_ms, group)(block.device))], np.int64)
         if earliest >= limits[0]:
             return []
@@ -46,7 +46,7 @@ def expired_rows(
     rows = np.flatnonzero(times < limits[numbers])
     if not len(rows):
         return []
-    tablets = block.device.index if isinstance(block.device, Devices) else None
+    tablets = block.devices.index
     order, bounds = group_rows((numbers if tablets is None else tablets)[rows].astype(np.int64))
     groups = [rows[order[start:stop]] for start, stop in bounds]
     return [(own, OutOfTtl(int(times[own[0]]), int(limits[numbers[own[0]]]))) for own in groups]

@@ -3,26 +3,31 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Container, Mapping, Sequence, Sized
+from collections.abc import Collection, Mapping, Sequence, Sized
 from dataclasses import dataclass, replace
 from itertools import chain, groupby, repeat
+from operator import call
 from typing import NamedTuple, cast
 
 import numpy as np
 
 from iotdb_cluster.cluster.coordinator.schema.auto_creation import AutoCreation
+from iotdb_cluster.cluster.coordinator.write.known_rows import row_format
+from iotdb_cluster.cluster.coordinator.write.lanes import Lanes, Load
 from iotdb_cluster.cluster.coordinator.write.parts import Failure
 from iotdb_cluster.cluster.coordinator.write.resolved_series import Known, StorageGroupRef, WriteOptions, merged
 from iotdb_cluster.cluster.coordinator.write.ttl import OutOfTtl
-from iotdb_cluster.cluster.coordinator.write.writer import Writer
+from iotdb_cluster.cluster.coordinator.write.writer import TypesNotCached, Writer
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.columns import (
     NULL,
+    Block,
     ClientType,
     Column,
     DataType,
     Int64Array,
+    Shape,
     Tablet,
     client_shape,
     devices_of,
@@ -31,7 +36,8 @@ from iotdb_cluster.common.columns import (
 from iotdb_cluster.common.errors import CallerError, CreationDenied
 from iotdb_cluster.common.limits import TABLET_COLUMNS_MAX
 from iotdb_cluster.common.outcomes import Outcome, most_severe, outcome_of
-from iotdb_cluster.data.cutting import take_rows
+from iotdb_cluster.common.packed_cells import pack_time, packed_rows
+from iotdb_cluster.data.cutting import batch_of, take_rows, times_of
 from iotdb_cluster.rpc.batches import SMALL_TABLET_ROWS_MAX
 from iotdb_cluster.rpc.layouts import Grouping, Layout, Layouts
 from iotdb_cluster.rpc.zones import zone_info
@@ -52,9 +58,11 @@ from iotdb_cluster.sql.times import time_of
 CELLS_INLINE_MAX = 20_000  # more are converted on a worker thread
 INSERTS_PER_TURN = 200  # with more, other tasks get a turn between the steps of a write
 SHARING_INSERTS_MIN = 4  # fewer are faster to convert one by one
+KNOWN_CELLS_MAX = 1_000  # of a call that is converted by `known_rows`
+SHARED_LOOKUP_MAX = Load(bytes=16_000, blocks=INSERTS_PER_TURN)  # of concurrent calls; a cell counts as 8 bytes
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class UntypedRows:
     """Rows of one device, by column. `types` has, for each column, the type that the client declared, if any."""
 
@@ -78,7 +86,7 @@ class _Typed(NamedTuple):
 class _Converted(NamedTuple):
     """The valid values of some inserts. `numbers[i]` has the insert of each row of block i, or the only one."""
 
-    blocks: list[Tablet]
+    blocks: list[Block]
     numbers: list[Int64Array | int]
     errors: dict[int, CallerError]
 
@@ -91,9 +99,54 @@ class RowsWriter:
         self._creation = creation
         self._writer = writer
         self._layouts = Layouts()
+        self._lookups = Lanes(node, self._look_up_calls, SHARED_LOOKUP_MAX, lambda _: "a lookup for several calls")
 
     async def write(self, inserts: Sequence[UntypedRows], zone: str, deadline: Deadline) -> list[CallerError | None]:
         """Write the inserts in order. Return for each None, or why it was not completely written."""
+        if (converted := self._convert_known(inserts)) is None:
+            return await self._look_up_and_write(inserts, zone, deadline)
+        errors: list[CallerError | None] = [None] * len(inserts)
+        await self._insert(converted, inserts[0].options._replace(cached_types=True), errors, deadline)
+        if any(errors):
+            stale = [index for index, error in enumerate(errors) if isinstance(error, TypesNotCached)]
+            outcomes = await self._look_up_and_write([inserts[index] for index in stale], zone, deadline)
+            for index, outcome in zip(stale, outcomes, strict=True):
+                errors[index] = outcome
+        return errors
+
+    def _convert_known(self, inserts: Sequence[UntypedRows]) -> _Converted | None:
+        """Convert a small call if all its inserts are single rows with valid values for cached series."""
+        if not 0 < sum([len(insert.columns) for insert in inserts]) <= KNOWN_CELLS_MAX:
+            return None
+        profiles, options = self._writer.cache.profiles, inserts[0].options
+        runs: list[tuple[Shape, int, list[str], list[bytes]]] = []  # of rows with one shape
+        previous = form = None
+        for number, insert in enumerate(inserts):
+            profile, names = profiles.get(insert.device), insert.measurements
+            if profile is None or insert.options != options:
+                return None
+            if (profile, names) != previous:
+                previous, form = (profile, names), row_format(names, tuple(map(profile.types.get, names)))
+            if form is None:
+                return None
+            if not runs or runs[-1][0] is not form.shape:
+                runs.append((form.shape, number, [], []))
+            _, _, devices, cells = runs[-1]
+            devices.append(insert.device)
+            cells.append(pack_time(insert.times[0]))
+            try:
+                cells += map(call, form.packers, insert.columns)
+            except ValueError:
+                return None
+        return _Converted(
+            [packed_rows(devices, shape, cells) for shape, _, devices, cells in runs],
+            [first if len(devices) == 1 else first + np.arange(len(devices)) for _, first, devices, _ in runs],
+            {},
+        )
+
+    async def _look_up_and_write(
+        self, inserts: Sequence[UntypedRows], zone: str, deadline: Deadline
+    ) -> list[CallerError | None]:
         errors: list[CallerError | None] = [None] * len(inserts)
         batches: dict[tuple[int, WriteOptions], tuple[StorageGroupRef, dict[int, UntypedRows]]] = {}
         groups: dict[str, StorageGroupRef] = {}
@@ -115,7 +168,8 @@ class RowsWriter:
         typed: dict[int, _Typed] = {}
         for (_, options), (group, batch) in batches.items():
             await _yield_if_many(batch)
-            typed |= await self._typed(group, batch, options, deadline)
+            load = Load(8 * sum([len(insert.times) * len(insert.columns) for insert in batch.values()]), len(batch))
+            typed |= (await self._lookups.submit([((group, options), batch, load)], deadline))[0]
         for index, insert, _, known in list(typed.values()):
             if insert.device in known.refused:
                 errors[index] = known.refused[insert.device]
@@ -126,11 +180,28 @@ class RowsWriter:
             for index, invalid in converted.errors.items():
                 errors[index] = invalid
             if converted.blocks:
-                now_ms = self._node.world.clock.wall_ms()
-                for failure in await self._writer.insert(converted.blocks, now_ms, deadline, options):
-                    for index, failed in _failed_inserts(converted, failure).items():
-                        errors[index] = most_severe((failed, errors[index]))
+                await self._insert(converted, options, errors, deadline)
         return errors
+
+    async def _insert(
+        self, converted: _Converted, options: WriteOptions, errors: list[CallerError | None], deadline: Deadline
+    ) -> None:
+        """Write the blocks, and add their failures to the `errors` of the inserts."""
+        now_ms = self._node.world.clock.wall_ms()
+        for failure in await self._writer.insert(batch_of(converted.blocks), now_ms, deadline, options):
+            for index, failed in _failed_inserts(converted, failure).items():
+                errors[index] = most_severe((failed, errors[index]))
+
+    async def _look_up_calls(
+        self, lane: tuple[StorageGroupRef, WriteOptions], calls: Sequence[Mapping[int, UntypedRows]], deadline: Deadline
+    ) -> list[dict[int, _Typed]]:
+        """Look up the series of concurrent calls of one user together."""
+        group, options = lane
+        if len(calls) == 1:
+            return [await self._typed(group, calls[0], options, deadline)]
+        inserts = dict(enumerate(chain.from_iterable(batch.values() for batch in calls)))
+        typed = map((await self._typed(group, inserts, options, deadline)).__getitem__, inserts)
+        return [{index: next(typed)._replace(number=index) for index in batch} for batch in calls]
 
     async def _typed(
         self, group: StorageGroupRef, batch: Mapping[int, UntypedRows], options: WriteOptions, deadline: Deadline
@@ -170,7 +241,7 @@ class RowsWriter:
         self,
         group: StorageGroupRef,
         inserts: Sequence[UntypedRows],
-        new: Container[str],
+        new: Collection[str],
         options: WriteOptions,
         deadline: Deadline,
     ) -> Known:
@@ -198,7 +269,10 @@ class RowsWriter:
                         columns[name] = infer(first, rules) if declared is None else ClientType(declared)
                 except CallerError as error:
                     untypable.setdefault(insert.device, {})[name] = error
+        losses = self._node.meta.state.losses
         known = await self._creation.series(group, devices, options, deadline)
+        if new and losses == self._node.meta.state.losses:  # otherwise the series may have been lost since
+            self._writer.cache.add_known(group, known)
         return replace(known, errors=merged(untypable, known.errors)) if untypable else known
 
     async def _convert(self, inserts: Sequence[_Typed], literals: Literals, zone: str) -> _Converted:
@@ -242,7 +316,7 @@ def _failed_inserts(converted: _Converted, failure: Failure) -> dict[int, Caller
     rows = slice(None) if failure.rows is None else failure.rows
     if not isinstance(error, OutOfTtl):
         return dict.fromkeys(numbers[rows].tolist(), error)
-    times = converted.blocks[failure.origin].times[rows]
+    times = times_of(converted.blocks[failure.origin])[rows]
     first_times = dict(zip(numbers[rows][::-1].tolist(), times[::-1].tolist(), strict=True))
     return {number: OutOfTtl(time, error.oldest) for number, time in first_times.items()}
 

@@ -14,6 +14,7 @@ from iotdb_cluster.cluster.coordinator.write.writer import Writer
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, InvariantViolation, OutcomeUnknown, StaleSchema, Status
 from iotdb_cluster.data.bodies import Kind
+from iotdb_cluster.data.cutting import batch_of
 from iotdb_cluster.runtime.group_commit import WAIT_MS_MIN
 from iotdb_cluster.runtime.world import World
 from tests.cluster.coordinator.write.test_cluster_writes import (
@@ -37,7 +38,7 @@ def run(work: Inserts, refuse: Refuse = lambda *_: None, level: int = 3) -> tupl
         world = world_of(3)
         writer = writer_with(world, FakeCatalog(), proposals, level=level)
         refusing, proposals.refuse = proposals.refuse, lambda *_: None
-        await writer.insert([tablet([0, 100, 200])], 0, Deadline(world, 1_000))
+        await writer.insert(batch_of([tablet([0, 100, 200])]), 0, Deadline(world, 1_000))
         proposals.refuse, proposals.calls_together = refusing, 0
         proposals.entries.clear()
         proposals.written.clear()
@@ -50,7 +51,7 @@ def clients(*calls: Sequence[int]) -> Inserts:
     """Each inserts rows at these times, all at the same moment; their failures."""
 
     async def work(writer: Writer, world: World) -> list[list[Failure]]:
-        inserts = (writer.insert([tablet(list(times))], 0, Deadline(world, 1_000)) for times in calls)
+        inserts = (writer.insert(batch_of([tablet(list(times))]), 0, Deadline(world, 1_000)) for times in calls)
         return await asyncio.gather(*inserts)
 
     return work
@@ -101,10 +102,10 @@ def test_a_group_that_does_not_answer_holds_up_nobody_who_comes_later() -> None:
     async def main() -> float:
         world = world_of(3)
         writer = writer_with(world, FakeCatalog(), Stuck(lambda *_: None))
-        stuck = asyncio.create_task(writer.insert([tablet([1])], 0, Deadline(world, 1_000)))
+        stuck = asyncio.create_task(writer.insert(batch_of([tablet([1])]), 0, Deadline(world, 1_000)))
         await asyncio.sleep(0.1)
         began = world.clock.monotonic_ms()
-        assert not await writer.insert([tablet([2])], 0, Deadline(world, 1_000))
+        assert not await writer.insert(batch_of([tablet([2])]), 0, Deadline(world, 1_000))
         took = world.clock.monotonic_ms() - began
         assert not stuck.done()
         assert not await stuck
@@ -139,7 +140,7 @@ def test_what_no_code_expects_reaches_each_caller() -> None:
     async def main() -> list[Any]:
         world = world_of(3)
         writer = writer_with(world, FakeCatalog(), Raising(refuse))
-        inserts = [writer.insert([tablet([time])], 0, Deadline(world, 1_000)) for time in (1, 2, 3)]
+        inserts = [writer.insert(batch_of([tablet([time])]), 0, Deadline(world, 1_000)) for time in (1, 2, 3)]
         return await asyncio.gather(*inserts, return_exceptions=True)
 
     first, *others = run_virtual(main)

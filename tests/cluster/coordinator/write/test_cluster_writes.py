@@ -26,7 +26,7 @@ from iotdb_cluster.common.errors import CallerError, Moved, OutcomeUnknown, Stal
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.data.bodies import Kind
-from iotdb_cluster.data.cutting import times_of
+from iotdb_cluster.data.cutting import batch_of, times_of
 from iotdb_cluster.data.entries import INSERTS, Header, decode_header, decode_points, units_of
 from iotdb_cluster.meta import LEVEL
 from iotdb_cluster.runtime.tasks import Tasks
@@ -154,7 +154,7 @@ def insert(
     async def main() -> list[Failure]:
         world = world_of(3)
         writer = writer_with(world, catalog, proposals, level=level)
-        return await writer.insert(blocks, now, Deadline(world, limit_ms))
+        return await writer.insert(batch_of(blocks), now, Deadline(world, limit_ms))
 
     return run_virtual(main), proposals
 

@@ -33,8 +33,8 @@ def test_bytes_are_stable_and_decode_to_the_same_rows() -> None:
     assert b"".join(parts) == ENCODED
     assert sum(map(encoded_bytes, blocks)) >= len(ENCODED) - 6
     rows, tablet = decode_blocks(ENCODED, 0, strict=True)
-    assert (rows.device.names, rows.device.index, bytes(rows.packed)) == (["a", "é"], None, PACKED)
-    assert (tablet.device.names, tablet.device.index.tolist()) == (["a", "b"], [1, 0, 1])
+    assert (rows.devices.names, rows.devices.index, bytes(rows.packed)) == (["a", "é"], None, PACKED)
+    assert (tablet.devices.names, tablet.devices.index.tolist()) == (["a", "b"], [1, 0, 1])
     assert (tablet.times.tolist(), tablet.columns[0].tolist()) == ([1, 2, 3], [4, None, 6])
 
 
@@ -78,8 +78,8 @@ def test_packed_rows_keep_their_nulls_and_texts() -> None:
     for selection, order in ((slice(1, 2), [1]), (np.array([1, 0]), [1, 0])):
         columns = take_rows(rows, selection).to_tablet().columns
         assert [column.tolist() for column in columns] == [[c[i] for i in order] for c in expected]
-    (joined,) = joined_rows([take_rows(rows, slice(1, 2)), replace(take_rows(rows, slice(0, 1)), device="e")])
-    assert joined.device.names == ["d", "e"]
+    (joined,) = joined_rows([take_rows(rows, slice(1, 2)), replace(take_rows(rows, slice(0, 1)), devices="e")])
+    assert joined.devices.names == ["d", "e"]
     assert [column.tolist() for column in joined.to_tablet().columns] == [cells[::-1] for cells in expected]
 
 

@@ -145,10 +145,6 @@ class Schema:
                 wrong.append(name)
         return kept, f"{device}: {wrong}" if wrong else None
 
-    async def resolve_masks(self, *_: object) -> dict[str, Resolved]:
-        """Leave every device to `resolve`."""
-        return {}
-
     async def resolve(self, requests: Sequence[tuple[Shape, Sequence[str]]], *_: Any) -> list[list[Any]]:
         self.lookups += 1
         assert all(len(set(devices)) == len(devices) for _, devices in requests)

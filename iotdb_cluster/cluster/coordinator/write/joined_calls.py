@@ -1,0 +1,163 @@
+"""Joins the rows of concurrent small calls into a few blocks, and gives each call its own failures back.
+
+Calls are joined after they have been parsed and authorized, and only if they have the same `Destination`. The rows of
+one call therefore cannot fail those of another, lend them a privilege, or make them wait for another data group.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterator, Sequence
+from itertools import repeat
+from typing import NamedTuple
+
+import numpy as np
+
+from iotdb_cluster.cluster.coordinator.write.lanes import Load
+from iotdb_cluster.cluster.coordinator.write.parts import Failure
+from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef, WriteOptions
+from iotdb_cluster.cluster.coordinator.write.series_cache import SeriesCache
+from iotdb_cluster.cluster.coordinator.write.shard_layouts import ShardLayouts
+from iotdb_cluster.cluster.coordinator.write.ttl import OutOfTtl
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.columns import Block, Int64Array, Rows, offsets_of
+from iotdb_cluster.common.limits import KIB
+from iotdb_cluster.data.blocks import encoded_bytes
+from iotdb_cluster.data.cutting import Batch, Piece, RowsOf, batch_of, concat_blocks, span_of, times_of
+from iotdb_cluster.rpc.row_order import group_rows
+
+JOINED_LOAD_MAX = Load(256 * KIB, 1_000)  # of the calls that are joined
+CALL_BYTES_MAX = 64 * KIB  # a larger call gains little from being joined
+CALL_BLOCKS_MAX = 100
+DEVICE_ROWS_MAX = 16  # on average; a joined block repeats the name of the device in every row
+
+
+class Destination(NamedTuple):
+    """What joined calls have in common: the user and rules of the write, and the shards that it waits for."""
+
+    options: WriteOptions
+    shards: frozenset[Hashable]
+
+
+class Call(NamedTuple):
+    """A small call. `shards` identifies for each piece where its rows go."""
+
+    batch: Batch
+    shards: list[Hashable]
+    now_ms: int
+
+
+class Destinations:
+    """Predicts from the caches where the rows of a call go."""
+
+    def __init__(self, node: NodeContext, cache: SeriesCache, layouts: ShardLayouts) -> None:
+        self._node, self._cache, self._layouts = node, cache, layouts
+
+    def of(self, batch: Batch, now_ms: int, options: WriteOptions) -> tuple[Destination, Call, Load] | None:
+        """Return the lane, item and load of a call, or None if it must be planned separately."""
+        if not 0 < len(batch) <= CALL_BLOCKS_MAX:
+            return None
+        size, shards, databases = 0, list[Hashable](), set[int]()
+        for piece in batch:
+            block = piece.block
+            names, count = block.devices.names, len(block)
+            if block.named is not None or not 0 < count <= DEVICE_ROWS_MAX * len(names):
+                return None
+            size += len(block.packed) + len(block.texts) if isinstance(block, Rows) else encoded_bytes(block)
+            size += len(block.devices.joined) * count // len(names)
+            if size > CALL_BYTES_MAX:
+                return None
+            own, key = self._shards(block)
+            if not own or not databases.isdisjoint(own):  # joining may reorder the blocks of a call
+                return None
+            databases |= own
+            # A user's missing series are authorized per device, so the columns of one call could get another refused.
+            shards.append(key if options.user is None else (key, block.shape))
+        return Destination(options, frozenset(shards)), Call(batch, shards, now_ms), Load(size, len(batch))
+
+    def _shards(self, block: Block) -> tuple[set[int], Hashable]:
+        """Return the databases of a block (none if they are not known), and a key for its shards."""
+        names, interval = block.devices.names, self._node.partition_interval
+        low, high = span_of(block)
+        partition = low // interval
+        if partition != high // interval:
+            return set(), None
+        profiles = set(map(self._cache.profiles.get, names))
+        groups = {profile.group for profile in profiles if profile is not None}
+        if is_new := None in profiles:  # such rows also wait for the schema slot
+            state = self._node.meta.state
+            group = state.table_storage(names[0]) or state.storage_group_of(names[0])
+            if group is None or not all(map(str.startswith, names, repeat(f"{group.path}."))):
+                return set(), None
+            groups = {StorageGroupRef(group.id, group.path, group.ttl_ms)}
+        buckets = {group.id: self._layouts.buckets(group, partition, names) for group in groups}
+        if len(buckets) > 1 and any(buckets.values()):
+            return set(), None
+        return set(buckets), (frozenset(buckets.items()), partition, is_new)
+
+
+class _Member(NamedTuple):
+    call: int
+    piece: Piece
+
+
+class JoinedCalls:
+    """`batch` has the rows of all calls, in one block for each shape and set of shards."""
+
+    def __init__(self, calls: Sequence[Call], compared: bool) -> None:
+        self._count = len(calls)
+        alike: dict[Hashable, list[_Member]] = {}
+        for number, call in enumerate(calls):
+            for piece, shards in zip(call.batch, call.shards, strict=True):
+                alike.setdefault((shards, piece.block.shape), []).append(_Member(number, piece))
+        self._members = list(alike.values())
+        if compared:
+            self._members = [run for members in self._members for run in _without_common_rows(members)]
+        self.batch = batch_of(concat_blocks([piece.block for _, piece in members]) for members in self._members)
+
+    def split(self, failures: Sequence[Failure]) -> list[list[Failure]]:
+        """Convert failures of `batch` to those of each call."""
+        by_call: list[list[Failure]] = [[] for _ in range(self._count)]
+        starts = {
+            origin: offsets_of(np.array([len(piece.block) for _, piece in self._members[origin]]))
+            for origin in {failure.origin for failure in failures}
+        }
+        for failure in failures:
+            for index, rows in _by_member(failure.rows, starts[failure.origin]):
+                (call, piece), error = self._members[failure.origin][index], failure.error
+                if isinstance(error, OutOfTtl):  # its message names a time
+                    error = OutOfTtl(int(times_of(piece.block)[0 if rows is None else rows[0]]), error.oldest)
+                by_call[call].append(Failure(piece.origin, piece.rows_in_call(rows), error))
+        return by_call
+
+
+def _by_member(rows: RowsOf, starts: Int64Array) -> Iterator[tuple[int, RowsOf]]:
+    """Yield the members that have some of these rows of a joined block, each with its own rows (None: all)."""
+    if rows is None:
+        yield from zip(range(len(starts) - 1), repeat(None))
+        return
+    members = starts.searchsorted(rows, side="right") - 1
+    order, bounds = group_rows(members)
+    for start, stop in bounds:
+        index = int(members[order[start]])
+        is_all = stop - start == starts[index + 1] - starts[index]
+        yield index, None if is_all else rows[order[start:stop]] - starts[index]
+
+
+def _without_common_rows(members: list[_Member]) -> list[list[_Member]]:
+    """Split calls into runs in which no two have a row with the same device and time.
+
+    A leader compares a block with the stored rows and earlier blocks, but not the rows of one block with each other.
+    """
+    names = [piece.block.devices.names for _, piece in members]
+    if len(set().union(*names)) == sum(map(len, names)):
+        return [members]
+    runs: list[list[_Member]] = []
+    next_run: dict[tuple[str, int], int] = {}
+    for member in members:
+        block = member.piece.block
+        rows = list(zip(block.devices.of_rows(len(block)), times_of(block).tolist(), strict=True))
+        if (run := max(map(next_run.get, rows, repeat(0)))) == len(runs):
+            runs.append([])
+        runs[run].append(member)
+        next_run |= dict.fromkeys(rows, run + 1)
+    return runs
