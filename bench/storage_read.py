@@ -18,7 +18,7 @@ import numpy as np
 
 from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.runtime.world import RealFileSystem
-from iotdb_cluster.storage import Store, StoreOptions, UnitReader, statistics_of
+from iotdb_cluster.storage import Store, StoreOptions, UnitReader, latest_points, statistics_of
 
 LIMIT_S = 300
 POINTS = 10_000_000
@@ -47,7 +47,7 @@ def middle(reader: UnitReader, low: int, high: int) -> int:
 def last_of(store: Store) -> Any:
     """As a query asks: with a reader of its own."""
     with store.reader(m.UNIT) as reader:
-        return reader.last(*SERIES, ALL[0])
+        return latest_points([reader], [SERIES[0]], [SERIES[1:]])
 
 
 def check(found: Any, expected: Any, what: str) -> None:
@@ -66,15 +66,16 @@ def read(store: Store, times: Any, values: Any) -> dict[str, float]:
             raise SystemExit(f"{rows} and {some} rows came back")
         one = np.array([ALL[0]]), np.array([ALL[1]])
         whole, statistics = m.best_of(10 * REPEATS, lambda: statistics_of([reader], [SERIES], *one))
-        check([whole.count[0], whole.max_values[0]], [count, values.max()], "count and max")
+        check([whole.count[0], whole.high[0]], [count, values.max()], "count and max")
         check(whole.sum_hi[0] / count, values.mean(), "avg")
         hours, grouping = m.best_of(REPEATS, lambda: statistics_of([reader], [SERIES], begins, begins + HOUR - 1))
         starts = np.searchsorted(times, begins)
-        check(hours.max_values, np.maximum.reduceat(values, starts), "max of each hour")
+        check(hours.high, np.maximum.reduceat(values, starts), "max of each hour")
         check(hours.sum_hi, np.add.reduceat(values, starts), "sum of each hour")
         check(hours.count, np.diff(starts, append=count), "count of each hour")
     newest, last = m.best_of(REPEATS, lambda: [last_of(store) for _ in range(1_000)])
-    if newest[-1] != (int(times[-1]), float(values[-1])):
+    ((_, last_times, last_values),) = newest[-1]
+    if (last_times[0], last_values.values[0]) != (times[-1], values[-1]):
         raise SystemExit(f"LAST gives {newest[-1]}")
     return {
         "scan_mpoints_s": round(count / scanning / 1e6, 1),

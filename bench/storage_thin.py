@@ -18,8 +18,11 @@ import numpy as np
 
 from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
 from iotdb_cluster.common.limits import SHARED_UNITS_MIN
-from iotdb_cluster.query.fragments import Unit, aggregate
+from iotdb_cluster.query import drive
+from iotdb_cluster.query.fragments import Unit
+from iotdb_cluster.query.pushdown import execute
 from iotdb_cluster.query.requests import Needs, SeriesInfo
+from iotdb_cluster.query.series_reads import read_states
 from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.storage import Store, UnitId
 
@@ -54,7 +57,7 @@ def ask(store: Store, series: list[SeriesInfo], need: Needs, starts: Any, ends: 
     units = [(unit, store.reader(unit)) for unit in store.units()]
     try:
         several = [Unit(reader, unit.partition * WEEK, (unit.partition + 1) * WEEK - 1) for unit, reader in units]
-        return aggregate(several, series, [need] * len(series), starts, ends)
+        return drive(read_states(series, [need] * len(series), starts, ends), lambda read: execute(several, read))
     finally:
         for _, reader in units:
             reader.close()

@@ -3,55 +3,33 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import NamedTuple, TypeAlias
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Array, BoolArray, Column, DataType, Int64Array, offsets_of, spread
+from iotdb_cluster.common.columns import Array, BoolArray, Int64Array, offsets_of
 from iotdb_cluster.query import partials
 from iotdb_cluster.query.budget import Reservation
-from iotdb_cluster.query.partials import Partials
-from iotdb_cluster.query.requests import Needs
-from iotdb_cluster.storage import DeviceRows, merged_sums, segment_bounds
-from iotdb_cluster.storage.statistics.sums import segment_sums
+from iotdb_cluster.storage import DeviceRows
+from iotdb_cluster.storage.statistics.states import (
+    StateKind,
+    States,
+    concatenated,
+    dense,
+    merge_states,
+    run_starts,
+    state_kind,
+)
 
+__all__ = ["StateKind", "States", "concatenated", "dense", "run_starts", "state_kind"]
+reduced = merge_states
+
+BISECTED_ROWS_MIN = 16  # per device and window, from which window edges are searched instead of testing each row
 UNREDUCED_BYTES = 4 << 20  # of states that are collected before they are reduced
 PIECE_BYTES = 1_000  # the Python objects of one piece
-_OF_VALUES = Needs.EXTREMES | Needs.ENDS
-
-StateKind: TypeAlias = tuple[DataType, Needs]
-"""States of one kind can be merged."""
-
-
-def state_kind(kind: DataType, needs: Needs) -> StateKind:
-    """Counts and sums do not depend on the type of their series."""
-    return (kind if needs.value & _OF_VALUES.value else DataType.INT64), needs
-
-
-@dataclass(slots=True)
-class States:
-    """State i belongs to `keys[i]`, and has at least one point."""
-
-    keys: Int64Array
-    partials: Partials
-
-    def __len__(self) -> int:
-        return len(self.keys)
-
-    def take(self, index: Array | slice) -> States:
-        return States(self.keys[index], partials.take(self.partials, index))
-
 
 StatesByKind: TypeAlias = dict[StateKind, States]
 """The keys of each kind ascend strictly."""
-
-
-def run_starts(keys: Array) -> Int64Array:
-    """Return where each run of equal keys begins."""
-    marks = np.ones(len(keys), np.bool_)
-    np.not_equal(keys[1:], keys[:-1], out=marks[1:])
-    return np.flatnonzero(marks)
 
 
 # --- from rows --------------------------------------------------------------------------------------------------------
@@ -79,8 +57,34 @@ class Segments(NamedTuple):
 
 def segments_of(rows: DeviceRows, starts: Int64Array, ends: Int64Array) -> Segments:
     """Cut rows with starts[0] <= time <= ends[-1] by disjoint windows. Rows between two windows are dropped."""
-    if len(starts) == 1:
+    if len(starts) == 1 or not len(rows):
         return Segments(rows, rows.starts, rows.devices, np.zeros(len(rows.devices), np.int64))
+    first = ends.searchsorted(rows.times[rows.starts[:-1]])
+    counts = ends.searchsorted(rows.times[rows.starts[1:] - 1]) + 1 - first
+    if int(counts.sum()) * BISECTED_ROWS_MIN > len(rows):
+        return _segments_by_row(rows, starts, ends)
+    runs = np.repeat(np.arange(len(counts)), counts)
+    windows = np.arange(len(runs)) + (first - offsets_of(counts)[:-1])[runs]
+    bounds = np.append(0, _rows_after(rows, runs, ends[windows]))
+    (filled,) = (bounds[1:] > bounds[:-1]).nonzero()
+    bounds, windows = np.append(bounds[filled], len(rows)), windows[filled]
+    if (rows.times[bounds[:-1]] < starts[windows]).any():
+        return segments_of(rows_where(rows, rows.times >= np.repeat(starts[windows], np.diff(bounds))), starts, ends)
+    return Segments(rows, bounds, rows.devices[runs[filled]], windows)
+
+
+def _rows_after(rows: DeviceRows, runs: Int64Array, limits: Int64Array) -> Int64Array:
+    """Return where the rows of device `rows.devices[runs[i]]` with time <= limits[i] end, by parallel bisection."""
+    if len(rows.devices) == 1:
+        return rows.times.searchsorted(limits, "right")
+    before, last = rows.starts[runs] - 1, rows.starts[runs + 1] - 1
+    for bit in reversed(range(int((last - before).max()).bit_length())):
+        probe = np.minimum(before + (1 << bit), last)
+        before = np.where(rows.times[probe] <= limits, probe, before)
+    return before + 1
+
+
+def _segments_by_row(rows: DeviceRows, starts: Int64Array, ends: Int64Array) -> Segments:
     windows = np.searchsorted(ends, rows.times)
     if (starts[1:] - 1 != ends[:-1]).any():
         inside = rows.times >= starts[windows]
@@ -93,99 +97,7 @@ def segments_of(rows: DeviceRows, starts: Int64Array, ends: Int64Array) -> Segme
     return Segments(rows, bounds, devices, windows[bounds[:-1]])
 
 
-def states_of(
-    times: Int64Array | None, column: Column, bounds: Int64Array, keys: Int64Array, needs: Needs, *, exact: bool
-) -> States:
-    """Reduce the non-empty runs `bounds[i]:bounds[i + 1]` of a column, which cover it.
-
-    Without `times` the first and last times are 0. `exact` adds INT64 as integers; storage adds them as doubles.
-    """
-    values, valid = column.values, column.valid
-    if valid is None:
-        counts = bounds[1:] - bounds[:-1]
-    else:
-        single = len(keys) == 1
-        counts = np.array([np.count_nonzero(valid)]) if single else np.add.reduceat(valid, bounds[:-1], dtype=np.int64)
-        if not counts.all():
-            keys, counts = keys[counts > 0], counts[counts > 0]
-        if needs or times is not None:
-            present, bounds = np.flatnonzero(valid), offsets_of(counts)
-            values, times = values[present] if needs else values, None if times is None else times[present]
-    kind = state_kind(column.type, needs)[0]
-    if not len(keys):
-        return States(keys, partials.empty(kind, needs, 0))
-    first = bounds[:-1]
-    if times is None:
-        out = Partials(kind, counts, np.zeros(len(keys), np.int64), np.zeros(len(keys), np.int64))
-    else:
-        out = Partials(kind, counts, times[first], times[bounds[1:] - 1])
-    if not needs:
-        return States(keys, out)
-    if Needs.ENDS in needs:
-        out.first, out.last = values[first], values[bounds[1:] - 1]
-    if Needs.EXTREMES in needs:
-        out.low, out.high = segment_bounds(np.asarray(values), first)
-    if Needs.SUM in needs:
-        out.sum_hi, out.sum_lo = _sums(np.asarray(values), first, exact)
-    return States(keys, out)
-
-
-def window_states(times: Int64Array, column: Column, starts: Int64Array, ends: Int64Array, needs: Needs) -> States:
-    """Reduce at least one point of one series by disjoint windows, whose numbers are the keys."""
-    low, high = int(np.searchsorted(ends, times[0], "left")), int(np.searchsorted(starts, times[-1], "right"))
-    part = partials.of_points(times, column, starts[low:high], ends[low:high], needs)
-    return States(np.arange(len(part)) + low, part).take(np.flatnonzero(part.count))
-
-
-def _sums(values: Array, first: Int64Array, exact: bool) -> tuple[Array, Array]:
-    if exact and values.dtype == np.int64:
-        return merged_sums(*partials.as_pairs(values), first)
-    sizes = np.abs(values.astype(np.float64, copy=False))
-    with np.errstate(invalid="ignore"):
-        return segment_sums(values, first, np.maximum.reduceat(sizes, first), np.minimum.reduceat(sizes, first))
-
-
 # --- merging ----------------------------------------------------------------------------------------------------------
-
-
-def concatenated(pieces: Sequence[States]) -> States:
-    if len(pieces) == 1:
-        return pieces[0]
-    return States(np.concatenate([one.keys for one in pieces]), partials.concat([one.partials for one in pieces]))
-
-
-def reduced(states: States) -> States:
-    """Merge states with equal keys and sort by key. Of points at the same time, the earlier state's is chosen."""
-    keys = states.keys
-    if (keys[1:] > keys[:-1]).all():
-        return states
-    if not (keys[1:] >= keys[:-1]).all():
-        states = states.take(np.argsort(keys, kind="stable"))
-    begin, part = run_starts(states.keys), states.partials
-    if len(begin) == len(keys):
-        return states
-    out = Partials(
-        part.type,
-        np.add.reduceat(part.count, begin),
-        np.minimum.reduceat(part.first_time, begin),
-        np.maximum.reduceat(part.last_time, begin),
-    )
-    if part.sum_hi is not None and part.sum_lo is not None:
-        out.sum_hi, out.sum_lo = merged_sums(part.sum_hi, part.sum_lo, begin)
-    if part.low is not None and part.high is not None:
-        out.low = segment_bounds(np.asarray(part.low), begin)[0]
-        out.high = segment_bounds(np.asarray(part.high), begin)[1]
-    if part.first is not None:
-        out.first = part.first[_first_equal(part.first_time, out.first_time, begin)]
-    if part.last is not None:
-        out.last = part.last[_first_equal(part.last_time, out.last_time, begin)]
-    return States(states.keys[begin], out)
-
-
-def _first_equal(times: Int64Array, wanted: Int64Array, begin: Int64Array) -> Int64Array:
-    """Return the first position in each run that has the run's wanted time."""
-    equal = np.flatnonzero(times == np.repeat(wanted, np.diff(begin, append=len(times))))
-    return equal[np.searchsorted(equal, begin)]
 
 
 def states_bytes(kind: StateKind, states: States) -> int:
@@ -214,7 +126,7 @@ class Collector:
     def result(self) -> StatesByKind:
         """Remove and return the states; the caller accounts for their memory."""
         pieces, self._pieces = self._pieces, {}
-        merged = {kind: reduced(concatenated(states)) for kind, states in pieces.items()}
+        merged = {kind: merge_states(concatenated(states)) for kind, states in pieces.items()}
         self._reservation.release()
         return merged
 
@@ -228,19 +140,3 @@ def merge_answers(answers: Sequence[StatesByKind]) -> StatesByKind:
         for kind, states in answer.items():
             collector.add(kind, states)
     return collector.result()
-
-
-def dense(states: States | None, kind: StateKind, low: int, count: int) -> Partials:
-    """Return a state, which may be empty, for each key low <= key < low + count. The keys ascend strictly."""
-    if states is None:
-        return partials.empty(*kind, count)
-    begin, end = np.searchsorted(states.keys, (low, low + count)).tolist()
-    part = states.partials if end - begin == len(states) else partials.take(states.partials, slice(begin, end))
-    if end - begin == count:
-        return part
-    where, out = states.keys[begin:end] - low, partials.empty(kind[0], Needs.COUNT, count)
-    out.count[where], out.first_time[where], out.last_time[where] = part.count, part.first_time, part.last_time
-    for name in ("sum_hi", "sum_lo", "low", "high", "first", "last"):
-        if (values := getattr(part, name)) is not None:
-            setattr(out, name, spread(values, where, count))
-    return out

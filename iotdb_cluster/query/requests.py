@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from collections.abc import Generator
 from dataclasses import dataclass
-from enum import IntFlag
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 import msgspec
@@ -20,6 +19,7 @@ from iotdb_cluster.common.columns import Compressor, DataType, Encoding, Int64Ar
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.schema import EVERYTHING, Choice
 from iotdb_cluster.schema.series import HIDDEN_TYPE
+from iotdb_cluster.storage.statistics.states import Needs as Needs
 
 T = TypeVar("T")
 Pairs: TypeAlias = tuple[tuple[str, str], ...]
@@ -289,15 +289,6 @@ class CloseScan:
     """-> None: the query is done with these streams, some of which may have ended."""
 
     streams: tuple[int, ...]
-
-
-class Needs(IntFlag):
-    """Which parts of `Partials` are wanted; count and the times of the first and last point always are."""
-
-    COUNT = 0
-    SUM = 1
-    EXTREMES = 2  # lowest and highest value
-    ENDS = 4  # first and last value
 
 
 class Output(NamedTuple):

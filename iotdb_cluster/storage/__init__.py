@@ -23,18 +23,17 @@ from iotdb_cluster.storage.device_totals import DeviceTotals
 from iotdb_cluster.storage.digest import digest_of
 from iotdb_cluster.storage.extents import time_bands, time_extent
 from iotdb_cluster.storage.interface import ReadInterface
-from iotdb_cluster.storage.latest import latest_points
+from iotdb_cluster.storage.latest.search import latest_points
 from iotdb_cluster.storage.reader import UnitReader
 from iotdb_cluster.storage.shard_scan import scan_shards, summarize_shards
 from iotdb_cluster.storage.shared.jobs import AnyCompactionJob, AnyFlushJob
 from iotdb_cluster.storage.skipping import statistics_disabled, statistics_enabled
 from iotdb_cluster.storage.stage import Stage, StagedUnit
 from iotdb_cluster.storage.statistics.point_counts import PointCounts
-from iotdb_cluster.storage.statistics.segments import segment_bounds
 from iotdb_cluster.storage.statistics.series import statistics_of
-from iotdb_cluster.storage.statistics.sums import merged_sums, round_values
+from iotdb_cluster.storage.statistics.sums import round_values
 from iotdb_cluster.storage.store import Store
-from iotdb_cluster.storage.types import FileInfo, MergeRequest, Statistics, StoreOptions, UnitId
+from iotdb_cluster.storage.types import FileInfo, MergeRequest, StoreOptions, UnitId
 
 __all__ = [
     "AnyCompactionJob",
@@ -49,7 +48,6 @@ __all__ = [
     "ScanCounters",
     "Stage",
     "StagedUnit",
-    "Statistics",
     "Store",
     "StoreOptions",
     "UnitId",
@@ -60,11 +58,9 @@ __all__ = [
     "has_long_history",
     "hidden_upto",
     "latest_points",
-    "merged_sums",
     "round_values",
     "scan_devices",
     "scan_shards",
-    "segment_bounds",
     "statistics_disabled",
     "statistics_enabled",
     "statistics_of",

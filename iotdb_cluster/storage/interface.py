@@ -9,7 +9,6 @@ from iotdb_cluster.common.columns import DataType, Int64Array, RowBatch, Values
 from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
 from iotdb_cluster.storage.shared.parts import FilePart
 from iotdb_cluster.storage.statistics.windows import BlockSource
-from iotdb_cluster.storage.types import Point
 
 
 class ReadInterface(Protocol):
@@ -69,14 +68,4 @@ class ReadInterface(Protocol):
 
     def sources(self, device: str, measurement: str, kind: DataType, low: int, high: int) -> list[BlockSource]:
         """For `statistics_of`: what holds points of a series with low <= time <= high, the earliest writes first."""
-        ...
-
-    def last(self, device: str, measurement: str, kind: DataType, low: int) -> Point | None:
-        """The latest point with time >= low."""
-        ...
-
-    def nearest(
-        self, device: str, measurement: str, kind: DataType, time: int, before_low: int, after_high: int
-    ) -> tuple[Point | None, Point | None]:
-        """(the latest point in [before_low, time], the earliest in [time, after_high]): a point at `time` is both."""
         ...

@@ -5,17 +5,16 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import pairwise
-from operator import itemgetter
 
 import numpy as np
 
 from iotdb_cluster.common.columns import DataType, Int64Array, RowBatch, Values
 from iotdb_cluster.common.errors import CorruptData, check
-from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, SCAN_BATCH_ROWS
+from iotdb_cluster.common.limits import INT64_MAX, SCAN_BATCH_ROWS
 from iotdb_cluster.storage.chunk.grouping import SeriesKey
 from iotdb_cluster.storage.chunk.reader import GroupSource
 from iotdb_cluster.storage.digest import digest_of, series_of
-from iotdb_cluster.storage.last_cache import LastCache, LastPoint
+from iotdb_cluster.storage.latest.cache import LatestCache
 from iotdb_cluster.storage.memtable import Memtable
 from iotdb_cluster.storage.merge import MemorySource, Source, in_batches, merged
 from iotdb_cluster.storage.shared.parts import FilePart, UnitFile, whole_file
@@ -24,7 +23,7 @@ from iotdb_cluster.storage.statistics.segments import Total
 from iotdb_cluster.storage.statistics.windows import BlockSource, StoredBlocks
 from iotdb_cluster.storage.tables import Table, finished, live_rows
 from iotdb_cluster.storage.tombstones import NOTHING_DELETED, Ranges, ranges_of
-from iotdb_cluster.storage.types import Point, UnitId
+from iotdb_cluster.storage.types import UnitId
 
 
 class UnitReader:
@@ -35,12 +34,12 @@ class UnitReader:
         snapshot: Snapshot,
         on_close: Callable[[UnitReader], None],
         on_corrupt: Callable[[str], None],
-        last_points: LastCache,
+        latest_cache: LatestCache,
     ) -> None:
         self.snapshot = snapshot
         self._on_close = on_close
         self._on_corrupt = on_corrupt
-        self._last_points = last_points
+        self.latest_cache = latest_cache
         self._closed = False
         self.met_corruption = False
 
@@ -48,7 +47,7 @@ class UnitReader:
     def of_memtable(cls, unit: UnitId, memtable: Memtable) -> UnitReader:
         """Return a reader of one frozen memtable, which pins nothing."""
         snapshot = Snapshot(unit, (), (memtable,), tuple(memtable.tombstones), INT64_MAX, 0, 0)
-        return cls(snapshot, lambda _: None, lambda _: None, LastCache(0))
+        return cls(snapshot, lambda _: None, lambda _: None, LatestCache(0))
 
     def __enter__(self) -> UnitReader:
         return self
@@ -215,66 +214,6 @@ class UnitReader:
                 if len(table):
                     found.append(BlockSource(MemorySource(table), None))
         return found
-
-    def _first_point(
-        self, device: str, measurement: str, kind: DataType, low: int, high: int, ascending: bool
-    ) -> Point | None:
-        with self._guard():
-            table = next(self.rows(device, [(measurement, kind)], low, high, ascending), None)
-            if table is None:
-                return None
-            time = int(table.times[0])
-            value = finished(kind, table[:1].columns[0], 1).values.tolist()[0]
-            return (time if ascending else ~time), value
-
-    def last(self, device: str, measurement: str, kind: DataType, low: int) -> Point | None:
-        """The latest point with time >= low."""
-        snapshot = self.snapshot
-        key = (snapshot.number, device, measurement, kind)
-        known = self._last_points.get(key)
-        if known is None or not known.since <= snapshot.sequence <= known.until:
-            known = self._newer_last(known, device, (measurement, kind))
-            self._last_points.put(key, known)
-        point = known.point
-        return point if point is not None and point[0] >= low else None
-
-    def _newer_last(self, known: LastPoint | None, device: str, key: SeriesKey) -> LastPoint:
-        """The latest point as of this snapshot, from what was known of an earlier one where that is possible."""
-        now = self.snapshot.sequence
-        if known is None or not self.snapshot.settled <= known.until < now:
-            return LastPoint(now, now, self._latest(device, key))
-        point = known.point
-        with self._guard():
-            for memtable in self.snapshot.memtables:
-                found = memtable.latest(device, key, known.until, now)
-                if found is not None and (point is None or found[0] >= point[0]):
-                    point = found
-        return LastPoint(known.since if point is known.point else now, now, point)
-
-    def _latest(self, device: str, key: SeriesKey) -> Point | None:
-        """The latest point; of the files only those are read that can have it."""
-        with self._guard():
-            spans = [span for file in self.snapshot.files if (span := file.last_span(device)) is not None]
-        first, last = max(spans, key=itemgetter(1), default=(INT64_MIN, INT64_MIN))
-        if not any(stone.sequence for stone in self.snapshot.tombstones):
-            now, point = self.snapshot.sequence, None
-            for memtable in self.snapshot.memtables:
-                found = memtable.latest(device, key, 0, now)
-                if found is not None and (point is None or found[0] >= point[0]):
-                    point = found
-            if point is not None and point[0] > last:
-                return point
-        # Where the last row group has a cell of the series, nothing before that group is the latest.
-        found = self._first_point(device, *key, first, INT64_MAX, False) if spans else None
-        return found or self._first_point(device, *key, INT64_MIN, INT64_MAX, False)
-
-    def nearest(
-        self, device: str, measurement: str, kind: DataType, time: int, before_low: int, after_high: int
-    ) -> tuple[Point | None, Point | None]:
-        """(the latest point in [before_low, time], the earliest in [time, after_high]): a point at `time` is both."""
-        before = self._first_point(device, measurement, kind, before_low, time, False) if before_low <= time else None
-        after = self._first_point(device, measurement, kind, time, after_high, True) if time <= after_high else None
-        return before, after
 
     def device_spans(self, path: str) -> list[tuple[str, int, int, int]]:
         """Return `ChunkFile.device_spans` of the unit's file at `path`, with hidden rows and other units' parts."""

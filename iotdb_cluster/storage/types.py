@@ -6,9 +6,6 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import Any, NamedTuple, TypeAlias
 
-import numpy.typing as npt
-
-from iotdb_cluster.common.columns import Float64Array, Int64Array, Values
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import MIB
 
@@ -66,24 +63,3 @@ class FileInfo(NamedTuple):
         """CorruptData where the file has another size."""
         if found != self.bytes:
             raise CorruptData(f"{self.path}: is {found} bytes long, the manifest says {self.bytes}")
-
-
-@dataclass(slots=True)
-class Statistics:
-    """What aggregations need to know of the points in each of w windows.
-
-    Where `count` is 0 the other arrays hold anything. The sum is `sum_hi + sum_lo`, unrounded: to merge two partial
-    sums add them as double-doubles, and round once, at the end. `min_values` and `max_values` follow
-    Java's Double.compare (NaN greatest, -0.0 below 0.0); they and the sums are None for BOOLEAN and TEXT, and what was
-    not asked for is None.
-    """
-
-    count: Int64Array  # int64[w]
-    first_times: Int64Array  # int64[w]
-    last_times: Int64Array  # int64[w]
-    first_values: Values | None = None  # [w] of the series' type
-    last_values: Values | None = None  # [w] of the series' type
-    min_values: npt.NDArray[Any] | None = None  # [w] of the series' type
-    max_values: npt.NDArray[Any] | None = None  # [w] of the series' type
-    sum_hi: Float64Array | None = None  # float64[w]
-    sum_lo: Float64Array | None = None  # float64[w]

@@ -23,7 +23,7 @@ from iotdb_cluster.storage.filenames import (
     parse_unit_name,
     unit_name,
 )
-from iotdb_cluster.storage.last_cache import LastCache
+from iotdb_cluster.storage.latest.cache import LatestCache
 from iotdb_cluster.storage.manifest import Manifest, ManifestState, manifest_bytes
 from iotdb_cluster.storage.memtable import Memtable
 from iotdb_cluster.storage.shared.files import SharedFiles
@@ -48,7 +48,7 @@ class UnitTable:
         # Whether every node that may receive this store's files can read version 4. Called from any thread.
         self.allows_page_statistics: Callable[[], bool] = lambda: True
         self.table_groups = True
-        self.last_points = LastCache()
+        self.last_points = LatestCache()
         self.corrupt: dict[UnitId, str] = {}
         self.resting: set[UnitId] = set()  # units of which no compaction begins: they are being copied
         self._units: dict[UnitId, Unit] = {}

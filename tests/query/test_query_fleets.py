@@ -12,7 +12,7 @@ import pytest
 from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.dialects import V1_0
-from iotdb_cluster.query import QueryContext, drive, prepare, pushdown
+from iotdb_cluster.query import QueryContext, drive, part_rows, part_states, prepare, pushdown
 from iotdb_cluster.query import requests as ask
 from iotdb_cluster.query.expressions import compiler
 from iotdb_cluster.query.functions.registry import AGGREGATES
@@ -131,9 +131,11 @@ def test_plans_by_set_agree_with_plans_by_series(
     monkeypatch.setattr(device_chunks, "CHUNK_DEVICES_MAX", 7)
     monkeypatch.setattr(merged_states, "CHUNK_DEVICES_MAX", 7)
     monkeypatch.setattr(device_last, "CHUNK_SERIES_MAX", 11)
-    monkeypatch.setattr(pushdown, "SLICE_CELLS", 100)
-    monkeypatch.setattr(pushdown, "COUNTED_DEVICES_MIN", 1)
-    monkeypatch.setattr(pushdown, "has_long_history", lambda _, names: np.array([name[-1] == "5" for name in names]))
+    for module in (pushdown, part_rows, part_states):
+        monkeypatch.setattr(module, "SLICE_CELLS", 100)
+    monkeypatch.setattr(part_states, "CACHED_TOTALS_DEVICES_MAX", 0)
+    for module in (pushdown, part_states):
+        monkeypatch.setattr(module, "has_long_history", lambda _, names: np.array([name[-1] == "5" for name in names]))
     assert_same(table(database, text, device_requests=True), expected, text)
 
 
@@ -223,7 +225,7 @@ def test_limits_apply_to_columns_and_say_what_to_do(database: FleetDatabase, mon
 def test_a_request_for_many_series_is_answered_by_one_scan(
     database: FleetDatabase, needs: ask.Needs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(pushdown, "has_long_history", lambda _, names: np.zeros(len(names), np.bool_))
+    monkeypatch.setattr(part_states, "has_long_history", lambda _, names: np.zeros(len(names), np.bool_))
     series = [one for one in database.select("root.a.**") if one.type.is_numeric]
     starts, ends = np.array([0, 150]), np.array([99, 299])
     arguments = series, [needs] * len(series), starts, ends

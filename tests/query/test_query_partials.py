@@ -13,10 +13,11 @@ from hypothesis import strategies as some
 
 from iotdb_cluster.common.columns import Column, DataType
 from iotdb_cluster.query import partials
-from iotdb_cluster.query.device_states import Collector, dense, window_states
+from iotdb_cluster.query.device_states import Collector
 from iotdb_cluster.query.functions.aggregates import SUM_OR_ZERO
 from iotdb_cluster.query.functions.registry import AGGREGATES
 from iotdb_cluster.query.requests import Needs
+from iotdb_cluster.storage.statistics.states import dense, window_states
 
 ALL = Needs.SUM | Needs.EXTREMES | Needs.ENDS
 NUMBERS: dict[DataType, Any] = {
@@ -174,3 +175,18 @@ def test_infinite_sums_stay_infinite() -> None:
     column = Column.of(DataType.DOUBLE, [math.inf, 1.0, 1e308, 1e308])
     state = partials.of_points(np.arange(4), column, np.array([0, 2]), np.array([1, 3]), Needs.SUM)
     assert finish("sum", state).tolist() == [math.inf, math.inf]
+
+
+@pytest.mark.parametrize("kind", list(NUMBERS))
+@pytest.mark.parametrize("bits", [3, 20, 30, 62])
+def test_sums_of_long_windows_have_no_rounding_error(kind: DataType, bits: int) -> None:
+    random, count = np.random.default_rng(bits), 70_000
+    if kind.dtype.kind == "i":
+        values = random.integers(-5, 1 << min(bits, 8 * kind.width - 1), count).astype(kind.dtype)
+    else:
+        scales = random.choice([-1, 0, 1, 1], count) * 2.0 ** random.integers(0, bits // 2 + 1, count)
+        values = (random.uniform(1, 2, count) * scales).astype(kind.dtype)
+    starts = np.array([0, 1, 32_768, 32_800, 66_000])
+    state = partials.of_points(np.arange(count), Column(kind, values), starts, np.append(starts[1:], count) - 1, ALL)
+    actual = [int(hi * 2**52) + int(lo * 2**52) for hi, lo in zip(state.sum_hi, state.sum_lo, strict=True)]
+    assert actual == [sum(int(value * 2**52) for value in part.tolist()) for part in np.split(values, starts[1:])]

@@ -22,11 +22,13 @@ from iotdb_cluster.storage import (
     UnitId,
     UnitReader,
     digest_of,
-    latest_points,
     scan_devices,
     statistics_of,
 )
+from iotdb_cluster.storage.latest.search import SCALAR_DEVICES_MAX
+from iotdb_cluster.storage.statistics.states import Needs
 from iotdb_cluster.storage.types import Position
+from tests.storage.latest_lookup import latest_by_series, latest_of
 
 MIN, MAX = -(1 << 63), (1 << 63) - 1
 KINDS = list(DataType)
@@ -41,7 +43,7 @@ TINY_LIMITS = {
     "chunk.rewrite.LONG_ROWS": 30,
     "inventory.GROUP_SLICE_CELLS": 90,
     "chunk.grouping.SMALL_GROUP_DEVICES": 2,
-    "latest.SLICE_CELLS": 20,
+    "latest.tables.SLICE_CELLS": 20,
     "digest.DEVICES_PER_STEP": 3,
     "device_names.NAMES_PER_STEP": 2,
     "device_names.SAMPLES_PER_STEP": 2,
@@ -206,13 +208,13 @@ def check_reader(reader: UnitReader, model: Model, rng: random.Random) -> None:
 def check_points(reader: ReadInterface, series: Series, points: dict[int, Any], rng: random.Random) -> None:
     kind = series[2]
     low = rng.choice([MIN, rng.randrange(60)])
-    last = reader.last(*series, low)
+    last = latest_of(reader, series, low)
     wanted = max((time for time in points if time >= low), default=None)
     assert (last and (last[0], bits(kind, last[1]))) == (
         None if wanted is None else (wanted, bits(kind, points[wanted]))
     )
     at, reach = rng.randrange(60), rng.randrange(10)
-    before, after = reader.nearest(*series, at, at - reach, at + reach)
+    before, after = latest_of(reader, series, at - reach, at), latest_of(reader, series, at, at + reach, earliest=True)
     assert (before and before[0]) == max((time for time in points if at - reach <= time <= at), default=None)
     assert (after and after[0]) == min((time for time in points if at <= time <= at + reach), default=None)
 
@@ -226,25 +228,26 @@ def check_windows(reader: ReadInterface, series: Series, points: dict[int, Any],
     if rng.random() < 0.3:
         starts, ends = [MIN], [MAX]
     with_values, with_sums = rng.random() < 0.8, rng.random() < 0.8
+    needs = None if with_sums or not kind.is_numeric else Needs.ENDS | Needs.EXTREMES
     got = statistics_of(
-        [reader], [series], np.array(starts, np.int64), np.array(ends, np.int64), values=with_values, sums=with_sums
+        [reader], [series], np.array(starts, np.int64), np.array(ends, np.int64), needs if with_values else Needs.COUNT
     )
     for at, (low, high) in enumerate(zip(starts, ends, strict=True)):
         want = expected_statistics(kind, points, low, high)
         assert int(got.count[at]) == (want["count"] if want else 0)
         if want is None:
             continue
-        assert (int(got.first_times[at]), int(got.last_times[at])) == want["times"]
+        assert (int(got.first_time[at]), int(got.last_time[at])) == want["times"]
         if not with_values:
             continue
-        assert got.first_values is not None
-        assert got.last_values is not None
-        ends_got = got.first_values[at], got.last_values[at]
+        assert got.first is not None
+        assert got.last is not None
+        ends_got = got.first[at], got.last[at]
         assert [bits(kind, value) for value in ends_got] == [bits(kind, value) for value in want["ends"]]
         if kind.is_numeric:
-            assert got.min_values is not None
-            assert got.max_values is not None
-            for mine, theirs in zip((got.min_values[at], got.max_values[at]), want["bounds"], strict=True):
+            assert got.low is not None
+            assert got.high is not None
+            for mine, theirs in zip((got.low[at], got.high[at]), want["bounds"], strict=True):
                 assert bits(kind, mine) == bits(kind, theirs) or (mine != mine and theirs != theirs)
 
 
@@ -290,15 +293,26 @@ def check_devices(readers: Sequence[UnitReader], points: dict[Series, dict[int, 
         low, high = rng.choice([(MIN, MAX), sorted(rng.choices(times, k=2))])
         check_scan(readers, points, devices, wanted, (low, high), rng)
         check_counts(readers, points, devices, wanted, (low, high))
-        for (name, kind), (last_times, column) in zip(
-            wanted, latest_points(readers, devices, wanted, low), strict=True
-        ):
-            assert column.type is kind
-            for device, time, value in zip(devices, last_times.tolist(), column.tolist(), strict=True):
-                series = points.get((device, name, kind), {})
-                last = max((time for time in series if time >= low), default=None)
-                expected = None if last is None else (last, bits(kind, series[last]))
-                assert (None if value is None else (time, bits(kind, value))) == expected
+        check_latest(readers, points, devices, wanted, (low, MAX), earliest=False)
+        check_latest(readers, points, devices, wanted, (low, high), earliest=rng.random() < 0.6)
+
+
+def check_latest(
+    readers: Sequence[UnitReader],
+    points: dict[Series, dict[int, Any]],
+    devices: list[str],
+    wanted: list[tuple[str, DataType]],
+    bounds: tuple[int, int],
+    earliest: bool,
+) -> None:
+    expected = {}
+    for series in [(device, *key) for device in devices for key in wanted]:
+        if times := [time for time in points.get(series, ()) if bounds[0] <= time <= bounds[1]]:
+            time = min(times) if earliest else max(times)
+            expected[series] = time, bits(series[2], points[series][time])
+    absent = [f"root.sg.z{number}" for number in range(SCALAR_DEVICES_MAX)]  # so that tables are read as arrays
+    actual = latest_by_series(readers, devices + absent, wanted, *bounds, earliest=earliest)
+    assert {series: (time, bits(series[2], value)) for series, (time, value) in actual.items()} == expected
 
 
 def check_counts(

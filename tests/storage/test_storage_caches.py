@@ -67,7 +67,7 @@ def test_a_window_that_is_asked_for_again_reads_no_file(tools: Any, monkeypatch:
             assert np.array_equal(found_times, times[15_000:16_000])
             assert np.array_equal(found, values[15_000:16_000])
             part = statistics_of([reader], [SERIES], np.array([low]), np.array([high]))
-            assert (part.count[0], part.max_values[0]) == (1_000, values[15_000:16_000].max())
+            assert (part.count[0], part.high[0]) == (1_000, values[15_000:16_000].max())
 
     ask()
     assert store.cached_bytes() > 0

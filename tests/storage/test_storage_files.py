@@ -53,11 +53,11 @@ def check_windows(store: Store, unit: UnitId, name: str, kind: DataType, starts:
         mine, when = values[inside], times[inside]
         assert got.count[at] == len(mine)
         if len(mine):
-            assert (got.first_times[at], got.last_times[at]) == (when[0], when[-1])
-            assert np.isclose(got.first_values[at], mine[0])
-            assert np.isclose(got.last_values[at], mine[-1])
-            assert np.isclose(got.min_values[at], mine.min())
-            assert np.isclose(got.max_values[at], mine.max())
+            assert (got.first_time[at], got.last_time[at]) == (when[0], when[-1])
+            assert np.isclose(got.first[at], mine[0])
+            assert np.isclose(got.last[at], mine[-1])
+            assert np.isclose(got.low[at], mine.min())
+            assert np.isclose(got.high[at], mine.max())
             assert np.isclose(got.sum_hi[at] + got.sum_lo[at], mine.astype(np.float64).sum(), atol=1e-6)
 
 
@@ -149,8 +149,8 @@ def test_large_texts(tools: Any) -> None:
             assert values.tolist() == texts
             got = statistics_of([reader], [(DEVICE, "t", DataType.TEXT)], np.array([0, 2, 9]), np.array([1, 3, 9]))
             assert got.count.tolist() == [2, 2, 0]
-            assert isinstance(got.last_values, TextColumn)
-            assert got.last_values.tolist() == [texts[1], texts[3], b""]
+            assert isinstance(got.last, TextColumn)
+            assert got.last.tolist() == [texts[1], texts[3], b""]
         tools.flush(store)
 
 

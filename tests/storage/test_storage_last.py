@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from contextlib import ExitStack
 from typing import Any
 
 import numpy as np
@@ -12,7 +13,9 @@ from iotdb_cluster.common.columns import Column, DataType, Rows, Tablet, shape_o
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import Store, StoreOptions, UnitId, UnitReader
-from iotdb_cluster.storage.last_cache import LastCache, LastPoint
+from iotdb_cluster.storage.latest import search
+from iotdb_cluster.storage.latest.cache import ENTRY_BYTES, LatestCache
+from tests.storage.latest_lookup import latest_by_series, latest_of
 
 U = UnitId(1, 0)
 OPTIONS = StoreOptions(compaction_files_min=2, tombstones_max=0)
@@ -89,10 +92,10 @@ def test_the_latest_point_is_right_whatever_came_before(seed: int, tools: Any) -
         with store.reader(U) as reader:
             for series in rng.sample(SERIES, 3):
                 low = rng.choice([MIN, rng.randrange(100)])
-                assert reader.last(*series, low) == expected(points, series, low), (seed, index, series)
+                assert latest_of(reader, series, low) == expected(points, series, low), (seed, index, series)
         for reader, was in older:
             series = rng.choice(SERIES)
-            assert reader.last(*series, MIN) == expected(was, series, MIN), (seed, index, series)
+            assert latest_of(reader, series, MIN) == expected(was, series, MIN), (seed, index, series)
     for reader, _ in older:
         reader.close()
 
@@ -103,11 +106,11 @@ def test_a_unit_that_is_dropped_and_opened_again_knows_nothing_of_before() -> No
     store.open_unit(U, (1, 0))
     store.write(U, 1, 1, [Tablet("root.sg.d0", shape, np.array([5]), [Column.of(DataType.DOUBLE, [1.0])])])
     with store.reader(U) as reader:
-        assert reader.last(*SERIES[0], MIN) == (5, 1.0)
+        assert latest_of(reader, SERIES[0], MIN) == (5, 1.0)
     store.drop_unit(U)
     store.open_unit(U, (1, 1))
     with store.reader(U) as reader:
-        assert reader.last(*SERIES[0], MIN) is None
+        assert latest_of(reader, SERIES[0], MIN) is None
 
 
 def test_an_answer_from_memory_touches_no_file(tools: Any, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -119,30 +122,64 @@ def test_an_answer_from_memory_touches_no_file(tools: Any, monkeypatch: pytest.M
     store.write(U, 1, 1, [Tablet("root.sg.d0", shape, np.arange(5_000), columns)])
     tools.flush(store)
     with store.reader(U) as reader:
-        assert reader.last(*SERIES[0], MIN) == (4_999, 4_999.0)
+        assert latest_of(reader, SERIES[0], MIN) == (4_999, 4_999.0)
     late = Tablet("root.sg.d0", shape, np.array([17, 6_000, 40]), [Column.of(DataType.DOUBLE, [1.0, 2.0, 3.0])])
     store.write(U, 1, 2, [late])
     # what is asked again comes from memory alone, the new writes included
     monkeypatch.setattr(disk, "read_data", None)
     with store.reader(U) as reader:
-        assert reader.last(*SERIES[0], MIN) == (6_000, 2.0)
-        assert reader.last(*SERIES[0], 6_001) is None
+        assert latest_of(reader, SERIES[0], MIN) == (6_000, 2.0)
+        assert latest_of(reader, SERIES[0], 6_001) is None
 
 
-def test_the_cache_is_bounded_and_keeps_the_newest() -> None:
-    cache = LastCache(3)
-    for number in range(5):
-        cache.put((1, "d", str(number), DataType.INT64), LastPoint(1, 1, (number, number)))
-    assert len(cache) == 3
-    assert cache.get((1, "d", "0", DataType.INT64)) is None
-    key = (1, "d", "4", DataType.INT64)
-    cache.put(key, LastPoint(5, 9, (7, 7)))
-    cache.put(key, LastPoint(2, 3, (1, 1)))
-    assert cache.get(key) == LastPoint(5, 9, (7, 7))
-    for size, remembered in ((1_000, True), (1_000_000, False)):
-        text = (1, "d", f"text of {size}", DataType.TEXT)
-        cache.put(text, LastPoint(1, 1, (1, b"x" * size)))
-        assert (cache.get(text) is not None) == remembered
+@pytest.mark.parametrize(("size", "entries"), [(10, 3), (2_000, 0)])
+def test_the_cache_is_bounded_and_omits_long_strings(size: int, entries: int) -> None:
+    store = Store.open(SimulatedDisk(random.Random(1)), "/s")
+    store.last_points = LatestCache(3 * (ENTRY_BYTES + size))
+    store.open_unit(U, (1, 0))
+    shape, column = shape_of(("a",), (DataType.TEXT,)), Column.of(DataType.TEXT, [b"x" * size])
+    store.write(U, 1, 1, [Tablet(f"root.sg.d{number}", shape, np.array([number]), [column]) for number in range(5)])
+    with store.reader(U) as reader:
+        for number in range(5):
+            assert latest_of(reader, (f"root.sg.d{number}", "a", DataType.TEXT)) == (number, b"x" * size)
+    assert len(store.last_points) == entries
+
+
+def test_silent_devices_are_searched_again_only_if_the_history_or_the_bounds_require_it(
+    tools: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store, shape = Store.open(SimulatedDisk(random.Random(1)), "/s"), shape_of(("a",), (DataType.DOUBLE,))
+    shards, devices = [UnitId(1, number) for number in range(12)], ["root.sg.active", "root.sg.silent"]
+
+    def insert(device: str, time: int, index: int) -> None:
+        tablet = Tablet(device, shape, np.array([time]), [Column.of(DataType.DOUBLE, [1.0])])
+        store.write(shards[time // 100], 1, index, [tablet])
+
+    def latest_times(*bounds: int) -> list[int]:
+        visits.clear()
+        with ExitStack() as pins:
+            readers = [pins.enter_context(store.reader(shard)) for shard in shards]
+            points = latest_by_series(readers, devices, [SERIES[0][1:]], *bounds)
+        return [time for _, (time, _) in sorted(points.items())]
+
+    visits, has_device = set(), search.has_device
+    monkeypatch.setattr(search, "has_device", lambda shard, name: visits.add(shard.unit) or has_device(shard, name))
+    for shard in shards:
+        store.open_unit(shard, (1, 0))
+        insert(devices[0], 100 * shard.partition, 1)
+    insert(devices[1], 5, 2)
+    tools.flush(store)
+    assert latest_times(6) == [1_100]
+    assert (latest_times(), len(visits)) == ([1_100, 5], len(shards))
+    insert(devices[0], 1_150, 3)
+    for bounds, times in (((), [1_150, 5]), ((6,), [1_150]), ((0, 1_120), [1_100, 5])):
+        assert (latest_times(*bounds), len(visits)) == (times, search.RECENT_PARTITIONS)
+    insert(devices[1], 305, 4)
+    assert latest_times() == [1_150, 305]
+    assert latest_times(0, 305) == [300, 305]
+    assert latest_times(0, 304) == [300, 5]
+    store.delete(shards[3], 1, 5, r"root\.sg\.silent\.a", 0, 400)
+    assert latest_times() == [1_150, 5]
 
 
 def test_a_damaged_index_is_noticed_by_who_asks_for_the_latest_point(tools: Any) -> None:
@@ -157,5 +194,5 @@ def test_a_damaged_index_is_noticed_by_who_asks_for_the_latest_point(tools: Any)
     disk.flip(info.path, info.bytes - 10)
     store = Store.open(disk, "/s")
     with store.reader(U) as reader, pytest.raises(CorruptData):
-        reader.last(*SERIES[0], MIN)
+        latest_of(reader, SERIES[0], MIN)
     assert set(store.corrupt) == {U}

@@ -185,7 +185,7 @@ class History:
                 for low, high in zip(starts.tolist(), ends.tolist(), strict=True):
                     inside = [time for time in points if low <= time <= high]
                     wanted.append((len(inside), min(inside, default=0), max(inside, default=0)))
-            told = zip(found.count.tolist(), found.first_times.tolist(), found.last_times.tolist(), strict=True)
+            told = zip(found.count.tolist(), found.first_time.tolist(), found.last_time.tolist(), strict=True)
             assert [one if one[0] else (0, 0, 0) for one in told] == wanted
 
 

@@ -15,8 +15,8 @@ from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import Store, StoreOptions, UnitId, statistics_of
 from iotdb_cluster.storage.chunk import reader as chunk_reader
-from iotdb_cluster.storage.statistics.scalar_totals import joined
-from iotdb_cluster.storage.statistics.segments import BLOCK, block_statistics, segment_bounds, to_bits, total_of_points
+from iotdb_cluster.storage.statistics.extremes import segment_bounds
+from iotdb_cluster.storage.statistics.segments import BLOCK, block_statistics, to_bits, total_of_blocks, total_of_points
 
 SPAN = 100  # times of a unit
 UNITS = [UnitId(1, number) for number in range(4)]
@@ -71,9 +71,9 @@ def check(rng: random.Random, store: Store, points: dict[Any, dict[int, float]])
             values = [value for _, value in inside]
             assert found.count[at] == len(inside), (series, low, high)
             if inside:
-                assert (found.first_times[at], found.last_times[at]) == (inside[0][0], inside[-1][0])
-                assert (found.first_values[at], found.last_values[at]) == (values[0], values[-1])
-                assert (found.min_values[at], found.max_values[at]) == (min(values), max(values))
+                assert (found.first_time[at], found.last_time[at]) == (inside[0][0], inside[-1][0])
+                assert (found.first[at], found.last[at]) == (values[0], values[-1])
+                assert (found.low[at], found.high[at]) == (min(values), max(values))
                 assert found.sum_hi[at] == sum(values)
             at += 1
 
@@ -142,21 +142,15 @@ def test_few_blocks_are_joined_as_one_block_of_all_their_points(data: st.DataObj
     times = np.arange(len(values), dtype=np.int64)
     cuts = sorted(data.draw(st.sets(st.integers(1, len(values) - 1), max_size=5)))
     parts = block_statistics(kind, values[None, :], times, np.array([0, *cuts]))[0]
-    order = data.draw(st.permutations(range(len(parts))))
-    told = joined(kind, parts[order].tobytes())
     exact = sum(Fraction(float(value)) for value in values.tolist())  # sums take all numbers as doubles
-    if told is None:
-        assert abs(exact) > 1e308 or not np.isfinite(parts["sum_hi"]).all()
-        return
-    found = np.frombuffer(told, BLOCK)[0]
+    found = np.frombuffer(total_of_blocks(kind, parts).block, BLOCK)[0]
     assert (found["count"], found["first_time"], found["last_time"]) == (len(values), 0, len(values) - 1)
     bits = [int(one) for one in to_bits(values)]
     assert (found["first"], found["last"]) == (bits[0], bits[-1])
     least, greatest = segment_bounds(values, np.zeros(1, np.int64))
     assert (found["min"], found["max"]) == (to_bits(least)[0], to_bits(greatest)[0])
-    if not np.isfinite(found["sum_hi"]):  # one part alone is told as it is
-        assert len(parts) == 1
-        assert abs(exact) > 1e308
+    if not np.isfinite(found["sum_hi"]):
+        assert abs(exact) > 1e308 or not np.isfinite(parts["sum_hi"]).all()
         return
     error = abs(Fraction(float(found["sum_hi"])) + Fraction(float(found["sum_lo"])) - exact)
     assert error <= Fraction(1, 1 << 80) * sum(abs(Fraction(one)) for one in values.tolist())

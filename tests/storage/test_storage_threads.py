@@ -19,6 +19,7 @@ from iotdb_cluster.runtime.cancellation import Abandoned, InlineWork, OrderlyLoc
 from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import Store, StoreOptions, UnitId, UnitReader, statistics_of
+from tests.storage.latest_lookup import latest_of
 
 U = UnitId(1, 0)
 LONG = DataType.INT64
@@ -132,7 +133,7 @@ def test_small_work_on_the_loop_sorts_little() -> None:
 
     def last(device: str) -> int:
         with store.reader(U) as reader:
-            found = reader.last(device, "a", LONG, MIN)
+            found = latest_of(reader, (device, "a", LONG))
         assert found is not None
         return found[0]
 

@@ -12,7 +12,7 @@ from typing import Any
 import numpy as np
 
 from iotdb_cluster.common.columns import BoolArray, Column, DataType, TextColumn, concat_values
-from iotdb_cluster.query.expressions.values import both, doubles, texts
+from iotdb_cluster.query.expressions.values import both, texts
 from iotdb_cluster.query.patterns import TextPattern, search_texts
 
 _ARITHMETIC: dict[str, Callable[[Any, Any], Any]] = {
@@ -33,8 +33,9 @@ RELATIONS: dict[str, Callable[[Any, Any], Any]] = {
 
 
 def arithmetic(op: str, left: Column, right: Column) -> Column:
+    operands = np.asarray(left.values, np.float64), np.asarray(right.values, np.float64)
     with np.errstate(all="ignore"):
-        return Column(DataType.DOUBLE, _ARITHMETIC[op](doubles(left), doubles(right)), both(left, right))
+        return Column(DataType.DOUBLE, _ARITHMETIC[op](*operands), both(left, right))
 
 
 def negated(column: Column) -> Column:

@@ -20,7 +20,6 @@ from iotdb_cluster.query.device_states import (
     reduced,
     segments_of,
     state_kind,
-    states_of,
 )
 from iotdb_cluster.query.expressions.absent import settled
 from iotdb_cluster.query.expressions.compiler import Find, Named, keeps_state
@@ -44,6 +43,7 @@ from iotdb_cluster.sql.ast.statements import GroupByTime
 from iotdb_cluster.sql.intervals import times_of
 from iotdb_cluster.sql.names import shown_node, shown_path
 from iotdb_cluster.storage import DeviceRows
+from iotdb_cluster.storage.statistics.states import reduce_points
 
 
 class Method(IntEnum):
@@ -183,7 +183,7 @@ class SetPlan:
             state: Any
             if call.is_partial:
                 needs = call.function.needs
-                sparse = states_of(rows.times, columns[0], bounds, keys, needs, exact=True) if len(keys) else None
+                sparse = reduce_points(rows.times, columns[0], bounds, keys, needs) if len(keys) else None
                 state = dense(sparse and reduced(sparse), state_kind(columns[0].type, needs), 0, len(all_keys))
             else:  # the other folds use times only to find the window, so each key can be a window of its own
                 state = fold.piece(np.repeat(keys, np.diff(bounds)), columns, all_keys, all_keys)

@@ -1,4 +1,4 @@
-"""Statistics of runs of cells: of the blocks of a column when it is written, of windows when it is read."""
+"""Statistics blocks: the stored form of the aggregation state of a run of points."""
 
 from __future__ import annotations
 
@@ -8,13 +8,16 @@ from typing import Any, NamedTuple
 import numpy as np
 import numpy.typing as npt
 
-from iotdb_cluster.common.columns import Array, Column, DataType, Int64Array, TextColumn
+from iotdb_cluster.common.columns import Array, BoolArray, Column, DataType, Int64Array, TextColumn
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.codecs.ids import pack_nested, take_nested
 from iotdb_cluster.storage.codecs.pages import decode_values, encode_values
-from iotdb_cluster.storage.statistics.sums import merged_sums, segment_sums
+from iotdb_cluster.storage.statistics.extremes import segment_bounds
+from iotdb_cluster.storage.statistics.states import Needs, Partials, States, merge_states, state_kind
+from iotdb_cluster.storage.statistics.sums import round_values, segment_sums
 
+EXACT_INTEGER_MAX = 1 << 53  # a double holds every integer up to this magnitude
 PACKED_BLOCKS_MIN = 24  # fewer statistics blocks stand as they are
 
 
@@ -33,6 +36,7 @@ BLOCK = np.dtype(
     ]
 )
 
+_ALL_NEEDS = Needs.SUM | Needs.EXTREMES | Needs.ENDS
 _ONE = struct.Struct("<IqqQQQQdd")  # a BLOCK
 
 
@@ -52,27 +56,7 @@ def to_bits(values: Array) -> Array:
 def from_bits(kind: DataType, bits: Array) -> Array:
     """The inverse of `to_bits`."""
     dtype = kind.dtype
-    return np.ascontiguousarray(bits).astype(np.dtype(f"u{dtype.itemsize}")).view(dtype)
-
-
-def segment_bounds(values: Array, starts: Int64Array) -> tuple[Array, Array]:
-    """(least, greatest) of each segment of numbers `values[..., n]`, in the order of Java's Double.compare."""
-    if values.dtype.kind != "f":
-        return np.minimum.reduceat(values, starts, axis=-1), np.maximum.reduceat(values, starts, axis=-1)
-    with np.errstate(invalid="ignore"):
-        greatest = np.maximum.reduceat(values, starts, axis=-1)
-        if np.isnan(greatest).any():
-            least = np.fmin.reduceat(values, starts, axis=-1)
-        else:
-            least = np.minimum.reduceat(values, starts, axis=-1)
-    if (least == 0).any() or (greatest == 0).any():
-        zero, negative = values == 0, np.signbit(values)
-        has_negative = np.logical_or.reduceat(zero & negative, starts, axis=-1)
-        has_positive = np.logical_or.reduceat(zero & ~negative, starts, axis=-1)
-        one = values.dtype.type
-        least = np.where(least == 0, np.where(has_negative, one(-0.0), one(0.0)), least)
-        greatest = np.where(greatest == 0, np.where(has_positive, one(0.0), one(-0.0)), greatest)
-    return least, greatest
+    return bits.astype(f"u{dtype.itemsize}", order="C").view(dtype)
 
 
 def largest_of(least: Array, greatest: Array) -> npt.NDArray[np.float64]:
@@ -111,20 +95,53 @@ def block_statistics(kind: DataType, values: Array | None, times: Int64Array, st
     return blocks
 
 
+def stored_needs(kind: DataType) -> Needs:
+    """Return the parts of a state that the blocks of a type have."""
+    return _ALL_NEEDS if kind.is_numeric else Needs.COUNT if kind is DataType.TEXT else Needs.ENDS
+
+
+def blocks_suffice(kind: DataType, needs: Needs, decimals: int | None) -> bool:
+    """Return whether blocks have all that is needed. They lack the sums of rounded values."""
+    return needs in stored_needs(kind) and (decimals is None or Needs.SUM not in needs)
+
+
+def inexact_blocks(kind: DataType, needs: Needs, blocks: Array) -> BoolArray | None:
+    """Mark the blocks whose sum is needed but unusable, because it adds integers that were rounded to doubles."""
+    if kind is not DataType.INT64 or Needs.SUM not in needs:
+        return None
+    inexact = (blocks["min"].view(np.int64) < -EXACT_INTEGER_MAX) | (blocks["max"].view(np.int64) > EXACT_INTEGER_MAX)
+    return inexact if inexact.any() else None
+
+
+def block_states(kind: DataType, blocks: Array, needs: Needs, decimals: int | None = None) -> Partials:
+    """Convert non-empty blocks to states. Rounding is monotonic, so it can be applied to the extremes."""
+
+    def values(name: str) -> Array:
+        stored = from_bits(kind, blocks[name])
+        return stored if decimals is None else round_values(stored, decimals)
+
+    times = blocks["first_time"].copy(), blocks["last_time"].copy()
+    states = Partials(state_kind(kind, needs)[0], blocks["count"].astype(np.int64), *times)
+    if Needs.SUM in needs:
+        states.sum_hi, states.sum_lo = blocks["sum_hi"].copy(), blocks["sum_lo"].copy()
+    if Needs.EXTREMES in needs:
+        states.low, states.high = values("min"), values("max")
+    if Needs.ENDS in needs:
+        states.first, states.last = values("first"), values("last")
+    return states
+
+
 def total_of_blocks(kind: DataType, blocks: Array) -> Total:
-    """Several blocks, ascending in time, as one; at least one of them has a cell."""
+    """Merge blocks that ascend in time, of which at least one has a point."""
     blocks = blocks[np.flatnonzero(blocks["count"])]
     total = blocks[:1].copy()
     if len(blocks) > 1:
-        total["count"] = blocks["count"].sum()
-        total["last_time"], total["last"] = blocks["last_time"][-1], blocks["last"][-1]
+        states = block_states(kind, blocks, stored_needs(kind) & ~Needs.ENDS)
+        merged = merge_states(States(np.zeros(len(blocks), np.int64), states)).partials
+        total["count"], total["last_time"], total["last"] = merged.count, merged.last_time, blocks["last"][-1]
         if kind.is_numeric:
-            start = np.zeros(1, np.int64)
-            least, _ = segment_bounds(from_bits(kind, blocks["min"]), start)
-            _, greatest = segment_bounds(from_bits(kind, blocks["max"]), start)
-            sums = merged_sums(blocks["sum_hi"], blocks["sum_lo"], start)
-            total["min"], total["max"] = to_bits(least), to_bits(greatest)
-            total["sum_hi"], total["sum_lo"] = sums
+            total["min"], total["max"] = to_bits(np.asarray(merged.low)), to_bits(np.asarray(merged.high))
+            total["sum_hi"], total["sum_lo"] = merged.sum_hi, merged.sum_lo
     return Total(int(total["first_time"][0]), int(total["last_time"][0]), total.tobytes())
 
 

@@ -16,11 +16,10 @@ from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.interface import ReadInterface
 from iotdb_cluster.storage.shared.parts import FilePart, SharedFile
-from iotdb_cluster.storage.statistics.scalar_totals import FEW, joined
-from iotdb_cluster.storage.statistics.segments import BLOCK
-from iotdb_cluster.storage.statistics.window_partials import Partials, Plan, finish
+from iotdb_cluster.storage.statistics.segments import BLOCK, stored_needs
+from iotdb_cluster.storage.statistics.states import Needs, Partials, concatenated, dense, merge_states, state_kind
+from iotdb_cluster.storage.statistics.window_plan import Pieces, Plan
 from iotdb_cluster.storage.statistics.windows import add_series
-from iotdb_cluster.storage.types import Statistics
 
 
 def statistics_of(
@@ -28,36 +27,36 @@ def statistics_of(
     series: Sequence[tuple[str, str, DataType]],
     starts: Int64Array,
     ends: Int64Array,
+    needs: Needs | None = None,
     decimals: int | None = None,
-    *,
-    values: bool = True,
-    sums: bool = True,
-) -> Statistics:
-    """Statistics of the points in each window starts[i] <= time <= ends[i] (ends are INCLUSIVE).
+) -> Partials:
+    """Return the state of each series in each window starts[i] <= time <= ends[i], series by series.
 
-    `readers` are units with disjoint times, `series` (device, measurement, type) of one type; the w windows of each
-    come behind those of the one before it. Windows are int64[w], ascending and disjoint; gaps are fine, and a window
-    with end < start is empty. `decimals` rounds values of FLOAT and DOUBLE first, as `round_values` does. With `values`
-    False only counts and times are given (TEXT is then not decoded); with `sums` False no sums (which `decimals` makes
-    dear).
+    `readers` are shards with disjoint times, and `series` are (device, measurement, type) of one type. Windows ascend
+    and are disjoint; one with end < start is empty. `needs` defaults to all that the type supports. With `decimals`,
+    floating-point values are rounded before they are aggregated.
     """
-    plan = Plan.of(series[0][2], np.asarray(starts, np.int64), np.asarray(ends, np.int64), decimals, values, sums)
-    partials = Partials()
-    if len(plan.used):
+    kind = series[0][2]
+    needs = stored_needs(kind) | Needs.ENDS if needs is None else needs
+    plan, pieces = Plan.of(kind, starts, ends, needs, decimals), Pieces()
+    if len(plan.numbers):
         low, high = int(plan.starts[0]), int(plan.ends[-1])
-        for at, units in _add_wholes(readers, series, plan, partials).items():
-            partials.base = at * len(plan.used)
-            sources = [source for reader in interruptible(units) for source in reader.sources(*series[at], low, high)]
+        for number, shards in _add_wholes(readers, series, plan, pieces).items():
+            pieces.series = number
+            sources = [
+                source for shard in interruptible(shards) for source in shard.sources(*series[number], low, high)
+            ]
             if sources:
-                add_series(plan, partials, sources)
-    return finish(plan, partials, len(series))
+                add_series(plan, pieces, sources)
+    states = merge_states(concatenated(pieces.states)) if pieces.states else None
+    return dense(states, state_kind(kind, needs), 0, len(series) * plan.windows)
 
 
 def _add_wholes(
-    readers: Sequence[ReadInterface], series: Sequence[tuple[str, str, DataType]], plan: Plan, partials: Partials
+    readers: Sequence[ReadInterface], series: Sequence[tuple[str, str, DataType]], plan: Plan, pieces: Pieces
 ) -> dict[int, list[ReadInterface]]:
     """Adds what whole units say by themselves; gives, by the series' place, the units that must be looked into."""
-    if not plan.blocks_answer:
+    if not plan.uses_blocks:
         return {at: list(readers) for at in range(len(series))}
     left: dict[int, list[ReadInterface]] = {}
     found: list[bytes] = []
@@ -74,11 +73,6 @@ def _add_wholes(
             elif whole:
                 found.append(whole)
                 owners.append(at)
-    if found and len(plan.used) == 1 and not left and not shared and len(found) <= FEW:
-        few = _join_few(plan, found, [owner % len(series) for owner in owners])
-        if few is not None:
-            partials.add_blocks(plan, *few)
-            return left
     blocks = np.frombuffer(b"".join(found), BLOCK)
     owner = np.array(owners, np.int64)
     if len(blocks) > len(owner):
@@ -88,18 +82,16 @@ def _add_wholes(
         blocks, owner = np.concatenate([blocks, more[0]]), np.concatenate([owner, more[1]])
     if not len(blocks):
         return left
-    window, latest, answered = plan.windows_of(blocks["first_time"], blocks["last_time"])
-    cut = (window <= latest) & ~answered
-    if cut.any():
-        several = dict.fromkeys(owner[cut].tolist())
-        owners_cut = np.zeros(len(readers) * len(series), np.bool_)
-        owners_cut[owner[cut]] = True
-        answered &= ~owners_cut[owner]
-        for one in several:
-            left.setdefault(one % len(series), []).append(readers[one // len(series)])
-    if not answered.all():
-        blocks, window, owner = blocks[answered], window[answered], owner[answered]
-    partials.add_blocks(plan, blocks, owner % len(series) * len(plan.used) + window)
+    window, overlaps, usable = plan.windows_of(blocks)
+    if not usable.all():
+        cut = np.zeros(len(readers) * len(series), np.bool_)
+        cut[owner[overlaps & ~usable]] = True
+        usable &= ~cut[owner]
+        for number in cut.nonzero()[0].tolist():
+            left.setdefault(number % len(series), []).append(readers[number // len(series)])
+        blocks, window, owner = blocks.compress(usable), window[usable], owner[usable]
+    pieces.series = owner % len(series)
+    pieces.add_blocks(plan, blocks, window)
     return left
 
 
@@ -160,17 +152,3 @@ def _of_series(
         found.append(blocks[there])
         units.append(numbers[there])
     return np.concatenate(found), np.concatenate(units)
-
-
-def _join_few(plan: Plan, found: Sequence[bytes], places: Sequence[int]) -> tuple[Array, Int64Array] | None:
-    """(one block per series, the series' places) where all blocks lie inside the only window; None: see `joined`."""
-    by_series: dict[int, bytes] = {}
-    for place, some in sorted(zip(places, found, strict=True)):
-        by_series[place] = by_series.get(place, b"") + some
-    wholes = [whole for some in by_series.values() if (whole := joined(plan.kind, some)) is not None]
-    blocks = np.frombuffer(b"".join(wholes), BLOCK)
-    if len(wholes) < len(by_series):
-        return None
-    if int(blocks["first_time"].min()) < int(plan.starts[0]) or int(blocks["last_time"].max()) > int(plan.ends[0]):
-        return None
-    return blocks, np.array(list(by_series))

@@ -14,10 +14,11 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-from iotdb_cluster.common.columns import Float64Array, Int64Array
+from iotdb_cluster.common.columns import Array, Column, DataType, Float64Array, Int64Array
 
 HUGE = 2.0**900  # above it the splitting constants could overflow
 SCALE = 2.0**200
+SPLIT_VALUES = 32_768  # are split at a time, so that the temporary array stays in the CPU cache
 FEW = 128  # pairs that are merged one by one: arrays would cost more than their sums
 
 
@@ -113,7 +114,59 @@ def segment_sums(
         return hi, lo
 
 
-def exact_sum(parts: Sequence[float]) -> tuple[float, float] | None:
+def exact_sums(values: Array, starts: Int64Array, longest: int) -> tuple[Float64Array, Float64Array]:
+    """Return the double-double sum of each segment of `values[n]`; none is empty or longer than `longest`.
+
+    Unlike in `segment_sums`, which defines the stored statistics, INT64 values are not rounded to doubles.
+    """
+    if values.dtype.kind != "f":
+        if values.itemsize == 8 and max(-int(values.min()), int(values.max())) * longest >= 1 << 63:
+            return merged_sums(*_integer_pairs(values), starts)
+        return _integer_pairs(np.add.reduceat(values, starts, dtype=np.int64))
+    with np.errstate(invalid="ignore"):
+        lowest, highest = float(values.min()), float(values.max())
+        largest, headroom = max(-lowest, highest), longest.bit_length() + 2
+        if largest < HUGE:  # false for NaN
+            smallest = max(lowest, -highest)
+            exponent = math.frexp(largest)[1]
+            span = exponent - math.frexp(smallest if smallest > 0 else _smallest_nonzero(values))[1]
+            if values.itemsize == 4 and span + 24 + headroom <= 53:  # doubles have enough bits for every partial sum
+                return np.add.reduceat(values, starts, dtype=np.float64) + 0.0, np.zeros(len(starts))
+            if span + 2 * headroom - 2 <= 53:  # see `_finite_sums`
+                return _split_once(values.astype(np.float64, copy=False), starts, math.ldexp(1.0, exponent + headroom))
+        return segment_sums(values, starts, np.maximum.reduceat(np.abs(values), starts))
+
+
+def _integer_pairs(values: Int64Array) -> tuple[Float64Array, Float64Array]:
+    """Convert integers to double-doubles without rounding."""
+    low_bits = values & 0xFFFF_FFFF
+    return _two_sum((values - low_bits).astype(np.float64), low_bits.astype(np.float64))
+
+
+def _smallest_nonzero(values: Array) -> float:
+    """Return the smallest magnitude above 0, or 0 if there is none."""
+    bits = np.abs(values).view(f"u{values.itemsize}")
+    bits -= 1  # 0 becomes the largest integer
+    return float((bits.min(keepdims=True) + 1).view(values.dtype).item())
+
+
+def _split_once(values: Float64Array, starts: Int64Array, constant: float) -> tuple[Float64Array, Float64Array]:
+    """Add the bits of the values above and below the last bit of `constant` separately."""
+    leading, trailing = np.zeros(len(starts)), np.zeros(len(starts))
+    for begin in range(0, len(values), SPLIT_VALUES):
+        step = values[begin : begin + SPLIT_VALUES]
+        first, stop = starts.searchsorted((begin + 1, begin + len(step))).tolist()
+        segments = slice(first - 1, stop)
+        offsets = starts[segments] - begin
+        offsets[0] = 0
+        high = step + constant
+        high -= constant
+        leading[segments] += np.add.reduceat(high, offsets)
+        trailing[segments] += np.add.reduceat(np.subtract(step, high, out=high), offsets)
+    return _two_sum(leading, trailing)
+
+
+def _scalar_sum(parts: Sequence[float]) -> tuple[float, float] | None:
     """The sum as a double-double; None where it is not finite."""
     try:
         total = math.fsum(parts)
@@ -127,7 +180,7 @@ def _few_sums(hi: list[float], lo: list[float], starts: list[int]) -> tuple[Floa
     """As `merged_sums`; None where one of them is not finite."""
     found = []
     for begin, end in zip(starts, [*starts[1:], len(hi)], strict=True):
-        pair = exact_sum(hi[begin:end] + lo[begin:end])
+        pair = _scalar_sum(hi[begin:end] + lo[begin:end])
         if pair is None:
             return None
         found.append(pair)
@@ -162,3 +215,10 @@ def round_values(values: npt.NDArray[Any], decimals: int) -> npt.NDArray[Any]:
         rounded = (floor + (scaled - floor >= 0.5)) / power
         result: npt.NDArray[Any] = np.where(np.abs(scaled) < 2.0**63, rounded.astype(values.dtype), values)
     return result
+
+
+def round_column(column: Column, decimals: int | None) -> Column:
+    """Apply `round_values` to a column of any type, unless `decimals` is None."""
+    if decimals is None or column.type not in (DataType.FLOAT, DataType.DOUBLE):
+        return column
+    return Column(column.type, round_values(np.asarray(column.values), decimals), column.valid)

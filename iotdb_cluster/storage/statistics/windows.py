@@ -16,8 +16,8 @@ import numpy as np
 from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, TextColumn, Values, concat_values, native
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.storage.merge import MemorySource, Source, merged
-from iotdb_cluster.storage.statistics.segments import BLOCK, block_statistics
-from iotdb_cluster.storage.statistics.window_partials import Partials, Plan
+from iotdb_cluster.storage.statistics.segments import BLOCK, block_statistics, inexact_blocks
+from iotdb_cluster.storage.statistics.window_plan import Pieces, Plan
 from iotdb_cluster.storage.tables import Table
 
 REDUCED_ROWS = 65_536  # points that were read are brought to partial results when there are so many
@@ -57,8 +57,8 @@ class BlockSource:
 class _Read:
     """Points of several ranges, in order of time, reduced many at a time: a range alone is a block or two."""
 
-    def __init__(self, plan: Plan, partials: Partials) -> None:
-        self._plan, self._partials = plan, partials
+    def __init__(self, plan: Plan, pieces: Pieces) -> None:
+        self._plan, self._pieces = plan, pieces
         self._ranges: list[tuple[int, int]] = []
         self._times: list[Int64Array] = []
         self._values: list[Values] = []
@@ -86,14 +86,14 @@ class _Read:
     def end(self) -> None:
         if self._count:
             bounds = np.array(self._ranges, np.int64)
-            pieces = _pieces(self._plan, bounds[:, 0], bounds[:, 1])
+            ranges = _window_ranges(self._plan, bounds[:, 0], bounds[:, 1])
             interruption_point()
-            self._partials.add_points(self._plan, np.concatenate(self._times), concat_values(self._values), pieces)
+            self._pieces.add_points(self._plan, np.concatenate(self._times), concat_values(self._values), ranges)
         self._ranges = self._ranges[-1:]
         self._times, self._values, self._count = [], [], 0
 
 
-def _pieces(plan: Plan, lows: Int64Array, highs: Int64Array) -> tuple[Int64Array, Int64Array, Int64Array]:
+def _window_ranges(plan: Plan, lows: Int64Array, highs: Int64Array) -> tuple[Int64Array, Int64Array, Int64Array]:
     """(starts, ends, window) of what ranges (ascending, disjoint, inclusive) have of each window.
 
     Blocks that answer for themselves may lie between two ranges of one window, so these are not joined.
@@ -145,9 +145,9 @@ def _lay_out(sources: Sequence[BlockSource], low: int, high: int) -> _Layout:
     return _Layout(blocks, order, alone)
 
 
-def add_series(plan: Plan, partials: Partials, sources: Sequence[BlockSource]) -> None:
+def add_series(plan: Plan, pieces: Pieces, sources: Sequence[BlockSource]) -> None:
     """Add what one series has in the windows; `sources` of a unit from the earliest writes to the latest."""
-    read = _Read(plan, partials)
+    read = _Read(plan, pieces)
     only = sources[0].source
     low, high = int(plan.starts[0]), int(plan.ends[-1])
     if len(sources) == 1 and isinstance(only, MemorySource):  # it lies in order of time, and no block answers
@@ -158,7 +158,7 @@ def add_series(plan: Plan, partials: Partials, sources: Sequence[BlockSource]) -
     layout = _lay_out(sources, low, high)
     if not len(layout.order):
         return
-    ranges = list(_ranges_to_read(layout, sources, plan, partials))
+    ranges = list(_ranges_to_read(layout, sources, plan, pieces))
     if ranges:
         firsts = np.array([source.source.firsts[0] for source in sources])
         lasts = np.array([source.source.lasts[-1] for source in sources])
@@ -171,19 +171,19 @@ def add_series(plan: Plan, partials: Partials, sources: Sequence[BlockSource]) -
 
 
 def _ranges_to_read(
-    layout: _Layout, sources: Sequence[BlockSource], plan: Plan, partials: Partials
+    layout: _Layout, sources: Sequence[BlockSource], plan: Plan, pieces: Pieces
 ) -> Iterator[tuple[int, int]]:
-    """Adds to `partials` what blocks say by themselves; gives the ranges of time whose points must be merged."""
+    """Adds to `pieces` what blocks say by themselves; gives the ranges of time whose points must be merged."""
     low, high = int(plan.starts[0]), int(plan.ends[-1])
     order, alone = layout.order, layout.alone
-    first, last = layout.blocks["first_time"][order], layout.blocks["last_time"][order]
-    window, latest, answered = plan.windows_of(first, last)
-    needed = window <= latest
-    if plan.blocks_answer:
+    blocks = layout.blocks.take(order)
+    first, last = blocks["first_time"], blocks["last_time"]
+    window, needed, answered = plan.windows_of(blocks)
+    if plan.uses_blocks:
         answered &= alone
-        partials.add_blocks(plan, layout.blocks[order[answered]], window[answered])
+        pieces.add_blocks(plan, blocks.compress(answered), window[answered])
         needed &= ~answered
-    _add_edges(plan, partials, sources, np.sort(order[needed & alone]))
+    _add_edges(plan, pieces, sources, np.sort(order[needed & alone]))
     rest = needed & ~alone
     if not rest.any():
         return
@@ -200,7 +200,7 @@ def _ranges_to_read(
             done = end
 
 
-def _add_edges(plan: Plan, partials: Partials, sources: Sequence[BlockSource], chosen: Int64Array) -> None:
+def _add_edges(plan: Plan, pieces: Pieces, sources: Sequence[BlockSource], chosen: Int64Array) -> None:
     """The points of blocks that no other source meets, but that lie in several windows or at the edge of one.
 
     `chosen` are their places in all sources' blocks, ascending.
@@ -210,17 +210,17 @@ def _add_edges(plan: Plan, partials: Partials, sources: Sequence[BlockSource], c
         size = len(source.source.firsts) if source.stored is None else len(source.stored.blocks)
         begin, end = chosen.searchsorted((at, at + size)) if len(sources) > 1 else (0, len(chosen))
         if source.stored is not None and begin < end:
-            _add_edges_of(plan, partials, source.stored, chosen[begin:end] - at)
+            _add_edges_of(plan, pieces, source.stored, chosen[begin:end] - at)
         at += size
 
 
-def _add_edges_of(plan: Plan, partials: Partials, stored: StoredBlocks, places: Int64Array) -> None:
+def _add_edges_of(plan: Plan, pieces: Pieces, stored: StoredBlocks, places: Int64Array) -> None:
     """Windows of a dashboard cut the same blocks at the same times again: what they cut out is remembered."""
     blocks = stored.blocks[places]
     firsts, lasts = blocks["first_time"], blocks["last_time"]
-    starts, ends, window = _pieces(plan, firsts, lasts)
-    if not plan.blocks_answer or len(starts) > CUTS_MAX:
-        _add_points_of(plan, partials, stored, places)
+    starts, ends, window = _window_ranges(plan, firsts, lasts)
+    if not plan.uses_blocks or len(starts) > CUTS_MAX or inexact_blocks(plan.kind, plan.needs, blocks) is not None:
+        _add_points_of(plan, pieces, stored, places)
         return
     ranges = list(zip(starts.tolist(), ends.tolist(), strict=True))
     cuts = stored.reader.known_cuts(ranges)
@@ -232,7 +232,7 @@ def _add_edges_of(plan: Plan, partials: Partials, stored: StoredBlocks, places: 
             cuts[at] = cut
         stored.reader.keep_cuts([(ranges[at], cut) for at, cut in zip(missing, made, strict=True)])
     filled = [at for at, cut in enumerate(cuts) if cut]
-    partials.add_blocks(plan, np.frombuffer(b"".join([cut for cut in cuts if cut]), BLOCK), window[filled])
+    pieces.add_blocks(plan, np.frombuffer(b"".join([cut for cut in cuts if cut]), BLOCK), window[filled])
 
 
 def _cut_out(plan: Plan, stored: StoredBlocks, places: Int64Array, starts: Int64Array, ends: Int64Array) -> list[bytes]:
@@ -258,7 +258,7 @@ def _cut_out(plan: Plan, stored: StoredBlocks, places: Int64Array, starts: Int64
     return found
 
 
-def _add_points_of(plan: Plan, partials: Partials, stored: StoredBlocks, places: Int64Array) -> None:
+def _add_points_of(plan: Plan, pieces: Pieces, stored: StoredBlocks, places: Int64Array) -> None:
     begin = 0
     for count, times, column in stored.reader.blocks(stored.numbers[places], GATHER_ROWS):
         blocks = stored.blocks[places[begin : begin + count]]
@@ -267,4 +267,4 @@ def _add_points_of(plan: Plan, partials: Partials, stored: StoredBlocks, places:
         if column.valid is not None:
             times, values = times[column.valid], values[column.valid]
         interruption_point()
-        partials.add_points(plan, times, native(values), _pieces(plan, blocks["first_time"], blocks["last_time"]))
+        pieces.add_points(plan, times, native(values), _window_ranges(plan, blocks["first_time"], blocks["last_time"]))

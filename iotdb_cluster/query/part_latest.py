@@ -1,0 +1,58 @@
+"""Executes a `Latest` request at a data group."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+import numpy as np
+
+from iotdb_cluster.common.columns import DataType
+from iotdb_cluster.common.limits import SCAN_BATCH_BYTES
+from iotdb_cluster.query.device_states import Collector, StatesByKind
+from iotdb_cluster.query.fragments import Unit, readers_within
+from iotdb_cluster.query.part_rows import groups_of
+from iotdb_cluster.query.requests import DevicePart, Latest, Output
+from iotdb_cluster.runtime.cancellation import interruptible
+from iotdb_cluster.storage import latest_points
+from iotdb_cluster.storage.statistics.states import Needs, Partials, States
+from iotdb_cluster.storage.statistics.sums import round_column
+
+TEXT_DEVICES_FIRST = 8  # whose strings are read before their length is known
+TEXT_COLUMNS_MAX = 16  # are read at a time
+
+
+def latest(units: Sequence[Unit], request: Latest) -> StatesByKind:
+    collector = Collector()
+    for part in interruptible(request.parts):
+        alike: dict[tuple[int, int | None], list[Output]] = {}
+        text_count = 0
+        for output in part.outputs:
+            measurement, batch = part.measurements[output.position], 0
+            if measurement.type is DataType.TEXT:
+                batch, text_count = 1 + text_count // TEXT_COLUMNS_MAX, text_count + 1
+            alike.setdefault((batch, measurement.decimals), []).append(output)
+        for outputs in alike.values():
+            for states in _states(units, request, part, outputs):
+                collector.add((states.partials.type, Needs.ENDS), states)
+    return collector.result()
+
+
+def _states(units: Sequence[Unit], request: Latest, part: DevicePart, outputs: Sequence[Output]) -> Iterator[States]:
+    """Yield the points of outputs that are rounded alike. Strings are read in steps, so the budget can stop them."""
+    low = max(request.low, part.visible_from)
+    readers, groups = readers_within(units, low, request.high), groups_of(part)
+    measurements = [part.measurements[output.position] for output in outputs]
+    wanted = [(measurement.name, measurement.type) for measurement in measurements]
+    slots = np.array([output.slot for output in outputs])[:, None]
+    first, count = 0, TEXT_DEVICES_FIRST if measurements[0].type is DataType.TEXT else len(groups)
+    while first < len(groups):
+        devices, keys, size = part.devices[first : first + count], slots + groups[first : first + count], 1
+        for series, times, column in latest_points(
+            readers, devices, wanted, low, request.high, earliest=request.earliest
+        ):
+            values = round_column(column, measurements[0].decimals).values
+            points = Partials(column.type, np.ones(len(times), np.int64), times, times)
+            points.first, points.last = (values, None) if request.earliest else (None, values)
+            size += values.nbytes
+            yield States(keys.take(series), points)
+        first, count = first + count, max(1, min(64 * count, count * SCAN_BATCH_BYTES // size))

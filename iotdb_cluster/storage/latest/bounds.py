@@ -1,0 +1,33 @@
+"""The time range and direction of a search for latest points."""
+
+from __future__ import annotations
+
+from typing import NamedTuple, TypeVar
+
+from iotdb_cluster.common.columns import Int64Array
+
+Times = TypeVar("Times", int, Int64Array)
+
+
+class Bounds(NamedTuple):
+    """An inclusive time range. A search starts at `high`, or at `low` if it looks for the `earliest` point."""
+
+    low: int
+    high: int
+    earliest: bool
+
+    def score(self, times: Times) -> Times:
+        """Map times to numbers of which the search wants the greatest. The function is its own inverse."""
+        return ~times if self.earliest else times
+
+    def best_score(self, first: int, last: int) -> int:
+        """Return the greatest score within a time range."""
+        return ~first if self.earliest else last
+
+    @property
+    def score_max(self) -> int:
+        return self.best_score(self.low, self.high)
+
+    @property
+    def score_min(self) -> int:
+        return self.best_score(self.high, self.low)

@@ -1,0 +1,180 @@
+"""Searches shards, newest first, until every series has a point.
+
+Series that went silent would make every query visit the whole history, so the result for the older shards is cached.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from hashlib import blake2b
+from itertools import groupby
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from iotdb_cluster.common.columns import BoolArray, Column, DataType, Int64Array, TextColumn, concat_columns
+from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
+from iotdb_cluster.common.shard_keys import key_partition
+from iotdb_cluster.runtime.cancellation import interruptible, interruption_point
+from iotdb_cluster.storage.chunk.grouping import SeriesKey
+from iotdb_cluster.storage.latest.bounds import Bounds
+from iotdb_cluster.storage.latest.cache import ENTRY_BYTES
+from iotdb_cluster.storage.latest.series import has_device, series_point
+from iotdb_cluster.storage.latest.tables import Candidates, offer_table
+from iotdb_cluster.storage.reader import UnitReader
+from iotdb_cluster.storage.table_sources import Selection, file_uses, table_sources
+
+SCALAR_DEVICES_MAX = 8  # are looked up series by series
+RECENT_PARTITIONS = 2  # change too often for a cached search
+CACHED_SERIES_MAX = 50_000  # of one search
+CACHED_BYTES_MAX = 2 * MIB  # of one search
+VERSION_BYTES = 100
+
+
+class Points(NamedTuple):
+    """Points of one type. Series number k * len(devices) + i is column `wanted[k]` of `devices[i]`."""
+
+    series: Int64Array
+    times: Int64Array
+    column: Column
+
+
+class _Entry(NamedTuple):
+    """The result of a search in these versions of shards."""
+
+    versions: list[tuple[int, int]]
+    score_min: int
+    score_max: int
+    points: list[Points]
+
+
+def latest_points(
+    readers: Sequence[UnitReader],
+    devices: Sequence[str],
+    wanted: Sequence[SeriesKey],
+    low: int = INT64_MIN,
+    high: int = INT64_MAX,
+    *,
+    earliest: bool = False,
+) -> list[Points]:
+    """Return the latest (or earliest) live point with low <= time <= high of each series that has one, in any order.
+
+    `readers` are shards in ascending order of time, and `devices` are distinct. The arrays must not be modified.
+    """
+    search, points = _Search(devices, wanted, Bounds(low, high, earliest)), list[Points]()
+    ordered, partitions = readers if earliest else readers[::-1], set()
+    for index, reader in enumerate(ordered):
+        if not search.missing_count or low > high:
+            break
+        partitions.add(key_partition(reader.snapshot.unit.partition))
+        if len(partitions) > RECENT_PARTITIONS and search.missing_count <= CACHED_SERIES_MAX:
+            return points + search.in_history(ordered[index:])
+        points += search.in_shard(reader)
+    return points
+
+
+class _Search:
+    """Tracks the series that have no point yet."""
+
+    def __init__(self, devices: Sequence[str], wanted: Sequence[SeriesKey], bounds: Bounds) -> None:
+        self._devices, self._wanted, self._bounds = devices, wanted, bounds
+        self._done = np.zeros((len(wanted), len(devices)), np.bool_)
+        self.missing_count = self._done.size
+        self._positions, self._names = np.arange(len(devices)), devices  # of the devices with a missing series
+
+    def in_shard(self, reader: UnitReader) -> list[Points]:
+        """Return the points that a shard has of the missing series, and mark those as done."""
+        interruption_point()
+        try:
+            points = list(self._by_series(reader) if len(self._names) <= SCALAR_DEVICES_MAX else self._by_table(reader))
+        except CorruptData as error:
+            reader.report_corruption(error)
+            raise
+        self.missing_count -= sum([len(piece.series) for piece in points])
+        if points and self.missing_count:
+            for piece in points:
+                self._done.put(piece.series, True)
+            self._positions = np.flatnonzero(~self._done.all(axis=0))
+            if len(self._positions) < len(self._names):
+                self._names = list(map(self._devices.__getitem__, self._positions.tolist()))
+        return points
+
+    def in_history(self, readers: Sequence[UnitReader]) -> list[Points]:
+        """Finish the search in the remaining shards, or reuse the result of an equal search."""
+        bounds, cache = self._bounds, readers[0].latest_cache
+        digest = blake2b(repr((self._names, self._wanted, len(self._devices))).encode() + np.packbits(self._done).data)
+        name = readers[0].snapshot.number, bounds.earliest, digest.digest()
+        versions = [reader.version for reader in readers]
+        score_max = bounds.score_max if bounds.score_max < INT64_MAX and any(map(self._is_cut, readers)) else INT64_MAX
+        entry: _Entry | None = cache.get(name)
+        if entry and (entry.versions, entry.score_max) == (versions, score_max) and entry.score_min <= bounds.score_min:
+            return [_where(piece, bounds.score(piece.times) >= bounds.score_min) for piece in entry.points]
+        points = _by_type([piece for reader in readers if self.missing_count for piece in self.in_shard(reader)])
+        size = sum(ENTRY_BYTES + 2 * piece.times.nbytes + piece.column.values.nbytes for piece in points)
+        if size <= CACHED_BYTES_MAX:
+            entry = _Entry(versions, bounds.score_min, score_max, points)
+            cache.put(name, entry, ENTRY_BYTES + VERSION_BYTES * len(versions) + size)
+        return points
+
+    def _is_cut(self, reader: UnitReader) -> bool:
+        """Return whether a shard may have points beyond the bound at which the search starts."""
+        return bool(reader.snapshot.memtables) or self._best_file_score(reader) > self._bounds.score_max
+
+    def _best_file_score(self, reader: UnitReader) -> int:
+        scores = [self._bounds.best_score(file.info.first_time, file.info.last_time) for file in reader.snapshot.files]
+        return max(scores, default=INT64_MIN)
+
+    def _by_series(self, reader: UnitReader) -> Iterator[Points]:
+        by_type: dict[DataType, list[tuple[int, int, Any]]] = {}
+        for position, device in zip(self._positions.tolist(), self._names, strict=True):
+            if not has_device(reader.snapshot, device):
+                continue
+            done = self._done[:, position].tolist()
+            for number, key in enumerate(interruptible(self._wanted)):
+                if not done[number] and (point := series_point(reader, device, key, self._bounds)) is not None:
+                    by_type.setdefault(key[1], []).append((number * len(self._devices) + position, *point))
+        for kind, points in by_type.items():
+            series, times, values = zip(*points, strict=True)
+            column = Column(kind, TextColumn.of(values) if kind is DataType.TEXT else np.array(values, kind.dtype))
+            yield Points(np.array(series), np.array(times), column)
+
+    def _by_table(self, reader: UnitReader) -> Iterator[Points]:
+        bounds, names = self._bounds, self._names
+        done = self._done if len(names) == len(self._devices) else self._done[:, self._positions]
+        keys = {number: self._wanted[number] for number in np.flatnonzero(~done.all(axis=1)).tolist()}
+        uses = file_uses([reader], bounds.low, bounds.high)
+        sources = table_sources([reader], uses, names, list(keys.values()), bounds.low, bounds.high)
+        sources.sort(key=lambda source: ~bounds.best_score(source.table.first_time, source.table.last_time))
+        selection = Selection(names)
+        located, with_row_groups = selection.locate(sources), np.flatnonzero(selection.with_row_groups(uses))
+        for number, key in keys.items() if located or len(with_row_groups) else ():
+            candidates = Candidates(key, ~done[number], bounds)
+            for table in interruptible(located):
+                offer_table(candidates, table, reader.latest_cache)
+            if len(with_row_groups):
+                improvable = candidates.improvable(with_row_groups, self._best_file_score(reader))
+                self._offer_row_groups(candidates, reader, with_row_groups[improvable])
+            if (best := candidates.result()) is not None:
+                yield Points(self._positions[best[0]] + number * len(self._devices), *best[1:])
+
+    def _offer_row_groups(self, candidates: Candidates, reader: UnitReader, positions: Int64Array) -> None:
+        """Look up each device on its own. That covers all sources of the shard, so it has the highest rank."""
+        names = map(self._names.__getitem__, interruptible(positions.tolist()))
+        points = [series_point(reader, device, candidates.key, self._bounds) or (0, None) for device in names]
+        if points:
+            times, values = zip(*points, strict=True)
+            candidates.offer(positions, np.array(times), INT64_MAX, Column.of(candidates.key[1], values))
+
+
+def _where(points: Points, kept: BoolArray) -> Points:
+    return points if kept.all() else Points(points.series[kept], points.times[kept], points.column[kept])
+
+
+def _by_type(points: list[Points]) -> list[Points]:
+    """Concatenate the points of each type."""
+    joined = []
+    for _, pieces in groupby(sorted(points, key=lambda piece: piece.column.type), lambda piece: piece.column.type):
+        series, times, columns = zip(*pieces, strict=True)
+        joined.append(Points(np.concatenate(series), np.concatenate(times), concat_columns(columns)))
+    return joined

@@ -1,0 +1,234 @@
+"""The state of an aggregation. `reduce_points` computes states from points, and `merge_states` combines them.
+
+Storage, data groups and coordinators all use these two functions, so a result does not depend on the plan.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from enum import IntFlag
+from operator import attrgetter
+from typing import Any, TypeAlias
+
+import numpy as np
+
+from iotdb_cluster.common.columns import (
+    Array,
+    Column,
+    DataType,
+    Float64Array,
+    Int64Array,
+    TextColumn,
+    Values,
+    concat_values,
+    offsets_of,
+    spread,
+)
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.storage.statistics.extremes import segment_bounds, segment_maximums, segment_minimums
+from iotdb_cluster.storage.statistics.sums import exact_sums, merged_sums
+
+
+class Needs(IntFlag):
+    """The optional parts of a state. Every state has a count and the times of its first and last point."""
+
+    COUNT = 0
+    SUM = 1
+    EXTREMES = 2  # lowest and highest value
+    ENDS = 4  # first and last value
+
+
+StateKind: TypeAlias = tuple[DataType, Needs]
+"""States of one kind can be merged."""
+
+
+def state_kind(kind: DataType, needs: Needs) -> StateKind:
+    """Return the kind of the states of a series. Counts and sums do not depend on its type."""
+    return (kind if needs > Needs.SUM else DataType.INT64), needs
+
+
+@dataclass(slots=True)
+class Partials:
+    """An array of states. Parts that are not needed are None.
+
+    `sum_hi` is the sum rounded to a double, and `sum_lo` the rounding error. A state without points has the sum 0,
+    first_time > last_time, and arbitrary values.
+    """
+
+    type: DataType
+    count: Int64Array
+    first_time: Int64Array
+    last_time: Int64Array
+    sum_hi: Float64Array | None = None
+    sum_lo: Float64Array | None = None
+    low: Values | None = None
+    high: Values | None = None
+    first: Values | None = None
+    last: Values | None = None
+
+    def __len__(self) -> int:
+        return len(self.count)
+
+
+_arrays = attrgetter("count", "first_time", "last_time", "sum_hi", "sum_lo", "low", "high", "first", "last")
+
+
+@dataclass(slots=True)
+class States:
+    """States with keys, such as window numbers. State i belongs to `keys[i]` and has at least one point."""
+
+    keys: Int64Array
+    partials: Partials
+
+    def __len__(self) -> int:
+        return len(self.keys)
+
+    def take(self, index: Array | slice) -> States:
+        return States(self.keys[index], take(self.partials, index))
+
+
+def empty(kind: DataType, needs: Needs, count: int) -> Partials:
+    """Return `count` states without points."""
+    out = Partials(kind, np.zeros(count, np.int64), np.full(count, INT64_MAX), np.full(count, INT64_MIN))
+    blank = TextColumn.full(count, b"") if kind is DataType.TEXT else np.zeros(count, kind.dtype)
+    if Needs.SUM in needs:
+        out.sum_hi = out.sum_lo = np.zeros(count)
+    if Needs.EXTREMES in needs:
+        out.low = out.high = blank
+    if Needs.ENDS in needs:
+        out.first = out.last = blank
+    return out
+
+
+def take(part: Partials, index: Array | slice) -> Partials:
+    arrays: list[Any] = [None if array is None else array[index] for array in _arrays(part)]
+    return Partials(part.type, *arrays)
+
+
+def concat(parts: Sequence[Partials]) -> Partials:
+    """Concatenate at least one array of states of the same kind."""
+    if len(parts) == 1:
+        return parts[0]
+    by_field = zip(*map(_arrays, parts), strict=True)
+    arrays: list[Any] = [None if field[0] is None else concat_values(field) for field in by_field]
+    return Partials(parts[0].type, *arrays)
+
+
+def concatenated(pieces: Sequence[States]) -> States:
+    if len(pieces) == 1:
+        return pieces[0]
+    return States(np.concatenate([piece.keys for piece in pieces]), concat([piece.partials for piece in pieces]))
+
+
+def sparse(keys: Int64Array, part: Partials) -> States:
+    """Return the states that have points, with their keys."""
+    (filled,) = part.count.nonzero()
+    return States(keys, part) if len(filled) == len(keys) else States(keys, part).take(filled)
+
+
+def dense(states: States | None, kind: StateKind, low: int, count: int) -> Partials:
+    """Return a state for each key low <= key < low + count, given strictly ascending keys. `kind` applies to None."""
+    if states is None:
+        return empty(*kind, count)
+    begin, end = states.keys.searchsorted((low, low + count)).tolist()
+    part = states.partials if end - begin == len(states) else take(states.partials, slice(begin, end))
+    if end - begin == count:
+        return part
+    positions = states.keys[begin:end] - low
+    arrays: list[Any] = [None if array is None else spread(array, positions, count) for array in _arrays(part)]
+    out = Partials(part.type, *arrays)
+    absent = out.count == 0
+    out.first_time[absent], out.last_time[absent] = INT64_MAX, INT64_MIN
+    return out
+
+
+def run_starts(keys: Array) -> Int64Array:
+    """Return where each run of equal keys begins."""
+    marks = np.empty(len(keys), np.bool_)
+    marks[:1] = True
+    np.not_equal(keys[1:], keys[:-1], out=marks[1:])
+    return marks.nonzero()[0]
+
+
+def reduce_points(
+    times: Int64Array | None, column: Column, bounds: Int64Array, keys: Int64Array, needs: Needs
+) -> States:
+    """Reduce the runs `bounds[i]:bounds[i + 1]` of a column. They cover it, are not empty, and ascend in time.
+
+    Runs of nulls have no state. Without `times`, the first and last times are 0.
+    """
+    values, valid = column.values, column.valid
+    if valid is None or not len(keys):
+        counts = bounds[1:] - bounds[:-1]
+    else:
+        single = len(keys) == 1
+        counts = np.array([np.count_nonzero(valid)]) if single else np.add.reduceat(valid, bounds[:-1], dtype=np.int64)
+        if not counts.all():
+            keys, counts = keys[counts > 0], counts[counts > 0]
+        if needs or times is not None:
+            present, bounds = np.flatnonzero(valid), offsets_of(counts)
+            values, times = values[present] if needs else values, None if times is None else times[present]
+    kind = state_kind(column.type, needs)[0]
+    if not len(keys):
+        return States(keys, empty(kind, needs, 0))
+    first, last = bounds[:-1], bounds[1:] - 1
+    if times is None:
+        zeros = np.zeros(len(keys), np.int64)
+        out = Partials(kind, counts, zeros, zeros)
+    else:
+        out = Partials(kind, counts, times[first], times[last])
+    if Needs.ENDS in needs:
+        out.first, out.last = values[first], values[last]
+    if Needs.EXTREMES in needs:
+        out.low, out.high = segment_bounds(np.asarray(values), first)
+    if Needs.SUM in needs:
+        out.sum_hi, out.sum_lo = exact_sums(np.asarray(values), first, int(counts.max()))
+    return States(keys, out)
+
+
+def merge_states(states: States) -> States:
+    """Merge states with equal keys and sort by key. Of points with the same time, the earlier state's is chosen."""
+    keys = states.keys
+    if len(keys) < 2 or (smallest_step := (keys[1:] - keys[:-1]).min()) > 0:
+        return states
+    if smallest_step < 0:
+        states = states.take(keys.argsort(kind="stable"))
+    begin, part = run_starts(states.keys), states.partials
+    if len(begin) == len(keys):
+        return states
+    out = Partials(
+        part.type,
+        np.add.reduceat(part.count, begin),
+        np.minimum.reduceat(part.first_time, begin),
+        np.maximum.reduceat(part.last_time, begin),
+    )
+    if part.sum_hi is not None and part.sum_lo is not None:
+        out.sum_hi, out.sum_lo = merged_sums(part.sum_hi, part.sum_lo, begin)
+    if part.low is not None and part.high is not None:
+        out.low = segment_minimums(np.asarray(part.low), begin)
+        out.high = segment_maximums(np.asarray(part.high), begin)
+    if part.first is not None:
+        out.first = part.first[_first_equal(part.first_time, out.first_time, begin)]
+    if part.last is not None:
+        out.last = part.last[_first_equal(part.last_time, out.last_time, begin)]
+    return States(states.keys[begin], out)
+
+
+def _first_equal(times: Int64Array, wanted: Int64Array, begin: Int64Array) -> Int64Array:
+    """Return the first position in each run that has the run's wanted time."""
+    (equal,) = (times == (wanted if len(begin) == 1 else wanted.repeat(np.diff(begin, append=len(times))))).nonzero()
+    return equal[equal.searchsorted(begin)]
+
+
+def window_states(times: Int64Array, column: Column, starts: Int64Array, ends: Int64Array, needs: Needs) -> States:
+    """Reduce the ascending points of one series by ascending, disjoint, inclusive windows, keyed by their numbers."""
+    begins = times.searchsorted(starts, "left")
+    lengths = times.searchsorted(ends, "right") - begins
+    (filled,) = (lengths > 0).nonzero()
+    begins, lengths = begins[filled], lengths[filled]
+    bounds, first = offsets_of(lengths), begins.item(0) if len(filled) else 0
+    rows: slice | Int64Array = slice(first, first + bounds.item(-1))
+    if len(filled) > 1 and begins.item(-1) - first != bounds.item(-2):  # some points are between two windows
+        rows = np.repeat(begins - bounds[:-1], lengths) + np.arange(bounds.item(-1))
+    return reduce_points(times[rows], column[rows], bounds, filled, needs)

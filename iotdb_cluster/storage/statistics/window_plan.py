@@ -1,0 +1,64 @@
+"""The windows of an aggregation over stored series, and the states that have been computed for them."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Self
+
+from iotdb_cluster.common.columns import Array, BoolArray, Column, DataType, Int64Array, Values
+from iotdb_cluster.storage.statistics.segments import block_states, blocks_suffice, inexact_blocks
+from iotdb_cluster.storage.statistics.states import Needs, States, window_states
+from iotdb_cluster.storage.statistics.sums import round_column
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """The non-empty windows of an aggregation, and what it needs of their points."""
+
+    kind: DataType
+    starts: Int64Array
+    ends: Int64Array  # inclusive
+    numbers: Int64Array  # among all windows, including the empty ones
+    windows: int  # including the empty ones
+    needs: Needs
+    decimals: int | None
+    uses_blocks: bool
+
+    @classmethod
+    def of(cls, kind: DataType, starts: Int64Array, ends: Int64Array, needs: Needs, decimals: int | None) -> Self:
+        windows, (numbers,) = len(starts), (ends >= starts).nonzero()
+        if len(numbers) < windows:
+            starts, ends = starts[numbers], ends[numbers]
+        return cls(kind, starts, ends, numbers, windows, needs, decimals, blocks_suffice(kind, needs, decimals))
+
+    def windows_of(self, blocks: Array) -> tuple[Int64Array, BoolArray, BoolArray]:
+        """Return for each block (its first window, whether it overlaps any, whether it can replace its points)."""
+        first, last = blocks["first_time"], blocks["last_time"]
+        window = self.ends.searchsorted(first, "left")
+        overlaps = window < self.starts.searchsorted(last, "right")
+        usable = (self.starts.take(window, mode="clip") <= first) & (self.ends.take(window, mode="clip") >= last)
+        inexact = inexact_blocks(self.kind, self.needs, blocks)
+        return window, overlaps, usable if inexact is None else usable & ~inexact
+
+
+@dataclass(slots=True)
+class Pieces:
+    """Unmerged states, keyed by series * windows + window. They are merged once, which saves numpy calls."""
+
+    series: int | Int64Array = 0  # to which the next states belong
+    states: list[States] = field(default_factory=list)
+
+    def add_blocks(self, plan: Plan, blocks: Array, windows: Int64Array) -> None:
+        """Add statistics blocks, each of which is inside its window."""
+        if len(blocks):
+            keys = plan.numbers[windows] + self.series * plan.windows
+            self.states.append(States(keys, block_states(plan.kind, blocks, plan.needs, plan.decimals)))
+
+    def add_points(
+        self, plan: Plan, times: Int64Array, values: Values, ranges: tuple[Int64Array, Int64Array, Int64Array]
+    ) -> None:
+        """Add the ascending points that are in `ranges`: (starts, inclusive ends, window), ascending and disjoint."""
+        starts, ends, windows = ranges
+        column = round_column(Column(plan.kind, values), plan.decimals if plan.needs else None)
+        states = window_states(times, column, starts, ends, plan.needs)
+        self.states.append(States(plan.numbers[windows[states.keys]] + self.series * plan.windows, states.partials))
