@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping
-from typing import Any
 
 from msgspec import structs
 
@@ -13,20 +12,18 @@ from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
 from iotdb_cluster.query.operators.basic import Operator
 from iotdb_cluster.query.plan import Plan, QueryContext
 from iotdb_cluster.query.planner import prepare_query
-from iotdb_cluster.query.requests import SeriesInfo, Steps
+from iotdb_cluster.query.requests import ReadCounters, Steps
 from iotdb_cluster.query.show import table
 from iotdb_cluster.sql.ast.queries import Explain
-from iotdb_cluster.sql.names import shown_path
-
-SERIES_SHOWN_MAX = 10  # of one operator
-DEPTH_MAX = 20  # of what one operator holds
 
 
 def prepare_explain(statement: Explain, context: QueryContext) -> Steps[Plan]:
-    """Describe the query's plan. ANALYZE also runs the query and counts its rows; otherwise INTO writes nothing."""
+    """Describe the query's plan. ANALYZE also runs it and counts what it reads; otherwise INTO writes nothing."""
     query = statement.query if statement.analyze else structs.replace(statement.query, into=())
     plan = yield from prepare_query(query, context)
-    lines = [f"Columns: {', '.join(plan.header.columns)}", *_lines(plan.source, 0)]
+    lines = [f"Columns: {', '.join(plan.header.columns)}"]
+    lines += [f"Plan: {plan.description}"] if plan.description else []
+    lines += _lines(plan.source, 0)
     if statement.analyze:
         rows = 0
         while True:
@@ -34,7 +31,7 @@ def prepare_explain(statement: Explain, context: QueryContext) -> Steps[Plan]:
             if not len(batch):
                 break
             rows += len(batch)
-        lines.append(f"Rows: {rows}")
+        lines += [*counter_lines((yield ReadCounters())), f"Rows: {rows}"]
     yield from plan.close()
     title = "Explain Analyze" if statement.analyze else "distribution plan"
     return table(statement, [(title, DataType.TEXT)], [(line,) for line in lines])
@@ -51,19 +48,9 @@ def counter_lines(counters: Mapping[str, int]) -> list[str]:
 
 def _lines(operator: Operator, depth: int) -> Iterator[str]:
     name = re.sub(r"(?<=[a-z])(?=[A-Z])", " ", type(operator).__name__.lstrip("_"))
-    held = list(_held(vars(operator).values(), 0))
-    series = list(dict.fromkeys(shown_path(one.path) for one in held if isinstance(one, SeriesInfo)))
-    more = f" and {len(series) - SERIES_SHOWN_MAX} more" if len(series) > SERIES_SHOWN_MAX else ""
-    yield "  " * depth + name + (f": {', '.join(series[:SERIES_SHOWN_MAX])}{more}" if series else "")
-    for one in held:
-        if isinstance(one, Operator) and depth < DEPTH_MAX:
-            yield from _lines(one, depth + 1)
-
-
-def _held(values: Any, depth: int) -> Iterator[Any]:
-    """The operators and series in these values, and in lists and tuples among them."""
-    for value in values:
-        if isinstance(value, Operator | SeriesInfo):
-            yield value
-        elif isinstance(value, list | tuple) and depth < DEPTH_MAX:
-            yield from _held(value, depth + 1)
+    yield "  " * depth + name
+    yield from (f"{'  ' * depth}  - {line}" for line in operator.details())
+    for attribute in vars(operator).values():
+        for source in attribute if isinstance(attribute, list | tuple) else (attribute,):
+            if isinstance(source, Operator):
+                yield from _lines(source, depth + 1)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import numpy as np
 
 from iotdb_cluster.common.columns import BoolArray, Int64Array
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.sql.intervals import EVER, Intervals
 
 
@@ -37,3 +38,12 @@ def cut_windows(
     window = np.repeat(np.arange(len(starts)), counts)
     which = np.arange(len(window)) - np.repeat(np.cumsum(counts) - counts, counts) + first[window]
     return np.maximum(starts[window], lows[which]), np.minimum(ends[window], highs[which]), window
+
+
+def describe_intervals(intervals: Intervals) -> list[str]:
+    """Return the line of EXPLAIN for the times that are read; there is none if all are."""
+    if not intervals or intervals == EVER:
+        return [] if intervals else ["time: none"]
+    low, high = intervals[0][0], intervals[-1][1]
+    bounds = f"[{'-inf' if low == INT64_MIN else low}, {'inf' if high == INT64_MAX else high}]"
+    return [f"time: {bounds}" if len(intervals) == 1 else f"time: {len(intervals)} intervals in {bounds}"]

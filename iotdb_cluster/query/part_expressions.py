@@ -7,8 +7,8 @@ from collections.abc import Callable, Sequence
 from iotdb_cluster.common.columns import Column, Int64Array
 from iotdb_cluster.query.device_sets import series_of
 from iotdb_cluster.query.expressions.compiler import Compiler
+from iotdb_cluster.query.expressions.serialization import expression_from_json
 from iotdb_cluster.query.expressions.values import Frame, compute_all
-from iotdb_cluster.query.planner.conditions import expression_from_json
 from iotdb_cluster.query.requests import DevicePart
 
 

@@ -12,10 +12,11 @@ from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
 from iotdb_cluster.query.device_pages import batch_of
 from iotdb_cluster.query.device_sets import series_of
 from iotdb_cluster.query.device_states import rows_where
+from iotdb_cluster.query.expressions.serialization import expression_from_json
 from iotdb_cluster.query.expressions.values import Frame
 from iotdb_cluster.query.fragments import Unit, readers_within
 from iotdb_cluster.query.intervals import times_within
-from iotdb_cluster.query.planner.conditions import condition_of, expression_from_json
+from iotdb_cluster.query.planner.conditions import condition_of
 from iotdb_cluster.query.requests import DevicePart
 from iotdb_cluster.query.value_bounds import value_bounds
 from iotdb_cluster.runtime.cancellation import interruptible

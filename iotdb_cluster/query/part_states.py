@@ -12,10 +12,10 @@ from iotdb_cluster.common.columns import Column, DataType, Int64Array
 from iotdb_cluster.query.budget import Reservation, scaled
 from iotdb_cluster.query.device_sets import names_at
 from iotdb_cluster.query.device_states import Collector, Segments, StatesByKind, segments_of
+from iotdb_cluster.query.expressions.serialization import expression_from_json
 from iotdb_cluster.query.fragments import Unit, readers_within
 from iotdb_cluster.query.part_expressions import computed_columns
 from iotdb_cluster.query.part_rows import columns_of, groups_of, part_rows, reads_time, rounded_rows, slice_bytes
-from iotdb_cluster.query.planner.conditions import expression_from_json
 from iotdb_cluster.query.requests import Aggregate, DevicePart, Output
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage import (

@@ -28,8 +28,8 @@ class QueryContext:
     """What a statement's answer depends on beside the data: nothing else is asked.
 
     `zone`: of the session, for calendar months. `precision`: the unit of the timestamps.
-    `dialect`: of the client. `now_ms`: when the statement of `user` came. `device_requests`: all nodes know the
-    requests for many devices.
+    `dialect`: of the client. `now_ms`: when the statement of `user` came. `pushes_expressions`: all nodes can
+    aggregate expressions.
     """
 
     zone: tzinfo = UTC
@@ -38,7 +38,7 @@ class QueryContext:
     dialect: Dialect = DEFAULT_DIALECT
     now_ms: int = 0
     user: str = ""
-    device_requests: bool = False
+    pushes_expressions: bool = True
     state_reader: StateReader | None = None  # set by the planner for a part of a plan
 
     @property
@@ -95,6 +95,7 @@ class Plan:
 
     def __init__(self, header: Header, source: Operator) -> None:
         self.header = header
+        self.description = ""  # for EXPLAIN
         self._types = header.physical_types  # here, where a worker makes what is wide
         self._source = source
         self._rest: RowBatch | None = None

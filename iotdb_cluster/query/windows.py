@@ -16,6 +16,7 @@ from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.sql.ast.statements import GroupByTime
 
 Bounds: TypeAlias = tuple[Int64Array, Int64Array, Int64Array]
+RUN_GROWTH = 8
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
@@ -35,8 +36,19 @@ class WindowRuns:
     Within a run windows ascend, also those of a descending result.
     """
 
-    def __init__(self, windows: Windows, size: int, *, descending: bool, low: int = 0, high: int | None = None) -> None:
-        self._windows, self._size, self._descending = windows, max(1, size), descending
+    def __init__(
+        self,
+        windows: Windows,
+        size: int,
+        *,
+        descending: bool,
+        low: int = 0,
+        high: int | None = None,
+        first_size: int | None = None,
+    ) -> None:
+        """With `first_size`, runs start that small and grow, for a reader that is likely to stop early."""
+        self._windows, self._size_max, self._descending = windows, max(1, size), descending
+        self._size = min(first_size or self._size_max, self._size_max)
         total = len(windows)
         low, high = min(low, total), total if high is None else min(high, total)
         # In ascending numbers: rows [low, high) of the descending result are windows [total - high, total - low).
@@ -52,6 +64,7 @@ class WindowRuns:
         else:
             low, high = self._low, min(self._high, self._low + self._size)
             self._low = high
+        self._size = min(RUN_GROWTH * self._size, self._size_max)
         return self._windows.slice(low, high)
 
     def stop(self) -> None:
@@ -161,6 +174,12 @@ class MonthWindows:
         starts = np.array([self._begin(k) + shift for k in interruptible(which)], np.int64)
         ends = np.array([min(self._stop(k), self._end) - 1 + shift for k in interruptible(which)], np.int64)
         return starts, ends, _row_times(starts, ends, self._left_open)
+
+
+def has_distinct_times(group_by: GroupByTime) -> bool:
+    """Return whether each window certainly has its own row time: left-open ones that overlap can end together."""
+    interval, step = group_by.interval, group_by.step
+    return not group_by.left_open or (step.months >= interval.months and step.fixed >= interval.fixed)
 
 
 def windows_of(group_by: GroupByTime, zone: tzinfo, precision: str = "ms") -> Windows:

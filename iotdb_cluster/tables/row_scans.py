@@ -16,8 +16,8 @@ from iotdb_cluster.query.budget import scaled
 from iotdb_cluster.query.device_pages import Page, batch_of, device_of_rows
 from iotdb_cluster.query.device_sets import Fleet, MeasurementSet, series_of
 from iotdb_cluster.query.device_states import run_starts
+from iotdb_cluster.query.expressions.serialization import expression_to_json
 from iotdb_cluster.query.operators.basic import SeriesScan, batch_rows_for
-from iotdb_cluster.query.planner.conditions import expression_to_json
 from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX
 from iotdb_cluster.query.requests import DevicePart, Measurement, Scan, Steps
 from iotdb_cluster.sql.ast.expressions import Binary, Constant, ConstantKind, Path

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import json
 import math
 from collections.abc import Iterator, Sequence
@@ -18,6 +19,7 @@ from iotdb_cluster.common.columns import Column, Compressor, DataType, Encoding,
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.query import Plan, QueryContext, codec, drive, fragments, prepare
 from iotdb_cluster.query import requests as ask
+from iotdb_cluster.query.device_sets import fleet_of_series
 from iotdb_cluster.query.requests import SeriesInfo
 from iotdb_cluster.query.series_reads import series_of_parts
 from iotdb_cluster.schema import Glob, PathPattern, split_device, split_path
@@ -146,6 +148,19 @@ class Naive:
     def on_MatchSeries(self, request: ask.MatchSeries) -> Any:
         match = self.select if request.exact else self.match
         return [match(pattern)[: request.limit] for pattern in request.patterns]
+
+    def on_MatchSets(self, request: ask.MatchSets) -> Any:
+        selected = {pattern: self.select(pattern) for pattern in request.patterns}
+        matches = [
+            (origin, number, series)
+            for number, group in enumerate(request.groups)
+            for origin, pattern in enumerate(group)
+            for series in selected[pattern]
+        ]
+        fleet = fleet_of_series((number, series) for _, number, series in matches)
+        first = {series.device: origin for origin, _, series in sorted(matches, key=lambda match: -match[0])}
+        origins = np.array([first[device] for device in fleet.devices], np.int64)
+        return dataclasses.replace(fleet, origins=origins, matched=frozenset(filter(selected.get, selected)))
 
     def on_MatchDevices(self, request: ask.MatchDevices) -> Any:
         wanted = PathPattern.parse(request.pattern)

@@ -1,6 +1,6 @@
 """An untidy fleet, held twice: in the dicts of the naive database, and in a real schema and store.
 
-Requests for single series are answered from the dicts, requests for many devices from the store and through the codec.
+Cursors read the dicts. Other requests go through the codec to the store, except within `reference_plans`.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from random import Random
 from typing import Any
 
 import numpy as np
+import pytest
 from msgspec import structs
 
 from iotdb_cluster.common.columns import Column, DataType, Encoding, Tablet, shape_of
@@ -22,6 +23,8 @@ from iotdb_cluster.query.device_pages import merge_scans, parts_by_database
 from iotdb_cluster.query.device_sets import DatabaseSets, fleet_of, select_sets
 from iotdb_cluster.query.device_states import merge_answers
 from iotdb_cluster.query.fragments import Unit
+from iotdb_cluster.query.operators.window_aggregation import WindowRows
+from iotdb_cluster.query.planner import choice, device_chunks, devices, tags
 from iotdb_cluster.query.pushdown import execute
 from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.schema import EVERYTHING, SchemaTree, SeriesSpec
@@ -55,6 +58,20 @@ def _value(random: Random, kind: DataType) -> Any:
     if kind is DataType.BOOLEAN:
         return random.random() < 0.6
     return random.randint(-9, 9) if kind in (DataType.INT32, DataType.INT64) else round(random.uniform(-9, 9), 3)
+
+
+@contextmanager
+def reference_plans() -> Iterator[None]:
+    """Plan series by series, without pushed expressions or early stops, and read only the dicts."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(choice, "_has_plan_by_set", lambda *_: False)
+        patch.setattr(devices, "_is_divisible", lambda _: False)
+        patch.setattr(device_chunks, "CHUNK_DEVICES_MAX", 1)
+        patch.setattr(tags, "MERGED_SERIES_MIN", tags.TAGGED_SERIES_MAX)
+        patch.setattr(WindowRows, "_push_others", lambda _: None)
+        for request in ("MatchSets", "Scan", "Aggregate", "Latest"):
+            patch.delattr(FleetDatabase, f"on_{request}")
+        yield
 
 
 class FleetDatabase(Naive):

@@ -16,7 +16,7 @@ from iotdb_cluster.query import QueryContext, drive, part_rows, part_states, pre
 from iotdb_cluster.query import requests as ask
 from iotdb_cluster.query.expressions import compiler
 from iotdb_cluster.query.functions.registry import AGGREGATES
-from iotdb_cluster.query.planner import by_time, device_chunks, device_last, merged_states
+from iotdb_cluster.query.planner import choice, device_chunks, device_last, merged_states
 from iotdb_cluster.query.planner.matching import shown_devices
 from iotdb_cluster.query.series_reads import read_states
 from iotdb_cluster.schema.java_columns import java_column
@@ -25,7 +25,7 @@ from iotdb_cluster.sql import ParseContext, parse
 from iotdb_cluster.sql.names import shown_path
 from tests.query import naive_points
 from tests.query.engine import table
-from tests.query.fleet_database import FleetDatabase
+from tests.query.fleet_database import FleetDatabase, reference_plans
 
 WINDOWS, SLIDING, GAPS = (
     "GROUP BY ([10, 290), 70ms)",
@@ -58,6 +58,16 @@ SELECT sum(a) / count(b) FROM root.** {WINDOWS} HAVING count(b) > 1 FILL(PREVIOU
 SELECT stddev(a), mode(b), max_by(note, b), sum(a * 2), min_time(b) FROM root.** WHERE time > 7
 SELECT var_pop(a), count_if(flag, 2), last_value(b + 1) FROM root.** WHERE b < 8 {WINDOWS}
 SELECT variance(b), max_value(b) FROM root.** {SLIDING}
+SELECT avg(a * b), sum(r + 1), last_value(CAST(b AS TEXT)), count(a) FROM root.** WHERE b < 8 {WINDOWS}
+SELECT sum(CASE WHEN a > 0 THEN 1 ELSE 0 END), count(b), max_value(a + time), count(* IS NULL) FROM root.**
+SELECT count(a) FROM root.** WHERE time % 2 = 0
+SELECT abs(a), note FROM root.** WHERE a > 7 AND time != 280 ORDER BY TIME DESC, a LIMIT 9 OFFSET 2
+SELECT * FROM root.** WHERE time < 250 ORDER BY TIME DESC LIMIT 100
+SELECT b FROM root.** WHERE time > 30 ORDER BY TIME, DEVICE DESC LIMIT 1000
+SELECT avg(a), mode(b) FROM root.** {WINDOWS} ORDER BY TIME DESC LIMIT 35
+SELECT sum(b) FROM root.** GROUP BY ([0, 400), 10ms) HAVING count(b) > 0 ORDER BY TIME DESC LIMIT 25
+SELECT count(b) FROM root.** {SLIDING} ORDER BY TIME DESC LIMIT 9
+SELECT count(b) FROM root.** {WINDOWS} ORDER BY DEVICE, TIME DESC LIMIT 2 OFFSET 1
 SELECT count_time(*) FROM root.** {GAPS}
 SELECT DIFF(a), b FROM root.** WHERE time > 20 ORDER BY DEVICE, TIME DESC
 SELECT DIFFERENCE(b), TOP_K(a, 'k'='2') FROM root.** WHERE b > -7
@@ -80,6 +90,10 @@ SELECT count(a) FROM root.a.*, root.b.*, root.a.none {GAPS}, LEVEL = 0 HAVING co
 SELECT min_value(b) FROM root.** GROUP BY LEVEL = 1, 2 SLIMIT 3 SOFFSET 2
 SELECT count(*), last_value(a), count(b) FROM root.b.**, root.a.** WHERE time > 10
 SELECT avg(alpha), min_time(*) FROM root.** {SLIDING} ORDER BY TIME DESC LIMIT 3 SLIMIT 30 SOFFSET 4
+SELECT avg(a * 2), first_value(-b), count(a) FROM root.** {SLIDING}, LEVEL = 1
+SELECT count(*), last_value(*) FROM root.b.d11 WHERE time != 100 AND (a > 0 OR b > 0) {GAPS}
+SELECT count(a IS NULL), sum(b + 1) FROM root.b.*
+SELECT count(alpha), max_time(b) FROM root.b.d1*, root.*.north.*, root.b.d11
 SELECT count(*), avg(a), last_value(b) FROM root.** GROUP BY TAGS(site)
 SELECT sum(b), first_value(note) FROM root.b.**, root.a.** {WINDOWS}, TAGS(site)
 """.strip().splitlines()
@@ -105,7 +119,7 @@ def header(database: FleetDatabase, text: str, **context: Any) -> Any:
 
 def kinds_requested(database: FleetDatabase, text: str) -> tuple[list[tuple[Any, ...]], Counter[type]]:
     database.requests.clear()
-    return table(database, text, device_requests=True), Counter(map(type, database.requests))
+    return table(database, text), Counter(map(type, database.requests))
 
 
 def assert_same(rows: list[tuple[Any, ...]], expected: list[tuple[Any, ...]], text: str) -> None:
@@ -119,12 +133,14 @@ def assert_same(rows: list[tuple[Any, ...]], expected: list[tuple[Any, ...]], te
 def test_plans_by_set_agree_with_plans_by_series(
     database: FleetDatabase, text: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(by_time, "WIDE_SERIES_MIN", 5)
-    expected = table(database, text)
+    monkeypatch.setattr(choice, "WIDE_SERIES_MIN", 5)
+    with reference_plans():
+        expected, expected_header = table(database, text), header(database, text)
     assert expected or "time < 20" in text or "none" in text
-    assert header(database, text, device_requests=True) == header(database, text)
+    assert header(database, text) == expected_header
     rows, requested = kinds_requested(database, text)
     assert_same(rows, expected, text)
+    assert requested[ask.MatchSets] + requested[ask.MatchSeries] == 1
     assert requested.keys() & {ask.Scan, ask.Aggregate, ask.Latest} or "time < 20" in text
     # Small responses and chunks: pages are cut, and one device has more rows than fit.
     monkeypatch.setattr(device_chunks, "SCAN_BATCH_BYTES", 1_000)
@@ -136,7 +152,7 @@ def test_plans_by_set_agree_with_plans_by_series(
     monkeypatch.setattr(part_states, "CACHED_TOTALS_DEVICES_MAX", 0)
     for module in (pushdown, part_states):
         monkeypatch.setattr(module, "has_long_history", lambda _, names: np.array([name[-1] == "5" for name in names]))
-    assert_same(table(database, text, device_requests=True), expected, text)
+    assert_same(table(database, text), expected, text)
 
 
 @pytest.mark.parametrize(
@@ -150,10 +166,11 @@ def test_plans_by_set_agree_with_plans_by_series(
 def test_wide_aggregations_have_the_columns_of_narrow_ones(
     nested_database: FleetDatabase, text: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    expected = header(nested_database, text), table(nested_database, text)
-    monkeypatch.setattr(by_time, "WIDE_SERIES_MIN", 2)
+    with reference_plans():
+        expected = header(nested_database, text), table(nested_database, text)
+    monkeypatch.setattr(choice, "WIDE_SERIES_MIN", 2)
     rows, _ = kinds_requested(nested_database, text)
-    assert (header(nested_database, text, device_requests=True), rows) == expected
+    assert (header(nested_database, text), rows) == expected
 
 
 def points_of(database: FleetDatabase, measurement: str) -> dict[bytes, dict[int, Any]]:
@@ -198,7 +215,7 @@ def test_last_and_count_of_all_series(database: FleetDatabase) -> None:
 @pytest.mark.parametrize("align", ["", "ALIGN BY DEVICE"])
 def test_functions_of_whole_series_are_refused_in_where(database: FleetDatabase, align: str) -> None:
     with pytest.raises(CallerError, match="cannot be used in WHERE"):
-        table(database, f"SELECT a FROM root.a.* WHERE DIFFERENCE(a) > 0 {align}", device_requests=True)
+        table(database, f"SELECT a FROM root.a.* WHERE DIFFERENCE(a) > 0 {align}")
 
 
 def test_a_limit_reads_few_devices(database: FleetDatabase) -> None:
@@ -213,10 +230,10 @@ def test_limits_apply_to_columns_and_say_what_to_do(database: FleetDatabase, mon
     with pytest.raises(CallerError, match=r"Too many paths.*ALIGN BY DEVICE"):
         table(database, "SELECT * FROM root.a.*", series_max=2)
     expected = table(database, "SELECT * FROM root.** SLIMIT 2")
-    monkeypatch.setattr(by_time, "WIDE_SERIES_MIN", 5)
+    monkeypatch.setattr(choice, "WIDE_SERIES_MIN", 5)
     monkeypatch.setattr(compiler, "SUBSTITUTES_MAX", 10)
     assert table(database, "SELECT * FROM root.** SLIMIT 2") == expected
-    assert table(database, "SELECT count(*) FROM root.**", device_requests=True)
+    assert table(database, "SELECT count(*) FROM root.**")
     with pytest.raises(CallerError, match="use ALIGN BY DEVICE"):
         table(database, "SELECT * FROM root.**")
 

@@ -20,12 +20,12 @@ from iotdb_cluster.dialects import CURRENT_DIALECT, V0_12, V1_0
 from iotdb_cluster.query import QueryContext, drive, prepare
 from iotdb_cluster.query import requests as ask
 from iotdb_cluster.query.device_sets import Fleet, is_empty_subtree
-from iotdb_cluster.query.planner import by_time, device_last
+from iotdb_cluster.query.planner import choice, device_last
 from iotdb_cluster.query.planner.matching import interleaves
 from iotdb_cluster.query.series_reads import scan_parts
 from iotdb_cluster.schema import Glob
 from iotdb_cluster.sql import ParseContext, parse
-from tests.query.fleet_database import FleetDatabase
+from tests.query.fleet_database import FleetDatabase, reference_plans
 
 WINDOWS = "GROUP BY ([10, 290), 70ms)"
 STATEMENTS = f"""
@@ -62,11 +62,12 @@ def result(database: FleetDatabase, text: str, **context: Any) -> tuple[Any, ...
 def test_plans_by_set_agree_with_plans_by_series(
     database: FleetDatabase, text: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    expected = result(database, text)
+    with reference_plans():
+        expected = result(database, text)
     assert expected[1]
-    monkeypatch.setattr(by_time, "WIDE_SERIES_MIN", 5)
+    monkeypatch.setattr(choice, "WIDE_SERIES_MIN", 5)
     database.requests.clear()
-    assert result(database, text, device_requests=True) == expected
+    assert result(database, text) == expected
     assert {ask.Scan, ask.Aggregate, ask.Latest} & set(map(type, database.requests))
 
 
@@ -74,11 +75,12 @@ def test_plans_by_set_agree_with_plans_by_series(
 def test_last_reads_all_its_items_together(tmp_path: Path, chunk: int, monkeypatch: pytest.MonkeyPatch) -> None:
     database = FleetDatabase(tmp_path, seed=2, devices=0, named=[f"root.a.d{number}" for number in range(30)])
     text = "SELECT LAST b, flag, a, b FROM root.a.d2*, root.a.*"
-    expected = result(database, text)
+    with reference_plans():
+        expected = result(database, text)
     monkeypatch.setattr(device_last, "CHUNK_SERIES_MAX", chunk)
     monkeypatch.setattr(device_last, "SCAN_BATCH_ROWS", 4)
     database.requests.clear()
-    assert result(database, text, device_requests=True) == expected
+    assert result(database, text) == expected
     requests = [request for request in database.requests if isinstance(request, ask.Latest)]
     assert sum(len(part.devices) for request in requests for part in request.parts) == 30
 
@@ -98,13 +100,14 @@ def test_only_subtrees_without_matches_are_skipped(database: FleetDatabase, patt
 
 
 def test_a_series_that_two_items_match_counts_once(database: FleetDatabase) -> None:
-    both = result(database, "SELECT count(a), count(a*) FROM root.a.* GROUP BY LEVEL = 1", device_requests=True)
-    assert both == result(database, "SELECT count(a) FROM root.a.* GROUP BY LEVEL = 1")
+    both = result(database, "SELECT count(a), count(a*) FROM root.a.* GROUP BY LEVEL = 1")
+    with reference_plans():
+        assert both == result(database, "SELECT count(a) FROM root.a.* GROUP BY LEVEL = 1")
 
 
 def test_a_literal_must_fit_the_series_of_every_device(database: FleetDatabase) -> None:
     with pytest.raises(CallerError, match="For input string"):
-        database.query("SELECT c FROM root WHERE n > 1.5 ALIGN BY DEVICE", device_requests=True)
+        database.query("SELECT c FROM root WHERE n > 1.5 ALIGN BY DEVICE")
 
 
 @pytest.mark.parametrize(
@@ -135,7 +138,7 @@ def test_every_device_must_be_readable(database: FleetDatabase, text: str, allow
         return response
 
     with nullcontext() if allowed else pytest.raises(CallerError, match="No permissions"):
-        drive(prepare(statement, QueryContext(device_requests=True)), answer)
+        drive(prepare(statement, QueryContext()), answer)
 
 
 def test_explain_needs_the_privilege_of_its_query(database: FleetDatabase) -> None:

@@ -74,7 +74,7 @@ def fleet(tmp_path_factory: pytest.TempPathFactory) -> FleetDatabase:
 def test_newer_checks_do_not_stop_a_stored_query(fleet: FleetDatabase, refused: str, same: str) -> None:
     def run(text: str, *, stored: bool) -> list[Any]:
         query = structs.replace(parse(f"SELECT {text} ALIGN BY DEVICE", ParseContext(), V1_0), stored=stored)
-        plan = drive(prepare(query, QueryContext(dialect=V1_0, device_requests=True)), fleet.answer)
+        plan = drive(prepare(query, QueryContext(dialect=V1_0)), fleet.answer)
         rows = drive(plan.fetch(10_000), fleet.answer)
         return [rows.times.tolist(), *(column.tolist() for column in rows.columns)]
 

@@ -32,6 +32,7 @@ from iotdb_cluster.query.expressions.values import (
     Frame,
     Kind,
     Leaf,
+    Source,
     Value,
     compute_all,
     doubles,
@@ -136,6 +137,7 @@ class Compiler:
     `bound`: paths that refer to given values instead of series.
     `casts`: the status code for a constant of IN that has the wrong type.
     `stored`: for a stored continuous query, which must not fail a check that is newer than it.
+    `pushes`: arguments of aggregations get their `source`.
     """
 
     def __init__(
@@ -150,6 +152,7 @@ class Compiler:
         casts: int = SEMANTIC_ERROR,
         functions: Mapping[str, Function] = FUNCTIONS,
         stored: bool = False,
+        pushes: bool = False,
     ) -> None:
         self._find = find
         self._precision = precision
@@ -160,6 +163,7 @@ class Compiler:
         self._casts = casts
         self._functions = functions
         self._stored = stored
+        self._pushes = pushes
 
     def values(self, node: Expression) -> list[Value]:
         """Return one value for each combination of the series that the paths match, none if a path matches nothing.
@@ -374,9 +378,32 @@ class Compiler:
         elif self._merge is not None:
             yield from self._merged_aggregates(function, node, self._merge)
         else:
-            for arguments in product(*map(self.values, function.operands(node))):
+            for arguments in product(*map(self._arguments, function.operands(node))):
                 call = AggregateCall.of(function, arguments, *function.bind(node, arguments))
                 yield _aggregate(function.column_name(node, call.names), call)
+
+    def _arguments(self, node: Expression) -> list[Value]:
+        """Compile an argument of an aggregation."""
+        values = self.values(node)
+        if isinstance(node, Path) or not self._pushes or not self._is_portable(node):
+            return values
+        matches = {path: {series for series, _ in self._find(path)} for path in input_paths(node)}
+        for index, value in enumerate(interruptible(values)):
+            bound = {path: tuple(series.intersection(value.leaves)) for path, series in matches.items()}
+            if bound and all(len(series) == 1 for series in bound.values()):  # else its wildcards are ambiguous
+                values[index] = replace(value, source=Source(node, bound))
+        return values
+
+    def _is_portable(self, node: Expression) -> bool:
+        """Return whether an expression is row-wise, and means the same to a compiler with the default settings."""
+        if isinstance(node, Cast) and (self._stored or self._nested or self._precision != "ms"):
+            return False
+        if isinstance(node, Call):
+            function = self._functions.get(node.name.upper())
+            is_row_wise = isinstance(function, ScalarFunction) and not function.stateful
+            if self._stored or not is_row_wise or function is not function_of(node):
+                return False
+        return all(map(self._is_portable, children_of(node)))
 
     def _merged_aggregates(self, function: AggregateFunction, node: Call, merge: Merge) -> Iterator[Value]:
         """Yield one value for all calls that have the same name after `merge` has renamed their series."""
@@ -385,10 +412,11 @@ class Compiler:
             nested=self._nested,
             precision=self._precision,
             stored=self._stored,
+            pushes=self._pushes,
         )
         groups: dict[str, dict[tuple[Leaf, ...], tuple[Value, ...]]] = {}  # by leaves: a series may match twice
         types: dict[str, tuple[Kind, Options]] = {}
-        for arguments in product(*map(renamed.values, function.operands(node))):
+        for arguments in product(*map(renamed._arguments, function.operands(node))):
             bound = function.bind(node, arguments)
             name = function.column_name(node, [argument.name for argument in arguments])
             if types.setdefault(name, bound) != bound:

@@ -13,6 +13,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.query.budget import Reservation, column_bytes
 from iotdb_cluster.query.requests import SeriesInfo
 from iotdb_cluster.runtime.cancellation import interruption_point
+from iotdb_cluster.sql.ast.expressions import Expression
 
 SEMANTIC_ERROR, EXECUTE_ERROR = 701, 301  # of clients of 1.0 and later
 TEXT_OBJECT_BYTES = 160  # a string as a Python object in a list and a dict, without its characters
@@ -58,12 +59,20 @@ class Frame:
         return len(self.times)
 
 
+class Source(NamedTuple):
+    """An expression and the series of each of its paths, from which a data group can compile it again."""
+
+    node: Expression
+    series: Mapping[str, tuple[SeriesInfo, ...]]
+
+
 @dataclass(frozen=True, eq=False)
 class Value:
     """A compiled expression.
 
     `leaves`: what `compute` reads. `rank`: the precedence of its operator, for parentheses in column names.
     `constant`, `series`, `whole`: the text, series or aggregation, if the expression is nothing but that.
+    `source`: set for a computed argument of an aggregation that data groups can evaluate.
     """
 
     name: str
@@ -75,6 +84,7 @@ class Value:
     reads_time: bool = False
     series: SeriesInfo | None = None
     whole: Leaf | None = None
+    source: Source | None = None
 
 
 def compute_all(computations: Sequence[Callable[[Frame], Column]], frame: Frame) -> list[Column]:

@@ -44,6 +44,11 @@ class AggregateCall:
         )
 
     @property
+    def label(self) -> str:
+        """The call as EXPLAIN shows it."""
+        return f"{self.function.name.lower()}({', '.join(dict.fromkeys(self.names))})"
+
+    @property
     def is_partial(self) -> bool:
         """Whether its state is `Partials`, which data groups can compute."""
         function = self.function

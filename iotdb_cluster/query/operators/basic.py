@@ -6,19 +6,22 @@ may be called at any time, more than once.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 import numpy as np
 
 from iotdb_cluster.common.columns import Column, DataType, RowBatch
 from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
+from iotdb_cluster.query.intervals import describe_intervals
 from iotdb_cluster.query.operators.joining import Source, drop_empty_rows, next_rows
 from iotdb_cluster.query.requests import CloseScan, Pull, Scan, SeriesInfo, Steps
 from iotdb_cluster.query.series_reads import scan_parts
+from iotdb_cluster.sql.names import shown_path
 
 CELLS_MAX = 1_000_000  # cells of one batch: a wide query gets fewer rows at once
 BATCH_ROWS_MIN = 64
+NAMES_SHOWN_MAX = 10  # in one line of EXPLAIN
 TEXT_STREAMS_MAX = 8  # pulled in one request: the size of their batches is known only when they arrive
 
 
@@ -33,10 +36,26 @@ def rows_for_width(cells: int) -> int:
     return max(1, min(SCAN_BATCH_ROWS, scaled(CELLS_MAX) // (cells or 1)))
 
 
+def describe_names(names: Iterable[str]) -> str:
+    """List the first distinct names, and count the others."""
+    distinct = list(dict.fromkeys(names))
+    more = f" and {len(distinct) - NAMES_SHOWN_MAX} more" if len(distinct) > NAMES_SHOWN_MAX else ""
+    return ", ".join(distinct[:NAMES_SHOWN_MAX]) + more
+
+
+def describe_work(verb: str, expressions: Iterable[str], *, pushed: bool) -> str:
+    """Return the line of EXPLAIN that says where expressions are evaluated."""
+    return f"{verb} at the {'data groups' if pushed else 'coordinator'}: {describe_names(expressions)}"
+
+
 class Operator:
     """`types` are those of the columns that it gives."""
 
     types: tuple[DataType, ...]
+
+    def details(self) -> list[str]:
+        """Return the lines that EXPLAIN shows below the operator's name, before its first pull."""
+        return []
 
     def pull(self) -> Steps[RowBatch | None]:
         raise NotImplementedError
@@ -127,6 +146,11 @@ class SeriesScan(_Join):
         self._series, self._low, self._high, self._batch_rows = tuple(series), low, high, batch_rows
         self._opened = False
         self._streams: list[int] = []
+
+    def details(self) -> list[str]:
+        series = describe_names(shown_path(item.path) for item in self._series)
+        order = [] if self._ascending else ["newest first"]
+        return [f"series: {series}", *describe_intervals(((self._low, self._high),)), *order]
 
     def _refill(self) -> Steps[None]:
         if not self._opened:
@@ -243,6 +267,9 @@ class Limit(Stage):
     def __init__(self, source: Operator, limit: int | None, offset: int) -> None:
         super().__init__(source)
         self._left, self._skip = limit, offset
+
+    def details(self) -> list[str]:
+        return [] if self._left is None else [f"stops after {self._skip + self._left} rows"]
 
     def pull(self) -> Steps[RowBatch | None]:
         while self._left != 0:

@@ -9,7 +9,7 @@ import numpy as np
 
 from iotdb_cluster.common.columns import BoolArray, RowBatch
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.query.expressions.values import Frame, Leaf, Value
+from iotdb_cluster.query.expressions.values import Frame, Leaf, Source, Value
 from iotdb_cluster.query.functions.series import SeriesCall
 from iotdb_cluster.query.intervals import times_within
 from iotdb_cluster.query.operators.basic import (
@@ -20,6 +20,7 @@ from iotdb_cluster.query.operators.basic import (
     Stage,
     Union,
     batch_rows_for,
+    describe_work,
     rows_for_width,
 )
 from iotdb_cluster.query.requests import SeriesInfo, Steps
@@ -34,6 +35,7 @@ class Condition:
 
     intervals: Intervals = EVER
     value: Value | None = None
+    source: Source | None = None  # of `value`, if data groups may evaluate it
 
     @property
     def series(self) -> tuple[SeriesInfo, ...]:
@@ -51,6 +53,9 @@ class Passing(Stage):
     def __init__(self, source: Operator, leaves: Sequence[Leaf], condition: Value, keep: int) -> None:
         super().__init__(source, source.types[:keep])
         self._leaves, self._condition, self._keep = tuple(leaves), condition, keep
+
+    def details(self) -> list[str]:
+        return [describe_work("filter", [self._condition.name], pushed=False)]
 
     def pull(self) -> Steps[RowBatch | None]:
         while (rows := (yield from self._source.pull())) is not None:

@@ -11,10 +11,10 @@ from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.query import partials
 from iotdb_cluster.query.budget import Reservation, scaled
 from iotdb_cluster.query.intervals import cut_windows
+from iotdb_cluster.query.operators.pushed import Input
 from iotdb_cluster.query.panes import Panes
 from iotdb_cluster.query.partials import Partials
 from iotdb_cluster.query.requests import Needs, SeriesInfo, Steps
-from iotdb_cluster.query.series_reads import read_states
 from iotdb_cluster.sql.intervals import Intervals
 
 STATES_MAX = 100_000  # states (series times windows) of one request
@@ -38,19 +38,18 @@ def reserve_states(needs: Iterable[Needs], windows: int) -> Reservation:
 
 
 def stored_states(
-    series: Sequence[SeriesInfo],
-    needs: Sequence[Needs],
+    read: Callable[[Int64Array, Int64Array], Steps[list[Partials]]],
+    inputs: Sequence[Input],
     starts: Int64Array,
     ends: Int64Array,
     intervals: Intervals,
-    reader: StateReader | None = None,
 ) -> Steps[list[Partials]]:
-    """Ask the data groups for the states of each series over the parts of disjoint windows within the intervals."""
+    """Read the states of each input over the parts of disjoint windows within the intervals."""
     lows, highs, owner = cut_windows(starts, ends, intervals)
-    if not len(owner) or not series:
-        return [partials.empty(one.type, need, len(starts)) for one, need in zip(series, needs, strict=True)]
-    with reserve_states(needs, max(len(owner), len(starts))) as reservation:
-        pieces = yield from (reader or read_states)(series, needs, lows, highs)
+    if not len(owner):
+        return [partials.empty(value.kind.type, needs, len(starts)) for value, needs in inputs]
+    with reserve_states([needs for _, needs in inputs], max(len(owner), len(starts))) as reservation:
+        pieces = yield from read(lows, highs)
         reservation.add(STATE_COPIES * sum(map(partials.text_bytes, pieces)))
         if len(owner) == len(starts) and (len(owner) == 1 or bool((owner == np.arange(len(starts))).all())):
             return list(pieces)

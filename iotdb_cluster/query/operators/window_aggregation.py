@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 
 import numpy as np
 
@@ -13,12 +14,22 @@ from iotdb_cluster.query.budget import Reservation, column_bytes
 from iotdb_cluster.query.expressions.values import Frame, Leaf, compute_all
 from iotdb_cluster.query.functions.accumulators import Accumulator
 from iotdb_cluster.query.functions.aggregates import AggregateCall
-from iotdb_cluster.query.operators.basic import Operator
+from iotdb_cluster.query.intervals import describe_intervals
+from iotdb_cluster.query.operators.basic import Operator, describe_work
+from iotdb_cluster.query.operators.pushed import (
+    PushedAggregation,
+    input_key,
+    inputs_of,
+    is_pushable,
+    reads_single_devices,
+    series_in,
+)
 from iotdb_cluster.query.operators.sources import Condition, frame_of, leaf_rows
 from iotdb_cluster.query.operators.states import StateReader, over_windows, stored_states, windows_per_run
 from iotdb_cluster.query.panes import Panes
 from iotdb_cluster.query.partials import Partials
 from iotdb_cluster.query.requests import Needs, SeriesInfo, Steps
+from iotdb_cluster.query.series_reads import read_states
 from iotdb_cluster.query.windows import WindowRuns, Windows
 
 FINISH_BYTES = 256 * KIB  # of one aggregation's states; beyond it, complete windows are reduced to their results
@@ -53,21 +64,48 @@ class WindowRows(Operator):
         descending: bool = False,
         low: int = 0,
         high: int | None = None,
+        likely: int | None = None,
         run_size: int | None = None,
         reader: StateReader | None = None,
     ) -> None:
-        """`run_size`: the windows of one batch; by default as many as fit in memory."""
+        """`run_size`: the windows of one batch; by default as many as fit in memory.
+
+        `likely`: only so many first windows are likely to be read.
+        """
         self.types = tuple(call.kind.type for call in calls)
         self._calls, self._condition, self._reader = tuple(calls), condition, reader
-        self._direct: list[int] = []  # the places of calls that the stores compute, ...
-        self._others: list[int] = []  # ... and of those that are computed here
+        self._direct: list[int] = []  # the indexes of calls that need only statistics
+        self._others: list[int] = []  # those of calls that need rows
         for at, call in enumerate(calls):
             (self._direct if is_direct(call, condition) else self._others).append(at)
+        self._pushed = self._push_others() if self._others and reader is None else None
         self._descending = descending
         self._opened: list[Operator] = []
         size = run_size or windows_per_run(sum(len(call.arguments) for call in calls))
-        self._runs = WindowRuns(windows, size, descending=descending, low=low, high=high)
+        first_size = likely if self._pushed or not self._others else None  # functions of whole series restart each run
+        self._runs = WindowRuns(windows, size, descending=descending, low=low, high=high, first_size=first_size)
         self.ends: Int64Array = np.zeros(0, np.int64)  # the last instants of the windows pulled last
+
+    def _push_others(self) -> PushedAggregation | None:
+        """Return how data groups compute the calls that need rows, or None if the rows must be read here."""
+        calls, condition = [self._calls[index] for index in self._others], self._condition
+        if (condition.value is not None and condition.source is None) or not all(map(is_pushable, calls)):
+            return None
+        shared = list(condition.series)
+        if any(map(_sees_all_rows, calls)):
+            shared += series_in(value for call in self._calls for value in call.arguments)
+        return PushedAggregation(calls, condition.source, shared) if reads_single_devices(calls, shared) else None
+
+    def details(self) -> list[str]:
+        lines, pushed = describe_intervals(self._condition.intervals), self._pushed is not None
+        if self._condition.value is not None:
+            lines.append(describe_work("filter", [self._condition.value.name], pushed=pushed))
+        for indexes, is_pushed in ((self._direct, True), (self._others, pushed)):
+            if indexes:
+                lines.append(
+                    describe_work("aggregate", [self._calls[index].label for index in indexes], pushed=is_pushed)
+                )
+        return lines
 
     def pull(self) -> Steps[RowBatch | None]:
         run = self._runs.next()
@@ -77,10 +115,13 @@ class WindowRows(Operator):
         panes = Panes(starts, ends)
         found: dict[int, Column] = {}
         if self._direct:
-            columns = yield from self._asked([self._calls[at] for at in self._direct], panes)
+            columns = yield from self._requested([self._calls[at] for at in self._direct], panes)
             found |= zip(self._direct, columns, strict=True)
         if self._others:
-            columns = yield from self._gathered([self._calls[at] for at in self._others], panes)
+            calls = [self._calls[at] for at in self._others]
+            columns = yield from (
+                self._requested(calls, panes, self._pushed) if self._pushed else self._gathered(calls, panes)
+            )
             found |= zip(self._others, columns, strict=True)
         rows = RowBatch(times, [found[at] for at in range(len(self._calls))])
         self.ends = ends
@@ -89,24 +130,24 @@ class WindowRows(Operator):
             self.ends = ends[::-1]
         return rows
 
-    def _asked(self, calls: Sequence[AggregateCall], panes: Panes) -> Steps[list[Column]]:
-        """What the stores compute: the states of each series over the pieces of the windows."""
-        needs: dict[SeriesInfo, Needs] = {}
-        of_calls = []
-        for call in calls:
-            need = call.function.needs
-            series = [argument.series for argument in call.arguments if argument.series is not None]
-            of_calls.append((call.function, series))
-            for one in series:
-                needs[one] = needs.get(one, need) | need
-        intervals = self._condition.intervals
-        answers = yield from stored_states(
-            tuple(needs), tuple(needs.values()), panes.starts, panes.ends, intervals, self._reader
-        )
-        states = dict(zip(needs, over_windows(answers, panes), strict=True))
+    def _requested(
+        self, calls: Sequence[AggregateCall], panes: Panes, pushed: PushedAggregation | None = None
+    ) -> Steps[list[Column]]:
+        """Finish calls from the states that data groups compute."""
+        read: Callable[[Int64Array, Int64Array], Steps[list[Partials]]]
+        if pushed is None:
+            inputs = list(inputs_of(calls).values())
+            series = [value.series for value, _ in inputs if value.series is not None]
+            read = partial(self._reader or read_states, series, [needs for _, needs in inputs])
+        else:
+            inputs, read = pushed.inputs, pushed.read
+        of_panes = yield from stored_states(read, inputs, panes.starts, panes.ends, self._condition.intervals)
+        states = dict(zip([input_key(value) for value, _ in inputs], over_windows(of_panes, panes), strict=True))
         return [
-            function.finish(partials.merge(_only(function.needs, [states[one] for one in series])))
-            for function, series in of_calls
+            call.function.finish(
+                partials.merge(_only(call.function.needs, [states[input_key(value)] for value in call.arguments]))
+            )
+            for call in calls
         ]
 
     def _gathered(self, calls: Sequence[AggregateCall], panes: Panes) -> Steps[list[Column]]:

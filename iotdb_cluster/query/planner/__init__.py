@@ -1,10 +1,12 @@
 """The planner of SELECT for all client versions: `prepare_query(query, context)` returns the plan.
 
-After the `checks`, one of `by_time`, `devices`, `last`, `tags` and `into` plans the statement. `series` has the general
-plan, series by series; `matching`, `levels`, `wide` and the `device_*` modules plan many devices by measurement set.
+After the `checks`, `choice` matches the paths and chooses a plan. `series` has the general one; `levels`, `wide`,
+`last` and `devices` plan many devices by measurement set.
 """
 
+from collections.abc import Callable
 from dataclasses import replace
+from typing import Any, cast
 
 from msgspec import structs
 
@@ -12,18 +14,30 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.dialects.queries import QueryOptions
 from iotdb_cluster.query.expressions.values import SEMANTIC_ERROR, refuse
 from iotdb_cluster.query.plan import Header, Plan, QueryContext
-from iotdb_cluster.query.planner.by_time import prepare_by_time
 from iotdb_cluster.query.planner.checks import check_query, computes_on_time, operation_of
+from iotdb_cluster.query.planner.choice import PlanKind, choose_plan, match_paths
 from iotdb_cluster.query.planner.devices import prepare_by_device
 from iotdb_cluster.query.planner.into import prepare_into
-from iotdb_cluster.query.planner.last import prepare_last
+from iotdb_cluster.query.planner.last import check_last, plan_last
+from iotdb_cluster.query.planner.levels import plan_by_level
+from iotdb_cluster.query.planner.matching import Matched
 from iotdb_cluster.query.planner.newer_syntax import dialect_for
-from iotdb_cluster.query.planner.tags import prepare_by_tags
+from iotdb_cluster.query.planner.series import plan_by_time
+from iotdb_cluster.query.planner.tags import plan_by_tags
+from iotdb_cluster.query.planner.wide import plan_wide
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.sql.ast.expressions import Untyped, has_paths
 from iotdb_cluster.sql.ast.queries import Query
 
 __all__ = ["prepare_query"]
+
+_PLANNERS: dict[PlanKind, Callable[[Query, QueryContext, Any], Plan]] = {
+    PlanKind.SERIES: plan_by_time,
+    PlanKind.WIDE: plan_wide,
+    PlanKind.LEVELS: plan_by_level,
+    PlanKind.TAGS: plan_by_tags,
+    PlanKind.LAST: plan_last,
+}
 
 
 def prepare_query(query: Query, context: QueryContext) -> Steps[Plan]:
@@ -42,13 +56,13 @@ def prepare_query(query: Query, context: QueryContext) -> Steps[Plan]:
         if options.untyped_literals and query.where is not None and has_paths(query.where):
             query = structs.replace(query, where=Untyped(query.where))
         if query.last:
-            plan = yield from prepare_last(query, context)
-        elif query.by_device:
-            plan = yield from prepare_by_device(query, context)
-        elif query.tags:
-            plan = yield from prepare_by_tags(query, context)
+            check_last(query)
+        kind, match = choose_plan(query, context, (yield from match_paths(query, context)))
+        if kind is PlanKind.DEVICES:
+            plan = yield from prepare_by_device(query, context, cast(Matched, match))
         else:
-            plan = yield from prepare_by_time(query, context)
+            plan = _PLANNERS[kind](query, context, match)
+        plan.description = kind.value
     except CallerError as error:
         if error.detailed_code != SEMANTIC_ERROR or error.message.startswith(options.error_prefix):
             raise

@@ -1,24 +1,27 @@
-"""WHERE: compiled, and as JSON for the data groups that evaluate it."""
+"""Compiles WHERE, and decides whether data groups can evaluate it."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, get_args
-
-from msgspec import structs
 
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.query.expressions import arithmetic
 from iotdb_cluster.query.expressions.absent import settled
-from iotdb_cluster.query.expressions.compiler import Compiler, Find
+from iotdb_cluster.query.expressions.compiler import Compiler, Find, keeps_state
 from iotdb_cluster.query.expressions.untyped import UntypedCompiler
-from iotdb_cluster.query.expressions.values import BOOLEAN, EXECUTE_ERROR, SEMANTIC_ERROR, Frame, Value, refuse
+from iotdb_cluster.query.expressions.values import BOOLEAN, EXECUTE_ERROR, SEMANTIC_ERROR, Frame, Source, Value, refuse
 from iotdb_cluster.query.functions.series import SeriesCall
 from iotdb_cluster.query.operators.sources import Condition
-from iotdb_cluster.sql.ast.expressions import Binary, Call, Constant, ConstantKind, Expression, Untyped, children_of
+from iotdb_cluster.sql.ast.expressions import (
+    Binary,
+    Call,
+    Cast,
+    Expression,
+    Untyped,
+    children_of,
+    paths_of,
+)
 from iotdb_cluster.sql.intervals import times_of
-
-_NODES = {kind.__name__: kind for kind in get_args(Expression)}
 
 
 def condition_of(written: Expression | None, find: Find, *, stored: bool = False) -> Condition:
@@ -52,6 +55,22 @@ def condition_of(written: Expression | None, find: Find, *, stored: bool = False
     return Condition(intervals, all_of(values))
 
 
+def is_pushable_condition(where: Expression, *, stored: bool) -> bool:
+    """Return whether data groups can evaluate WHERE. They would apply checks that a stored query is exempt from."""
+    return not keeps_state(where) and not (stored and _has_checks(where))
+
+
+def condition_source(written: Expression | None, find: Find) -> Source | None:
+    """Return WHERE as data groups get it, or None if it tests only the time or holds nowhere."""
+    if written is None or times_of(written)[1] or (where := settled(written, lambda path: bool(find(path)))) is None:
+        return None
+    return Source(where, {path: tuple(series for series, _ in find(path)) for path in paths_of(where)})
+
+
+def _has_checks(node: Expression) -> bool:
+    return isinstance(node, Call | Cast) or any(map(_has_checks, children_of(node)))
+
+
 def check_boolean(tests: Sequence[Value], clause: str) -> None:
     for kind in (test.kind for test in tests if test.kind != BOOLEAN):
         raise refuse(
@@ -81,25 +100,3 @@ def all_of(values: Sequence[Value]) -> Value:
 
     leaves = tuple(dict.fromkeys(leaf for value in values for leaf in value.leaves))
     return Value(" & ".join(value.name for value in values), BOOLEAN, compute, leaves)
-
-
-def expression_to_json(node: Any) -> Any:
-    """Return an expression as {class name: [field, ...]}."""
-    if isinstance(node, Constant):
-        return {"Constant": [node.kind.value, node.text]}
-    if isinstance(node, tuple):
-        return list(map(expression_to_json, node))
-    if type(node).__name__ in _NODES:
-        return {type(node).__name__: expression_to_json(structs.astuple(node))}
-    return node
-
-
-def expression_from_json(value: Any) -> Any:
-    if isinstance(value, list):
-        return tuple(map(expression_from_json, value))
-    if not isinstance(value, dict):
-        return value
-    ((name, fields),) = value.items()
-    if name == "Constant":
-        return Constant(ConstantKind(fields[0]), fields[1])
-    return _NODES[name](*expression_from_json(fields))

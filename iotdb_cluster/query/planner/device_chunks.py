@@ -20,7 +20,8 @@ from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
 from iotdb_cluster.query.device_pages import Page, batch_of, first_devices
 from iotdb_cluster.query.device_states import run_starts
 from iotdb_cluster.query.expressions.values import compute_all
-from iotdb_cluster.query.operators.basic import Limit, Operator, Stage, rows_for_width
+from iotdb_cluster.query.intervals import describe_intervals
+from iotdb_cluster.query.operators.basic import Limit, Operator, Stage, describe_work, rows_for_width
 from iotdb_cluster.query.operators.joining import drop_empty_rows, scatter
 from iotdb_cluster.query.operators.sources import frame_of
 from iotdb_cluster.query.operators.states import STATES_MAX
@@ -37,7 +38,7 @@ from iotdb_cluster.query.windows import Bounds, WholeWindow, Windows, windows_of
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.statements import GroupByTime
-from iotdb_cluster.sql.intervals import intersect, times_of
+from iotdb_cluster.sql.intervals import EVER, intersect, times_of
 from iotdb_cluster.sql.names import shown_path
 
 GROWTH = 4  # of a chunk, and of the response for a LIMIT, from one request to the next
@@ -49,12 +50,15 @@ OVERLAP_STATES = 16  # that one overlapping window counts as, for its panes and 
 class Demand:
     """Which rows are needed: the first `total` of all, or the first `each` of each device; None for all.
 
-    `descending`: the rows of a device come newest first.
+    `descending`: the rows of a device come newest first. `span`: only raw rows in this time range. `windows`: only
+    the windows low <= k < high, counted in the order of the rows.
     """
 
     descending: bool = False
     total: int | None = None
     each: int | None = None
+    span: tuple[int, int] = EVER[0]
+    windows: tuple[int, int] | None = None
 
 
 class DeviceChunks(Operator):
@@ -73,9 +77,9 @@ class DeviceChunks(Operator):
         self._query, self._context, self._layout, self._demand = query, context, layout, demand
         self._paths, self._fleet, self._plans = matched.paths, matched.fleet, plans
         self._method = max((plan.method for plan in plans.values()), default=Method.ROWS)
-        self._intervals = times_of(query.where)[0]
+        self._intervals = intersect([times_of(query.where)[0], (demand.span,)])
         self._run: Bounds | None = None  # all windows, if those of several devices fit in a request
-        self._size_max = CHUNK_DEVICES_MAX if context.device_requests else 1
+        self._size_max = CHUNK_DEVICES_MAX
         self._position = 0  # of the first device that has not been read
         self._current: Operator | None = None
         if is_aggregation(query) and (query.grouping is None or isinstance(query.grouping, GroupByTime)):
@@ -85,6 +89,16 @@ class DeviceChunks(Operator):
             self._size = max(2, min(demand.total // GROWTH, self._size_max))
             self._bytes_max = max(FIRST_BYTES, 16 * len(self.types) * demand.total)
 
+    def details(self) -> list[str]:
+        plans, method = self._plans.values(), self._method
+        lines = [f"devices: {len(self._fleet)}, measurement sets: {len(plans)}", *describe_intervals(self._intervals)]
+        streams_rows = len(self._fleet) == 1 and method is Method.ROWS
+        if tests := [plan.condition.value.name for plan in plans if plan.condition.value is not None]:
+            lines.append(describe_work("filter", tests, pushed=method is not Method.EACH and not streams_rows))
+        if calls := [call.label for plan in plans for call in plan.calls]:
+            lines.append(describe_work("aggregate", calls, pushed=method is Method.STATES))
+        return lines
+
     def _plan_windows(self) -> None:
         grouping, context = self._query.grouping, self._context
         windows: Windows = WholeWindow()
@@ -92,13 +106,17 @@ class DeviceChunks(Operator):
         if isinstance(grouping, GroupByTime):
             windows = windows_of(grouping, context.zone, context.precision)
             states = OVERLAP_STATES if grouping.step.total < grouping.interval.total else 1
-        if not len(windows):
+        low, high = self._demand.windows or (0, len(windows))
+        high = min(high, len(windows))
+        if low >= high:
             self._position = len(self._fleet)
             return
         width = max((len(plan.calls) for plan in self._plans.values()), default=1)
-        self._size_max = max(1, min(self._size_max, scaled(STATES_MAX) // (len(windows) * states * max(width, 1))))
+        self._size_max = max(1, min(self._size_max, scaled(STATES_MAX) // ((high - low) * states * max(width, 1))))
         if self._size_max > 1 and len(self._fleet) > 1:
-            self._run = starts, ends, _ = windows.slice(0, len(windows))
+            if self._demand.descending:
+                low, high = len(windows) - high, len(windows) - low
+            self._run = starts, ends, _ = windows.slice(low, high)
             self._intervals = intersect([self._intervals, ((int(starts[0]), int(ends.max())),)])
 
     def pull(self) -> Steps[RowBatch | None]:
@@ -127,8 +145,17 @@ class DeviceChunks(Operator):
         members, device = self._fleet.sets[self._fleet.set_of[self._position]], self._fleet.devices[self._position]
         self._position, self._size = self._position + 1, GROWTH
         part = part_of(self._query, self._context, self._paths, members, device)
-        rows = rows_of_part(self._query, self._context, part, self._layout, descending=self._demand.descending)
-        return rows if self._demand.each is None else Limit(rows, self._demand.each, 0)
+        demand = self._demand
+        rows = rows_of_part(
+            self._query,
+            self._context,
+            part,
+            self._layout,
+            descending=demand.descending,
+            span=demand.span,
+            windows=demand.windows,
+        )
+        return rows if demand.each is None else Limit(rows, demand.each, 0)
 
     def _sets(self, count: int) -> list[tuple[SetPlan, Int64Array]]:
         chunk = self._fleet.by_set(self._position, self._position + count)
@@ -138,7 +165,7 @@ class DeviceChunks(Operator):
         sets, parts, slots = self._sets(count), [], [0]
         for plan, positions in sets:
             parts.append(plan.request(self._fleet.names(positions), Method.STATES, slots[-1]))
-            slots.append(slots[-1] + len(plan.series) * len(positions))
+            slots.append(slots[-1] + len(plan.inputs) * len(positions))
         panes = Panes(*run[:2])
         with_times = any(call.function.needs_times for plan, _ in sets for call in plan.calls)
         answer = yield from states_of_windows(parts, panes.starts, panes.ends, self._intervals, with_times)

@@ -23,6 +23,7 @@ from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
 from iotdb_cluster.query.device_sets import MeasurementSet
 from iotdb_cluster.query.device_states import StatesByKind, merge_answers, run_starts
+from iotdb_cluster.query.intervals import describe_intervals
 from iotdb_cluster.query.operators.basic import Operator
 from iotdb_cluster.query.operators.joining import concat_rows
 from iotdb_cluster.query.operators.sources import SCANS_MAX
@@ -181,6 +182,9 @@ class LastRows(Operator):
         self._position = 0 if intervals else series.count
         self._held: list[tuple[Int64Array, RowBatch]] = []  # slots with times and values, not returned yet; sorted
         self._reservation = Reservation("the last values")
+
+    def details(self) -> list[str]:
+        return [f"series: {self._series.count}", *describe_intervals(self._intervals)]
 
     def pull(self) -> Steps[RowBatch | None]:
         total = self._series.count

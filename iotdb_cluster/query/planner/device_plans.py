@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import IntEnum
+from functools import cached_property
 from typing import Any
 
 import numpy as np
@@ -26,21 +27,21 @@ from iotdb_cluster.query.expressions.compiler import Find, Named, keeps_state
 from iotdb_cluster.query.expressions.values import Leaf, compute_all
 from iotdb_cluster.query.functions.aggregates import AggregateCall
 from iotdb_cluster.query.functions.series import SeriesCall
+from iotdb_cluster.query.operators.pushed import input_key, inputs_of, is_pushable, part_template
 from iotdb_cluster.query.operators.sources import frame_of
 from iotdb_cluster.query.panes import Panes
 from iotdb_cluster.query.plan import QueryContext
-from iotdb_cluster.query.planner.conditions import condition_of, expression_to_json
+from iotdb_cluster.query.planner.conditions import condition_of, condition_source, is_pushable_condition
 from iotdb_cluster.query.planner.parts import Layout, Part
 from iotdb_cluster.query.planner.plain import is_aggregation
 from iotdb_cluster.query.planner.select_list import compiler_for
 from iotdb_cluster.query.planner.series import END, columns_of, expressions_of, having_of, key_value
-from iotdb_cluster.query.requests import DevicePart, Needs, Output, SeriesInfo
+from iotdb_cluster.query.requests import DevicePart, Output, SeriesInfo
 from iotdb_cluster.query.windows import Bounds
 from iotdb_cluster.runtime.cancellation import interruptible
-from iotdb_cluster.sql.ast.expressions import Call, Cast, Expression, Path, TimeOperand, children_of, paths_of
+from iotdb_cluster.sql.ast.expressions import Expression, Path, TimeOperand
 from iotdb_cluster.sql.ast.queries import OrderKey, Query
 from iotdb_cluster.sql.ast.statements import GroupByTime
-from iotdb_cluster.sql.intervals import times_of
 from iotdb_cluster.sql.names import shown_node, shown_path
 from iotdb_cluster.storage import DeviceRows
 from iotdb_cluster.storage.statistics.states import reduce_points
@@ -111,49 +112,40 @@ class SetPlan:
         inputs = [leaf for call in self.calls for leaf in call.leaves] if self.calls else list(leaves)
         self.series = list(dict.fromkeys(leaf for leaf in inputs if isinstance(leaf, SeriesInfo)))
         self.leaves: Sequence[Leaf] = (END, *self.calls) if self.calls else self.series
-        self.needs: dict[SeriesInfo, Needs] = dict.fromkeys(self.series, Needs.COUNT)
-        condition = condition_of(query.where, part.find, stored=query.stored)
+        self.condition = condition_of(query.where, part.find, stored=query.stored)
         by_windows = query.grouping is None or isinstance(query.grouping, GroupByTime)
-        if not by_windows or is_stateful(query) or any(isinstance(leaf, SeriesCall) for leaf in inputs):
+        if (
+            not by_windows
+            or is_stateful(query)
+            or any(isinstance(leaf, SeriesCall) for leaf in inputs)
+            or (query.where is not None and not is_pushable_condition(query.where, stored=query.stored))
+        ):
             self.method = Method.EACH
-        elif query.stored and query.where is not None and _has_checks(query.where):
-            self.method = Method.EACH  # data groups would apply the checks that a stored query is exempt from
-        elif is_aggregation(query) and all(map(_is_pushed_down, self.calls)):
+        elif is_aggregation(query) and all(map(is_pushable, self.calls)):
             self.method = Method.STATES
-            for call in self.calls:
-                self.needs[_series_of(call)] |= call.function.needs
         else:
             self.method = Method.ROWS
-        self._scanned = list(dict.fromkeys([*self.series, *condition.series]))
-        exact = times_of(query.where)[1]
-        self._where = None if exact else settled_where(query, part.find)
+        self.inputs = inputs_of(self.calls if self.method is Method.STATES else ())
+        self._where = query.where
+
+    @cached_property
+    def template(self) -> DevicePart:
+        """What `STATES` and `ROWS` request of each device."""
+        where = condition_source(self._where, self.part.find)
+        return part_template([*self.series, *self.condition.series], where, list(self.inputs.values()))
 
     def request(self, devices: list[str], method: Method, first_slot: int = 0) -> DevicePart:
-        """Return the part of a request for these devices. The slots of states go by series, then by device."""
+        """Return the part of a request for these devices. The slots of states go by input, then by device."""
         members = self.members
         if method is Method.EACH:
             count = len(members.measurements)
             return DevicePart(members.database_id, members.visible_from, devices, members.measurements, returned=count)
-        by_name = {measurement.name: measurement for measurement in members.measurements}
-        position = {series: index for index, series in enumerate(self._scanned)}
-        paths = {
-            path: tuple(position[series] for series, _ in self.part.find(path) if series in position)
-            for path in (() if self._where is None else paths_of(self._where))
-        }
-        outputs = [Output(index, needs, first_slot + index * len(devices)) for index, needs in self._outputs(method)]
-        return DevicePart(
-            members.database_id,
-            members.visible_from,
-            devices,
-            tuple(by_name[series.measurement] for series in self._scanned),
-            expression_to_json(self._where),
-            paths,
-            len(self.series),
-            tuple(outputs),
+        if method is Method.ROWS:
+            return structs.replace(self.template, devices=devices, returned=len(self.series), outputs=(), computed=())
+        outputs = (
+            Output(position, needs, first_slot + slot * len(devices)) for position, needs, slot in self.template.outputs
         )
-
-    def _outputs(self, method: Method) -> Iterator[tuple[int, Needs]]:
-        return enumerate(self.needs.values() if method is Method.STATES else ())
+        return structs.replace(self.template, devices=devices, outputs=tuple(outputs))
 
     def raw_rows(self, rows: DeviceRows) -> SetRows:
         return SetRows(self, device_of_rows(rows), batch_of(rows))
@@ -162,11 +154,13 @@ class SetPlan:
         """Finish the states of `count` devices, keyed by slot and pane."""
         tiled, size = panes.repeated(count), count * len(panes)
         states = {}
-        for index, (series, needs) in enumerate(interruptible(self.needs.items())):
-            kind = state_kind(series.type, needs)
+        for index, (key, (value, needs)) in enumerate(interruptible(self.inputs.items())):
+            kind = state_kind(value.kind.type, needs)
             of_panes = dense(answer.get(kind), kind, first_slot * len(panes) + index * size, size)
-            states[series] = tiled.combine(of_panes, partials.reduce_pieces)
-        return self._windows([call.function.finish(states[_series_of(call)]) for call in self.calls], count, run)
+            states[key] = tiled.combine(of_panes, partials.reduce_pieces)
+        return self._windows(
+            [call.function.finish(states[input_key(call.arguments[0])]) for call in self.calls], count, run
+        )
 
     def rows_of_folds(self, rows: DeviceRows | None, count: int, run: Bounds, panes: Panes) -> SetRows:
         """Aggregate the rows of `count` devices."""
@@ -200,16 +194,3 @@ class SetPlan:
             kept = np.flatnonzero(passed.mask() & np.asarray(passed.values))
             devices, rows = devices[kept], rows[kept]
         return SetRows(self, devices, rows)
-
-
-def _has_checks(node: Expression) -> bool:
-    return isinstance(node, Call | Cast) or any(map(_has_checks, children_of(node)))
-
-
-def _is_pushed_down(call: AggregateCall) -> bool:
-    return call.is_partial and call.arguments[0].series is not None
-
-
-def _series_of(call: AggregateCall) -> SeriesInfo:
-    (series,) = (argument.series for argument in call.arguments if argument.series is not None)
-    return series

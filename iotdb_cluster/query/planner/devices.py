@@ -13,6 +13,7 @@ from msgspec import structs
 from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.dialects.queries import QueryOptions
 from iotdb_cluster.query.budget import Reservation
+from iotdb_cluster.query.device_sets import Fleet
 from iotdb_cluster.query.expressions.compiler import SUBSTITUTES_MAX, Find, Named, too_many_substitutes
 from iotdb_cluster.query.expressions.values import TEXT, Kind, refuse
 from iotdb_cluster.query.operators.basic import Operator, Pick, WithoutNull
@@ -21,21 +22,29 @@ from iotdb_cluster.query.operators.sorting import Sort, SortKey
 from iotdb_cluster.query.plan import Plan, QueryContext, header_of, in_memory
 from iotdb_cluster.query.planner.conditions import condition_of
 from iotdb_cluster.query.planner.device_chunks import Demand, DeviceChunks
-from iotdb_cluster.query.planner.device_plans import SetPlan, is_device, is_time_or_device, part_of, settled_where
-from iotdb_cluster.query.planner.matching import Matched, globs_of, in_from_order, match_sets
+from iotdb_cluster.query.planner.device_plans import (
+    Method,
+    SetPlan,
+    is_device,
+    is_time_or_device,
+    part_of,
+    settled_where,
+)
+from iotdb_cluster.query.planner.matching import Matched, globs_of, in_from_order
 from iotdb_cluster.query.planner.parts import Chained, Key, Layout, Part, common_columns, different_types, rows_of_part
 from iotdb_cluster.query.planner.plain import is_aggregation
 from iotdb_cluster.query.planner.select_list import COLUMN_BYTES, single_path
 from iotdb_cluster.query.planner.series import (
-    expressions_of,
-    has_call,
+    descending_by_time,
     header_of_kinds,
     paged,
     rows_wanted,
     unknown_in_where,
     written_paths,
 )
+from iotdb_cluster.query.planner.time_order import RowsInTimeOrder, WindowsInTimeOrder
 from iotdb_cluster.query.requests import MatchDevices, MatchSeries, SeriesInfo, Steps
+from iotdb_cluster.query.windows import has_distinct_times, windows_of
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.schema import Glob, split_path
 from iotdb_cluster.sql.ast.expressions import (
@@ -49,21 +58,27 @@ from iotdb_cluster.sql.ast.expressions import (
     paths_of,
 )
 from iotdb_cluster.sql.ast.queries import OrderKey, Query
-from iotdb_cluster.sql.ast.statements import is_full_path
+from iotdb_cluster.sql.ast.statements import GroupByTime, is_full_path
+from iotdb_cluster.sql.intervals import times_of
 
 Others: TypeAlias = Mapping[str, Sequence[SeriesInfo]]
 """By path, the series of other devices that WHERE tests."""
 
 
-def prepare_by_device(query: Query, context: QueryContext) -> Steps[Plan]:
-    """Raises CallerError."""
+def own_paths(query: Query, context: QueryContext) -> list[str]:
+    """Return the paths that refer to measurements of each device itself. Raises CallerError."""
     if any(len(split_path(path)) > 1 or path == "**" for item in query.items for path in paths_of(item.expression)):
         raise refuse("ALIGN BY DEVICE: the suffix paths can only be measurement or one-level wildcard")
-    options, paths = context.dialect.query, written_paths(query)
+    others_allowed = context.dialect.query.where_on_other_devices
+    return [path for path in written_paths(query) if not (others_allowed and len(split_path(path)) > 1)]
+
+
+def prepare_by_device(query: Query, context: QueryContext, matched: Matched) -> Steps[Plan]:
+    """Plan the statement, given the match of its `own_paths`. Raises CallerError."""
+    options, own = context.dialect.query, set(matched.paths)
     if options.devices_in_from_order and query.order:
         query = structs.replace(query, order=(OrderKey(Path("DEVICE")), *query.order))
-    remote = [path for path in paths if len(split_path(path)) > 1 and options.where_on_other_devices]
-    matched = yield from match_sets(query, context, [path for path in paths if path not in remote])
+    remote = [path for path in written_paths(query) if path not in own]
     if options.devices_in_from_order:
         matched = Matched(matched.paths, in_from_order(matched.fleet))
     device = yield from _first_device(query, context, matched)
@@ -160,11 +175,6 @@ def _has_rows(query: Query, part: Part, columns: dict[Key, Kind]) -> bool:
     return any((column.item, column.name) in columns for column in part.columns if column.value.leaves)
 
 
-def _is_raw(query: Query) -> bool:
-    """Return whether no function is involved, which might depend on the order in which rows are read."""
-    return not any(map(has_call, expressions_of(query)))
-
-
 def _rows(
     query: Query,
     context: QueryContext,
@@ -181,23 +191,46 @@ def _rows(
         fleet = fleet.take(np.flatnonzero(np.isin(fleet.set_of, list(parts))))
     if others or query.type_fills:
         return Chained(layout.row_types, _one_by_one(query, context, Matched(matched.paths, fleet), layout, others))
-    wanted, keys = rows_wanted(query), []
-    if _is_by_device(query):
-        if query.order and query.order[0].descending:
-            fleet = fleet.take(np.arange(len(fleet))[::-1])
-        demand = Demand(len(query.order) > 1 and query.order[1].descending, total=wanted)
-    else:
-        keys = _sort_keys(query.order, len(kinds))
-        if wanted is not None and keys[0].column is None and _is_raw(query):
-            # The times of one device are distinct, so only its first rows in this order can be in the result.
-            demand = Demand(keys[0].descending, each=wanted)
-        else:
-            query, demand = structs.replace(query, limit=None, offset=0), Demand()
     plans = {number: SetPlan(query, fleet.sets[number], part, layout) for number, part in interruptible(parts.items())}
-    source: Operator = DeviceChunks(query, context, Matched(matched.paths, fleet), plans, layout, demand)
-    if keys:
-        source = Sort(source, keys, wanted)
-    return Pick(source, range(len(kinds) + 1)) if len(source.types) > len(kinds) + 1 else source
+    if not _is_by_device(query):
+        source = _sorted_rows(query, context, Matched(matched.paths, fleet), plans, layout)
+        return Pick(source, range(len(kinds) + 1)) if len(source.types) > len(kinds) + 1 else source
+    if query.order and query.order[0].descending:
+        fleet = fleet.take(np.arange(len(fleet))[::-1])
+    wanted = rows_wanted(query)
+    windows = (0, wanted) if wanted and query.having is None and _is_divisible(plans) else None
+    demand = Demand(len(query.order) > 1 and query.order[1].descending, total=wanted, windows=windows)
+    return DeviceChunks(query, context, Matched(matched.paths, fleet), plans, layout, demand)
+
+
+def _is_divisible(plans: Mapping[int, SetPlan]) -> bool:
+    """Return whether the rows of a time range can be computed without those of other times."""
+    return all(plan.method is not Method.EACH for plan in plans.values())
+
+
+def _sorted_rows(
+    query: Query, context: QueryContext, matched: Matched, plans: Mapping[int, SetPlan], layout: Layout
+) -> Operator:
+    """Return the rows in an order that mixes devices. With a LIMIT in time order, only the first times are read."""
+    fleet, grouping = matched.fleet, query.grouping
+    wanted, keys = rows_wanted(query), _sort_keys(query.order, len(layout.keys))
+
+    def read(devices: Fleet, demand: Demand) -> Operator:
+        each = structs.replace(query, limit=demand.each, offset=0)
+        return DeviceChunks(each, context, Matched(matched.paths, devices), plans, layout, demand)
+
+    if wanted and len(fleet) and keys[0].column is None and _is_divisible(plans):
+        if not is_aggregation(query):
+            if len(fleet) > 1 and (intervals := times_of(query.where)[0]):
+                return RowsInTimeOrder(read, fleet, keys, wanted, plans, intervals)
+            return read(fleet, Demand(keys[0].descending, each=wanted))
+        if isinstance(grouping, GroupByTime) and has_distinct_times(grouping):
+            return WindowsInTimeOrder(
+                read, fleet, keys, wanted, len(windows_of(grouping, context.zone, context.precision))
+            )
+    # Windows with equal times must come in the same order, whether their device is streamed or in a chunk.
+    descending = grouping is not None and descending_by_time(query) and _is_divisible(plans)
+    return Sort(read(fleet, Demand(descending)), keys, wanted)
 
 
 def _one_by_one(

@@ -10,26 +10,24 @@ import numpy as np
 from msgspec import structs
 
 from iotdb_cluster.common.columns import DataType
-from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.common.limits import INT64_MAX, MATCHED_SERIES_CACHED_MAX
 from iotdb_cluster.query.expressions.values import refuse
 from iotdb_cluster.query.operators.basic import Operator
 from iotdb_cluster.query.operators.sorting import Sort, SortKey
 from iotdb_cluster.query.operators.sources import InIntervals
 from iotdb_cluster.query.plan import Header, Plan, QueryContext, header_of
-from iotdb_cluster.query.planner.by_time import match_few
 from iotdb_cluster.query.planner.device_last import FleetSeries, LastRows, ListedSeries, can_hold_items
 from iotdb_cluster.query.planner.matching import (
     Matched,
+    SeriesByPattern,
     in_from_order,
     interleaves,
-    match_sets,
-    reads_sets,
-    spans_devices,
 )
 from iotdb_cluster.query.planner.parts import Chained
+from iotdb_cluster.query.planner.plain import plain_of
 from iotdb_cluster.query.planner.select_list import listed_series, sliced
-from iotdb_cluster.query.planner.series import finder, match_all, paged, rows_wanted
-from iotdb_cluster.query.requests import SeriesInfo, Steps
+from iotdb_cluster.query.planner.series import finder, paged, rows_wanted
+from iotdb_cluster.query.requests import SeriesInfo
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.schema import split_path
 from iotdb_cluster.sql.ast.expressions import Path, TimeOperand
@@ -38,16 +36,22 @@ from iotdb_cluster.sql.intervals import Intervals, times_of
 from iotdb_cluster.sql.names import shown_path
 
 
-def prepare_last(query: Query, context: QueryContext) -> Steps[Plan]:
-    """Raises CallerError."""
-    options = context.dialect.query
+def check_last(query: Query) -> None:
+    """Raise CallerError unless the statement selects series, under a condition on time."""
     if not all(isinstance(item.expression, Path) for item in query.items):
         raise refuse("Last queries can only be applied on raw time series.")
-    intervals, exact = times_of(query.where)
-    if not exact:
+    if not times_of(query.where)[1]:
         raise refuse("Only time filters are supported in LAST query")
+
+
+def plan_last(query: Query, context: QueryContext, match: Matched | SeriesByPattern) -> Plan:
+    """Raises CallerError."""
+    options, intervals = context.dialect.query, times_of(query.where)[0]
     searched = ((intervals[0][0], INT64_MAX),) if options.last_filters_newest and intervals else intervals
-    source = yield from _last_rows(query, context, searched)
+    if isinstance(match, Matched):
+        source = _rows_of_sets(query, context, match, searched)
+    else:
+        source = LastRows(_listed(query, context, match), searched, None)
     if searched != intervals:
         source = InIntervals(source, intervals)
     if query.order:
@@ -60,38 +64,41 @@ def _header(names: tuple[str, ...]) -> Header:
     return header_of([(name, DataType.TEXT) for name in names], "LAST")
 
 
-def _last_rows(query: Query, context: QueryContext, intervals: Intervals) -> Steps[Operator]:
-    in_select_order, known = context.dialect.query.last_in_select_order, None
-    by_set = spans_devices(query, context)
-    if in_select_order and (query.slimit is not None or any(item.alias for item in query.items)):
-        by_set = False
-    elif not by_set and not context.dialect.exact_patterns:  # any path may have many devices below it
-        known = yield from match_few(query, context)
-        by_set = known is None and reads_sets(query, context)
-    if by_set:
-        matched = yield from match_sets(query, context)
-        wanted = None if query.order else rows_wanted(query)
-        if not in_select_order:
-            return LastRows(FleetSeries(matched, context.dialect), intervals, wanted)
-        unsorted = interleaves(matched.fleet)
-        matched = Matched(matched.paths, in_from_order(matched.fleet))
-        if wanted is None and not unsorted and can_hold_items(matched):
-            return LastRows(FleetSeries(matched, context.dialect), intervals, wanted)
-        sources = (
-            Sort(rows, [SortKey(0)]) if unsorted else rows
-            for part in _by_item(matched, unsorted)
-            for rows in [LastRows(FleetSeries(part, context.dialect), intervals, wanted)]
-        )
-        return Chained((DataType.TEXT,) * 3, sources)
-    if known is None:
-        known = yield from match_all(query, context)
-    if not in_select_order:
-        series = {one: shown_path(one.path) for matches in known.values() for one in matches}
-        return LastRows(ListedSeries(sorted(series.items(), key=lambda pair: pair[0].device)), intervals, None)
-    by_name: dict[str, SeriesInfo] = {}
-    for item, (one, name) in sliced(query, listed_series(query, finder(known, query.from_, context)), strict=True):
-        by_name.setdefault(query.items[item].alias or name, one)
-    return LastRows(ListedSeries([(one, name) for name, one in by_name.items()]), intervals, None)
+def _rows_of_sets(query: Query, context: QueryContext, matched: Matched, intervals: Intervals) -> Operator:
+    wanted = None if query.order else rows_wanted(query)
+
+    def rows(part: Matched) -> Operator:
+        return LastRows(FleetSeries(part, context.dialect), intervals, wanted)
+
+    if not context.dialect.query.last_in_select_order:
+        return rows(matched)
+    unsorted = interleaves(matched.fleet)
+    matched = Matched(matched.paths, in_from_order(matched.fleet))
+    if wanted is None and not unsorted and can_hold_items(matched):
+        return rows(matched)
+    sources = (Sort(rows(part), [SortKey(0)]) if unsorted else rows(part) for part in _by_item(matched, unsorted))
+    return Chained((DataType.TEXT,) * 3, sources)
+
+
+def _listed(query: Query, context: QueryContext, match: SeriesByPattern) -> ListedSeries:
+    """Name and order the series. Short lists are cached while the same series match."""
+    plain, key, inputs = plain_of(query), (ListedSeries, context.dialect), [query.slimit, query.soffset, match]
+    listed: ListedSeries | None = None if plain is None else plain.compiled(key, inputs)
+    if listed is not None:
+        return listed
+    if context.dialect.query.last_in_select_order:
+        by_name: dict[str, SeriesInfo] = {}
+        for item, (series, name) in sliced(
+            query, listed_series(query, finder(match, query.from_, context)), strict=True
+        ):
+            by_name.setdefault(query.items[item].alias or name, series)
+        listed = ListedSeries([(series, name) for name, series in by_name.items()])
+    else:
+        names = {series: shown_path(series.path) for matches in match.values() for series in matches}
+        listed = ListedSeries(sorted(names.items(), key=lambda pair: pair[0].device))
+    if plain is not None and sum(map(len, match.values())) <= MATCHED_SERIES_CACHED_MAX:
+        plain.keep(key, inputs, listed)
+    return listed
 
 
 def _by_item(matched: Matched, unsorted: bool) -> Iterator[Matched]:

@@ -3,33 +3,39 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
-from dataclasses import dataclass, replace
-from itertools import repeat
-from operator import add, itemgetter, lt
+from bisect import bisect_left
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from heapq import nsmallest
+from itertools import islice, repeat, takewhile
+from operator import add, attrgetter, lt
+from typing import TypeAlias
 
 import numpy as np
 from msgspec import structs
 
-from iotdb_cluster.common.columns import TextColumn
+from iotdb_cluster.common.columns import DataType, TextColumn
+from iotdb_cluster.common.limits import MATCHED_SERIES_CACHED_MAX
 from iotdb_cluster.query.budget import Reservation
-from iotdb_cluster.query.device_sets import DEVICE_BYTES, Fleet, MeasurementSet, fleet_of_series
+from iotdb_cluster.query.device_sets import DEVICE_BYTES, Fleet, MeasurementSet, fleet_of
 from iotdb_cluster.query.plan import QueryContext
 from iotdb_cluster.query.planner.plain import plain_of
 from iotdb_cluster.query.planner.series import patterns_of, written_paths
-from iotdb_cluster.query.requests import MatchSeries, MatchSets, Steps
+from iotdb_cluster.query.requests import MatchSets, SeriesInfo, Steps
 from iotdb_cluster.runtime.cancellation import interruptible
-from iotdb_cluster.schema import split_path
+from iotdb_cluster.schema import Glob, join_path, split_path
 from iotdb_cluster.schema.java_columns import split_terminated
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.statements import is_full_path
 from iotdb_cluster.sql.names import shown_path
 
-PREFIXES_MIN = 4  # a statement that names fewer devices one by one is faster series by series
 CHUNK_DEVICES_MAX = 16_384  # devices of one request
+_STORAGE_TYPES = frozenset(DataType.__members__)
 _PLAIN_BYTES = bytes(code for code in range(128) if chr(code).isalnum()) + b"_.\n"
 _FROM_SLASH = bytes(range(ord("/"), 256))
 _QUOTED_NODE = re.compile(r"\.([0-9]+(?=[.\n])|[A-Za-z0-9_\u2e80-\u9fff]*+[^.\n]++)")
+
+SeriesByPattern: TypeAlias = dict[str, Sequence[SeriesInfo]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,23 +45,13 @@ class Matched:
     paths: list[str]
     fleet: Fleet
 
-
-def reads_sets(query: Query, context: QueryContext) -> bool:
-    """Return whether the statement can be planned by measurement set."""
-    if context.dialect.exact_patterns or query.by_device:
-        return context.device_requests
-    # With prefixes of different depths, a device's position in FROM depends on the item.
-    return context.device_requests and len({len(split_path(prefix)) for prefix in query.from_}) == 1
-
-
-def spans_devices(query: Query, context: QueryContext) -> bool:
-    """Return whether the paths suggest many devices, and the cluster can read them together."""
-    if len(query.from_) < PREFIXES_MIN and not any("*" in prefix for prefix in query.from_):
-        plain = plain_of(query)
-        paths = written_paths(query) if plain is None else plain.patterns
-        if not any("**" in path or "*" in path.rpartition(".")[0] for path in paths):
-            return False
-    return reads_sets(query, context)
+    def series_counts(self) -> list[int]:
+        """Return the number of series that each path matches."""
+        counts = [0] * len(self.paths)
+        for members, devices in zip(self.fleet.sets, np.bincount(self.fleet.set_of).tolist(), strict=False):
+            for group, positions in members.matches:
+                counts[group] += devices * len(positions)
+        return counts
 
 
 def globs_of(path: str, query: Query, context: QueryContext) -> list[str]:
@@ -72,32 +68,61 @@ def match_sets(query: Query, context: QueryContext, paths: list[str] | None = No
     """Match the statement's paths, or only these."""
     dialect, paths = context.dialect, written_paths(query) if paths is None else paths
     groups = tuple(tuple(globs_of(path, query, context)) for path in paths)
-    if spans_devices(query, context) or (context.device_requests and not dialect.exact_patterns):
-        fleet: Fleet = yield MatchSets(groups)
-    else:
-        patterns = tuple(dict.fromkeys(pattern for group in groups for pattern in group))
-        known = dict(zip(patterns, (yield MatchSeries(patterns, exact=True)) if patterns else (), strict=True))
-        matches = [
-            (number, origin, series)
-            for number, group in enumerate(groups)
-            for origin, pattern in enumerate(group)
-            for series in known[pattern]
-        ]
-        fleet = fleet_of_series((number, series) for number, _, series in matches)
-        origins = {series.device: origin for _, origin, series in sorted(matches, key=itemgetter(1), reverse=True)}
-        fleet = replace(fleet, origins=np.array([origins[device] for device in fleet.devices], np.int64))
-    if not dialect.exact_patterns:
-        fleet = replace(fleet, origins=fleet.origins // 2)
-        if len(fleet) < PREFIXES_MIN and (plain := plain_of(query)) is not None:
-            plain.matches_many = False
-    if not dialect.extended_types:
-        fleet = replace(fleet, sets=list(map(_with_storage_types, interruptible(fleet.sets))))
+    fleet: Fleet = (yield MatchSets(groups)) if groups else fleet_of([])
+    if not dialect.exact_patterns or not dialect.extended_types:
+        origins = fleet.origins if dialect.exact_patterns else fleet.origins // 2
+        sets = fleet.sets if dialect.extended_types else list(map(_with_storage_types, interruptible(fleet.sets)))
+        fleet = Fleet(fleet.devices, fleet.set_of, origins, sets, fleet.matched)
     Reservation("the names of its devices", DEVICE_BYTES * len(fleet))  # until the query ends
     return Matched(paths, fleet)
 
 
+def list_series(query: Query, context: QueryContext, matched: Matched, limit: int | None) -> SeriesByPattern:
+    """Return the first `limit` series of each pattern in path order, as `match_all` would."""
+    fleet = matched.fleet
+    plain = plain_of(query) if len(fleet) <= MATCHED_SERIES_CACHED_MAX else None
+    key, inputs = (
+        (list_series, context.dialect),
+        [limit, matched.paths, fleet.devices, fleet.sets, fleet.set_of.tobytes()],
+    )
+    series: SeriesByPattern | None = None if plain is None else plain.compiled(key, inputs)
+    if series is not None:
+        return series
+    series, is_sorted, suffixes = {}, not interleaves(fleet), ("",) if context.dialect.exact_patterns else ("", ".**")
+    for group, path in enumerate(matched.paths):
+        positions = [dict(members.matches).get(group, ()) for members in fleet.sets]
+        patterns = patterns_of(path, query.from_)
+        for pattern in patterns:
+            globs = [Glob.parse(pattern + suffix) for suffix in suffixes] if len(patterns) > 1 else []
+            matches = _series_matching(fleet, positions, globs)
+            if is_sorted:
+                series[pattern] = list(islice(matches, limit))
+            else:
+                by_path = attrgetter("path")
+                series[pattern] = sorted(matches, key=by_path) if limit is None else nsmallest(limit, matches, by_path)
+    if plain is not None and sum(map(len, series.values())) <= MATCHED_SERIES_CACHED_MAX:
+        plain.keep(key, inputs, series)
+    return series
+
+
+def _series_matching(fleet: Fleet, positions: Sequence[Sequence[int]], globs: Sequence[Glob]) -> Iterator[SeriesInfo]:
+    """Yield the series at each set's `positions` that match a pattern's `globs`, or all if there are none."""
+    low, high = 0, len(fleet)
+    if globs and (literal := list(takewhile(lambda node: "*" not in node, globs[0].nodes[:-1]))):
+        low, high = (bisect_left(fleet.devices, join_path(literal) + suffix) for suffix in ("", "/"))
+    for device, number in interruptible(zip(fleet.devices[low:high], fleet.set_of[low:high].tolist(), strict=True)):
+        nodes = split_path(device) if globs else ()
+        for position in positions[number]:
+            series = fleet.sets[number].series(device, position)
+            if not globs or any(
+                glob.matches((*nodes, glob.nodes[-1] if glob.nodes[-1] == series.alias else series.measurement))
+                for glob in globs
+            ):
+                yield series
+
+
 def _with_storage_types(members: MeasurementSet) -> MeasurementSet:
-    if all(one.declared_type == one.type.name for one in members.measurements):
+    if all(one.declared_type in _STORAGE_TYPES for one in members.measurements):
         return members
     measurements = tuple(structs.replace(one, declared_type=one.type.name) for one in members.measurements)
     return structs.replace(members, measurements=measurements)

@@ -6,7 +6,7 @@ A part has its own series, and of the result's columns those that its series giv
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TypeAlias
 
 from iotdb_cluster.common.columns import Column, DataType, RowBatch, TextColumn
@@ -29,15 +29,17 @@ from iotdb_cluster.query.planner.series import (
     Ordering,
     WithEnds,
     aggregated_rows,
+    descending_by_time,
     end_column,
     raw_rows,
+    windows_wanted,
 )
 from iotdb_cluster.query.requests import Steps
-from iotdb_cluster.query.windows import WholeWindow, Windows, windows_of
+from iotdb_cluster.query.windows import WholeWindow, Windows, has_distinct_times, windows_of
 from iotdb_cluster.sql.ast.expressions import Path
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.statements import GroupByTime
-from iotdb_cluster.sql.intervals import times_of
+from iotdb_cluster.sql.intervals import EVER, intersect, times_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,18 +126,27 @@ def rows_of_parts(query: Query, context: QueryContext, parts: Sequence[Part], la
 
 
 def rows_of_part(
-    query: Query, context: QueryContext, part: Part, layout: Layout, *, descending: bool = False
+    query: Query,
+    context: QueryContext,
+    part: Part,
+    layout: Layout,
+    *,
+    descending: bool = False,
+    span: tuple[int, int] = EVER[0],
+    windows: tuple[int, int] | None = None,
 ) -> Operator:
-    """Return the rows of one part, which reads its own series."""
+    """Return the rows of one part, which reads its own series. `span` restricts raw rows, `windows` aggregations."""
     values, places = layout.of(part)
     if is_aggregation(query):
-        source = aggregated_rows(query, context, part.compiler, part.find, values, descending=descending)
+        source = aggregated_rows(
+            query, context, part.compiler, part.find, values, descending=descending, window_range=windows
+        )
         if descending and not isinstance(query.grouping, GroupByTime):
             source = Sort(source, [SortKey(None, descending=True)])
     else:
-        source = raw_rows(
-            query, values, condition_of(query.where, part.find, stored=query.stored), Ordering(descending)
-        )
+        condition = condition_of(query.where, part.find, stored=query.stored)
+        condition = replace(condition, intervals=intersect([condition.intervals, (span,)]))
+        source = raw_rows(query, values, condition, Ordering(descending))
     return _Placed(source, part.labels, layout.types, places)
 
 
@@ -238,8 +249,18 @@ class _Batch(Operator):
         self._calls = list(dict.fromkeys(leaf for leaf in leaves if isinstance(leaf, AggregateCall)))
         self._positions: dict[object, int] = {leaf: index for index, leaf in enumerate((END, *self._calls))}
         condition = condition_of(together.query.where, parts[0].find)
-        windows = together.windows
-        rows = WindowRows(self._calls, windows, condition, run_size=len(windows), reader=together.reader)
+        query, windows = together.query, together.windows
+        stops_early = isinstance(query.grouping, GroupByTime) and has_distinct_times(query.grouping)
+        high, descending = (windows_wanted(query), descending_by_time(query)) if stops_early else (None, False)
+        rows = WindowRows(
+            self._calls,
+            windows,
+            condition,
+            descending=descending,
+            high=high,
+            run_size=len(windows),
+            reader=together.reader,
+        )
         self._source = WithEnds(rows)
         self._rows: RowBatch | None = None
         self._reservation = Reservation("aggregation results")

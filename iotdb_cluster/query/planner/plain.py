@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Sequence
+from collections.abc import Hashable
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -10,7 +10,6 @@ from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.limits import MATCHED_SERIES_CACHED_MAX, SELECT_LISTS_CACHED_MAX
 from iotdb_cluster.query.expressions.compiler import aggregates_in
 from iotdb_cluster.query.functions.registry import aggregate_of
-from iotdb_cluster.query.requests import SeriesInfo
 from iotdb_cluster.sql.ast.expressions import Call, Expression, Path
 from iotdb_cluster.sql.ast.queries import Item, Query
 from iotdb_cluster.sql.ast.statements import GroupByTime, is_full_path
@@ -24,16 +23,15 @@ class Plain:
 
     aggregation: bool
     patterns: tuple[str, ...]
-    matches_many: bool = False  # as prefixes, they did the last time: only a hint for choosing between equal plans
-    _compiled: dict[Hashable, tuple[list[Sequence[SeriesInfo]], Any]] = field(default_factory=dict)
+    _compiled: dict[Hashable, tuple[list[Any], Any]] = field(default_factory=dict)
 
-    def compiled(self, key: Hashable, series: list[Sequence[SeriesInfo]]) -> Any:
-        """Return what was compiled for equal lists of series, or None."""
+    def compiled(self, key: Hashable, inputs: list[Any]) -> Any:
+        """Return what was compiled for equal inputs, such as lists of series, or None."""
         entry = self._compiled.get(key)
-        return entry[1] if entry is not None and entry[0] == series else None
+        return entry[1] if entry is not None and entry[0] == inputs else None
 
-    def keep(self, key: Hashable, series: list[Sequence[SeriesInfo]], compiled: Any) -> None:
-        self._compiled[key] = series, compiled
+    def keep(self, key: Hashable, inputs: list[Any], compiled: Any) -> None:
+        self._compiled[key] = inputs, compiled
 
 
 _select_lists = Cache[tuple[tuple[Item, ...], tuple[str, ...]], Plain](

@@ -41,6 +41,7 @@ def compiler_for(find: Find, context: QueryContext, merge: Merge | None = None, 
         merge=merge,
         precision=context.precision,
         stored=stored,
+        pushes=context.pushes_expressions,
         functions=LEGACY_FUNCTIONS if options.legacy_functions_only else functions,
     )
 

@@ -41,7 +41,13 @@ from iotdb_cluster.query.operators.sources import Condition, leaf_rows
 from iotdb_cluster.query.operators.stored_fill import FillPoint, FillWindows
 from iotdb_cluster.query.operators.window_aggregation import WindowRows
 from iotdb_cluster.query.plan import Header, Plan, QueryContext, header_of, in_memory
-from iotdb_cluster.query.planner.conditions import all_of, check_boolean, condition_of
+from iotdb_cluster.query.planner.conditions import (
+    all_of,
+    check_boolean,
+    condition_of,
+    condition_source,
+    is_pushable_condition,
+)
 from iotdb_cluster.query.planner.plain import END_TIME, is_aggregation, plain_of
 from iotdb_cluster.query.planner.select_list import (
     COLUMN_BYTES,
@@ -334,14 +340,14 @@ def plan_series(
     if not held:
         return in_memory(header, None)
     ordering = ordering_of(query.order, compiler, len(held), query.from_)
-    aggregation, skipped = is_aggregation(query), 0
+    aggregation, window_range = is_aggregation(query), None
     if query.offset and isinstance(query.grouping, GroupByTime) and _limits_windows(query):
-        query, skipped = structs.replace(query, offset=0), query.offset
+        query, window_range = structs.replace(query, offset=0), (query.offset, windows_wanted(query))
 
     def rows(columns: Sequence[ResultColumn]) -> Operator:
         values = [*(column.value for column in columns), *ordering.values]
         if aggregation:
-            return aggregated_rows(query, context, compiler, find_condition, values, skipped=skipped)
+            return aggregated_rows(query, context, compiler, find_condition, values, window_range=window_range)
         condition = condition_of(query.where, find_condition, stored=query.stored)
         source = raw_rows(query, values, condition, ordering)
         may_be_empty = condition.value is not None or isinstance(source, Calculate)
@@ -441,6 +447,11 @@ def _limits_windows(query: Query) -> bool:
     return not query.order[1:] and all(isinstance(key.expression, TimeOperand) for key in query.order)
 
 
+def windows_wanted(query: Query) -> int | None:
+    """Return how many of the first windows decide the result, or None if all may."""
+    return query.limit + query.offset if query.limit is not None and _limits_windows(query) else None
+
+
 def aggregated_rows(
     query: Query,
     context: QueryContext,
@@ -449,9 +460,12 @@ def aggregated_rows(
     values: Sequence[Value],
     *,
     descending: bool = False,
-    skipped: int = 0,
+    window_range: tuple[int, int | None] | None = None,
 ) -> Operator:
-    """Return the values of each group after HAVING. `descending`: newest window first. `skipped`: leading windows."""
+    """Return the values of each group after HAVING.
+
+    `descending`: newest window first. `window_range`: only the windows low <= k < high, counted in that order.
+    """
     having = having_of(query, compiler, find)
     calls = [value.whole for value in values if isinstance(value.whole, AggregateCall)]
     as_they_stand = having is None and len(calls) == len(values)
@@ -460,13 +474,24 @@ def aggregated_rows(
         leaves: tuple[Leaf, ...] = tuple(dict.fromkeys(leaf for value in wanted for leaf in value.leaves))
         calls = [leaf for leaf in leaves if isinstance(leaf, AggregateCall)]
     condition = condition_of(query.where, find, stored=query.stored)
+    if condition.value is not None and query.where and is_pushable_condition(query.where, stored=query.stored):
+        condition = replace(condition, source=condition_source(query.where, find))
     grouping = query.grouping
     if grouping is None or isinstance(grouping, GroupByTime):
         windows = WholeWindow() if grouping is None else windows_of(grouping, context.zone, context.precision)
         descending = (descending or descending_by_time(query)) and grouping is not None
-        high = skipped + query.limit + query.offset if query.limit is not None and _limits_windows(query) else None
+        low, high = window_range or (0, windows_wanted(query))
+        in_time_order = all(isinstance(key.expression, TimeOperand) for key in query.order)
+        likely = query.limit + query.offset if query.limit and in_time_order and not query.type_fills else None
         rows = WindowRows(
-            calls, windows, condition, descending=descending, low=skipped, high=high, reader=context.state_reader
+            calls,
+            windows,
+            condition,
+            descending=descending,
+            low=low,
+            high=high,
+            likely=likely,
+            reader=context.state_reader,
         )
         if grouping is not None and query.type_fills:
             series = [leaf for call in calls for leaf in call.leaves if isinstance(leaf, SeriesInfo)]

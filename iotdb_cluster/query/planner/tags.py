@@ -16,18 +16,17 @@ from iotdb_cluster.query.operators.fill import filled
 from iotdb_cluster.query.operators.sorting import Sort, SortKey
 from iotdb_cluster.query.plan import Plan, QueryContext, header_of, in_memory
 from iotdb_cluster.query.planner.levels import MergedSeries, compares_strings, is_reducible
-from iotdb_cluster.query.planner.matching import Matched
+from iotdb_cluster.query.planner.matching import Matched, SeriesByPattern
 from iotdb_cluster.query.planner.parts import ENDS, Layout, Part, common_columns, held_columns, rows_of_parts
 from iotdb_cluster.query.planner.series import (
     columns_of,
     descending_by_time,
     header_of_kinds,
-    match_all,
     patterns_of,
     rows_wanted,
     written_paths,
 )
-from iotdb_cluster.query.requests import SeriesInfo, Steps
+from iotdb_cluster.query.requests import SeriesInfo
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.schema import split_path
 from iotdb_cluster.sql.ast.expressions import Call
@@ -42,10 +41,9 @@ Groups: TypeAlias = dict[tuple[str, ...], dict[str, list[SeriesInfo]]]
 """The series by the values of their tags, then by the path of the statement that matches them."""
 
 
-def prepare_by_tags(query: Query, context: QueryContext) -> Steps[Plan]:
+def plan_by_tags(query: Query, context: QueryContext, known: SeriesByPattern) -> Plan:
     """Raises CallerError."""
     query = structs.replace(query, items=tuple(map(_in_lower_case, query.items)))
-    known = yield from match_all(query, context, TAGGED_SERIES_MAX + 1)
     if (count := sum(map(len, known.values()))) > TAGGED_SERIES_MAX:
         raise refuse(
             f"GROUP BY TAGS matches more than {TAGGED_SERIES_MAX} series: select fewer measurements, narrow the "
@@ -57,13 +55,13 @@ def prepare_by_tags(query: Query, context: QueryContext) -> Steps[Plan]:
         for one in interruptible(one for pattern in patterns_of(path, query.from_) for one in known[pattern]):
             groups[_labels(one, query.tags)].setdefault(path, []).append(one)
     merged = None
-    if context.device_requests and count >= MERGED_SERIES_MIN and is_reducible(query):
+    if count >= MERGED_SERIES_MIN and is_reducible(query):
         merged = _merge_series(query, paths, groups)
     unlimited = structs.replace(query, slimit=None, soffset=0)
     parts = []
     for labels, by_path in interruptible(groups.items()):
         find = _finder(by_path)
-        compiler = Compiler(find, merge=_merge, precision=context.precision)
+        compiler = Compiler(find, merge=_merge, precision=context.precision, pushes=context.pushes_expressions)
         own = columns_of(unlimited, compiler)
         if own:
             parts.append(Part(labels, tuple(own), compiler, find))

@@ -14,7 +14,8 @@ from iotdb_cluster.query.device_states import StateKind, dense, state_kind
 from iotdb_cluster.query.expressions.values import Kind
 from iotdb_cluster.query.functions.aggregates import AggregateCall
 from iotdb_cluster.query.functions.definitions import AggregateFunction
-from iotdb_cluster.query.operators.basic import Limit, Operator
+from iotdb_cluster.query.intervals import describe_intervals
+from iotdb_cluster.query.operators.basic import Limit, Operator, describe_work
 from iotdb_cluster.query.operators.fill import filled
 from iotdb_cluster.query.operators.states import windows_per_run
 from iotdb_cluster.query.panes import Panes
@@ -145,6 +146,10 @@ class WideRows(Operator):
                 kind = state_kind(fleet.sets[source.set_number].measurements[source.position].type, needs)
                 self._ranges.append((source.function, kind, count))
         self._merging = Merging(fleet, groups, members, any(source.function.needs_times for source in sources))
+
+    def details(self) -> list[str]:
+        work = describe_work("aggregate", (function.name.lower() for function, _, _ in self._ranges), pushed=True)
+        return [f"devices: {len(self._merging.fleet)}", *describe_intervals(self._intervals), work]
 
     def pull(self) -> Steps[RowBatch | None]:
         if (run := self._runs.next()) is None:

@@ -225,7 +225,7 @@ class Queries:
             dialect=call.session.dialect,
             now_ms=now_ms,
             user=call.session.user,
-            device_requests=True,
+            pushes_expressions=self._services.node.meta.state.features.unified_reads,
         )
 
     async def _execute(

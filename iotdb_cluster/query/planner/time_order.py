@@ -1,0 +1,166 @@
+"""ORDER BY TIME with LIMIT and ALIGN BY DEVICE: reads growing time ranges from one end until there are enough rows.
+
+The ranges are disjoint and each is sorted completely, so estimates only affect the cost, never the result.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import TypeAlias
+
+import numpy as np
+
+from iotdb_cluster.common.columns import DataType, Int64Array, RowBatch
+from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.query.budget import scaled
+from iotdb_cluster.query.device_sets import Fleet
+from iotdb_cluster.query.device_states import StatesByKind, states_bytes
+from iotdb_cluster.query.operators.basic import Operator
+from iotdb_cluster.query.operators.sorting import Sort, SortKey
+from iotdb_cluster.query.planner.device_chunks import Demand
+from iotdb_cluster.query.planner.device_last import CHUNK_SERIES_MAX, CHUNK_TEXT_BYTES
+from iotdb_cluster.query.planner.device_plans import SetPlan
+from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX
+from iotdb_cluster.query.requests import DevicePart, Latest, Needs, Output, Steps
+from iotdb_cluster.query.series_reads import unrounded
+from iotdb_cluster.sql.intervals import Intervals
+
+GROWTH = 8  # from one range to the next
+TEXT_DEVICES_FIRST = 8  # whose strings are read before their length is known
+
+Read: TypeAlias = Callable[[Fleet, Demand], Operator]
+"""Returns the demanded rows of some devices, device by device."""
+
+
+class _SortedRanges(Operator):
+    """The first `wanted` rows in the order of `keys`, the first of which is the time."""
+
+    def __init__(self, read: Read, fleet: Fleet, keys: Sequence[SortKey], wanted: int) -> None:
+        self._read, self._fleet, self._keys = read, fleet, keys
+        self._descending, self._missing = keys[0].descending, wanted
+        self._unrestricted = read(fleet, Demand(windows=(0, 0)))  # never pulled; EXPLAIN shows it
+        self._current: Operator | None = None
+        self.types = self._unrestricted.types
+
+    def details(self) -> list[str]:
+        return [f"{'newest' if self._descending else 'oldest'} first, stops after {self._missing} rows"]
+
+    def _next_range(self) -> Steps[Operator | None]:
+        raise NotImplementedError
+
+    def pull(self) -> Steps[RowBatch | None]:
+        while self._missing > 0:
+            if self._current is None:
+                if (source := (yield from self._next_range())) is None:
+                    break
+                self._current = Sort(source, self._keys, self._missing)
+            if (rows := (yield from self._current.pull())) is not None:
+                self._missing -= len(rows)
+                return rows
+            yield from self._current.close()
+            self._current = None
+        yield from self.close()
+        return None
+
+    def close(self) -> Steps[None]:
+        self._missing, current, self._current = 0, self._current, None
+        if current is not None:
+            yield from current.close()
+
+
+class WindowsInTimeOrder(_SortedRanges):
+    """The first rows of an aggregation over `windows` windows. Only HAVING can make a second range necessary."""
+
+    def __init__(self, read: Read, fleet: Fleet, keys: Sequence[SortKey], wanted: int, windows: int) -> None:
+        super().__init__(read, fleet, keys, wanted)
+        self._windows, self._done = windows, 0
+
+    def _next_range(self) -> Steps[Operator | None]:
+        yield from ()
+        first = self._done
+        self._done = min(GROWTH * first or -(-self._missing // len(self._fleet)), self._windows)
+        if first == self._done:
+            return None
+        return self._read(self._fleet, Demand(self._descending, windows=(first, self._done)))
+
+
+class RowsInTimeOrder(_SortedRanges):
+    """The first raw rows.
+
+    A *rank* is a timestamp, or its bitwise complement in descending order, so that ranks ascend in either direction.
+    """
+
+    def __init__(
+        self,
+        read: Read,
+        fleet: Fleet,
+        keys: Sequence[SortKey],
+        wanted: int,
+        plans: Mapping[int, SetPlan],
+        intervals: Intervals,
+    ) -> None:
+        super().__init__(read, fleet, keys, wanted)
+        self._measurements = {number: plan.template.measurements for number, plan in plans.items()}
+        self._next, self._end = self._convert(intervals[0][0], intervals[-1][1])  # the unread ranks
+        self._firsts = np.zeros(0, np.int64)  # by device: it has no unread row of a lower rank
+        self._width = 0
+        self._missing_before = wanted  # when the previous range began
+
+    def _convert(self, low: int, high: int) -> tuple[int, int]:
+        """Convert a range of timestamps to ranks, or back."""
+        return (~high, ~low) if self._descending else (low, high)
+
+    def _next_range(self) -> Steps[Operator | None]:
+        if self._next > self._end:
+            return None
+        if self._missing == self._missing_before:  # at the start and after an empty range: skip to the next row
+            positions, self._firsts = yield from self._first_ranks(self._fleet, self._next)
+            if not len(positions):
+                return None
+            self._fleet, self._next = self._fleet.take(positions), int(self._firsts.min())
+        low, self._missing_before = self._next, self._missing
+        enough = self._end
+        if not self._width and self._missing <= len(self._firsts):  # one row of each of so many devices may do
+            enough = int(np.partition(self._firsts, self._missing - 1)[self._missing - 1])
+        if self._width > 1:
+            self._width *= GROWTH
+        else:
+            self._width = 1 if enough == low else (yield from self._estimate_width())
+        high = min(low + self._width - 1, enough)
+        self._next = high + 1
+        # The times of one device are distinct, so only its first rows can be in the result.
+        demand = Demand(self._descending, each=self._missing, span=self._convert(low, high))
+        return self._read(self._fleet.take(np.flatnonzero(self._firsts <= high)), demand)
+
+    def _estimate_width(self) -> Steps[int]:
+        """Estimate the duration of the missing rows from the sampling interval of the device that comes first."""
+        leader, first = self._fleet.take(self._firsts.argmin(keepdims=True)), int(self._firsts.min())
+        _, following = yield from self._first_ranks(leader, first + 1)
+        second = following[0] if len(following) else np.sort(self._firsts)[len(self._firsts) // 2]
+        return max(1, int(second) - first) * (2 + 3 * self._missing // (2 * len(self._fleet)))
+
+    def _first_ranks(self, fleet: Fleet, low: int) -> Steps[tuple[Int64Array, Int64Array]]:
+        """Return the positions of the devices that have rows from rank `low` on, and the lowest such rank of each."""
+        ranks, present = np.full(len(fleet), INT64_MAX), np.zeros(len(fleet), np.bool_)
+        sets = self._measurements.values()
+        size_max = max(1, min(CHUNK_DEVICES_MAX, scaled(CHUNK_SERIES_MAX) // max(map(len, sets))))
+        has_text = any(item.type is DataType.TEXT for measurements in sets for item in measurements)
+        first, size = 0, min(TEXT_DEVICES_FIRST, size_max) if has_text else size_max
+        while first < len(fleet):
+            parts = unrounded([self._part(fleet, *members) for members in fleet.by_set(first, first + size)])
+            response: StatesByKind = yield Latest(parts, *self._convert(low, self._end), earliest=not self._descending)
+            for states in response.values():
+                devices, state = states.keys % len(fleet), states.partials
+                np.minimum.at(ranks, devices, ~state.last_time if self._descending else state.first_time)
+                present[devices] = True
+            fitting = size * scaled(CHUNK_TEXT_BYTES) // (1 + sum(map(states_bytes, response, response.values())))
+            first, size = first + size, max(1, min(size_max, GROWTH * size, fitting))
+        return np.flatnonzero(present), ranks[present]
+
+    def _part(self, fleet: Fleet, set_number: int, positions: Int64Array) -> DevicePart:
+        members, measurements = fleet.sets[set_number], self._measurements[set_number]
+        outputs = tuple(Output(index, Needs.ENDS, index * len(fleet)) for index in range(len(measurements)))
+        names, groups = fleet.names(positions), positions.tolist()
+        return DevicePart(
+            members.database_id, members.visible_from, names, measurements, outputs=outputs, groups=groups
+        )
