@@ -25,6 +25,7 @@ from iotdb_cluster.cluster.membership.join import Joined, enter
 from iotdb_cluster.cluster.membership.known_nodes import KnownNodes
 from iotdb_cluster.cluster.membership.reconfiguration import leaves
 from iotdb_cluster.cluster.membership.registration import info_of
+from iotdb_cluster.cluster.membership.upgrade_guard import UpgradeGuard
 from iotdb_cluster.cluster.migration import Migration
 from iotdb_cluster.cluster.multiraft import Driver, Group, PeerOutbox
 from iotdb_cluster.cluster.operations.admin import AdminPort
@@ -196,12 +197,16 @@ class Node:
     async def _build(self, identity: Identity, calls: Calls, joined: Joined | None) -> None:
         machine = MetaMachine(self._world.files, f"{self._settings.system_path}/meta", self._meta_applied)
         node = self.context = await self._join_groups(identity, calls, machine, joined)
+        guard = UpgradeGuard(node, self._peers)
+        await guard.check(await machine.state_at_end_of(node.log.view(node.id)))  # before any data is opened
         maintenance = self.maintenance = Maintenance(
             node, machine, self._replicas, lambda number, replica: leaves(machine.state, number, replica)
         )
         migration = self.migration = Migration(node, maintenance.checkpointer)
         moves, peers = migration.moves.cluster_wide, self._peers
-        membership = self.membership = Membership(node, identity, peers, machine, self._replicas, moves, self._known)
+        membership = self.membership = Membership(
+            node, identity, peers, machine, self._replicas, moves, self._known, guard
+        )
         self.coordinator = Coordinator(node, maintenance, self._read_configuration, self._reconfigured)
         self._operations = Operations(
             node,
@@ -357,7 +362,7 @@ class Node:
 
     def receive_raft(self, identity: PeerIdentity, batch: memoryview) -> None:
         """Take a peer's batch of Raft messages."""
-        if self.built and self._is_member(identity):
+        if self.built and self._is_member(identity) and identity.node not in self._peers.blocked:
             self._replicas.receive(identity, batch)
 
     def _serve_info(self, calls: Calls, identity: Identity) -> None:

@@ -30,7 +30,6 @@ class SchemaBlob:
     storage_group: int
     index: int
     tree: TreeSnapshot | None
-    compact: bool = False  # whether every node can read the compact format
 
     @property
     def name(self) -> str:
@@ -73,7 +72,7 @@ def write_checkpoint(files: FileSystem, directory: str, checkpoint: Checkpoint) 
     """Make the checkpoint durable and the newest one, then remove the files of older ones. Raises OSError."""
     for blob in checkpoint.schemas:
         if blob.tree is not None:
-            data = _ENVELOPE.seal(blob.tree.dump(blob.compact))
+            data = _ENVELOPE.seal(blob.tree.dump())
             replace_file(files, f"{directory}/{blob.name}", data, sync_name=False)
     for one in checkpoint.imports:
         if one.parts is not None:

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import Any, Self
 
 from iotdb_cluster.common.packing import pack
+from iotdb_cluster.compat.schema_digests import digest_input
 from iotdb_cluster.schema import SchemaTree, TreeSnapshot
 from iotdb_cluster.storage import Store, UnitId, UnitReader
 
@@ -58,7 +59,7 @@ class Digest(Pinned):
 
     def compute(self) -> str:
         """On a worker. CorruptData if a unit is damaged."""
-        found = hashlib.sha256(pack(self._state, [tree.dump() for tree in self.trees.values()] + self._imports))
+        found = hashlib.sha256(pack(self._state, [digest_input(tree) for tree in self.trees.values()] + self._imports))
         for (storage_group, partition), reader in self.readers.items():
             found.update(f"{storage_group} {partition} {reader.digest()}\n".encode())
         return found.hexdigest()

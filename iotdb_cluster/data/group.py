@@ -533,7 +533,7 @@ class DataGroup(GroupView):
             saved = self._schema_files.get(number, -1)
             fresh = saved >= 0 and one.changed <= saved
             index, tree = (saved, None) if fresh else (self.applied, one.tree.snapshot())
-            schemas.append(SchemaBlob(number, index, tree, self.store.table_groups))
+            schemas.append(SchemaBlob(number, index, tree))
         imports = []
         for move, arriving in sorted(self._state.imports.items()):
             fresh = self._import_files.get(move) == arriving.changed

@@ -36,9 +36,7 @@ def moves_directory(directory: str) -> str:
 class Export:
     """The export of fenced slots. Create it on the event loop, then call `parts` on a worker."""
 
-    def __init__(self, move: int, slots: Runs, state: GroupState, compact: bool) -> None:
-        """`compact`: whether every node can read the compact format of schemas."""
-        self._compact = compact
+    def __init__(self, move: int, slots: Runs, state: GroupState) -> None:
         inside = slots_in(slots)
         groups = [(number, one) for number, one in sorted(state.storage_groups.items()) if one.slot in inside]
         self._move = move
@@ -57,7 +55,7 @@ class Export:
 
     def parts(self) -> list[Import]:
         """The entries for the target's log, in order."""
-        content = pack(self._head, [tree.dump(self._compact) for tree in self._trees])
+        content = pack(self._head, [tree.dump() for tree in self._trees])
         export = int.from_bytes(hashlib.sha256(content).digest()[:8], "big") >> 1
         pieces = [content[at : at + PART_BYTES] for at in range(0, len(content), PART_BYTES)]
         return [Import(self._move, self._slots, export, part, len(pieces), piece) for part, piece in enumerate(pieces)]

@@ -15,7 +15,6 @@ from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.data.set_lookups import SetLookup, SetRequest, SetSchema, look_up_sets
 from iotdb_cluster.data.state import GroupState, ImportState, StorageGroupState, UnitState
 from iotdb_cluster.data.statement_steps import OpenStatement
-from iotdb_cluster.schema import Series, split_path
 from iotdb_cluster.storage import PinnedUnit, Stage, Store, UnitId, UnitReader
 
 
@@ -183,37 +182,15 @@ class GroupView:
             self._state.check_same_slot(slot, known.slot)
         return known
 
-    def resolve(
-        self, storage_group: int, slot: int, slot_epoch: int, devices: Mapping[str, Sequence[str]]
-    ) -> tuple[int, dict[str, list[Series | None]]]:
-        """(schema epoch, for each device the series of these measurements or aliases, None for missing ones).
-
-        Coordinators may cache the result and write under that epoch, by `Series.measurement`, never by an alias. Raises
-        as `schema`, and Retiring if one of the series is being deleted: its old type must not be cached under the new
-        epoch.
-        """
-        known = self.schema(storage_group, slot, slot_epoch)
-        if known is None:
-            return 0, {device: [None] * len(names) for device, names in devices.items()}
-        known.check_devices_unlocked(devices)
-        found = {device: known.tree.resolve(device, names) for device, names in devices.items()}
-        if known.retiring:
-            for series in (one for several in found.values() for one in several if one is not None):
-                known.check_not_retiring(split_path(series.path))
-        return known.epoch, found
-
     def look_up_sets(self, storage_group: int, slot: int, slot_epoch: int, requests: Sequence[SetRequest]) -> SetLookup:
-        """As `resolve`, by measurement set."""
+        """Return the types of series by measurement set. Coordinators may cache them under the returned schema epoch.
+
+        Raises as `schema`, and Retiring if a series is being deleted, whose old type must not be cached.
+        """
         known = self.schema(storage_group, slot, slot_epoch)
         if known is None:
             return SetLookup(0, [SetSchema()], [[0] * len(devices) for _, devices in requests])
         return look_up_sets(known, requests)
-
-    def alignments(self, storage_group: int, slot: int, slot_epoch: int, devices: Iterable[str]) -> dict[str, bool]:
-        """Whether the series of these devices are aligned, by device that has some. Raises as `schema`."""
-        known = self.schema(storage_group, slot, slot_epoch)
-        found = {} if known is None else {device: known.tree.measurements(device).aligned for device in devices}
-        return {device: aligned for device, aligned in found.items() if aligned is not None}
 
     # --- slot moves ---------------------------------------------------------------------------------------------------
 
@@ -264,7 +241,7 @@ class GroupView:
         slots = self.fenced(move)
         if not slots:
             raise NotReady(f"move {move} has no fenced slots in group {self.number}")
-        return Export(move, slots, self._state, self.store.table_groups)
+        return Export(move, slots, self._state)
 
     def pin_fenced(self, move: int) -> list[tuple[PinnedUnit, int]]:
         """(final files of a unit, next epoch of its slot) for all units of a move, sorted. The caller releases each.

@@ -81,10 +81,13 @@ def register_node(
     level: int,
     labels: Domain | None = None,
     log_loss: bool = False,
+    *,
+    full_restart: bool = False,
 ) -> bytes:
     """A node has started: its start number, its address, and the cluster level that its program knows.
 
     `labels` (since level 5): its configured host and zone. `log_loss` (too): it may have lost part of its log.
+    `full_restart`: no older release takes part any more, so a cluster below level 5 rises to `level` at once.
     """
     return _command(
         "register_node",
@@ -96,6 +99,7 @@ def register_node(
         level=level,
         **(labels._asdict() if labels else {}),
         **({"log_loss": 1} if log_loss else {}),
+        **({"full_restart": 1} if full_restart else {}),
     )
 
 

@@ -11,6 +11,7 @@ from iotdb_cluster.common.limits import SLOT_SALT
 from iotdb_cluster.meta.changes import begin_or_alter, may_begin, require_change
 from iotdb_cluster.meta.cluster import META_VOTERS_MAX, Cluster, refused
 from iotdb_cluster.meta.fields import Fields, address_of
+from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from iotdb_cluster.meta.losses import give_up, only_copies, record_log_loss, slots_text
 from iotdb_cluster.meta.records import META_GROUP, ChangeKind, Group, Node, NodeState, Replica, Role
 from iotdb_cluster.partition.domains import Domain
@@ -94,6 +95,8 @@ def _register(cluster: Cluster, index: int, fields: Fields) -> Any:
     if not node.registered and cluster.knows_domains:
         _correct_bootstrap(cluster, index, node)
     cluster.level = max(cluster.level, min(known.level for known in cluster.nodes.values()))
+    if fields.optional_number("full_restart") and cluster.level < PREVIOUS_LEVEL:
+        cluster.level = level
     if fields.optional_number("log_loss") and start > node.start:
         record_log_loss(cluster, index, identifier)
     cluster.changed = index

@@ -80,7 +80,7 @@ class MetaState:
     def features_of(self, identifier: int) -> Features:
         """Return the features of a node's release; those of this release if the node has not registered."""
         node = self.cluster.nodes.get(identifier)
-        return features_at(node.level) if node is not None and node.registered else ALL_FEATURES
+        return features_at(max(node.level, self.level)) if node is not None and node.registered else ALL_FEATURES
 
     @property
     def settings(self) -> Mapping[str, Any]:

@@ -1,14 +1,13 @@
 """The bytes of a database's schema in checkpoints and slot moves. Equal schemas give equal bytes.
 
 Envelope, big-endian: "TREE", u8 version, u32 CRC32C of the rest; then a packed message (`packing`). The two versions
-are described in docs/design/schema.md. Version 1 lists every series; version 2 (`compact`) lists each set once.
+are described in docs/design/schema.md. Version 2 lists each set once. Version 1 lists every series, and is only read.
 """
 
 from __future__ import annotations
 
-import json
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from itertools import chain, pairwise
+from collections.abc import Callable, Iterator, Mapping
+from itertools import pairwise
 from sys import intern
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
@@ -26,7 +25,6 @@ from iotdb_cluster.schema.series_scan import Memo
 
 ZSTD_LEVEL = 3
 
-_ENVELOPE_1 = packing.Envelope("a schema checkpoint", b"TREE", 1)
 _ENVELOPE = packing.Envelope("a schema checkpoint", b"TREE", 1, 2)
 
 T = TypeVar("T")
@@ -48,12 +46,8 @@ class Decoded(NamedTuple):
     labels: Iterator[Mapping[str, Labels]]
 
 
-def encode_schema(database: str, pages: Sequence[Page], compact: bool) -> bytes:
-    """Return version 2 if `compact`, else version 1, which nodes below the fleet level can read."""
-    devices = Page(*(list(chain.from_iterable(column)) for column in zip(*pages, strict=True)))
-    if compact:
-        return _ENVELOPE.seal(_encode_2(database, devices))
-    return _ENVELOPE_1.seal(_encode_1(database, devices))
+def encode_schema(database: str, devices: Page) -> bytes:
+    return _ENVELOPE.seal(_encode_2(database, devices))
 
 
 def decode_schema(data: bytes | memoryview) -> Decoded:
@@ -131,41 +125,6 @@ def _decoded_labels(line: bytes) -> dict[str, Labels]:
 
 
 # --- version 1 --------------------------------------------------------------------------------------------------------
-
-
-def _declaration(facts: Facts) -> str:
-    items: list[Any] = [int(facts.type), int(facts.encoding), int(facts.compressor)]
-    if not facts.plain:
-        items += [facts.alias, facts.tags, facts.attributes, facts.properties]
-    return json.dumps(items, separators=(",", ":"), ensure_ascii=False)
-
-
-def _sorted_with_ranks(texts: list[str], numbers: list[bytes]) -> tuple[list[str], bytes]:
-    """Sort the texts, and translate arrays of u32 indexes into them to one array of indexes into the result."""
-    order = sorted(range(len(texts)), key=texts.__getitem__)
-    ranks = np.argsort(np.array(order, np.int64)).astype("<u4")
-    return [texts[index] for index in order], ranks[np.frombuffer(b"".join(numbers), "<u4")].tobytes()
-
-
-def _encode_1(database: str, devices: Page) -> bytes:
-    names, declarations = _numbering(), _numbering()
-
-    def encoded(key: tuple[MeasurementSet, LabelSet]) -> tuple[str, bytes, bytes]:
-        items, labels = sorted(key[0].items.items()), key[1].items
-        name_numbers = [names[name] for name, _ in items]
-        fact_numbers = [declarations[facts.labelled(labels.get(name))] for name, facts in items]
-        return items[0][0], np.array(name_numbers, "<u4").tobytes(), np.array(fact_numbers, "<u4").tobytes()
-
-    by_sets = Memo(encoded)
-    rows = [by_sets[key] for key in zip(devices.sets, devices.labels, strict=True)]
-    first_series = [f"{path}.{row[0]}" for path, row in zip(devices.paths, rows, strict=True)]
-    order = sorted(range(len(rows)), key=first_series.__getitem__)
-    rows = [rows[index] for index in order]
-    sorted_names, name_buffer = _sorted_with_ranks(list(names), [row[1] for row in rows])
-    texts, fact_buffer = _sorted_with_ranks(list(map(_declaration, declarations)), [row[2] for row in rows])
-    paths = [devices.paths[index] for index in order]
-    head = {"storage_group": database, "devices": paths, "names": sorted_names, "facts": texts}
-    return packing.pack(head, [np.array([len(row[1]) // 4 for row in rows], "<u4").tobytes(), name_buffer, fact_buffer])
 
 
 def _parsed_declaration(text: str) -> tuple[Facts, Labels | None]:

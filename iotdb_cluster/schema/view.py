@@ -53,9 +53,13 @@ class SchemaView:
     def __len__(self) -> int:
         return self._total
 
-    def dump(self, compact: bool = False) -> bytes:
-        """Return the bytes of a checkpoint. Only nodes at the fleet level can read the `compact` format."""
-        return encode_schema(self._path, self._index.pages(), compact)
+    def dump(self) -> bytes:
+        """Return the bytes of a checkpoint."""
+        return encode_schema(self._path, self.all_devices())
+
+    def all_devices(self) -> Page:
+        """Return all devices, sorted, with their measurements and labels."""
+        return Page(*(list(chain.from_iterable(column)) for column in zip(*self._index.pages(), strict=True)))
 
     def device_count(self) -> int:
         return sum([len(page.paths) for page in self._index.pages()])

@@ -273,11 +273,9 @@ def test_deletes_of_series(log: Log) -> None:
     log.put(log.insert([1], [1]))
     assert log.value(SERIES) == {"intent": 1}
     with pytest.raises(Retiring):
-        log.group.resolve(SG, SLOT, 1, {"root.sg.d": ["s"]})
-    assert log.group.resolve(SG, SLOT, 1, {"root.sg.d": ["t"], "root.sg.x": ["t", "u"]}) == (
-        1,
-        {"root.sg.d": [None], "root.sg.x": [None, None]},
-    )
+        log.group.look_up_sets(SG, SLOT, 1, [(["s"], ["root.sg.d"])])
+    lookup = log.group.look_up_sets(SG, SLOT, 1, [(["t"], ["root.sg.d"]), (["t", "u"], ["root.sg.x"])])
+    assert (lookup.epoch, [lookup.sets[index].types for (index,) in lookup.indexes]) == (1, [(), ()])
     assert [one.path for one in log.group.schema(SG, SLOT, 1).tree.match(PathPattern.parse("root"))] == ["root.sg.d.s"]
     with pytest.raises(Retiring, match="being deleted") as waits:
         raise log.error(EnsureSeries("root.sg", (SeriesSpec.default("root.sg.d.s", DataType.TEXT),)))
@@ -362,7 +360,7 @@ def test_what_meta_has_decided_since_is_moved_for_reads_and_not_for_the_log(log:
     log.group.validate(insert)
     log.group.decided = {SLOT: 2}.__getitem__
     for read in (
-        lambda: log.group.resolve(SG, SLOT, 1, {"root.sg.d": ["s"]}),
+        lambda: log.group.look_up_sets(SG, SLOT, 1, [(["s"], ["root.sg.d"])]),
         lambda: log.group.reader(SG, 0, SLOT, 1, 0),
     ):
         with pytest.raises(Moved):
@@ -580,9 +578,7 @@ def test_a_delete_is_refused_if_it_would_remove_a_series_that_it_must_spare(log:
     assert log.value(narrower) == {"intent": 1}
 
 
-@pytest.mark.parametrize("fleet_level", [False, True])
-def test_the_series_of_many_devices_are_removed_in_steps(log: Log, fleet_level: bool) -> None:
-    log.group.store.allows_table_groups = lambda: fleet_level
+def test_the_series_of_many_devices_are_removed_in_steps(log: Log) -> None:
     facts = template_facts("t", False, [(name, "INT64", "PLAIN", "SNAPPY") for name in ("s", "kept")])
     log.value(EnsureSets.of("root.sg", [(facts, [f"root.sg.d{number}" for number in range(9_000)])]))
     log.value(DeleteIntent(IntentKind.TIMESERIES, (PathPattern.parse("root.sg.*.s"),)))
@@ -592,6 +588,6 @@ def test_the_series_of_many_devices_are_removed_in_steps(log: Log, fleet_level: 
         progress.finished(actions[0])
         if len(removed) == 2:  # a new leader starts from the first device
             progress = DeleteProgress()
-    assert (sum(removed), max(removed) < 9_000, list(log.group.intents(SG))) == (9_000, fleet_level, [])
+    assert (sum(removed), max(removed) < 9_000, list(log.group.intents(SG))) == (9_000, True, [])
     assert {series.measurement for series in log.group.trees()[SG].match(PathPattern.parse("root"))} == {"kept"}
     assert log.replayed().dump_state() == log.group.dump_state()

@@ -60,14 +60,12 @@ def test_series_that_are_being_deleted_are_neither_reported_nor_created() -> Non
     assert log.group.look_up_sets(SG, SLOT, 1, [(["s"], DEVICES)]).epoch == 1
 
 
-@pytest.mark.parametrize(("fleet_level", "version"), [(False, 1), (True, 2)])
-def test_the_checkpoint_format_follows_the_level_and_the_digest_does_not(fleet_level: bool, version: int) -> None:
+def test_a_checkpoint_has_the_compact_format_and_keeps_the_digest() -> None:
     log = Log()
     log.value(BODY)
     digest = log.group.digest()
-    log.group.store.allows_table_groups = lambda: fleet_level
     log.group.checkpoint_now()
     checkpoint = load_newest(log.files, log.group.directory)
     assert checkpoint is not None
-    assert checkpoint[1][0][:5] == b"TREE" + bytes([version])
+    assert checkpoint[1][0][:5] == b"TREE\x02"
     assert log.group.digest() == DataGroup.open(1, log.files, log.group.directory).digest() == digest

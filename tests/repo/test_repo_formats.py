@@ -11,6 +11,7 @@ from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 from random import Random
+from unittest.mock import patch
 
 import numpy as np
 
@@ -23,6 +24,7 @@ from iotdb_cluster.cluster.replicas.meta_replica import MetaMachine
 from iotdb_cluster.common.columns import Column, Compressor, DataType, Encoding, RowBatch, Rows, Tablet, shape_of
 from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
 from iotdb_cluster.compat import point_requests
+from iotdb_cluster.compat.schema_digests import digest_input
 from iotdb_cluster.data.bodies import Body
 from iotdb_cluster.data.checkpoints import Checkpoint, ImportBlob, SchemaBlob, load_newest, write_checkpoint
 from iotdb_cluster.data.entries import (
@@ -129,8 +131,8 @@ def small_tree() -> SchemaTree:
 
 
 def test_tree() -> None:
-    check("tree", {"one": small_tree().dump()})
-    assert SchemaTree.load(small_tree().dump()).dump() == small_tree().dump()
+    check("tree", {"one": digest_input(small_tree())})
+    assert SchemaTree.load(PINNED["tree/one"]).dump() == small_tree().dump()
 
 
 def test_checkpoint_of_a_data_group(tmp_path: Path) -> None:
@@ -138,11 +140,12 @@ def test_checkpoint_of_a_data_group(tmp_path: Path) -> None:
     arriving = ImportState(((0, 1, 2),), 11, 1, 4, None, {0: b"part"})
     state = {"position": [6, 1], "imports": [arriving.to_json(8)]}
     checkpoint = Checkpoint(6, 1, state, (SchemaBlob(1, 6, tree),), (ImportBlob(8, 4, arriving),), ())
-    write_checkpoint(FILES, str(tmp_path), checkpoint)
+    with patch.object(type(tree), "dump", digest_input):  # version 1: compressed bytes depend on the library
+        write_checkpoint(FILES, str(tmp_path), checkpoint)
     check("data-checkpoint", written(tmp_path))
     found = load_newest(FILES, str(tmp_path))
     assert found is not None
-    assert (found[0]["position"], found[1], found[2]) == ([6, 1], [small_tree().dump()], [arriving.dump()])
+    assert (found[0]["position"], found[1], found[2]) == ([6, 1], [PINNED["tree/one"]], [arriving.dump()])
 
 
 def test_manifest_and_stage(tmp_path: Path) -> None:

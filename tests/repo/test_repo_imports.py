@@ -29,7 +29,8 @@ LAYERS: dict[str, set[str]] = {
     "tables.errors": set(),
     "tables": {"tables.catalog", "tables.changes", "tables.errors", "storage", "schema", "sql", "query", "auth"},
     "meta": {"partition", "schema", "auth", "tables.catalog", "tables.changes", "tables.errors"},
-    "data": {"storage", "schema", "query", WORLD},
+    "compat.schema_digests": {"schema"},
+    "data": {"compat.schema_digests", "storage", "schema", "query", WORLD},
     "rpc": {WORLD},
     "compat": {"tables", "meta", "data", "query", "storage", "schema", "sql"},
     "cluster": {

@@ -52,8 +52,8 @@ def test_a_fleet_shares_one_set_and_has_a_small_checkpoint() -> None:
     for name in measurements:
         tree.create_series(SeriesSpec.default(f"root.f.single.{name}", DataType.DOUBLE))
     assert tree.shared_sets == 1
-    assert len(tree.dump(compact=True)) < 3 * 3_000
-    assert SchemaTree.load(tree.dump(compact=True)).dump() == tree.dump()
+    assert len(tree.dump()) < 3 * 3_000
+    assert SchemaTree.load(tree.dump()).dump() == tree.dump()
 
 
 def test_a_wide_device_is_edited_in_place() -> None:
@@ -68,7 +68,7 @@ def test_the_compact_format() -> None:
     tree = SchemaTree("root.f")
     tree.create_series(SeriesSpec("root.f.b.s", DataType.INT32, Encoding.RLE, alias="x", tags={"k": "v"}))
     tree.create_series(SeriesSpec("root.f.a.s", DataType.TEXT, Encoding.PLAIN))
-    data = tree.dump(compact=True)
+    data = tree.dump()
     head, frames = unpack(data[9:])
     assert (data[:5], json.dumps(head)) == (b"TREE\x02", '{"storage_group": "root.f"}')
     assert [zstandard.decompress(frame) for frame in frames] == [

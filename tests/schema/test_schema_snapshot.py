@@ -45,7 +45,7 @@ def test_snapshots_keep_their_content(seed: int, monkeypatch: pytest.MonkeyPatch
     assert (len(tree), tree.shared_sets, tree.has_tag("k")) == (0, 0, False)
     for data, size, tagged, snapshot in snapshots:
         assert (snapshot.dump(), len(snapshot), snapshot.has_tag("l")) == (data, size, tagged)
-        assert SchemaTree.load(snapshot.dump(compact=True)).dump() == data
+        assert SchemaTree.load(snapshot.dump()).dump() == data
 
 
 @pytest.mark.parametrize("seed", range(20))

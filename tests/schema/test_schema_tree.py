@@ -14,6 +14,7 @@ from msgspec import to_builtins
 from iotdb_cluster.common.columns import DataType, Encoding
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.packing import typed
+from iotdb_cluster.compat.schema_digests import digest_input
 from iotdb_cluster.dialects import V0_12
 from iotdb_cluster.schema import (
     Alter,
@@ -90,9 +91,9 @@ class TreeMachine(RuleBasedStateMachine):
 
     @rule(compact=st.booleans())
     def reload(self, compact: bool) -> None:
-        data = self.tree.dump(compact)
+        data = self.tree.dump() if compact else digest_input(self.tree)
         self.tree = SchemaTree.load(data)
-        assert self.tree.dump(compact) == data
+        assert (self.tree.dump() if compact else digest_input(self.tree)) == data
 
     @rule(pattern=PATTERNS, contains=st.booleans(), limit=st.integers(0, 6) | st.none())
     def match(self, pattern: PathPattern, contains: bool, limit: int | None) -> None:
@@ -149,7 +150,7 @@ class TreeMachine(RuleBasedStateMachine):
         for _, spec in sorted(self.model.items()):
             fresh.create_series(spec)
         assert fresh.dump() == self.tree.dump()
-        assert fresh.dump(compact=True) == self.tree.dump(compact=True)
+        assert fresh.dump() == self.tree.dump()
 
 
 def _common(left: tuple[str, ...], right: tuple[str, ...]) -> list[str]:
@@ -363,13 +364,13 @@ def test_damaged_checkpoints_are_refused(data: st.DataObject) -> None:
     tree = SchemaTree(SG)
     for name in "abc":
         tree.create_series(spec_of(f"{SG}.d.{name}", alias=f"alias_{name}"))
-    saved = bytearray(tree.dump(compact))
+    saved = bytearray(tree.dump() if compact else digest_input(tree))
     at = data.draw(st.integers(0, len(saved) - 1))
     saved[at] ^= data.draw(st.integers(1, 255))
     with pytest.raises(CorruptData):
         SchemaTree.load(bytes(saved))
     with pytest.raises(CorruptData):
-        SchemaTree.load(tree.dump(compact)[:at])
+        SchemaTree.load((tree.dump() if compact else digest_input(tree))[:at])
 
 
 def test_specs_and_series_travel_as_json() -> None:

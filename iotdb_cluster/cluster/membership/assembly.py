@@ -14,6 +14,7 @@ from iotdb_cluster.cluster.membership.reconcilers import Reconcilers
 from iotdb_cluster.cluster.membership.reconfiguration import Reconfiguration
 from iotdb_cluster.cluster.membership.registration import Registration
 from iotdb_cluster.cluster.membership.shard_recovery import ShardRecovery
+from iotdb_cluster.cluster.membership.upgrade_guard import UpgradeGuard
 from iotdb_cluster.cluster.membership.whereabouts import Moved
 from iotdb_cluster.cluster.replicas import MetaMachine, NodeContext, Replicas
 from iotdb_cluster.cluster.transport import NodePeers
@@ -32,9 +33,10 @@ class Membership:
         replicas: Replicas,
         moves: Callable[[], Awaitable[list[MoveProgress]]],
         known: KnownNodes,
+        guard: UpgradeGuard,
     ) -> None:
         self.reconfiguration = Reconfiguration(node)
-        self.reconcilers = Reconcilers(node, Registration(node, identity))
+        self.reconcilers = Reconcilers(node, Registration(node, identity, guard))
         self.controller = MembershipController(node, peers)
         api = MembershipApi(node, peers, self.controller, moves)
         recovery = ForcedMetaRecovery(node, replicas, machine)

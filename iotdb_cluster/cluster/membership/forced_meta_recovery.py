@@ -30,7 +30,7 @@ from iotdb_cluster.cluster.transport import Answer, Deadline, Method, Question, 
 from iotdb_cluster.cluster.transport.messages import META_LOG_END, LogEnd, MetaLogEnd, OfNode
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
 from iotdb_cluster.common.limits import APPLY_BYTES_MAX
-from iotdb_cluster.meta import MetaState, Role, refused
+from iotdb_cluster.meta import Role, refused
 from iotdb_cluster.raft import ConfChangeType, ConfState, EntryKind, HardState, decode_conf_change
 
 logger = logging.getLogger(__name__)
@@ -152,20 +152,9 @@ class ForcedMetaRecovery:
         finally:
             self._forcing.release()
 
-    async def _state_at_log_end(self) -> MetaState:
-        """Meta's state with the whole log applied: after a restart the commit index is unknown."""
-        view, machine = self._view, self._machine.detached()
-        machine.recover(view)
-        while machine.index < view.last_index():
-            machine.apply(view.read(machine.index + 1, view.last_index() + 1, APPLY_BYTES_MAX))
-            await asyncio.sleep(0)
-            if machine.index < view.first_index() - 1:  # the log was compacted in the meantime
-                machine.recover(view)
-        return machine.state
-
     async def _plan(self, *, accept_loss: bool) -> _Plan:
         """Raises CallerError with the reason if the recovery is refused."""
-        state = await self._state_at_log_end()
+        state = await self._machine.state_at_end_of(self._view)
         if not state.bootstrapped:
             raise refused("this node's meta log has no cluster yet: there is nothing to recover")
         for node in state.nodes:

@@ -8,6 +8,7 @@ from iotdb_cluster.auth import SALT_BYTES, hash_password
 from iotdb_cluster.cluster.config import NodeAddress, Settings, identifiers
 from iotdb_cluster.cluster.log import Identity
 from iotdb_cluster.cluster.membership.bootstrap import Refused, Removed
+from iotdb_cluster.cluster.membership.upgrade_guard import UpgradeGuard
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport.messages import NODE_INFO, NodeInfo
 from iotdb_cluster.common.errors import CallerError, Status
@@ -29,7 +30,8 @@ PORT_MAX = 65_535
 class Registration:
     """Bootstraps the cluster if this node is the first leader of the meta group, and registers the node's starts."""
 
-    def __init__(self, node: NodeContext, identity: Identity) -> None:
+    def __init__(self, node: NodeContext, identity: Identity, guard: UpgradeGuard) -> None:
+        self._guard = guard
         self._node = node
         self._identity = identity
         self._warned = False  # that another member is recorded at this node's address
@@ -69,6 +71,7 @@ class Registration:
         CallerError is raised, and `MembershipApi` finds out.
         """
         identity = self._identity
+        full_restart = await self._guard.is_full_restart(self._node.deadline(STEP_TIMEOUT_MS))
         address = self._free_address()
         known = self._node.meta.state.node(identity.identifier)
         # Older releases would ignore labels, so the node registers again when the last of them has been upgraded.
@@ -86,7 +89,15 @@ class Registration:
         try:
             await self._node.meta.propose(
                 lambda request: commands.register_node(
-                    request, node, identity.incarnation, identity.start_number, address, LEVEL, labels, log_loss
+                    request,
+                    node,
+                    identity.incarnation,
+                    identity.start_number,
+                    address,
+                    LEVEL,
+                    labels,
+                    log_loss,
+                    full_restart=full_restart,
                 ),
                 self._node.deadline(STEP_TIMEOUT_MS),
             )
@@ -155,4 +166,6 @@ def info_of(settings: Settings, incarnation: int, state: MetaState | None) -> No
     agreement = settings.agreement()
     if state is not None and formed:
         agreement["partition_interval"] = state.partition_interval // 1000
-    return NodeInfo(name, settings.address, incarnation, agreement, formed, incarnations, settings.labels)
+    return NodeInfo(
+        name, settings.address, incarnation, agreement, formed, incarnations, settings.labels, guards_upgrades=True
+    )

@@ -7,11 +7,14 @@ dumped state. A received snapshot is staged as such a file, by a worker, before 
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 
+from iotdb_cluster.cluster.log import ReplicaLog
 from iotdb_cluster.cluster.multiraft import Outcome
 from iotdb_cluster.common.errors import CorruptData, check
+from iotdb_cluster.common.limits import APPLY_BYTES_MAX
 from iotdb_cluster.common.packing import Envelope, pack, unpack
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.raft import ConfState, Entries, EntryKind, LogView, Snapshot, SnapshotNotReady
@@ -38,9 +41,16 @@ class MetaMachine:
         self.checkpoint_asked = False
         self._received: tuple[int, int, MetaState] | None = None  # index, term and state of a staged snapshot
 
-    def detached(self) -> MetaMachine:
-        """A machine with the same checkpoints, to try out a log; its changes notify nobody."""
-        return MetaMachine(self._files, self._directory, lambda: None)
+    async def state_at_end_of(self, log: ReplicaLog) -> MetaState:
+        """Return a separate state with the whole log applied. After a restart, the commit index is unknown."""
+        machine = MetaMachine(self._files, self._directory, lambda: None)
+        machine.recover(log)
+        while machine.index < log.last_index():
+            machine.apply(log.read(machine.index + 1, log.last_index() + 1, APPLY_BYTES_MAX))
+            await asyncio.sleep(0)
+            if machine.index < log.first_index() - 1:  # the log was compacted in the meantime
+                machine.recover(log)
+        return machine.state
 
     # --- applying -----------------------------------------------------------------------------------------------------
 

@@ -1,10 +1,9 @@
-"""Serves writes at a group's leader: proposals, resolving and creating series, waiting for deletes."""
+"""Serves writes at a group's leader: proposals, looking up series, waiting for deletes."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
 from iotdb_cluster.cluster.multiraft import Group, Outcome
@@ -20,25 +19,19 @@ from iotdb_cluster.cluster.transport import (
     BlocksByUnit,
     Deadline,
     Outcomes,
-    ProposedEntry,
     failure_of,
     messages,
 )
 from iotdb_cluster.cluster.transport.messages import Failure
-from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.common.errors import CallerError, NotLeader, OutcomeUnknown, Status
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.packing import unpack
-from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.data.bodies import Kind
 from iotdb_cluster.data.entries import (
     INSERTS,
-    EnsureSeries,
-    Header,
     ListPartition,
     decode_body,
     decode_header,
-    encode,
     has_points,
     units_of,
 )
@@ -46,48 +39,12 @@ from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.data.outcomes import NotReady, Retiring
 from iotdb_cluster.data.set_lookups import SetLookup
 from iotdb_cluster.runtime.group_commit import GroupCommit, Round
-from iotdb_cluster.schema import HIDDEN_ALIGNED, Series, SeriesSpec, check_measurement, check_series_path
 
 T = TypeVar("T")
 RETIRED_POLL_MS = 200  # between checks that the schema slot is still here, while waiting for a delete
 RETIRING_POLL_MS = 10  # between checks whether a delete of series has ended
 GATHER_ROUNDS = 4  # the next inserts come after the response, the client and the round of their coordinator
 ROUND_BYTES_MAX = MIB  # of inserts that wait for a common round; a larger call does not wait
-SERIES_PER_ENTRY = 250  # created by one entry, which then takes a few milliseconds to apply
-
-
-@dataclass(slots=True)
-class _Found:
-    """Series as the schema has them under `epoch`."""
-
-    epoch: int
-    types: dict[str, dict[str, int]]  # by device and requested name
-    names: dict[str, dict[str, str]]  # by device and alias, of series that were requested by their alias
-    missing: list[tuple[str, str, int]]  # (device, name, type to create it with)
-    declared: dict[str, dict[str, str]]  # by device and requested name, of series whose declared type is not their own
-    aligned: dict[str, bool]  # by device that has series
-
-    @property
-    def known(self) -> bool:
-        """Whether any of them exists."""
-        return any(self.types.values())
-
-    @classmethod
-    def of(
-        cls, epoch: int, asked: Mapping[str, Mapping[str, int]], found: Mapping[str, Sequence[Series | None]]
-    ) -> _Found:
-        self = cls(epoch, {device: {} for device in asked}, {}, [], {}, {})
-        for device, columns in asked.items():
-            for (name, kind), series in zip(columns.items(), found[device], strict=True):
-                if series is None:
-                    self.missing.append((device, name, kind))
-                    continue
-                self.types[device][name] = int(series.type)
-                if series.declared_type != series.type.name:
-                    self.declared.setdefault(device, {})[name] = series.declared_type
-                if series.measurement != name:
-                    self.names.setdefault(device, {})[name] = series.measurement
-        return self
 
 
 def _expire(group: Group, futures: Sequence[asyncio.Future[Outcome]]) -> None:
@@ -105,7 +62,7 @@ def _release(waiters: list[asyncio.Future[None]]) -> None:
 
 
 class WriteServing:
-    """Answers `PROPOSE`, `PROPOSE_TOGETHER`, `LOOK_UP_SETS`, `RESOLVE` and `RETIRED`."""
+    """Answers `PROPOSE`, `PROPOSE_TOGETHER`, `LOOK_UP_SETS` and `RETIRED`."""
 
     def __init__(self, node: NodeContext, admission: AdmissionControl) -> None:
         self._node = node
@@ -118,7 +75,6 @@ class WriteServing:
         node.calls.serve(messages.PROPOSE, self.propose)
         node.calls.serve(messages.PROPOSE_TOGETHER, self.propose_together)
         node.calls.serve(messages.LOOK_UP_SETS, self.look_up_sets)
-        node.calls.serve(messages.RESOLVE, self.resolve)
         node.calls.serve(messages.RETIRED, self.retired)
 
     async def propose(self, body: memoryview, deadline: Deadline) -> Any:
@@ -298,73 +254,6 @@ class WriteServing:
                 if deadline.left_ms <= RETIRING_POLL_MS:
                     raise
             await asyncio.sleep(RETIRING_POLL_MS / 1000)
-
-    async def resolve(self, asked: messages.Resolve, deadline: Deadline) -> messages.Resolved:
-        """Return the types of series for nodes below the fleet level; with `create`, create missing ones first."""
-        group = replica_that_leads(self._node.driver, asked.group)
-        found = await self._find(asked, deadline)
-        if found.missing and not asked.create:  # before reporting a series as missing, rule out that this node lags
-            await barrier_at_leader(self._node.driver, group.id, "strong", deadline)
-            found = await self._find(asked, deadline)
-        epochs = [found.epoch]
-        errors: dict[str, dict[str, Failure]] = {}
-        if found.missing and asked.create:
-            for start in range(0, len(found.missing), SERIES_PER_ENTRY):
-                epochs += await self._ensure(
-                    asked, found.missing[start : start + SERIES_PER_ENTRY], found, errors, deadline
-                )
-            if not found.known:
-                epochs = epochs[1:] or epochs
-        return messages.Resolved(min(epochs), found.types, found.names, errors, found.declared, found.aligned)
-
-    async def _find(self, asked: messages.Resolve, deadline: Deadline) -> _Found:
-        devices = {device: list(columns) for device, columns in asked.devices.items()}
-
-        def look_up(data: DataGroup) -> _Found:
-            epoch, series = data.resolve(asked.storage_group, asked.slot, asked.epoch, devices)
-            found = _Found.of(epoch, asked.devices, series)
-            found.aligned = data.alignments(asked.storage_group, asked.slot, asked.epoch, devices)
-            return found
-
-        return await self._after_deletes(asked.group, look_up, deadline)
-
-    async def _ensure(
-        self,
-        wanted: messages.Resolve,
-        missing: list[tuple[str, str, int]],
-        found: _Found,
-        errors: dict[str, dict[str, Failure]],
-        deadline: Deadline,
-    ) -> list[int]:
-        """Create missing series, adding their types and errors; returns [schema epoch], or [] if no path is legal."""
-        specs: list[SeriesSpec] = []
-        asked: list[tuple[str, str]] = []
-        for device, name, kind in missing:
-            path = f"{device}.{name}"
-            try:
-                check_measurement(name)
-                check_series_path(path)
-            except CallerError as illegal:
-                errors.setdefault(device, {})[name] = failure_of(illegal)
-                continue
-            properties = {HIDDEN_ALIGNED: "true"} if found.aligned.get(device) else {}
-            specs.append(replace(SeriesSpec.default(path, DataType(kind)), properties=properties))
-            asked.append((device, name))
-        if not specs:
-            return []
-
-        def payload(request: RequestId) -> bytes:
-            header = Header(request, wanted.storage_group, wanted.slot, wanted.epoch)
-            return encode(header, EnsureSeries(wanted.path, tuple(specs)))
-
-        value = await self._node.proposals.propose_once(lambda: wanted.group, ProposedEntry(payload), deadline)
-        for (device, name), answer in zip(asked, value["series"], strict=True):
-            if isinstance(answer, int):
-                found.types.setdefault(device, {})[name] = answer
-            else:
-                error = CallerError(Status(answer[0]), answer[1])
-                errors.setdefault(device, {})[name] = failure_of(error)
-        return [int(value["epoch"])]
 
     async def retired(self, asked: messages.Retired, deadline: Deadline) -> None:
         """Wait until a delete is carried out everywhere; its storage group's schema slot is led here."""

@@ -54,29 +54,6 @@ class Failure(Message, frozen=True, omit_defaults=True, rename={"kind": "class"}
 # --- writes and schema, at the leader of a group ----------------------------------------------------------------------
 
 
-class Resolve(Message, frozen=True):
-    """Asks for the types of series; with `create`, missing ones are created."""
-
-    group: int
-    storage_group: int
-    path: str
-    slot: int
-    epoch: int
-    create: bool
-    devices: dict[str, dict[str, int]]  # by device and measurement: the type to create
-
-
-class Resolved(Message, frozen=True, omit_defaults=True):
-    """`declared`: names of later types that `devices` lacks; `aligned`: by device that has series, whether they are."""
-
-    epoch: int
-    devices: dict[str, dict[str, int]]
-    names: dict[str, dict[str, str]]  # by device: alias -> measurement, for columns that were named by an alias
-    errors: dict[str, dict[str, Failure]]
-    declared: dict[str, dict[str, str]] = msgspec.field(default_factory=dict)
-    aligned: dict[str, bool] = msgspec.field(default_factory=dict)
-
-
 class LookUpSets(Message, frozen=True):
     """Requests the types of series. `requests`: (measurements, the devices for which to look them up)."""
 
@@ -109,7 +86,6 @@ class Retired(Message, frozen=True):
 PROPOSE: Method[memoryview, Any] = Method("propose", memoryview, object)
 # Question: `u32 group`, then a packed message with the entries. Answer: a value or a failure per entry.
 PROPOSE_TOGETHER = Method("propose together", memoryview, list[tuple[Any, Failure | None]])
-RESOLVE = Method("resolve", Resolve, Resolved)
 LOOK_UP_SETS = Method("look up sets", LookUpSets, SetLookup)
 PURGE_COLUMNS = Method("purge columns", PurgeColumns, NoneType, needs=lambda features: features.cleanup)
 RETIRED = Method("retired", Retired, NoneType)
@@ -468,6 +444,7 @@ class NodeInfo(Message, frozen=True, omit_defaults=True):
     formed: bool  # it belongs to a formed cluster; used by nodes that do not know `IsMember.current`
     incarnations: dict[str, int]  # by node name: the incarnations that the cluster has registered
     labels: Domain = Domain()
+    guards_upgrades: bool = False  # its release can take part in the full restart of an old cluster
 
 
 class Join(Message, frozen=True, omit_defaults=True):

@@ -55,6 +55,7 @@ class NodePeers:
         self._unknown_node = "first start"  # the purpose of connections to nodes whose id is not known
         self._sent: dict[tuple[str, int], int] = {}  # (host, port) -> the node that was last sent Raft batches there
         self._clients: dict[tuple[int, Channel], tuple[NodeAddress, PeerClient]] = {}  # cache, by node
+        self.blocked: set[int] = set()  # nodes with which no Raft messages are exchanged, and that are not called
         self.gone: Callable[[int], None] = lambda _: None  # called with the id of a node whose process has ended
 
     def _port_gone(self, host: str, port: int) -> None:
@@ -71,9 +72,9 @@ class NodePeers:
         self._pool.connect_within(timeout_ms)
 
     def _peer(self, node: int, channel: Channel) -> PeerClient | None:
-        """Return the connection to a node's present address; None if that is unknown."""
+        """Return the connection to a node's present address; None if that is unknown or the node is blocked."""
         address = self._address_of(node)
-        if address is None:
+        if address is None or node in self.blocked:
             return None
         cached = self._clients.get((node, channel))
         if cached is None or cached[0] is not address:
@@ -93,6 +94,8 @@ class NodePeers:
         """As `calls.Peers`."""
         peer = self._peer(node, channel)
         if peer is None:
+            if node in self.blocked:
+                raise CallerError(Status.NO_CONNECTION, f"node {node} is down or runs an older release")
             raise CallerError(Status.NO_CONNECTION, f"the address of node {node} is not known")
         return await _call(peer, method, body, timeout_ms)
 

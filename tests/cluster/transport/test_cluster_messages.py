@@ -59,12 +59,6 @@ QUESTIONS: list[tuple[str, str | bytes, Any]] = [
         b"\0\0\0\3" + pack(None, [b"e1", b"e2"]),
     ),
     (
-        "resolve",
-        '{"create":true,"devices":{"root.a.d":{"s1":4,"é":5}},"epoch":1,"group":3,"path":"root.a",'
-        '"slot":7396,"storage_group":7}',
-        m.Resolve(3, 7, "root.a", 7396, 1, True, {"root.a.d": {"s1": 4, "é": 5}}),
-    ),
-    (
         "look up sets",
         '{"epoch":1,"group":3,"requests":[[["s1","é"],["root.a.d"]]],"slot":7396,"storage_group":7}',
         m.LookUpSets(3, 7, 7396, 1, [(["s1", "é"], ["root.a.d"])]),
@@ -232,17 +226,6 @@ ANSWERS: list[tuple[str, str | bytes, Any]] = [
         "look up sets",
         '{"created":false,"epoch":3,"indexes":[[0]],"series_paths":["root.a.d"],"sets":[[[["a",9]],[["a","s1"]],true]]}',
         SetLookup(3, [SetSchema((("a", 9),), (("a", "s1"),), True)], [[0]], ["root.a.d"]),
-    ),
-    (
-        "resolve",
-        '{"devices":{"root.a.d":{"s1":4}},"epoch":3,"errors":{"root.a.d":{"s2":{"class":"caller","code":413,'
-        '"message":"full"}}},"names":{"root.a.d":{"alias":"s1"}}}',
-        m.Resolved(
-            3,
-            {"root.a.d": {"s1": 4}},
-            {"root.a.d": {"alias": "s1"}},
-            {"root.a.d": {"s2": m.Failure("caller", 413, "full")}},
-        ),
     ),
     (
         "schema",
