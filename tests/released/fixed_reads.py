@@ -69,17 +69,17 @@ def fill(member: Any) -> None:
     execute(member.web_port, f"INSERT INTO fixed.t (time, v, s, k, model) VALUES {values}")
 
 
-def read(member: Any, padding: str = PADDING) -> dict[str, Any]:
+def read(member: Any) -> dict[str, Any]:
     """Return the result of each statement through a node."""
     results = {sql: execute(member.web_port, sql) for sql in TABLES}
     with closing(Caller(member.web_port)) as caller:
         for sql in TREE:
-            _, response = caller.call("POST", "/rest/v2/query", json.dumps({"sql": sql.replace(" ", padding, 1)}))
+            _, response = caller.call("POST", "/rest/v2/query", json.dumps({"sql": sql.replace(" ", PADDING, 1)}))
             assert response.get("values"), (sql, response)
             results[sql] = response
     with closing(Session(member.client_port, version="V_0_12")) as session:
         for sql in TREE_0_12:
-            request = THRIFT.TSExecuteStatementReq(session.id, sql.replace(" ", padding, 1), session.statement_id, 100)
+            request = THRIFT.TSExecuteStatementReq(session.id, sql.replace(" ", PADDING, 1), session.statement_id, 100)
             response = session.call("executeStatement", request)
             assert response.queryDataSet.time, sql
             results[f"0.12: {sql}"] = response.columns, response.queryDataSet

@@ -12,16 +12,22 @@ from bench.thrift_session import THRIFT, Session, execute_as_0_12
 from iotdb_cluster.cli.local_cluster.loopback import CannotStart
 from tests.released.fleet_load import FleetLoad
 from tests.released.table_load import TableLoad
-from tests.released.test_released_upgrade import ROOT, TIMEOUT_S, previous_tree  # noqa: F401 - a fixture
+from tests.released.test_released_upgrade import (
+    ROOT,
+    TIMEOUT_S,
+    assert_equal_replicas,
+    extract,
+)
 
 
 @pytest.mark.parametrize("release", ["d08a80a", "51cbfc0"])
 def test_an_old_cluster_refuses_a_rolling_upgrade_and_restarts_with_a_dead_member(
     new_cluster: Callable[..., Any],
-    previous_tree: Path,  # noqa: F811
+    release: str,
+    tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    cluster = new_cluster(nodes=3)
+    cluster, previous_tree = new_cluster(nodes=3), extract(release, tmp_path)
     first, second, third = members = cluster.members
 
     def launch(tree: Path, *some: Any) -> None:
@@ -72,5 +78,4 @@ def test_an_old_cluster_refuses_a_rolling_upgrade_and_restarts_with_a_dead_membe
     append(third, 5)
     fleet.check(third.client_port)
     table.check(third.web_port)
-    digests = cluster.nodetool("digest")
-    assert [line.split()[2:4] for line in digests.stdout.splitlines()[1:]] == [["3", "yes"]] * 3
+    assert_equal_replicas(cluster)

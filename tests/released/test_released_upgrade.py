@@ -1,4 +1,4 @@
-"""A rolling upgrade of three real nodes from an earlier release, under writes and queries."""
+"""A rolling upgrade of three real nodes from the previous release, under writes and queries."""
 
 import io
 import subprocess
@@ -13,25 +13,35 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.storage.chunk.layout import TABLES_VERSION
+from tests.released import fixed_reads
 from tests.released.fleet_load import FleetLoad, chunk_versions, compact
 from tests.released.table_load import TableLoad
 
 ROOT = Path(__file__).parents[2]
-CHUNK_VERSIONS = {"51cbfc0": 2, "742e3cc2": 3}  # by release
+PREVIOUS_RELEASE, PREVIOUS_CHUNK_VERSION = "742e3cc2", 3
 TIMEOUT_S = 90
 
 
-@pytest.fixture
-def previous_tree(release: str, tmp_path: Path) -> Path:
+def extract(release: str, parent: Path) -> Path:
+    """Return a new directory with the source of a release."""
     command = ["git", "archive", release, ":!tests"]
     archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
     if archive.returncode:
         pytest.skip(f"this checkout does not have commit {release}")
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as opened:
         opened.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.4 added filters
-        opened.extractall(tmp_path / "previous")
-    return tmp_path / "previous"
+        opened.extractall(parent / release)
+    main = parent / release / "iotdb_cluster" / "__main__.py"
+    if not main.exists():  # release 0.1 has a module for each command
+        main.write_text(
+            "import runpy, sys\nrunpy.run_module('iotdb_cluster.tools.' + sys.argv.pop(1), None, '__main__')"
+        )
+    return parent / release
+
+
+def assert_equal_replicas(cluster: Any) -> None:
+    lines = cluster.nodetool("digest").stdout.splitlines()[1:]
+    assert [line.split()[2:4] for line in lines] == [["3", "yes"]] * len(cluster.members)
 
 
 class Traffic:
@@ -42,15 +52,15 @@ class Traffic:
         self.stopped = threading.Event()
         self.reads = Counter[int]()  # by port
         self._ports = ports
-        self._lock = threading.Lock()
+        self.lock = threading.Lock()
 
     def use(self, ports: list[int]) -> None:
-        with self._lock:
+        with self.lock:
             self._ports = ports
 
     def run(self) -> None:
         while not self.stopped.wait(0.3):
-            with self._lock:
+            with self.lock:
                 writer, reader = (self._ports[(self.fleet.ticks + step) % len(self._ports)] for step in (0, 1))
                 self.step(writer, reader)
                 self.reads[reader] += 1
@@ -76,12 +86,11 @@ class TableTraffic(Traffic):
         self._table.check(self._web_ports[reader])
 
 
-@pytest.mark.parametrize("release", CHUNK_VERSIONS)
 def test_a_rolling_upgrade_serves_all_requests_and_changes_formats_only_at_the_end(
-    new_cluster: Callable[..., Any], release: str, previous_tree: Path, monkeypatch: pytest.MonkeyPatch
+    new_cluster: Callable[..., Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster = new_cluster(nodes=3)
-    traffic = Traffic(cluster.ports) if release == "51cbfc0" else TableTraffic(cluster)
+    previous_tree, traffic = extract(PREVIOUS_RELEASE, tmp_path), TableTraffic(cluster)
 
     def start(tree: Path) -> None:
         monkeypatch.setattr("iotdb_cluster.cli.local_cluster.loopback.CHECKOUT", tree)
@@ -102,17 +111,23 @@ def test_a_rolling_upgrade_serves_all_requests_and_changes_formats_only_at_the_e
         assert f"PYTHONPATH={tree}\0".encode() in Path(f"/proc/{cluster.pid(number)}/environ").read_bytes()
         traffic.use(cluster.ports)
         wait_for_reads()
+        for member in cluster.members:
+            assert fixed_reads.read(member) == expected
 
     start(previous_tree)
     with ThreadPoolExecutor(1) as pool:
         client = pool.submit(traffic.run)
         try:
             wait_for_reads()
+            fixed_reads.fill(cluster.member(1))
+            expected = fixed_reads.read(cluster.member(1))
             # Node 1 is rolled back once: the previous release must be able to read everything that it has stored.
             for number, tree in ((1, ROOT), (1, previous_tree), (2, ROOT), (1, ROOT)):
                 restart(number, tree)
                 compact(cluster.ports)
-                assert chunk_versions(cluster.directory) == {CHUNK_VERSIONS[release]}
+                assert chunk_versions(cluster.directory) == {PREVIOUS_CHUNK_VERSION}
+            with traffic.lock:
+                assert_equal_replicas(cluster)
             restart(3, ROOT)
             compact(cluster.ports)
             wait_for_reads()
@@ -120,8 +135,7 @@ def test_a_rolling_upgrade_serves_all_requests_and_changes_formats_only_at_the_e
             traffic.stopped.set()
         client.result()
     for member in cluster.members:
-        assert max(chunk_versions(member.directory)) == TABLES_VERSION
+        assert max(chunk_versions(member.directory)) > PREVIOUS_CHUNK_VERSION
         traffic.fleet.check(member.client_port)
-    digests = cluster.nodetool("digest")
-    assert [line.split()[2:4] for line in digests.stdout.splitlines()[1:]] == [["3", "yes"]] * 3
+    assert_equal_replicas(cluster)
     assert not cluster.complaints()

@@ -1,4 +1,4 @@
-"""`make upgrade`: a rolling upgrade of six real nodes from the last release without shards, under load."""
+"""`make upgrade`: a rolling upgrade of six real nodes from 51cbfc0 through the previous release, under load."""
 
 import json
 import time
@@ -12,8 +12,17 @@ import pytest
 
 from bench.thrift_session import THRIFT, Session, execute_as_0_12
 from iotdb_cluster.cluster.config.keys import CLUSTER_FILE
+from tests.released import fixed_reads
 from tests.released.fleet_load import TICK_MS, FleetLoad
-from tests.released.test_released_upgrade import ROOT, TIMEOUT_S, Traffic, previous_tree  # noqa: F401 - a fixture
+from tests.released.test_released_upgrade import (
+    PREVIOUS_RELEASE,
+    ROOT,
+    TIMEOUT_S,
+    TableTraffic,
+    Traffic,
+    assert_equal_replicas,
+    extract,
+)
 
 NODES, PARTITION_TICKS = 6, 8
 
@@ -35,11 +44,32 @@ class MixedTraffic(Traffic):
         assert execute_as_0_12(reader, "SELECT t FROM root.fleet.*.*") == len({timestamp for _, timestamp in rows})
 
 
-@pytest.mark.parametrize("release", ["51cbfc0"])
+def upgrade_from_previous_release(cluster: Any, fleet: FleetLoad) -> None:
+    """Restart the nodes one by one, under traffic to the sharded fleet and to a table."""
+    traffic = TableTraffic(cluster)
+    traffic.fleet = fleet
+    traffic.step(*cluster.ports[:2])
+    fixed_reads.fill(cluster.member(1))
+    expected = fixed_reads.read(cluster.member(1))
+    with ThreadPoolExecutor(1) as pool:
+        client = pool.submit(traffic.run)
+        try:
+            for member in cluster.members:
+                traffic.use([port for port in cluster.ports if port != member.client_port])
+                cluster.loopback.stop([member], quietly=True)
+                cluster.loopback.start()
+                traffic.use(cluster.ports)
+                for reader in cluster.members:
+                    assert fixed_reads.read(reader) == expected
+        finally:
+            traffic.stopped.set()
+        client.result()
+
+
 @pytest.mark.timeout(900)
 def test_no_request_fails_and_no_replica_moves_until_rebalance(
     new_cluster: Callable[..., Any],
-    previous_tree: Path,  # noqa: F811
+    tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     cluster = new_cluster(nodes=NODES, replication=3, partition_interval=PARTITION_TICKS * TICK_MS // 1_000)
@@ -65,9 +95,9 @@ def test_no_request_fails_and_no_replica_moves_until_rebalance(
         when = str(tick * TICK_MS)
         return len(nodetool("partition", "-path", "root.fleet", "-st", when, "-et", when)["partitions"])
 
-    monkeypatch.setattr("iotdb_cluster.cli.local_cluster.loopback.CHECKOUT", previous_tree)
+    monkeypatch.setattr("iotdb_cluster.cli.local_cluster.loopback.CHECKOUT", extract("51cbfc0", tmp_path))
     cluster.loopback.start()
-    monkeypatch.setattr("iotdb_cluster.cli.local_cluster.loopback.CHECKOUT", ROOT)
+    monkeypatch.setattr("iotdb_cluster.cli.local_cluster.loopback.CHECKOUT", extract(PREVIOUS_RELEASE, tmp_path))
     placement = nodetool("host", "--all")["groups"]
     with ThreadPoolExecutor(1) as pool:
         client = pool.submit(traffic.run)
@@ -91,6 +121,7 @@ def test_no_request_fails_and_no_replica_moves_until_rebalance(
         finally:
             traffic.stopped.set()
         client.result()
-    digests = cluster.nodetool("digest")
-    assert [line.split()[2:4] for line in digests.stdout.splitlines()[1:]] == [["3", "yes"]] * NODES
+    monkeypatch.setattr("iotdb_cluster.cli.local_cluster.loopback.CHECKOUT", ROOT)
+    upgrade_from_previous_release(cluster, traffic.fleet)
+    assert_equal_replicas(cluster)
     assert not cluster.complaints()
