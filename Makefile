@@ -16,7 +16,7 @@ PRECISION ?= ms
 export PYTHONPATH := $(CURDIR)
 unexport PYTHONDONTWRITEBYTECODE  # tests start hundreds of processes: they must share compiled bytecode
 
-.PHONY: help env test test-slow test-times package test-clients lint check ci format docs sim sim-membership sim-zones soak soak-fleet soak-mixed soak-mqtt soak-membership raft-oracle failover upgrade mutants catch-up bench bench-fleet bench-join bench-scale bench-peers bench-restart curves bench-storage storage-model powercut bitflips fuzz fuzz-sql agree conformance
+.PHONY: help env test test-slow test-times package test-clients lint check ci format docs sim sim-membership sim-zones soak soak-fleet soak-mixed soak-mqtt soak-membership raft-oracle failover upgrade mutants catch-up bench bench-fleet bench-senders bench-join bench-scale bench-peers bench-restart curves bench-storage storage-model powercut bitflips fuzz fuzz-sql agree conformance
 
 help:            ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*##/\t/' | expand -t 18
@@ -98,6 +98,9 @@ catch-up: env    ## a follower that was down while MB=2048 MiB were written catc
 bench-peers: env ## the same requests to VictoriaMetrics, InfluxDB and QuestDB, if installed; SMALL=1; QUESTDB_JAR=file
 	-@$(PY) -m pip install --quiet --disable-pip-version-check --no-input --no-deps --requirement requirements/clients.txt
 	$(PY) bench/peers.py $(if $(SMALL),--small)
+
+bench-senders: env ## small writes of many senders, compared with InfluxDB: SENDERS=200 SEED=1; ONLY="lines rest"; PREVIOUS=<checkout> for the lone sender
+	$(PY) bench/senders.py --seed $(SEED) $(if $(SENDERS),--senders $(SENDERS)) $(if $(ONLY),--only $(ONLY)) $(if $(PREVIOUS),--previous $(PREVIOUS))
 
 bench-fleet: env ## device fleets, compared with VictoriaMetrics: DEVICES=10000 TICKS=30 SEED=1; SMALL=1; SCALE="devices ticks nodes" or all; ONLY=here
 	$(PY) bench/fleet.py --seed $(SEED) $(if $(DEVICES),--devices $(DEVICES)) $(if $(TICKS),--ticks $(TICKS)) \

@@ -88,7 +88,7 @@ def line_protocol_server() -> Iterator[Server]:
 
 
 @contextmanager
-def _process(command: Sequence[str], variables: dict[str, str], directory: str, port: int) -> Iterator[int]:
+def running_process(command: Sequence[str], variables: dict[str, str], directory: str, port: int) -> Iterator[int]:
     """Run a command until the block ends. Yield its process id once it listens on the port."""
     with tempfile.TemporaryFile() as output:
         environment = {**os.environ, **variables}
@@ -121,7 +121,7 @@ def victoria_metrics() -> Iterator[Server]:
         port = free_port()
         command, variables = victoria_command(directory, port)
         command += ["-search.maxUniqueTimeseries=100000000", "-search.maxQueryDuration=10m", "-search.disableCache"]
-        with _process(command, variables, directory, port) as pid:
+        with running_process(command, variables, directory, port) as pid:
             yield Server(VictoriaClient, [port], [pid], [Path(directory, "data"), Path(directory, "indexdb")])
 
 
@@ -129,7 +129,7 @@ def victoria_metrics() -> Iterator[Server]:
 def questdb(jar: str, kept: Path | None = None) -> Iterator[Server]:
     with nullcontext(str(kept)) if kept else tempfile.TemporaryDirectory(prefix="questdb-") as directory:
         port = free_port()
-        with _process(*questdb_command(str(Path(jar).resolve()), directory, port), directory, port) as pid:
+        with running_process(*questdb_command(str(Path(jar).resolve()), directory, port), directory, port) as pid:
             yield Server(QuestClient, [port], [pid], [])  # its open files are preallocated, so their size says little
 
 
@@ -153,7 +153,7 @@ def apache_iotdb(home: str) -> Iterator[Server]:
         for part in ("CONFIGNODE", "IOTDB", "TSFILE"):
             java += [f"-D{part}_HOME={directory}", f"-D{part}_CONF={conf}"]
         pids = [
-            stack.enter_context(_process([*java, heap, f"org.apache.iotdb.{main}", "-s"], {}, directory, port))
+            stack.enter_context(running_process([*java, heap, f"org.apache.iotdb.{main}", "-s"], {}, directory, port))
             for main, heap, port in (
                 ("confignode.service.ConfigNode", "-Xmx512m", 10_710),
                 ("db.service.DataNode", "-Xmx3g", 6_667),

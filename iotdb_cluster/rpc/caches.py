@@ -20,13 +20,15 @@ _BUCKET_MAX = 64
 class ComputedCache(dict[K, V]):
     """A dict that computes missing values, so that `map(cache.__getitem__, keys)` runs no Python code for hits."""
 
-    def __init__(self, compute: Callable[[K], V], cost: Callable[[K], int], cost_max: int) -> None:
+    def __init__(
+        self, compute: Callable[[K], V], cost: Callable[[K], int], cost_max: int, name: str = "insert_names"
+    ) -> None:
         super().__init__()
         self._compute = compute
         self._cost_of = cost
         self._cost_max = cost_max
         self.bytes = 0
-        self._counters = register("insert_names", self)
+        self._counters = register(name, self)
 
     def clear(self) -> None:
         super().clear()

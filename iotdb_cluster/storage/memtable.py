@@ -23,6 +23,7 @@ from iotdb_cluster.storage.buffers import Buffer
 from iotdb_cluster.storage.chunk.grouping import SeriesKey
 from iotdb_cluster.storage.device_names import GrowingNames
 from iotdb_cluster.storage.device_table import RowIndex, sort_rows
+from iotdb_cluster.storage.newest_times import NewestTimes
 from iotdb_cluster.storage.runs import Run, Written
 from iotdb_cluster.storage.statistics.segments import Total
 from iotdb_cluster.storage.tables import Table, collapse, concat_optional
@@ -49,6 +50,7 @@ class Memtable:
         self.high: Position = (0, 0)
         self.bytes = 0
         self.time_floor = INT64_MAX  # no row is older; only tracked while the memtable could share a file
+        self.newest: NewestTimes | None = None  # see `track_newest`
         self.pins = 0  # readers; Store alone changes it
         self.tombstones: list[Tombstone] = []
         self.names = GrowingNames()
@@ -105,6 +107,12 @@ class Memtable:
             self.low = position
         self.high = position
 
+    def track_newest(self) -> NewestTimes:
+        """Return the newest time of each device, which writes maintain from the first call on. For any thread."""
+        with self._gate:
+            self.newest = self.newest or NewestTimes()
+            return self.newest
+
     def add_tombstone(self, tombstone: Tombstone) -> None:
         self.touch(tombstone.position)
         self.tombstones.append(tombstone)
@@ -141,6 +149,8 @@ class Memtable:
             for column in block.columns:
                 self.bytes += column.values.nbytes + (0 if column.valid is None else count)
         buffer.unsorted += count
+        if self.newest is not None:
+            self.newest.add(devices, _times_of(block), len(self.names))
         self.time_floor = min(self.time_floor, _first_time(block)) if self.bytes <= SHARED_MEMTABLE_BYTES else INT64_MIN
 
     def _numbers(self, devices: Devices, count: int) -> int | Int64Array:
@@ -293,8 +303,12 @@ class Memtable:
         return Table(times, columns) if distinct else collapse(times, columns)
 
 
+def _times_of(block: Block) -> Int64Array:
+    return np.frombuffer(block.packed, block.shape.row_dtype)["time"] if isinstance(block, Rows) else block.times
+
+
 def _first_time(block: Block) -> int:
-    times = np.frombuffer(block.packed, block.shape.row_dtype)["time"] if isinstance(block, Rows) else block.times
+    times = _times_of(block)
     return int(times[times.argmin()])
 
 

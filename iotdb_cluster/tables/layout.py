@@ -37,6 +37,7 @@ DEVICE_CHARS_MAX = PATH_CHARS_MAX - 100  # leaves space for the measurement
 
 _PLAIN_BYTES = (string.ascii_letters + string.digits + " _-:/,@#+=").encode()  # all others become %XX
 _IS_ESCAPED = ~np.isin(np.arange(256), np.frombuffer(_PLAIN_BYTES, np.uint8))
+_ESCAPES = [chr(byte) if byte in _PLAIN_BYTES else f"%{byte:02X}" for byte in range(256)]
 _HEX_DIGITS = np.frombuffer(b"0123456789ABCDEF", np.uint8)
 _DOT, _PERCENT, _NEWLINE, _VALUE, _NULL = b".%\nvn"
 
@@ -55,20 +56,40 @@ def attribute_key(attribute: TableColumn) -> str:
 
 
 def tag_node(value: str | None) -> str:
+    return _node(None if value is None else value.encode())
+
+
+def _node(value: bytes | None) -> str:
     if value is None:
         return NULL_NODE
-    return "v" + _escaped(TextColumn.of([value.encode()])).packed().decode()
+    return "v" + ("".join(map(_ESCAPES.__getitem__, value)) if value.strip(_PLAIN_BYTES) else value.decode())
 
 
 # --- from tags to paths -----------------------------------------------------------------------------------------------
 
 
+def device_of_tags(storage_path: str, tags: Sequence[bytes | None]) -> str:
+    """Return the device of one row. `tags` are in the table's order."""
+    _check_length(sum(map(len, filter(None, tags))))
+    nodes = [storage_path, *map(_node, tags)]
+    while nodes[-1] == NULL_NODE:
+        nodes.pop()
+    _check_length(len(path := ".".join(nodes)) + 1)
+    return path
+
+
+def _check_length(length: int) -> None:
+    if length > DEVICE_CHARS_MAX:
+        raise semantic_error(
+            f"the tags of a row take more than {DEVICE_CHARS_MAX} bytes: store long strings in a field"
+        )
+
+
 def devices_of_tags(storage_path: str, tags: Sequence[Column | None], count: int) -> Devices:
     """Return the devices of `count` rows. `tags` are in the table's order; None is a column of nulls."""
-    if all(column is None or _is_constant(column) for column in tags):
-        tags, count = [None if column is None else column[:1] for column in tags], 1
-    paths = _paths(storage_path, tags, count)
-    names, numbers = factorize(paths)
+    if count == 1 or all(column is None or _is_constant(column) for column in tags):
+        return Devices([device_of_tags(storage_path, list(map(_first_value, tags)))])
+    names, numbers = factorize(_paths(storage_path, tags, count))
     return Devices(names, None if len(names) == count else numbers.astype(np.int32))
 
 
@@ -76,6 +97,10 @@ def _texts(column: Column) -> TextColumn:
     if not isinstance(column.values, TextColumn):
         raise TypeError("a tag must be a string")
     return column.values
+
+
+def _first_value(column: Column | None) -> bytes | None:
+    return None if column is None or (column.valid is not None and not column.valid[0]) else _texts(column)[0]
 
 
 def _is_constant(column: Column) -> bool:
@@ -112,10 +137,7 @@ def _paths(storage_path: str, tags: Sequence[Column | None], count: int) -> list
         texts, needed = _escaped(texts), needed | valid
         lengths += texts.lengths + 2 * needed
         nodes.insert(0, (texts, valid, needed))
-    if lengths.max() > DEVICE_CHARS_MAX:
-        raise semantic_error(
-            f"the tags of a row take more than {DEVICE_CHARS_MAX} bytes: store long strings in a field"
-        )
+    _check_length(int(lengths.max()))
     if all(valid.all() and (texts.lengths == len(texts[0])).all() for texts, valid, _ in nodes):
         buffer = _of_equal_width(storage_path, [texts for texts, _, _ in nodes], count)
     else:

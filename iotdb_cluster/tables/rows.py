@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -48,10 +49,19 @@ class TableRows:
     remainders: Int64Array | None = None
 
 
+def stored_shape(fields: Sequence[TableColumn]) -> Shape:
+    """Return the shape of the fields' series and the row marker."""
+    names, types = map(measurement_name, fields), (field.type for field in fields)
+    return client_shape((*names, ROW_MARKER), (*types, ClientType.BOOLEAN))
+
+
+def compared_shape(stored: Shape) -> Shape:
+    return client_shape((*stored.measurements, REMAINDER), (*stored.client_types, ClientType.INT32))
+
+
 def with_remainders(tablet: Tablet, remainders: Int64Array) -> Tablet:
-    shape = client_shape((*tablet.shape.measurements, REMAINDER), (*tablet.shape.client_types, ClientType.INT32))
     columns = [*tablet.columns, Column(DataType.INT32, remainders.astype(np.int32))]
-    return Tablet(tablet.devices, shape, tablet.times, columns)
+    return Tablet(tablet.devices, compared_shape(tablet.shape), tablet.times, columns)
 
 
 def declared_columns(shape: Shape, categories: tuple[Category, ...]) -> list[TableColumn]:
@@ -125,13 +135,12 @@ def write_plan(table: Table, shape: Shape, categories: tuple[Category, ...]) -> 
     error = table_error(TableStatus.TYPE_MISMATCH, "; ".join(mismatches)) if mismatches else None
     if error is not None and len(mismatches) == categories.count(Category.FIELD):
         raise error  # rows that lost all their values would look like rows of nulls
-    names, types = [*map(measurement_name, fields), ROW_MARKER], [*(field.type for field in fields), ClientType.BOOLEAN]
     return WritePlan(
         table,
         [column for column in declared if column.name not in table.by_name],
         [positions.get(tag.name) for tag in table.tags],
         {attribute_key(column): positions[column.name] for column in table.attributes if column.name in positions},
         [positions[field.name] for field in fields],
-        client_shape(tuple(names), tuple(types)),
+        stored_shape(fields),
         error,
     )

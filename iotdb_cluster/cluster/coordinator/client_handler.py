@@ -73,7 +73,7 @@ class ClientCalls:
         self._queries = queries
         self._statements = statements
         self._tables = tables
-        self._lines = LineWriter(node, privileges, tables.writer)
+        self._lines = LineWriter(node, privileges, tables.writer, writes)
         self._privileges = privileges
         self._logins = logins
 

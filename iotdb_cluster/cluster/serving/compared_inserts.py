@@ -26,9 +26,10 @@ from iotdb_cluster.data.entries import Header, decode_header, decode_insert, enc
 from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.layout import REMAINDER
-from iotdb_cluster.tables.line_protocol.stored_rows import compare
+from iotdb_cluster.tables.line_protocol.stored_rows import compare, is_new
 
 GAP_MS = 600_000  # a longer period without rows is worth a separate read
+INLINE_ROWS_MAX = 5_000  # more are checked on a worker thread even if all of them are new
 LOCKS_MAX = 256  # held or awaited in one shard; coordinators retry further inserts after a pause
 NAMES_PER_TURN = 20_000  # device names that a lock compares before other tasks may run
 CATCH_UP_MS_MAX = 1_000  # a deposed leader may never apply the end of its log
@@ -118,6 +119,8 @@ class ComparedInserts:
         place = header.storage_group, header.partition, header.slot, header.slot_epoch, header.schema_epoch
         try:
             with node.machines[group.id].data.reader(*place) as reader:
+                if len(tablet) <= INLINE_ROWS_MAX and is_new(reader, tablet):
+                    return [], payload
                 return await node.world.workers.run(run, pool=pool)
         except CorruptData as error:
             raise corruption_error(node, group.id, error) from None

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Iterator
-from dataclasses import dataclass
+from typing import NamedTuple
 
 import numpy as np
 
@@ -28,12 +29,11 @@ _KIND_BY_LAST_BYTE = np.zeros(256, np.int8)
 _KIND_BY_LAST_BYTE[list(b"iu")], _KIND_BY_LAST_BYTE[list(b"tTfFeE")] = _INTEGER, _BOOLEAN
 _KIND_BY_LAST_BYTE[ord('"')] = _STRING
 # The bounds of InfluxDB 3, which give the right unit for times from March 1970 to the year 2128.
-_UNITS_NS, _UNIT_BOUNDS = np.array([10**9, 10**6, 10**3, 1]), np.array([5 * 10**9, 5 * 10**12, 5 * 10**15])
+_UNITS_NS, _UNIT_BOUNDS = (10**9, 10**6, 10**3, 1), (5 * 10**9, 5 * 10**12, 5 * 10**15)
 _EXPECTED = 'a finite number, a 64-bit integer such as 1i, a boolean or a "string"'
 
 
-@dataclass(frozen=True, slots=True)
-class Clock:
+class Clock(NamedTuple):
     """The lines' timestamps count `unit_ns` nanoseconds, and are stored in the cluster's `precision`.
 
     A line without a timestamp gets `now_ns`, or is rejected if that is None. `exact` forbids truncation.
@@ -48,6 +48,14 @@ class Clock:
     @property
     def stored_unit_ns(self) -> int:
         return 1_000_000 // PER_MS[self.precision]
+
+    @property
+    def time_max(self) -> int:
+        return min(INSERTED_TIME_MS_MAX * PER_MS[self.precision], INT64_MAX)
+
+
+def guess_unit_ns(timestamp: int) -> int:
+    return _UNITS_NS[bisect_right(_UNIT_BOUNDS, abs(timestamp))]
 
 
 def parse(
@@ -172,10 +180,10 @@ class _Chunk:
         rows, _, _, starts, ends = records[:, has_time]
         given, valid = read_integers(self._tokens.data, starts, ends)
         self._reject(rows[~valid], syntax_error("unable to parse: the timestamp is not a 64-bit integer"))
-        unit_ns = clock.unit_ns or _UNITS_NS[_UNIT_BOUNDS.searchsorted(np.abs(given), side="right")]
+        unit_ns = clock.unit_ns or np.take(_UNITS_NS, np.searchsorted(_UNIT_BOUNDS, np.abs(given), side="right"))
         factor, divisor = np.maximum(unit_ns // stored_ns, 1), np.maximum(stored_ns // unit_ns, 1)
         whole, rest = np.divmod(given, divisor)
-        limit = min(INSERTED_TIME_MS_MAX * PER_MS[clock.precision], INT64_MAX) // factor
+        limit = clock.time_max // factor
         text = "the timestamp is out of range: check the precision of the request"
         self._reject(rows[(whole > limit) | (whole < -limit)], syntax_error(text))
         if clock.exact:

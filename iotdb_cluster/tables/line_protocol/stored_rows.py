@@ -5,11 +5,13 @@ A row has the remainder of its original timestamp in the series `REMAINDER`; wit
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 import numpy as np
 
 from iotdb_cluster.common.columns import BoolArray, Column, DataType, Int64Array, Tablet, device_numbers, pick
+from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.query.device_pages import device_of_rows
 from iotdb_cluster.storage.device_scan import scan_devices
 from iotdb_cluster.storage.snapshot import SnapshotReader
@@ -24,6 +26,27 @@ class Comparison(NamedTuple):
 
     collisions: Int64Array
     tablet: Tablet
+
+
+def is_new(reader: SnapshotReader, tablet: Tablet) -> bool:
+    """Return whether it is certain without a read that `compare` would neither reject nor change a row."""
+    if _may_be_stored(reader, tablet).any():
+        return False
+    return not has_repeated_rows(tablet.devices.of_rows(len(tablet)), tablet.times.tolist())
+
+
+def has_repeated_rows(devices: Sequence[str], times: Iterable[int]) -> bool:
+    """Return whether two rows have the same device and time."""
+    return len(set(devices)) < len(devices) and len(set(zip(devices, times, strict=True))) < len(devices)
+
+
+def _may_be_stored(reader: SnapshotReader, tablet: Tablet) -> BoolArray:
+    """Return for each row whether the shard may have one of its device that is at least as new."""
+    snapshot, devices = reader.snapshot, tablet.devices
+    newest = np.full(len(devices.names), max([file.info.last_time for file in snapshot.files], default=INT64_MIN))
+    for memtable in snapshot.memtables:
+        newest = np.maximum(newest, memtable.track_newest().of(memtable.names.find_all(devices.names)))
+    return tablet.times <= devices.per_row(newest, len(tablet))
 
 
 def compare(reader: SnapshotReader, tablet: Tablet, gap: int) -> Comparison:
@@ -41,8 +64,12 @@ def compare(reader: SnapshotReader, tablet: Tablet, gap: int) -> Comparison:
     wanted = list(zip(measurements, tablet.shape.types, strict=True))
     undecoded = set(range(len(wanted))) - {remainder_column}
     collides, is_mixed = np.zeros((2, len(tablet)), np.bool_)
-    for low, high in _spans(times, gap):
-        positions = np.unique(devices[(tablet.times >= low) & (tablet.times <= high)])
+    for memtable in reader.snapshot.memtables:
+        if (newest := memtable.track_newest()).earlier is None:
+            newest.earlier = max([run.last_time for run in memtable.runs()], default=INT64_MIN)
+    is_old = _may_be_stored(reader, tablet)
+    for low, high in _spans(times[np.unique(ranks[is_old])], gap) if is_old.any() else ():
+        positions = np.unique(devices[is_old & (tablet.times >= low) & (tablet.times <= high)])
         for stored in scan_devices([reader], pick(names, positions), wanted, low, high, presence_only=undecoded):
             own, other = _matches(row_ids, times, positions[device_of_rows(stored)], stored.times)
             known = stored.columns[remainder_column][other]

@@ -118,6 +118,30 @@ def record_end(body: bytes, start: int) -> int:
     return _IrregularLines(body, 0).read(0, start) or _line_end(body, start)
 
 
+def split_series(line: bytes) -> tuple[bytes, bytes, bytes]:
+    """Return the measurement, the series key, and what follows the space after it. Raises ValueError."""
+    series = _SYNTAXES[0].series.match(line)
+    if series is None or b"\\\\" in series[0] or not line.startswith(b" ", series.end()):
+        raise ValueError("the series key is malformed, or depends on the table's rule for backslashes")
+    return unescape_name(series[1]), series[0], line[series.end() + 1 :]
+
+
+def split_tags(key: bytes) -> list[tuple[bytes, bytes]]:
+    """Return the unescaped tags of a series key. Raises ValueError."""
+    if (series := _SYNTAXES[0].series.fullmatch(key)) is None or not _is_utf8(key):
+        raise ValueError("the series key is malformed")
+    tags = _SYNTAXES[0].tag.findall(series[2])
+    return [(unescape_name(name), unescape_name(value)) for name, value in tags] if _BACKSLASH in key else tags
+
+
+def split_fields(tail: bytes) -> tuple[list[tuple[bytes, bytes]], bytes]:
+    """Return the fields and timestamp after a series key. Only the names are unescaped. Raises ValueError."""
+    fields = _FIELDS.match(text := b" " + tail)
+    if fields is None or (end := _END.fullmatch(text, fields.end())) is None or not _is_utf8(tail):
+        raise ValueError("the fields are malformed, or continue in the next line")
+    return [(unescape_name(name), value) for name, value in _FIELD.findall(fields[1])], end[1] or b""
+
+
 def _line_end(body: bytes, offset: int) -> int:
     return body.find(b"\n", offset) + 1 or len(body)
 

@@ -16,7 +16,7 @@ _REPEATS_MIN = 100  # a comparison per token of a period costs as much as hashin
 _INTEGER = re.compile(r"(-?)0*([0-9]{1,19})")
 _UNSIGNED = re.compile(r"0*([0-9]{1,20})u")
 _FLOAT = re.compile(r"-?(?:[0-9]++\.?[0-9]*+|\.[0-9]++)(?:[eE][-+]?[0-9]++)?")
-_BOOLEANS = dict.fromkeys(("t", "T", "true", "True", "TRUE"), 1) | dict.fromkeys(
+BOOLEANS = dict.fromkeys(("t", "T", "true", "True", "TRUE"), 1) | dict.fromkeys(
     ("f", "F", "false", "False", "FALSE"), 0
 )
 
@@ -55,7 +55,7 @@ def _are_equal(data: bytes, starts: Int64Array, ends: Int64Array) -> bool:
 def read_booleans(data: bytes, starts: Int64Array, ends: Int64Array) -> tuple[Int64Array, BoolArray]:
     """Return the values, and which tokens are valid."""
     words, indexes = distinct(data, starts, ends)
-    values = np.array([_BOOLEANS.get(word, -1) for word in words], np.int64).take(indexes)
+    values = np.array([BOOLEANS.get(word, -1) for word in words], np.int64).take(indexes)
     return values, values >= 0
 
 
@@ -86,7 +86,7 @@ def _cast(tokens: pa.Array, dtype: np.dtype[np.generic]) -> tuple[Array, BoolArr
         converted = pc.cast(tokens, pa.float64() if is_float else pa.int64())
     except pa.ArrowInvalid:
         if count <= _CHECKED_SINGLY_MAX:
-            cells = [_float(token) if is_float else _integer(token) for token in tokens.to_pylist()[::2]]
+            cells = [read_float(token) if is_float else read_integer(token) for token in tokens.to_pylist()[::2]]
             is_valid = np.array([cell is not None for cell in cells])
             return np.array([0 if cell is None else cell for cell in cells], dtype), is_valid
         middle = count // 2 * 2
@@ -95,10 +95,10 @@ def _cast(tokens: pa.Array, dtype: np.dtype[np.generic]) -> tuple[Array, BoolArr
     return np.frombuffer(converted.buffers()[1], dtype, 2 * count, 8 * converted.offset)[::2], np.ones(count, np.bool_)
 
 
-def _float(token: str) -> float | None:
+def read_float(token: str) -> float | None:
     return float(token) if _FLOAT.fullmatch(token) else None
 
 
-def _integer(token: str) -> int | None:
+def read_integer(token: str) -> int | None:
     match = _INTEGER.fullmatch(token)
     return value if match and INT64_MIN <= (value := int(match[1] + match[2])) <= INT64_MAX else None

@@ -11,7 +11,7 @@ from iotdb_cluster.cluster.coordinator.write.parts import Failure
 from iotdb_cluster.cluster.coordinator.write.service import WriteService
 from iotdb_cluster.cluster.serving.compared_inserts import NAMES_PER_TURN
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.common.columns import Tablet
+from iotdb_cluster.common.columns import Block
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.outcomes import outcome_of
@@ -140,11 +140,14 @@ def test_a_leader_that_was_deposed_and_elected_again_compares_again(monkeypatch:
 
 def test_only_comparisons_of_long_periods_share_the_workers_of_queries(monkeypatch: pytest.MonkeyPatch) -> None:
     with Trial(1, nodes=1, replication=1, partition_interval_ms=3_600_000) as trial:
+        assert send(trial, 1, "m a=0 1") == []
         comparisons = Comparisons(monkeypatch)
         comparisons.resumed.set()
         for last_s in (600, 601):
             assert send(trial, 1, f"m a=0 1\nm a=0 {last_s * 10**9 + 1}") == []
         assert comparisons.pools == [Pool.SHORT, Pool.LONG]
+        assert send(trial, 1, f"m a=0 {602 * 10**9 + 1}") == []
+        assert len(comparisons.pools) == 2  # a row after the newest one of its device needs no read
 
 
 def test_many_devices_are_locked_and_rejected_like_few() -> None:
@@ -165,9 +168,11 @@ def test_many_devices_are_locked_and_rejected_like_few() -> None:
 def test_a_line_in_progress_while_its_table_is_marked_is_told_of_a_collision() -> None:
     write = WriteService.write_table_rows
 
-    async def delayed(service: WriteService, tablet: Tablet, deadline: Deadline, *, compared: bool) -> list[Failure]:
+    async def delayed(
+        service: WriteService, blocks: list[Block], deadline: Deadline, *, compared: bool
+    ) -> list[Failure]:
         await asyncio.sleep(0 if compared else 1)
-        return await write(service, tablet, deadline, compared=compared)
+        return await write(service, blocks, deadline, compared=compared)
 
     async def both() -> list[list[int]]:
         exact = rejected_lines(SqlSession(trial, 1), "m a=1 1000000")

@@ -69,6 +69,9 @@ class LineCatalog:
         )
         return target, table
 
+    def may_insert(self, table: Scope) -> bool:
+        return self._access.permits(TablePrivilege.INSERT, table)
+
     def cannot_add_columns(self, target: Target) -> CallerError | None:
         """Return the error for a line that needs a new column or table; None if the sender may create them."""
         scope, permits, creates = target.scope, self._access.permits, self._node.settings.auto_create_schema

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from enum import IntEnum
 
 import numpy as np
@@ -84,10 +85,11 @@ class TableWriter:
 
     async def _write_by_id(self, plan: WritePlan, rows: TableRows, deadline: Deadline) -> list[Failure]:
         """Write the rows, and again if a column was recreated: this node may have learned of that late."""
+        names = rows.shape.measurements
         for _ in range(ATTEMPTS_MAX):
             failures = await self._write(plan, rows, deadline)
             current = current_definition(self._node, plan.table)
-            if current is plan.table or (successor := _with_recreated_columns(plan.table, current, rows)) is None:
+            if current is plan.table or (successor := with_recreated_columns(plan.table, current, names)) is None:
                 return failures
             plan = write_plan(successor, rows.shape, rows.categories)
         raise _keeps_changing(rows.table)
@@ -171,10 +173,10 @@ class TableWriter:
         return failures if plan.error is None else [*failures, Failure(0, None, plan.error)]
 
 
-def _with_recreated_columns(earlier: Table, current: Table, rows: TableRows) -> Table | None:
-    """Return `earlier` with the new ids of the rows' columns that were dropped and added again; None if none was."""
+def with_recreated_columns(earlier: Table, current: Table, names: Iterable[str]) -> Table | None:
+    """Return `earlier` with the new ids of the named columns that were dropped and added again; None if none was."""
     remaining, recreated = {column.id for column in current.columns}, {}
-    for name in map(str.lower, rows.shape.measurements):
+    for name in map(str.lower, names):
         old, new = earlier.by_name[name], current.by_name.get(name)
         if new is None or old.id in remaining or new.id < earlier.next_column_id:
             continue

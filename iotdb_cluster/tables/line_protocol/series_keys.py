@@ -1,0 +1,114 @@
+"""Treats the measurement and tags of a line, its series key, as one token that determines its device."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable
+from typing import TypeAlias
+
+from iotdb_cluster.common.cache import cached
+from iotdb_cluster.common.limits import KIB
+from iotdb_cluster.tables.catalog import Table, TableColumn
+from iotdb_cluster.tables.layout import device_of_tags
+from iotdb_cluster.tables.line_protocol.lines import UNSIGNED_SUFFIX
+from iotdb_cluster.tables.line_protocol.tokens import split_fields, split_series, split_tags
+
+KEY_BYTES_MAX = 4 * KIB  # longer keys are left to the parser
+LINES_MAX = 100_000  # so are texts with more lines, each of which needs several objects here
+LAYOUTS_MAX = 1_024
+_ENTRY_BYTES = 220  # of a cached device, besides its key and path
+_BACKSLASH, _QUOTE = b'\\"'
+
+# A `tag_layout` and a series key. Nothing else determines the device, so a cached one is never outdated.
+SeriesKey: TypeAlias = tuple[bytes, bytes]
+
+
+class SplitLines:
+    """The lines of one measurement: their indexes in the text, their series keys, and what follows these."""
+
+    __slots__ = ("indexes", "keys", "tails")
+
+    def __init__(self) -> None:
+        self.indexes: list[int] = []
+        self.keys: list[bytes] = []
+        self.tails: list[bytes] = []
+
+
+def split_lines(text: bytes, measurements_max: int) -> dict[bytes, SplitLines]:
+    """Group lines by measurement, without comments and blank lines. Raises ValueError if only the parser can."""
+    groups = defaultdict[bytes, SplitLines](SplitLines)
+    has_escapes, prefix = _BACKSLASH in text, b"\n"
+    if len(lines := text.split(b"\n", LINES_MAX)) > LINES_MAX:
+        raise ValueError("too many lines")
+    for index, line in enumerate(lines):
+        key, _, tail = line.partition(b" ")
+        if has_escapes or not key.startswith(prefix):
+            measurement = key.partition(b",")[0]
+            if measurement < b"$" or (has_escapes and _BACKSLASH in key):
+                if line.lstrip(b" \t") in (b"", b"\r") or line.lstrip(b" \t").startswith(b"#"):
+                    continue
+                measurement, key, tail = split_series(line)
+            group, prefix = groups[measurement], measurement + b","
+            if len(groups) > measurements_max:
+                raise ValueError("too many measurements")
+        group.indexes.append(index)
+        group.keys.append(key)
+        group.tails.append(tail)
+    return groups
+
+
+def check_complete(lines: SplitLines) -> None:
+    """Raise ValueError if a line may have a string that continues in the next line of the text."""
+    for tail in lines.tails:
+        if _QUOTE in tail:
+            split_fields(tail)
+
+
+def text_of(text: bytes, groups: Iterable[SplitLines]) -> bytes:
+    """Return the text with only these lines. The others are blank, which keeps the line numbers."""
+    lines = text.split(b"\n")
+    kept = [b""] * len(lines)
+    for group in groups:
+        for index in group.indexes:
+            kept[index] = lines[index]
+    return b"\n".join(kept)
+
+
+def plain_columns(table: Table) -> dict[bytes, TableColumn]:
+    """Return, by spelling, the columns that lines are stored in without being counted as adjusted."""
+    first = {column.spelling: column for column in reversed(table.columns)}
+    return {
+        spelling.encode(): column
+        for spelling, column in first.items()
+        if spelling and spelling.lower() == column.name and not spelling.endswith(UNSIGNED_SUFFIX)
+        if "\\" not in spelling and "\n" not in spelling
+    }
+
+
+def tag_layout(table: Table) -> bytes:
+    """Encode the table's storage path and the spellings of its tags. Unlike a tuple, bytes cache their hash."""
+    spellings = {column.id: spelling for spelling, column in plain_columns(table).items()}
+    return b"\n".join([table.storage_path.encode(), *(spellings.get(tag.id, b"") for tag in table.tags)])
+
+
+@cached("tag_layouts", LAYOUTS_MAX)
+def _decoded(layout: bytes) -> tuple[str, list[bytes]]:
+    path, *tags = layout.split(b"\n")
+    return path.decode(), tags
+
+
+def device_of(series: SeriesKey) -> str:
+    """Return the path of a series' device. Raises ValueError if the key is invalid or does not fit the table."""
+    layout, key = series
+    if len(key) > KEY_BYTES_MAX:
+        raise ValueError("the series key is too long")
+    (path, names), tags = _decoded(layout), split_tags(key)
+    values = list(map(dict(tags).get, names))
+    if len(values) - values.count(None) < len(tags):
+        raise ValueError("a tag is repeated, or has no column")
+    return device_of_tags(path, values)
+
+
+def cached_bytes(series: SeriesKey) -> int:
+    """Estimate the memory of a cached device."""
+    return _ENTRY_BYTES + 2 * len(series[1])

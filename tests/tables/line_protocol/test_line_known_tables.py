@@ -1,0 +1,122 @@
+"""Lines for existing tables have the same outcome with the series key cache as with the parser alone."""
+
+import random
+from collections.abc import Iterator
+from unittest.mock import patch
+
+import pytest
+
+from iotdb_cluster.cluster.coordinator.tables.known_lines import KnownLines
+from iotdb_cluster.cluster.coordinator.tables.line_request import LineRequest
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.tables.line_protocol import known_tables
+from tests.cluster.trial import Trial
+from tests.tables.line_protocol.test_line_collisions import send
+from tests.tables.sessions import SqlSession
+
+# For each part of a line: its usual forms, and odd or invalid ones.
+TAGS = (
+    [",a=x,b=y", ",b=y,a=x", ",a=é.%", ",b=n", "", r",a=x\ y\,z", ',a="q', r",a=c:\d", ",a==x"],
+    [",a=x,a=y", ",a=", ",a", ",", ",a=x=y", r",a=x\\", r",a=x\\y", ",a=\udcff", ",time=1", ",a=x\ty", " "],
+)
+FIELDS = {
+    "d": (
+        ["1.5", "-0", ".5", "5.", "1e3", "7i", "9007199254740993u"],
+        ["1_0", "nan", "+1", "1e999", "9" * 400, "", "-", "t"],
+    ),
+    "i": (["1i", "-7i", "007u", f"{2**63 - 1}i"], [f"{2**63}i", f"-{2**63}i", "-1u", "+1i", "1_0i", "1", "i", "0x1i"]),
+    "t": (["t", "FALSE", "True"], ["tRue", "1", '"t"']),
+    "s": (
+        ['"x"', '""', '"a, b=c é"', r'"\"\\"'],
+        ['"x', '"x"y', "x", '"\udcff"', '"one\nn d=1 5000000\ntwo"', '"\n#"'],
+    ),
+}
+ENDS = ["", "", "\r"], [" ", " 5", "x", "0" * 20, "\n", "\n# m d=1", "\n  ", "\n m d=2 0", "\nm", "\nm,a=x 5"]
+
+
+@pytest.fixture(scope="module")
+def trial() -> Iterator[Trial]:
+    with Trial(
+        1, nodes=1, replication=1, partition_interval_ms=10**6, log_segment_bytes=MIB, log_bytes_max=16 * MIB
+    ) as trial:
+        yield trial
+
+
+def random_body(rng: random.Random, time_ms: int, oddity: float) -> bytes:
+    def choose(forms: tuple[list[str], list[str]]) -> str:
+        return rng.choice(forms[rng.random() < oddity])
+
+    lines = []
+    for number in range(rng.randint(1, 4)):
+        table, names = rng.choice("mn"), rng.choices(list(FIELDS), k=rng.randint(1, 3))
+        time_ns = (time_ms + (number if not oddity else rng.randint(-1, 1))) * 10**6 + (table == "n") * rng.randint(
+            0, 2
+        )
+        fields = ",".join(f"{name}={choose(FIELDS[name])}" for name in names)
+        lines.append(f"{table}{choose(TAGS)} {fields} {time_ns}{choose(ENDS)}")
+    return "\n".join(lines).encode(errors="surrogateescape")
+
+
+def outcome(trial: Trial, database: str, body: bytes) -> object:
+    sql = SqlSession(trial)
+    try:
+        return trial.run(sql.service.handler.insert_lines(sql.session, database, body, 1))
+    except CallerError as error:
+        return type(error), error.code, error.message
+
+
+@pytest.mark.parametrize("packed_bytes_max", [0, known_tables.PACKED_BYTES_MAX], ids=["arrays", "packed"])
+def test_outcomes_and_rows_equal_those_of_the_parser(
+    trial: Trial, monkeypatch: pytest.MonkeyPatch, packed_bytes_max: int
+) -> None:
+    monkeypatch.setattr(known_tables, "PACKED_BYTES_MAX", packed_bytes_max)
+    rng, sql = random.Random(packed_bytes_max), SqlSession(trial)
+    cached, parsed = f"cached{packed_bytes_max}", f"parsed{packed_bytes_max}"
+    first = b'm,a=x,b=y d=1,i=1i,t=t,s="x" 0\nn,b=y,a=x d=1,i=1i,t=t,s="x" 1'
+    usual = [random_body(rng, 1_000 + 10 * number, 0) for number in range(30)]
+    odd = [random_body(rng, number // 4, 0.12) for number in range(120)]
+    with patch.object(KnownLines, "write", return_value=None):
+        expected = [outcome(trial, parsed, body) for body in [first, *usual, *odd]]
+    assert outcome(trial, cached, first) is None
+    with patch.object(LineRequest, "write", side_effect=AssertionError("usual lines need no fitting")):
+        assert not any(outcome(trial, cached, body) for body in usual)
+    for body, wanted in zip(odd, expected[-len(odd) :], strict=True):
+        assert outcome(trial, cached, body) == wanted, body
+    for table in "mn":
+        query = f"SELECT * FROM {{}}.{table} ORDER BY time, a, b"
+        assert repr(sql(query.format(cached))) == repr(sql(query.format(parsed)))
+
+
+@pytest.mark.parametrize(
+    "statements",
+    [
+        ["DROP DATABASE plant"],
+        ["DROP TABLE m", "CREATE TABLE m (b STRING TAG, a STRING TAG, v DOUBLE)"],
+        ["ALTER TABLE m RENAME TO old"],
+        ["ALTER TABLE m DROP COLUMN v"],
+        ["ALTER TABLE m ADD COLUMN c STRING TAG", "DELETE FROM m"],
+        ["DELETE DEVICES FROM m WHERE a = 'x'"],
+    ],
+    ids=lambda statements: statements[0],
+)
+def test_a_cached_series_follows_changes_of_its_table(trial: Trial, statements: list[str]) -> None:
+    sql = SqlSession(trial)
+    for time in 1, 2:
+        assert send(trial, 1, f"m,a=x,b=y v=1,w=1 {time}000000") == []
+    for statement in statements:
+        sql(statement)
+    for time in 3, 4:
+        assert send(trial, 1, f"m,a=x,b=y v=2,w=2 {time}000000") == []
+    assert sql("SELECT time, a, b, v FROM m WHERE v > 0 ORDER BY time") == [(3, "x", "y", 2), (4, "x", "y", 2)]
+    sql("DROP DATABASE plant")
+
+
+def test_line_numbers_continue_across_segments_and_chunks(trial: Trial, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("iotdb_cluster.cluster.coordinator.tables.line_writer.SEGMENT_BYTES", 300)
+    monkeypatch.setattr(known_tables, "PACKED_BYTES_MAX", 0)
+    monkeypatch.setattr(known_tables, "CHUNK_BYTES", 40)
+    assert send(trial, 1, "m,a=9 v=0 1\nm,a=50 v=0 1", "segments") == []
+    lines = [f"m,a={number} v={number} 2" if number % 20 else "other v=x" for number in range(1, 70)]
+    assert send(trial, 1, "\n".join(lines), "segments") == [9, 20, 40, 50, 60]
+    assert SqlSession(trial)("SELECT count(*) FROM segments.m WHERE CAST(a AS DOUBLE) = v") == [(64,)]
