@@ -111,6 +111,7 @@ async def test_nobody_waits_for_ever_behind_guesses(checked: Logins, monkeypatch
     monkeypatch.setattr(logins, "FAILED_LOGINS_FREE", 0)
     monkeypatch.setattr(logins, "LOGIN_PAUSE_MS_FIRST", 2_000)
     monkeypatch.setattr(logins, "LOGIN_WAIT_MS_MAX", 500)
+    await checked.check("root", "right", "10.0.0.3:1")  # a cached password must not overtake the guesses either
     guesses = [asyncio.create_task(checked.check("root", f"guess{n}", "10.0.0.1:1")) for n in range(4)]
     await asyncio.sleep(0.01)
     with pytest.raises(CallerError, match=r"too many failed logins for this user from 10\.0\.0\.1: try again"):
@@ -138,6 +139,14 @@ async def test_devices_that_connect_at_once_share_one_hash(checked: Logins, monk
     outdated = [checked.check("root", "old", f"10.0.1.{number}:1") for number in range(200)]
     await asyncio.gather(*outdated, *current, return_exceptions=True)
     assert (checked.accepted, checked.refused, verify.call_count) == (1_000, 200, 2)
+
+
+async def test_queued_logins_with_a_verified_password_pass_together(checked: Logins) -> None:
+    devices = [asyncio.create_task(checked.check("root", "right", "10.0.0.1:1")) for _ in range(1_000)]
+    await devices[0]
+    for _ in range(20):
+        await asyncio.sleep(0)
+    assert checked.accepted == len(devices)
 
 
 async def test_what_is_remembered_of_failures_has_a_limit(checked: Logins, monkeypatch: pytest.MonkeyPatch) -> None:

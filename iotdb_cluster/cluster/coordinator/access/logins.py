@@ -14,6 +14,7 @@ from typing import TypeAlias
 
 from iotdb_cluster.auth.passwords import PASSWORD_CHARS_MAX, VerifiedPasswords, account_id
 from iotdb_cluster.cluster.coordinator.access.audit import Audit
+from iotdb_cluster.cluster.coordinator.access.login_queue import LoginQueue
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.addresses import client_host
 from iotdb_cluster.common.errors import CallerError, Status
@@ -41,7 +42,7 @@ class _Attempts:
     """Those of one user at one address."""
 
     def __init__(self) -> None:
-        self.places = asyncio.Semaphore(LOGINS_CHECKED_AT_ONCE)
+        self.queue = LoginQueue(LOGINS_CHECKED_AT_ONCE)
         self.open = 0  # neither refused nor accepted yet
         self.failed = 0
         self.wrong: tuple[bytes, ...] = ()  # fingerprints of the latest wrong passwords
@@ -120,15 +121,19 @@ class Logins:
                 del self._attempts[who]
 
     async def _check_in_turn(self, attempts: _Attempts, hashed: str | None, password: str, who: _Who) -> None:
+        fingerprint = self._passwords.fingerprint(password[: PASSWORD_CHARS_MAX + 1], hashed or "")
+
+        def is_guess() -> bool:
+            return fingerprint not in attempts.wrong and not (hashed and self._passwords.knows(password, hashed))
+
         try:
             async with asyncio.timeout(LOGIN_WAIT_MS_MAX / 1000):
-                await attempts.places.acquire()
+                has_permit = await attempts.queue.enter(is_guess)
         except TimeoutError:
             text = f"too many failed logins for this user from {who[1]}: try again later"
             raise CallerError(Status.WRONG_LOGIN_PASSWORD, text) from None
         held_s = 0.0
         try:
-            fingerprint = self._passwords.fingerprint(password[: PASSWORD_CHARS_MAX + 1], hashed or "")
             if hashed is not None and fingerprint not in attempts.wrong and await self._is_right(password, hashed, who):
                 return
             pause_s = self._failed(attempts, who) / 1000
@@ -136,7 +141,8 @@ class Logins:
                 attempts.wrong = (fingerprint, *attempts.wrong)[:WRONG_PASSWORDS_KEPT]
                 held_s = pause_s
         finally:  # the place stays taken where the client does not wait for its answer
-            asyncio.get_running_loop().call_later(held_s, attempts.places.release)
+            if has_permit:
+                asyncio.get_running_loop().call_later(held_s, attempts.queue.release)
         await asyncio.sleep(pause_s)
         raise CallerError(Status.WRONG_LOGIN_PASSWORD, "Authentication failed.")
 
