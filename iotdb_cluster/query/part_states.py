@@ -24,14 +24,16 @@ from iotdb_cluster.storage import (
     UnitReader,
     has_long_history,
     statistics_enabled,
-    statistics_of,
     summarize_shards,
 )
 from iotdb_cluster.storage.device_scan import SLICE_CELLS
 from iotdb_cluster.storage.statistics.segments import block_states, blocks_suffice, inexact_blocks
-from iotdb_cluster.storage.statistics.states import Needs, Partials, reduce_points, run_starts, sparse, state_kind
+from iotdb_cluster.storage.statistics.series import series_states
+from iotdb_cluster.storage.statistics.states import Needs, Partials, reduce_points, run_starts, sparse
+from iotdb_cluster.storage.statistics.window_plan import Plan
 
-CACHED_TOTALS_DEVICES_MAX = 7  # for so few devices and one window, the cached totals of each series are fastest
+SEPARATE_SERIES_MAX = 2  # are read faster one by one than by a scan
+CACHED_TOTALS_MAX = 128  # series of one device, times shards, whose cached totals are looked up one by one
 BLOCK_STATES_MAX = 1 << 16  # series times windows that are computed from blocks at a time
 BLOCK_STATE_BYTES = 270  # working memory for each of them
 
@@ -48,13 +50,13 @@ class _Aggregation:
 
     def __init__(self, units: Sequence[Unit], request: Aggregate, counters: ScanCounters | None) -> None:
         self._units, self._request, self._counters = units, request, counters
-        self._windows = len(request.starts)
+        self._windows, self._span = len(request.starts), request.span
         self._with_times = request.with_times or self._windows > 1
         self.collector = Collector()
 
     def add(self, part: DevicePart) -> None:
         """Choose how to read each output and device of a part, and add their states."""
-        low, high = self._request.span
+        low, high = self._span
         if not part.outputs or not (readers := readers_within(self._units, max(low, part.visible_from), high)):
             return
         if part.where is not None or part.computed or not statistics_enabled():
@@ -62,7 +64,7 @@ class _Aggregation:
         elif scanned := [output for output in part.outputs if not _is_stored(part, output)]:
             self._add_rows(_with_outputs(part, scanned))
             self.add(_with_outputs(part, [output for output in part.outputs if _is_stored(part, output)]))
-        elif self._windows == 1 and len(part.devices) <= CACHED_TOTALS_DEVICES_MAX:
+        elif self._is_small(part):
             self._add_blocks(readers, part)
         else:
             long = has_long_history(readers, part.devices)
@@ -70,13 +72,22 @@ class _Aggregation:
                 if len(positions := chosen.nonzero()[0]):
                     add(readers, _with_devices(part, positions))
 
+    def _is_small(self, part: DevicePart) -> bool:
+        """Return whether a part has so few series that setting up a scan would cost more than reading each."""
+        series, units = len(part.devices) * len(part.outputs), self._units
+        if series <= SEPARATE_SERIES_MAX:
+            return True
+        low, high = self._span
+        is_whole = self._windows == 1 and max(low, part.visible_from) <= units[0].low and units[-1].high <= high
+        return is_whole and len(part.devices) == 1 and series * len(units) <= CACHED_TOTALS_MAX
+
     def _add_rows(self, part: DevicePart) -> None:
         request, groups = self._request, groups_of(part)
         compute = computed_columns(part) if part.computed else None
         for rows in part_rows(
             self._units,
             part,
-            (request.span,),
+            (self._span,),
             with_times=self._with_times or any(reads_time(expression_from_json(node)) for node in part.computed),
             presence_only=_presence_only(part),
             counters=self._counters,
@@ -163,14 +174,14 @@ class _Aggregation:
         windows, devices = self._windows, list(zip(part.devices, groups_of(part).tolist(), strict=True))
         starts, step = np.maximum(self._request.starts, part.visible_from), scaled(BLOCK_STATES_MAX) // (windows + 16)
         for (kind, needs, decimals), outputs in alike.items():
-            pairs = product(devices, outputs)
+            pairs, plan = product(devices, outputs), Plan.of(kind, starts, self._request.ends, needs, decimals)
             while batch := list(islice(pairs, max(1, step))):
                 series = [(device, name, kind) for (device, _), (name, _) in batch]
                 keys = np.array([(group + slot) * windows for (_, group), (_, slot) in batch])
                 with Reservation("aggregation states", BLOCK_STATE_BYTES * len(batch) * windows):
-                    states = statistics_of(readers, series, starts, self._request.ends, needs, decimals)
-                keys = keys if windows == 1 else (keys[:, None] + np.arange(windows)).ravel()
-                self.collector.add(state_kind(kind, needs), sparse(keys, states))
+                    states = series_states(readers, series, keys, plan)
+                if states is not None:
+                    self.collector.add((states.partials.type, needs), states)
 
 
 def _is_stored(part: DevicePart, output: Output) -> bool:

@@ -149,7 +149,7 @@ def test_plans_by_set_agree_with_plans_by_series(
     monkeypatch.setattr(device_last, "CHUNK_SERIES_MAX", 11)
     for module in (pushdown, part_rows, part_states):
         monkeypatch.setattr(module, "SLICE_CELLS", 100)
-    monkeypatch.setattr(part_states, "CACHED_TOTALS_DEVICES_MAX", 0)
+    monkeypatch.setattr(part_states, "SEPARATE_SERIES_MAX", 0)
     for module in (pushdown, part_states):
         monkeypatch.setattr(module, "has_long_history", lambda _, names: np.array([name[-1] == "5" for name in names]))
     assert_same(table(database, text), expected, text)

@@ -15,7 +15,7 @@ def segment_bounds(values: Array, starts: Int64Array) -> tuple[Array, Array]:
 def segment_minimums(values: Array, starts: Int64Array) -> Array:
     with np.errstate(invalid="ignore"):
         lowest = np.minimum.reduceat(values, starts, axis=-1)
-        if values.dtype.kind == "f" and np.isnan(lowest).any():
+        if values.dtype.kind == "f" and np.count_nonzero(np.isnan(lowest)):
             lowest = np.fmin.reduceat(values, starts, axis=-1)
     return _with_signed_zeros(lowest, values, starts, -0.0)
 

@@ -1,7 +1,7 @@
-"""Statistics of several series over several units, reduced as one array.
+"""Aggregates individual series over several shards.
 
-Most units tell what they hold of a series by a few records, remembered per file. Those that lie inside one window are
-the answer; only units at the edge of a window, or in which writes or deletions overlap, are looked into.
+Files and runs cache the totals of a series. Blocks and points are read only in the shards that a window cuts, or in
+which writes or deletions overlap.
 """
 
 from __future__ import annotations
@@ -17,7 +17,15 @@ from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.interface import ReadInterface
 from iotdb_cluster.storage.shared.parts import FilePart, SharedFile
 from iotdb_cluster.storage.statistics.segments import BLOCK, stored_needs
-from iotdb_cluster.storage.statistics.states import Needs, Partials, concatenated, dense, merge_states, state_kind
+from iotdb_cluster.storage.statistics.states import (
+    Needs,
+    Partials,
+    States,
+    concatenated,
+    dense,
+    merge_states,
+    state_kind,
+)
 from iotdb_cluster.storage.statistics.window_plan import Pieces, Plan
 from iotdb_cluster.storage.statistics.windows import add_series
 
@@ -38,24 +46,34 @@ def statistics_of(
     """
     kind = series[0][2]
     needs = stored_needs(kind) | Needs.ENDS if needs is None else needs
-    plan, pieces = Plan.of(kind, starts, ends, needs, decimals), Pieces()
-    if len(plan.numbers):
-        low, high = int(plan.starts[0]), int(plan.ends[-1])
-        for number, shards in _add_wholes(readers, series, plan, pieces).items():
-            pieces.series = number
-            sources = [
-                source for shard in interruptible(shards) for source in shard.sources(*series[number], low, high)
-            ]
-            if sources:
-                add_series(plan, pieces, sources)
-    states = merge_states(concatenated(pieces.states)) if pieces.states else None
-    return dense(states, state_kind(kind, needs), 0, len(series) * plan.windows)
+    keys = np.arange(len(series)) * len(starts)
+    states = series_states(readers, series, keys, Plan.of(kind, starts, ends, needs, decimals))
+    return dense(states and merge_states(states), state_kind(kind, needs), 0, len(series) * len(starts))
+
+
+def series_states(
+    readers: Sequence[ReadInterface], series: Sequence[tuple[str, str, DataType]], keys: Int64Array, plan: Plan
+) -> States | None:
+    """Return the states of `statistics_of` before they are merged. Window w of series i has the key `keys[i]` + w."""
+    if not len(plan.numbers):
+        return None
+    pieces, low, high = Pieces(), plan.starts.item(0), plan.ends.item(-1)
+    for number, shards in _add_wholes(readers, series, keys, plan, pieces).items():
+        pieces.first_key = keys.item(number)
+        sources = [source for shard in interruptible(shards) for source in shard.sources(*series[number], low, high)]
+        if sources:
+            add_series(plan, pieces, sources)
+    return concatenated(pieces.states) if pieces.states else None
 
 
 def _add_wholes(
-    readers: Sequence[ReadInterface], series: Sequence[tuple[str, str, DataType]], plan: Plan, pieces: Pieces
+    readers: Sequence[ReadInterface],
+    series: Sequence[tuple[str, str, DataType]],
+    keys: Int64Array,
+    plan: Plan,
+    pieces: Pieces,
 ) -> dict[int, list[ReadInterface]]:
-    """Adds what whole units say by themselves; gives, by the series' place, the units that must be looked into."""
+    """Add the totals of whole shards; return, by series number, the shards that totals cannot replace."""
     if not plan.uses_blocks:
         return {at: list(readers) for at in range(len(series))}
     left: dict[int, list[ReadInterface]] = {}
@@ -72,25 +90,23 @@ def _add_wholes(
                 left.setdefault(at % len(series), []).append(reader)
             elif whole:
                 found.append(whole)
-                owners.append(at)
+                owners += [at] * (len(whole) // BLOCK.itemsize)
     blocks = np.frombuffer(b"".join(found), BLOCK)
     owner = np.array(owners, np.int64)
-    if len(blocks) > len(owner):
-        owner = np.repeat(owner, [len(whole) // BLOCK.itemsize for whole in found])
     if shared:
         more = shared.blocks(readers, series, left)
         blocks, owner = np.concatenate([blocks, more[0]]), np.concatenate([owner, more[1]])
     if not len(blocks):
         return left
     window, overlaps, usable = plan.windows_of(blocks)
-    if not usable.all():
+    if np.count_nonzero(usable) < len(usable):
         cut = np.zeros(len(readers) * len(series), np.bool_)
         cut[owner[overlaps & ~usable]] = True
         usable &= ~cut[owner]
         for number in cut.nonzero()[0].tolist():
             left.setdefault(number % len(series), []).append(readers[number // len(series)])
         blocks, window, owner = blocks.compress(usable), window[usable], owner[usable]
-    pieces.series = owner % len(series)
+    pieces.first_key = keys[owner % len(series)]
     pieces.add_blocks(plan, blocks, window)
     return left
 

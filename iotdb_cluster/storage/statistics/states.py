@@ -131,6 +131,8 @@ def dense(states: States | None, kind: StateKind, low: int, count: int) -> Parti
     """Return a state for each key low <= key < low + count, given strictly ascending keys. `kind` applies to None."""
     if states is None:
         return empty(*kind, count)
+    if len(states) == count > 0 and (states.keys.item(0), states.keys.item(-1)) == (low, low + count - 1):
+        return states.partials
     begin, end = states.keys.searchsorted((low, low + count)).tolist()
     part = states.partials if end - begin == len(states) else take(states.partials, slice(begin, end))
     if end - begin == count:
@@ -190,9 +192,9 @@ def reduce_points(
 def merge_states(states: States) -> States:
     """Merge states with equal keys and sort by key. Of points with the same time, the earlier state's is chosen."""
     keys = states.keys
-    if len(keys) < 2 or (smallest_step := (keys[1:] - keys[:-1]).min()) > 0:
+    if len(keys) < 2 or not np.count_nonzero(keys[1:] <= keys[:-1]):
         return states
-    if smallest_step < 0:
+    if np.count_nonzero(keys[1:] < keys[:-1]):
         states = states.take(keys.argsort(kind="stable"))
     begin, part = run_starts(states.keys), states.partials
     if len(begin) == len(keys):

@@ -19,17 +19,16 @@ class Plan:
     starts: Int64Array
     ends: Int64Array  # inclusive
     numbers: Int64Array  # among all windows, including the empty ones
-    windows: int  # including the empty ones
     needs: Needs
     decimals: int | None
     uses_blocks: bool
 
     @classmethod
     def of(cls, kind: DataType, starts: Int64Array, ends: Int64Array, needs: Needs, decimals: int | None) -> Self:
-        windows, (numbers,) = len(starts), (ends >= starts).nonzero()
-        if len(numbers) < windows:
+        (numbers,) = (ends >= starts).nonzero()
+        if len(numbers) < len(starts):
             starts, ends = starts[numbers], ends[numbers]
-        return cls(kind, starts, ends, numbers, windows, needs, decimals, blocks_suffice(kind, needs, decimals))
+        return cls(kind, starts, ends, numbers, needs, decimals, blocks_suffice(kind, needs, decimals))
 
     def windows_of(self, blocks: Array) -> tuple[Int64Array, BoolArray, BoolArray]:
         """Return for each block (its first window, whether it overlaps any, whether it can replace its points)."""
@@ -43,15 +42,15 @@ class Plan:
 
 @dataclass(slots=True)
 class Pieces:
-    """Unmerged states, keyed by series * windows + window. They are merged once, which saves numpy calls."""
+    """Unmerged states, keyed by `first_key` + window. They are merged once, which saves numpy calls."""
 
-    series: int | Int64Array = 0  # to which the next states belong
+    first_key: int | Int64Array = 0  # of the series to which the next states belong
     states: list[States] = field(default_factory=list)
 
     def add_blocks(self, plan: Plan, blocks: Array, windows: Int64Array) -> None:
         """Add statistics blocks, each of which is inside its window."""
         if len(blocks):
-            keys = plan.numbers[windows] + self.series * plan.windows
+            keys = plan.numbers[windows] + self.first_key
             self.states.append(States(keys, block_states(plan.kind, blocks, plan.needs, plan.decimals)))
 
     def add_points(
@@ -61,4 +60,4 @@ class Pieces:
         starts, ends, windows = ranges
         column = round_column(Column(plan.kind, values), plan.decimals if plan.needs else None)
         states = window_states(times, column, starts, ends, plan.needs)
-        self.states.append(States(plan.numbers[windows[states.keys]] + self.series * plan.windows, states.partials))
+        self.states.append(States(plan.numbers[windows[states.keys]] + self.first_key, states.partials))
