@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from typing import Any
+from unittest.mock import patch
 
 from iotdb_cluster.cluster.config import NodeAddress, Settings
 from iotdb_cluster.cluster.node import Node
@@ -21,7 +22,7 @@ from iotdb_cluster.runtime.world import World
 from iotdb_cluster.simulation.client import UNKNOWN, Record, SimulatedClient, ask_admin
 from iotdb_cluster.simulation.world import Main
 from iotdb_cluster.sql import warm_up
-from iotdb_cluster.storage.chunk import layout, rewrite
+from iotdb_cluster.storage.chunk import layout, rewrite, table_statistics
 
 META_PORT, DATA_PORT, CLIENT_PORT, NODETOOL_PORT = 9003, 40010, 55560, 31999
 PARTITION_MS = 1_000
@@ -79,12 +80,12 @@ def shard_settings(seed: int, name: str) -> dict[str, Any]:
 @contextmanager
 def small_groups() -> Iterator[None]:
     """Lower the storage thresholds, so that tiny fleets get row groups as well as table groups of several pages."""
-    shipped = rewrite.SHORT_ROWS, layout.TABLE_PAGE_ROWS
-    rewrite.SHORT_ROWS, layout.TABLE_PAGE_ROWS = 4, 8
-    try:
+    with (
+        patch.object(rewrite, "SHORT_ROWS", 4),
+        patch.object(layout, "TABLE_PAGE_ROWS", 8),
+        patch.multiple(table_statistics, TOTALS_DEVICE_ROWS_MIN=1, TOTALS_GROUP_ROWS_MIN=4, TOTALS_SHARE_MAX=100),
+    ):
         yield
-    finally:
-        rewrite.SHORT_ROWS, layout.TABLE_PAGE_ROWS = shipped
 
 
 def warm_up_parsers() -> None:

@@ -55,7 +55,7 @@ def choose(unit: Unit, options: StoreOptions, now_ms: float) -> Choice | None:
         return Choice(list(unit.files), expired=True)
     stranded = stranded_parts(unit)
     few = len(unit.files) < min(2, options.compaction_files_min)
-    if few and not (unit.tombstones or unit.merge or stranded or _is_thin(unit)):
+    if few and not (unit.tombstones or unit.merge or stranded or _is_thin(unit) or any(unit.outdated.values())):
         unit.tidy = True
         return None
     # Unflushed tombstones count too: they are committed, and an idle or full node may not flush for a long time.
@@ -142,9 +142,10 @@ def _overlapping(files: Sequence[UnitFile], bytes_max: int | None) -> list[UnitF
 def _while_it_rests(
     unit: Unit, stones: Sequence[Tombstone], oldest: UnitFile, options: StoreOptions, now_ms: float
 ) -> Choice | None:
-    """Deletions folded in, late files joined with those that they overlap, thin units brought into a shared file."""
+    """Choose work for an idle shard: apply deletions, merge overlapping files, add statistics, or share a file."""
     hidden = any(stone.pattern is not None and stone.position > settled_at(oldest.info) for stone in stones)
     files = [oldest] if hidden else _overlapping(unit.files, options.compaction_bytes_max)
+    files = files or [file for file in unit.files if unit.outdated.get(file)][:1]
     thin = not files and _is_thin(unit)
     if thin:
         files = list(unit.files)

@@ -322,11 +322,17 @@ class Store(UnitTable):
     # --- compaction ---------------------------------------------------------------------------------------------------
 
     def survey(self) -> Survey | None:
-        """Return a job that measures what new deletions hide, for `pick`; None if there are none."""
-        units = (unit for unit in self._units.values() if not (unit.tidy or unit.compacting or unit.id in self.corrupt))
-        due = ((unit, files) for unit in units if (files := unsurveyed(unit)))
+        """Return a job that examines new deletions and file versions, for `pick`; None if there are none."""
+        versions = self.allows_page_statistics()
+        changed = (
+            unit
+            for unit in self._units.values()
+            if not unit.tidy or (versions and len(unit.outdated) < len(unit.files))
+        )
+        units = (unit for unit in changed if not (unit.compacting or unit.id in self.corrupt))
+        due = ((unit, files) for unit in units if (files := unsurveyed(unit, versions=versions)))
         subjects = [Subject(unit, self._reader(unit, files, ())) for unit, files in islice(due, SURVEY_UNITS_MAX)]
-        return Survey(subjects) if subjects else None
+        return Survey(subjects, versions=versions) if subjects else None
 
     def abandon(self, is_dropped: Callable[[int], bool]) -> None:
         """Let compaction delete the files of databases whose drop is committed but not yet applied by this replica."""

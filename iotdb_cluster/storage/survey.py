@@ -1,4 +1,4 @@
-"""Estimates how much of each file is hidden by deletions, so that compaction frees large deletions at once."""
+"""Reads file indexes for compaction: how much of each file deletions hide, and which files lack statistics."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ import numpy as np
 from iotdb_cluster.common.columns import Float64Array
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.storage.chunk.reader import ChunkFile
+from iotdb_cluster.storage.chunk.rewrite import gets_row_groups
 from iotdb_cluster.storage.reader import UnitReader
 from iotdb_cluster.storage.shared.parts import UnitFile, whole_file
 from iotdb_cluster.storage.tombstones import Tombstone
@@ -24,15 +25,25 @@ def _applying(info: FileInfo, stones: Sequence[Tombstone]) -> list[Tombstone]:
     return [s for s in stones if s.position > since and s.low <= info.last_time and s.high >= info.first_time]
 
 
-def unsurveyed(unit: Unit) -> list[UnitFile]:
-    """Return the files that a deletion of some series has touched since their last survey."""
+def unsurveyed(unit: Unit, *, versions: bool) -> list[UnitFile]:
+    """Return the files that a deletion has touched since their last survey, and with `versions` the unchecked ones."""
     deletions = [stone for stone in unit.tombstones if stone.pattern is not None]
     files = []
-    for file in unit.files if deletions else ():
+    for file in unit.files:
         stones, known = _applying(file.info, deletions), unit.hidden.get(file)
-        if stones and (known is None or known.position < stones[-1].position):
+        is_touched = stones and (known is None or known.position < stones[-1].position)
+        if is_touched or (versions and file not in unit.outdated):
             files.append(file)
     return files
+
+
+def _is_outdated(file: ChunkFile) -> bool:
+    """Return whether an older file has devices that a rewrite would store in table groups with statistics."""
+    index = file.outdated_index()
+    if index is None:
+        return False
+    rows = np.bincount(index.groups["device"], index.groups["rows"]).astype(np.int64)
+    return bool(index.tables) or not gets_row_groups(rows).all()
 
 
 class _Series:
@@ -81,7 +92,9 @@ class Subject(NamedTuple):
 class Survey:
     """Reads the indexes of some files. Call `run` on a worker, then `finish` on the loop, also after a failure."""
 
-    def __init__(self, subjects: Sequence[Subject]) -> None:
+    def __init__(self, subjects: Sequence[Subject], *, versions: bool) -> None:
+        self._versions = versions
+        self._outdated: list[tuple[Unit, UnitFile, bool]] = []
         self._subjects = subjects
         self._shares: list[tuple[Unit, UnitFile, HiddenShare]] = []
         self._corrupt: list[tuple[Unit, str]] = []
@@ -94,18 +107,29 @@ class Survey:
                 by_file.setdefault(whole_file(file), []).append((subject, file))
         for whole, members in by_file.items():
             try:
-                series = _Series(whole)
+                self._examine(whole, members)
             except CorruptData as error:
                 self._corrupt += [(subject.unit, str(error)) for subject, _ in members]
-                continue
-            for (unit, reader), file in members:
-                stones = _applying(file.info, reader.snapshot.tombstones)
+
+    def _examine(self, whole: ChunkFile, members: Sequence[tuple[Subject, UnitFile]]) -> None:
+        if self._versions:
+            is_outdated = _is_outdated(whole)
+            self._outdated += [(subject.unit, file, is_outdated) for subject, file in members]
+        series = None
+        for (unit, reader), file in members:
+            stones = _applying(file.info, reader.snapshot.tombstones)
+            if any(stone.pattern is not None for stone in stones):
+                series = series or _Series(whole)
                 self._shares.append(
                     (unit, file, HiddenShare(stones[-1].position, series.hidden_share(file.info, stones)))
                 )
 
     def finish(self) -> dict[UnitId, str]:
         """Record the results and unpin the files; return the corrupt units with the reason."""
+        for unit, file, is_outdated in self._outdated:
+            if file in unit.files:
+                unit.outdated[file] = is_outdated
+                unit.tidy = unit.tidy and not is_outdated
         for unit, file, share in self._shares:
             if file in unit.files:
                 unit.hidden[file] = share

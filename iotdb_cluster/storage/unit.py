@@ -107,6 +107,7 @@ class Unit:
         self.number = next(_NUMBERS)  # which unit of the running program, never used again
         self.files: list[UnitFile] = []
         self.hidden: dict[UnitFile, HiddenShare] = {}  # see `survey`
+        self.outdated: dict[UnitFile, bool] = {}  # of the surveyed files: whether a rewrite would add statistics
         self.abandoned = False  # its database is dropped, but this replica has not applied that yet
         self.active = Memtable()
         self.sealed: list[Sealed] = []
@@ -141,6 +142,7 @@ class Unit:
         self.tidy = False
         self.files.sort(key=lambda file: file.info.high)
         self.hidden = {file: share for file, share in self.hidden.items() if file in self.files}
+        self.outdated = {file: self.outdated[file] for file in self.files if file in self.outdated}
 
     def forget_tombstones(self) -> None:
         """Drop those that hide nothing any more."""

@@ -3,23 +3,27 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import pairwise, starmap
 from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.common.columns import DataType, TextColumn
+from iotdb_cluster.common.columns import Array, Column, DataType, TextColumn
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.runtime.world import FileSystem, file_checksum
 from iotdb_cluster.storage.caches import Cache
-from iotdb_cluster.storage.chunk.reader import ChunkFile, Group
+from iotdb_cluster.storage.chunk.grouping import SeriesKey
+from iotdb_cluster.storage.chunk.reader import ChunkFile, Group, text_presence
 from iotdb_cluster.storage.chunk.table_reader import TableGroup
+from iotdb_cluster.storage.chunk.table_statistics import column_totals
 from iotdb_cluster.storage.codecs.ids import Codec
 from iotdb_cluster.storage.durable import open_file
 from iotdb_cluster.storage.statistics.segments import BLOCK, block_statistics, from_bits
 from iotdb_cluster.storage.types import FileInfo
 
 NOWHERE = (0, 0)
+SUM_TOLERANCE = 2.0**-70  # per value, relative to the largest
 
 
 def chunk_facts(files: FileSystem, path: str, *, check: bool = False, blocks: bool = False) -> Iterator[dict[str, Any]]:
@@ -48,7 +52,7 @@ def chunk_facts(files: FileSystem, path: str, *, check: bool = False, blocks: bo
         for number, device in groups:
             yield from _group_facts(file, file.group(number), device, check, blocks)
         for table in tables:
-            yield from _table_facts(table, check)
+            yield from _table_facts(table, check, blocks)
         if check:
             yield {"what": "checked", "path": path}
     finally:
@@ -97,7 +101,7 @@ def _group_facts(file: ChunkFile, group: Group, device: str, check: bool, blocks
             _check_column(file, group, at, (name, kind))
 
 
-def _table_facts(table: TableGroup, check: bool) -> Iterator[dict[str, Any]]:
+def _table_facts(table: TableGroup, check: bool, blocks: bool) -> Iterator[dict[str, Any]]:
     head, names = table.head, table.names.names
     yield {
         "what": "table group",
@@ -109,22 +113,32 @@ def _table_facts(table: TableGroup, check: bool) -> Iterator[dict[str, Any]]:
         "first_time": table.first_time,
         "last_time": table.last_time,
         "columns": len(head.columns),
+        "device_totals": table.has_totals,
     }
     for page, record in enumerate(head.times.tolist()):
-        yield _page_fact("times", page, record)
+        yield _page_fact("times", page, record) | _page_bounds(table, None, page)
     for key, number in head.columns.items():
         name, size = key[0], int(head.values[number]["length"].sum() + head.bitmaps[number]["length"].sum())
         yield {"what": "chunk", "measurement": name, "type": key[1].name, "cells": table.cell_count(key), "bytes": size}
         for page, (values, bitmap) in enumerate(
             zip(head.values[number].tolist(), head.bitmaps[number].tolist(), strict=True)
         ):
-            yield _page_fact(name, page, values)
+            yield _page_fact(name, page, values) | (_page_bounds(table, key, page) if values[1] else {})
             if bitmap[1]:
                 yield _page_fact(f"{name} (bitmap)", page, bitmap)
-            if check:
-                table.column(key, slice(*head.page_starts[page : page + 2]))
+        totals = table.totals(key) if blocks and table.has_totals else np.zeros(0, BLOCK)
+        for index in np.flatnonzero(totals["count"]).tolist():
+            fact = {"what": "block", "of": name, "number": index, "device": names[table.devices[index]]}
+            yield fact | _statistics(key[1], totals[index : index + 1])
     if check:
-        _check_table_times(table)
+        _check_table(table)
+
+
+def _page_bounds(table: TableGroup, key: SeriesKey | None, page: int) -> dict[str, Any]:
+    """Return the stored bounds of a page of values, or of times if `key` is None."""
+    stored = table.head.statistics
+    bounds = None if stored is None else stored.time_bounds if key is None else stored.value_bounds.get(key)
+    return {} if bounds is None else {"min": bounds.item(0, page), "max": bounds.item(1, page)}
 
 
 def _page_fact(of: str, number: int, place: tuple[int, ...]) -> dict[str, Any]:
@@ -156,13 +170,45 @@ def _statistics(kind: DataType, blocks: Any) -> dict[str, Any]:
 # --- checking ---------------------------------------------------------------------------------------------------------
 
 
-def _check_table_times(table: TableGroup) -> None:
+def _check_table(table: TableGroup) -> None:
     times = table.times(slice(0, table.head.page_starts[-1]))
     rising = times[1:] > times[:-1]
     rising[table.starts[1:-1] - 1] = True
     in_order = rising.all() and (np.diff(table.devices) > 0).all()
     if not in_order or (int(times.min()), int(times.max())) != (table.first_time, table.last_time):
         raise CorruptData(f"{table.pages.path}: the rows of table group {table.number} do not match the index")
+    for key in (None, *table.keys):
+        for page, rows in enumerate(starmap(slice, pairwise(table.head.page_starts))):
+            column = Column(DataType.INT64, times[rows]) if key is None else table.column(key, rows)
+            if column is not None and (bounds := _page_bounds(table, key, page)):
+                values = np.asarray(column.values)[column.mask()]
+                if not np.array_equal([*bounds.values()], [values.min(), values.max()], equal_nan=True):
+                    raise _mismatch(table, f"bounds of page {page} of {key[0] if key else 'the times'}")
+    if table.has_totals:
+        _check_totals(table, times)
+
+
+def _check_totals(table: TableGroup, times: Array) -> None:
+    starts, rows = table.starts, slice(0, len(times))
+    if not np.array_equal(table.spans(np.arange(len(table.devices))), (times[starts[:-1]], times[starts[1:] - 1])):
+        raise _mismatch(table, "time spans")
+    for key in table.keys:
+        column = text_presence(table, key, rows) if key[1] is DataType.TEXT else table.column(key, rows)
+        stored, expected = table.totals(key), column_totals(column, times, starts)
+        pairs = [(stored[name], expected[name]) for name in ("count", "first_time", "last_time", "first", "last")]
+        is_right = True
+        if key[1].is_numeric:
+            pairs += [(from_bits(key[1], stored[name]), from_bits(key[1], expected[name])) for name in ("min", "max")]
+            largest = np.maximum(*(np.abs(bound.astype(np.float64)) for bound, _ in pairs[-2:]))
+            with np.errstate(all="ignore"):  # the writer may have added a device's values in several steps
+                error = (stored["sum_hi"] - expected["sum_hi"]) + (stored["sum_lo"] - expected["sum_lo"])
+                is_right = not (np.abs(error) > largest * stored["count"] * SUM_TOLERANCE).any()
+        if not is_right or not all(np.array_equal(left, right, equal_nan=True) for left, right in pairs):
+            raise _mismatch(table, f"totals of {key[0]}")
+
+
+def _mismatch(table: TableGroup, what: str) -> CorruptData:
+    return CorruptData(f"{table.pages.path}: the {what} in table group {table.number} do not match its rows")
 
 
 def _check_times(file: ChunkFile, group: Group, first: int, last: int) -> None:

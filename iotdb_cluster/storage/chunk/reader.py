@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import closing
 from dataclasses import dataclass
 from operator import itemgetter
 from typing import Any
@@ -102,6 +103,16 @@ class ChunkFile:
         if self._index is None:
             self._index = load_index(self._files, self.info, self._pages)
         return self._index
+
+    def outdated_index(self) -> FileIndex | None:
+        """Return the index, without keeping it in memory, unless the file has the current version."""
+        if self._index is not None:
+            return self._index if self._index.version < layout.STATISTICS_VERSION else None
+        with open_file(self._files, self.info.path) as file:
+            if file.read(0, layout.HEADER.size) == layout.HEADER.pack(layout.MAGIC, layout.STATISTICS_VERSION):
+                return None
+        with closing(PageReader(self._files, self.info.path, self.cache)) as pages:
+            return load_index(self._files, self.info, pages)
 
     def row_groups(self) -> dict[str, list[int]]:
         """Return the numbers of the row groups of each device that has some, in the order of time."""
@@ -235,7 +246,7 @@ class ChunkFile:
         for table in self.tables((device,)):
             rows = table.rows_of(device)
             # Statistics of strings are counts and times only.
-            column = table.column(key, rows) if key[1] is not DataType.TEXT else _text_presence(table, key, rows)
+            column = table.column(key, rows) if key[1] is not DataType.TEXT else text_presence(table, key, rows)
             total = None if column is None else total_of_points(column, table.times(rows))
             if total is not None:
                 totals.append(total)
@@ -324,7 +335,7 @@ class ChunkFile:
         return self._pages.cells(kind, index.pages[page], index.bitmaps[page], group.page_rows(page))
 
 
-def _text_presence(table: TableGroup, key: SeriesKey, rows: slice) -> Column | None:
+def text_presence(table: TableGroup, key: SeriesKey, rows: slice) -> Column | None:
     """Return a column of empty strings that has the nulls of a TEXT column."""
     if key not in table.keys:
         return None

@@ -1,0 +1,265 @@
+"""Page bounds and device totals: what they save, and that they never change a result."""
+
+from __future__ import annotations
+
+import math
+import random
+from collections.abc import Iterator
+from typing import Any
+from unittest.mock import patch
+
+import numpy as np
+import pytest
+
+from iotdb_cluster.common.columns import Column, DataType, Devices, Tablet, shape_of
+from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.simulation.disk import SimulatedDisk
+from iotdb_cluster.storage import (
+    DeviceTotals,
+    ScanCounters,
+    Store,
+    UnitId,
+    ValueBounds,
+    chunk_facts,
+    scan_devices,
+    scan_shards,
+    statistics_disabled,
+    summarize_shards,
+    time_bands,
+    time_extent,
+)
+from iotdb_cluster.storage.chunk import layout, rewrite, table_statistics
+from iotdb_cluster.storage.codecs.numbers import decode_numbers, encode_lines
+from tests.storage.scan_checks import Cells, ScanCheck, cells_of
+
+SHARD = UnitId(1, 0)
+DEVICES = [f"root.sg.d{number}" for number in range(6)]
+WANTED = [("a", DataType.DOUBLE), ("b", DataType.DOUBLE)]
+TIMES = range(0, 120, 10)
+END = 10_000
+
+
+class History:
+    """A store and its model. `fill` gives each device three pages per column."""
+
+    def __init__(self, tools: Any) -> None:
+        self.tools, self.model, self.disk, self.index = tools, tools.Model(), SimulatedDisk(random.Random(1)), 2
+        self.store = Store.open(self.disk, "/s")
+        self.store.open_unit(SHARD, (1, 1))
+
+    def write(self, rows: list[tuple[int, int, float | None, float | None]], shard: UnitId = SHARD) -> None:
+        devices, times, *cells = zip(*rows, strict=True)
+        columns = [Column.of(DataType.DOUBLE, values) for values in cells]
+        tablet = Tablet(
+            Devices([DEVICES[n] for n in devices]), shape_of(*zip(*WANTED, strict=True)), np.array(times), columns
+        )
+        self.index += 1
+        self.store.write(shard, 1, self.index, [tablet])
+        self.model.write([tablet])
+
+    def delete(self, pattern: str, low: int, high: int) -> None:
+        self.index += 1
+        self.store.delete(SHARD, 1, self.index, pattern, low, high)
+        self.model.delete(pattern, low, high)
+
+    def fill(self, peak: float = 99.0) -> None:
+        self.write([(n, time, peak if (n, time) == (2, 50) else 1.0, 2.0) for n in range(6) for time in TIMES])
+        self.flush()
+
+    def flush(self) -> None:
+        self.tools.flush(self.store)
+
+    def scan(self, *bounds: ValueBounds, low: int = 0, scan: Any = scan_shards) -> tuple[Cells, ScanCounters]:
+        counters = ScanCounters()
+        with self.store.reader(SHARD) as reader:
+            return cells_of(scan([reader], DEVICES, WANTED, low, END, bounds=bounds, counters=counters)), counters
+
+    def summarized(self, low: int = 0) -> list[int]:
+        """Compare all shards with the model; return how many values of `a` each device has in totals."""
+        readers, counts = list(map(self.store.reader, self.store.units())), np.zeros(6, np.int64)
+        for totals in summarize_shards(readers, DEVICES, WANTED, np.array([low]), np.array([END])):
+            if isinstance(totals, DeviceTotals):
+                counts[totals.devices] += totals.counts[0]
+        ScanCheck(readers, DEVICES, WANTED, low, END, random.Random(self.index)).run(self.model.points)
+        for reader in readers:
+            reader.close()
+        return counts.tolist()
+
+    def compact(self, now_ms: float) -> int:
+        """Run the jobs that are due; return their number."""
+        if (survey := self.store.survey()) is not None:
+            survey.run()
+            assert not survey.finish()
+        if (job := self.store.pick(now_ms)) is None:
+            return 0
+        job.run()
+        job.finish()
+        return 1 + self.compact(now_ms)
+
+    def facts(self) -> list[dict[str, Any]]:
+        return list(chunk_facts(self.disk, self.store.files_of(SHARD)[0].path, check=True, blocks=True))
+
+
+@pytest.fixture
+def history(tools: Any) -> Iterator[History]:
+    with (
+        patch.object(layout, "TABLE_PAGE_ROWS", 4),
+        patch.multiple(table_statistics, TOTALS_DEVICE_ROWS_MIN=4, TOTALS_GROUP_ROWS_MIN=4, TOTALS_SHARE_MAX=100),
+        patch.multiple("iotdb_cluster.storage.chunk.writer", STATISTICS_ROWS=2),
+        patch("iotdb_cluster.storage.jobs.PAGE_ROWS", 4),
+    ):
+        yield History(tools)
+
+
+@pytest.fixture(params=["table groups", "row groups"])
+def either(request: pytest.FixtureRequest, history: History, monkeypatch: pytest.MonkeyPatch) -> History:
+    if request.param == "row groups":
+        monkeypatch.setattr(rewrite, "SHORT_ROWS", 10)
+    return history
+
+
+@pytest.mark.parametrize("scan", [scan_devices, scan_shards])
+def test_value_bounds_skip_the_pages_of_all_columns(either: History, scan: Any) -> None:
+    either.fill()
+    rows, counters = either.scan(ValueBounds(0, low=99), scan=scan)
+    assert (rows[2, 50], counters) == ([99, 2], ScanCounters(pages_read=2, pages_skipped=34))
+    with statistics_disabled():
+        assert either.scan(ValueBounds(0, low=99), scan=scan)[1] == ScanCounters(pages_read=36)
+        assert either.summarized() == [0] * 6
+
+
+def test_time_bounds_skip_pages(history: History) -> None:
+    history.fill()
+    rows, counters = history.scan(low=110)
+    assert (list(rows), counters) == ([(n, 110) for n in range(6)], ScanCounters(pages_read=12, pages_skipped=24))
+
+
+@pytest.mark.parametrize("bounds", [ValueBounds(0, low=50), ValueBounds(0, high=-50)])
+def test_nan_is_never_skipped(either: History, bounds: ValueBounds) -> None:
+    either.fill(math.nan)
+    assert math.isnan(either.scan(bounds)[0][2, 50][0])
+
+
+def test_bounds_allow_for_rounding(either: History) -> None:
+    either.fill(9.996)
+    assert not either.scan(ValueBounds(0, low=10))[0]
+    assert (2, 50) in either.scan(ValueBounds(0, low=10, decimals=2))[0]
+
+
+@pytest.mark.parametrize("flushed", [False, True])
+def test_skipping_neither_uncovers_overwritten_values_nor_splits_rows(either: History, flushed: bool) -> None:
+    either.fill()
+    either.write([(2, time, 0.0, None) for time in (40, 50, 60, 70)] + [(4, 0, 77.0, None)])
+    if flushed:
+        either.flush()
+    rows, _ = either.scan(ValueBounds(0, low=50))
+    assert {key: row for key, row in rows.items() if row[0] >= 50} == {(4, 0): [77, 2]}
+
+
+def test_totals_cover_late_rows_but_not_overwrites_deletes_or_partial_ranges(history: History) -> None:
+    history.fill()
+    assert history.summarized() == [12] * 6
+    assert history.summarized(low=1) == [0] * 6
+    history.write([(0, 55, 3.0, None), (1, 50, 3.0, None)])
+    history.flush()
+    history.delete(r"root\.sg\.d2\.a", 110, 115)
+    history.delete(r"root\.sg\.d3\.a", 111, 115)
+    history.write([(4, 110, 3.0, None), (5, 111, 3.0, None)])
+    assert history.summarized() == [12, 0, 0, 12, 0, 12]
+
+
+def test_totals_of_a_shared_file_require_all_of_its_shards(history: History) -> None:
+    other, history.store.shared_units_min = UnitId(1, 1), 2
+    history.store.open_unit(other, (1, 2))
+    history.write([(0, 1_000, 5.0, 5.0)], other)
+    history.fill()
+    assert history.summarized() == [13, 12, 12, 12, 12, 12]
+    history.store.drop_unit(other)
+    history.model.delete(".*", 1_000, END)
+    assert history.summarized() == [0] * 6
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_random_late_rows_overwrites_and_deletes(either: History, seed: int) -> None:
+    rng = random.Random(seed)
+    either.fill()
+    for _ in range(8):
+        values = [None, 0.5, -3.0, rng.choice([math.nan, math.inf, -0.0, 70.0])]
+        either.write(
+            [(rng.randrange(6), rng.randrange(140), *rng.choices(values, k=2)) for _ in range(rng.choice([2, 30]))]
+        )
+        if rng.random() < 0.3:
+            either.delete(rf"root\.sg\.d{rng.randrange(6)}\.a", *sorted(rng.sample(range(140), 2)))
+        if rng.random() < 0.7:
+            either.flush()
+            either.compact(0)
+        either.summarized(rng.choice([0, 0, 15]))
+    assert either.facts()[-1]["what"] == "checked"
+
+
+def test_time_bands_begin_with_few_rows(either: History) -> None:
+    either.fill()
+    with either.store.reader(SHARD) as reader:
+        assert time_extent([reader], DEVICES, WANTED, -END, END) == (0, 110)
+        assert time_extent([reader], ["root.sg.other"], WANTED, -END, END) is None
+        assert list(time_bands([reader], DEVICES, WANTED, 0, END, 6, newest=True)) == [(92, 110), (0, 91)]
+
+
+@pytest.mark.parametrize("shared_units_min", [0, 1])
+def test_older_files_gain_statistics_once_when_idle(history: History, shared_units_min: int) -> None:
+    history.store.shared_units_min = shared_units_min
+    with patch.object(history.store, "allows_page_statistics", return_value=False):
+        history.fill()
+        assert [history.compact(now_ms) for now_ms in (0, 1)] == [0, 0]
+    assert history.facts()[0]["version"] == 3
+    assert [history.compact(now_ms) for now_ms in (2, 1e5, 2e5, 3e5)] == [0, 1, 0, 0]
+    assert history.summarized() == [12] * 6
+    assert history.store.survey() is None
+
+
+def test_flipped_bits_in_statistics_mark_the_shard_as_corrupt(history: History) -> None:
+    history.fill()
+    (info,) = history.store.files_of(SHARD)
+    pages_end = max(fact["offset"] + fact["bytes"] for fact in history.facts() if fact["what"] == "page")
+    for offset in range(pages_end, info.bytes, 7):
+        history.store.close()
+        history.disk.flip(info.path, offset, offset % 8)
+        history.store = Store.open(history.disk, "/s")
+        with pytest.raises(CorruptData):
+            history.summarized()
+        assert SHARD in history.store.corrupt
+        history.disk.flip(info.path, offset, offset % 8)
+
+
+def test_the_file_tool_prints_bounds_and_totals(history: History) -> None:
+    history.fill()
+    facts = [fact for fact in history.facts() if fact.get("of") == "a"]
+    assert [fact["max"] for fact in facts if fact["what"] == "page"] == [1] * 7 + [99] + [1] * 10
+    assert [fact["sum"] for fact in facts if fact["what"] == "block"] == [12, 12, 110, 12, 12, 12]
+
+
+@pytest.mark.parametrize("wrong", ["bounds", "totals"])
+def test_the_file_tool_finds_wrong_statistics(history: History, wrong: str) -> None:
+    totals = table_statistics.column_totals
+    faults = {
+        "bounds": patch.object(table_statistics.StatisticsWriter, "add_value_page"),
+        "totals": patch.object(table_statistics, "column_totals", lambda *arguments: totals(*arguments)[::-1]),
+    }
+    with faults[wrong]:
+        history.fill()
+    with pytest.raises(CorruptData, match=f"the {wrong} of"):
+        history.facts()
+
+
+@pytest.mark.parametrize("lines", [2, 5, 100])
+@pytest.mark.parametrize("limit", [1, 1 << 20, 1 << 63])
+def test_regular_times_of_several_devices_round_trip(lines: int, limit: int) -> None:
+    rng = np.random.default_rng(lines)
+    times = np.concatenate(
+        [first + 900 * np.arange(rng.integers(20, 90)) for first in rng.integers(-limit, limit, lines)]
+    )
+    codec, data = encode_lines(times, 4)
+    assert decode_numbers(times.dtype, codec, 1, data, len(times)).tolist() == times.tolist()
+    for corrupt, count in ((data[:-1], len(times)), (data + b"\0", len(times)), (data, 10)):
+        with pytest.raises(CorruptData):
+            decode_numbers(times.dtype, codec, 1, corrupt, count)
