@@ -18,12 +18,12 @@ from iotdb_cluster.storage.bounds import ValueBounds
 from iotdb_cluster.storage.chunk.grouping import SeriesKey
 from iotdb_cluster.storage.chunk.table_reader import TableGroup
 from iotdb_cluster.storage.counters import ScanCounters
-from iotdb_cluster.storage.device_table import RowIndex, group_starts, row_ranges, sort_rows
+from iotdb_cluster.storage.device_table import group_starts, row_ranges
 from iotdb_cluster.storage.overlap import clusters
 from iotdb_cluster.storage.skipping import Skipper
 from iotdb_cluster.storage.snapshot import SnapshotReader
 from iotdb_cluster.storage.table_sources import Located, Piece, Selection, file_uses, reporting, table_sources
-from iotdb_cluster.storage.tables import Table, collapse, concat_optional, finished
+from iotdb_cluster.storage.tables import Table, concat_optional, finished, merge_rows
 
 SLICE_CELLS = 1 << 19  # times and values that a scan holds at a time; 8 bytes of strings count as a value
 LONG_HISTORY_ROWS = 8_192  # unflushed rows from which a device's cached statistics beat a scan
@@ -80,22 +80,25 @@ class Scan(NamedTuple):
         streamed, undecoded = selection.with_row_groups(uses), skipper.presence_only
         return cls(readers, devices.__getitem__, located, streamed, wanted, low, high, undecoded, slice_cells, skipper)
 
-    def cells(self, located: Located) -> Int64Array:
-        """Estimate the size of each device's rows in a table, in the unit of `slice_cells`."""
-        table, decoded = located.source.table, [key for key in self.wanted if key not in self.presence_only]
-        begins, ends = table.starts[located.indexes], table.starts[located.indexes + 1]
-        cells = (ends - begins) * (1 + len(decoded) + (len(self.wanted) - len(decoded)) // 8)
-        if (before := table.text_bytes(decoded, begins)) is not None and (
-            after := table.text_bytes(decoded, ends)
-        ) is not None:
-            cells += (after - before) // 8
-        return cells
+    def cells(self, located: Sequence[Located]) -> Iterator[Int64Array]:
+        """Estimate the size of each device's rows in each table, in the unit of `slice_cells`."""
+        decoded = [key for key in self.wanted if key not in self.presence_only]
+        strings = [key for key in decoded if key[1] is DataType.TEXT]
+        row_cells = 1 + len(decoded) + (len(self.wanted) - len(decoded)) // 8
+        for source, _, indexes in located:
+            begins, ends = source.table.starts[indexes], source.table.starts[1:][indexes]
+            cells = (ends - begins) * row_cells
+            if strings:
+                before, after = source.table.text_bytes(strings, begins), source.table.text_bytes(strings, ends)
+                if before is not None and after is not None:
+                    cells += (after - before) // 8
+            yield cells
 
     def device_cells(self) -> Int64Array:
         """Return the sum of `cells` over all tables, by position."""
         cells = np.zeros(len(self.has_row_groups), np.int64)
-        for item in self.located:
-            cells[item.positions] += self.cells(item)
+        for item, sizes in zip(self.located, self.cells(self.located), strict=True):
+            cells[item.positions] += sizes
         return cells
 
 
@@ -118,13 +121,20 @@ def scan_devices(
     only `valid` is meaningful, which saves decoding their values. Rows outside any of the `bounds` may be left out.
     """
     skipper = Skipper.of(wanted, low, high, presence_only, bounds, counters)
+    return ordered_rows(readers, devices, skipper, slice_cells)
+
+
+def ordered_rows(
+    readers: Sequence[SnapshotReader], devices: Sequence[str], skipper: Skipper, slice_cells: int
+) -> Iterator[DeviceRows]:
+    """Run `scan_devices` with prepared arguments."""
     scan = Scan.of(readers, Selection(devices), skipper, slice_cells)
     if skipper.filters:
         located = [item for cluster in clusters(scan.located) for part in skipper.narrowed(cluster) for item in part]
     else:
         located = skipper.in_pages(scan.located, ())
     for piece in pieces_of(scan._replace(located=located)):
-        yield DeviceRows.of(piece, wanted)
+        yield DeviceRows.of(piece, scan.wanted)
 
 
 def has_long_history(readers: Sequence[SnapshotReader], devices: Sequence[str]) -> BoolArray:
@@ -227,7 +237,13 @@ def merge_pieces(pieces: Sequence[Piece], *, distinct: bool = True) -> Piece:
     """Combine pieces into one. `distinct` says that none of them has a time of a device twice."""
     if distinct and len(pieces) == 1:
         return pieces[0]
-    return (in_device_order(pieces) if distinct else None) or _merged(pieces)
+    if distinct and (ordered := in_device_order(pieces)) is not None:
+        return ordered
+    unsorted = np.concatenate([piece.positions.repeat(piece.counts) for piece in pieces])
+    rows, owners = merge_rows([piece.rows for piece in pieces], [piece.ranks for piece in pieces], unsorted)
+    owners = unsorted if owners is None else owners
+    starts = group_starts(owners)
+    return Piece(owners[starts[:-1]], np.diff(starts), rows.times, rows.columns, 0)
 
 
 def in_device_order(pieces: Sequence[Piece]) -> Piece | None:
@@ -241,32 +257,10 @@ def in_device_order(pieces: Sequence[Piece]) -> Piece | None:
     if (times[begins[continued] + counts[continued] - 1] >= times[begins[continued + 1]]).any():
         return None
     rows, firsts = row_ranges(begins, counts), group_starts(positions)[:-1]
-    return Piece(positions[firsts], np.add.reduceat(counts, firsts), times[rows], _concatenated(pieces, rows), 0)
-
-
-def _concatenated(pieces: Sequence[Piece], rows: RowIndex | None) -> list[Column | None]:
-    """Return these rows (None: all) of the concatenated columns."""
-    lengths = [len(piece.times) for piece in pieces]
-    by_column = zip(*(piece.columns for piece in pieces), strict=True)
-    columns = (concat_optional(list(zip(lengths, parts, strict=True))) for parts in by_column)
-    return [column if column is None or rows is None else column[rows] for column in columns]
-
-
-def _merged(pieces: Sequence[Piece]) -> Piece:
-    """Merge rows by device and time; of several values for one cell, that of the highest rank wins."""
-
-    def ranks() -> Int64Array:
-        return np.concatenate([np.broadcast_to(piece.ranks, len(piece.times)) for piece in pieces])
-
-    unsorted = np.concatenate([np.repeat(piece.positions, piece.counts) for piece in pieces])
-    order, owners, times, changes = sort_rows(unsorted, np.concatenate([piece.times for piece in pieces]), ranks)
-    owners = unsorted if owners is None else owners
-    columns = _concatenated(pieces, order)
-    rows = Table(times, columns)
-    if changes is not None:
-        rows, owners = collapse(times, columns, changes), owners[np.append(True, changes)]
-    starts = group_starts(owners)
-    return Piece(owners[starts[:-1]], np.diff(starts), rows.times, rows.columns, 0)
+    lengths, by_column = [len(piece.times) for piece in pieces], zip(*(piece.columns for piece in pieces), strict=True)
+    joined = (concat_optional(list(zip(lengths, parts, strict=True))) for parts in by_column)
+    columns = [None if column is None else column[rows] for column in joined]
+    return Piece(positions[firsts], np.add.reduceat(counts, firsts), times[rows], columns, 0)
 
 
 def _finished(kind: DataType, column: Column | None, count: int) -> Column:

@@ -11,7 +11,7 @@ import numpy as np
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.limits import PAGE_ROWS
 from iotdb_cluster.runtime.cancellation import interruption_point
-from iotdb_cluster.storage.tables import Table, join, reverse, together
+from iotdb_cluster.storage.tables import Table, merge_rows, reverse, together
 
 GATHER_PART = 8  # pieces smaller than this part of a batch are gathered rather than handed out
 
@@ -116,7 +116,7 @@ def merged(sources: Sequence[Source], low: int, high: int, ascending: bool = Tru
                 insort(cursors, cursor)
         pieces = [piece for piece in pieces if len(piece)]
         if pieces:
-            yield join(pieces)
+            yield pieces[0] if len(pieces) == 1 else merge_rows(pieces, range(len(pieces)))[0]
 
 
 def _alone(cursor: _Cursor) -> Iterator[Table]:

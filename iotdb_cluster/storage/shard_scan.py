@@ -21,6 +21,7 @@ from iotdb_cluster.storage.device_scan import (
     device_pieces,
     in_device_order,
     merge_pieces,
+    ordered_rows,
     pieces_of,
 )
 from iotdb_cluster.storage.device_totals import DeviceTotals, Summarizer
@@ -28,7 +29,6 @@ from iotdb_cluster.storage.overlap import Cluster, clusters
 from iotdb_cluster.storage.skipping import Skipper, statistics_enabled
 from iotdb_cluster.storage.snapshot import SnapshotReader
 from iotdb_cluster.storage.table_sources import Located, Piece, Selection, shard_batches
-from iotdb_cluster.storage.tables import Table
 
 SMALL_PIECE_CELLS = 1 << 15  # copying fewer cells into a common slice costs less than handling a slice of their own
 COMBINED_PIECES_MAX = 64  # each may keep a page of every column in memory
@@ -91,6 +91,9 @@ class _ShardScan:
         self._small_cells = 0
 
     def run(self, readers: Sequence[SnapshotReader], devices: Sequence[str]) -> Iterator[DeviceTotals | DeviceRows]:
+        if len(devices) == 1:  # its rows are stored in order, and planning each shard would cost more than it saves
+            yield from ordered_rows(readers, devices, self._skipper, self._slice_cells)
+            return
         selection, batches = Selection(devices), shard_batches(readers)
         for batch in interruptible(batches):
             scan = Scan.of(batch, selection, self._skipper, self._slice_cells)
@@ -127,7 +130,7 @@ class _ShardScan:
         if is_shuffled:
             order = indexes.argsort()
             positions, indexes = positions[order], indexes[order]
-        cells, end = offsets_of(scan.cells(Located(source, positions, indexes))), 0
+        cells, end = offsets_of(next(scan.cells([Located(source, positions, indexes)]))), 0
         with_times = self._with_times or cells.item(-1) < SMALL_PIECE_CELLS  # small pieces are combined by time
         while (begin := end) < len(indexes):
             interruption_point()
@@ -141,7 +144,7 @@ class _ShardScan:
 
     def _emit(self, piece: Piece) -> Iterator[DeviceRows]:
         """Yield a piece, or hold it back to combine it with other small ones."""
-        cells = max(len(piece.times) * (1 + len(piece.columns)), Table(piece.times, piece.columns).nbytes // 8)
+        cells = max(len(piece.times) * (1 + len(piece.columns)), piece.rows.nbytes // 8)
         if cells >= SMALL_PIECE_CELLS:
             yield DeviceRows.of(piece, self._skipper.wanted)
             return

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
-from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -16,6 +15,7 @@ from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.bounds import ColumnFilter
 from iotdb_cluster.storage.chunk.grouping import SeriesKey
 from iotdb_cluster.storage.chunk.reader import ChunkFile
+from iotdb_cluster.storage.chunk.table_reader import TableGroup
 from iotdb_cluster.storage.device_names import NO_DEVICES, DeviceNames
 from iotdb_cluster.storage.device_table import DeviceTable, RowIndex, row_count, row_ranges
 from iotdb_cluster.storage.shared.parts import UnitFile, whole_file
@@ -26,6 +26,8 @@ from iotdb_cluster.storage.unit import settled_at
 
 FIRST_FILE_RANK = -(1 << 32)  # rows of files rank below all sequence numbers of memtables
 SELECTIVE_SHARE = 0.2  # rows are filtered by value only if at most this share remains; otherwise copying costs more
+
+_ZERO_TIMES = np.frombuffer(bytes(8 << 19), np.int64)  # read-only, so it occupies no physical memory
 
 
 class Deletion(NamedTuple):
@@ -45,6 +47,10 @@ class Piece:
     times: Int64Array
     columns: list[Column | None]
     ranks: int | Int64Array  # of two cells with the same device and time, the one of higher rank wins
+
+    @property
+    def rows(self) -> Table:
+        return Table(self.times, self.columns)
 
     def where(self, keep: BoolArray) -> Piece | None:
         """Return the marked rows; None if there are none."""
@@ -81,7 +87,12 @@ class _Rows:
         counts = bounds[1:] - bounds[:-1]
         (present,) = counts.nonzero()
         self.positions, self.indexes, self.counts = self.positions[present], self.indexes[present], counts[present]
-        self.index = kept + self.index.start if isinstance(self.index, slice) else self.index[kept]
+        if not isinstance(self.index, slice):
+            self.index = self.index[kept]
+        elif kept.item(-1) - kept.item(0) < len(kept):
+            self.index = slice(self.index.start + kept.item(0), self.index.start + kept.item(-1) + 1)
+        else:
+            self.index = kept + self.index.start
         self.times = None if self.times is None else self.times[kept]
         self.columns = {key: None if column is None else column[kept] for key, column in self.columns.items()}
         return True
@@ -129,7 +140,7 @@ class TableSource:
                 return None
             count, times = row_count(rows.index), rows.times
             if times is None:
-                times = table.times(rows.index) if with_times or self.deletions else np.zeros(count, np.int64)
+                times = table.times(rows.index) if with_times or self.deletions else _zero_times(count)
             if unread := [key for key in wanted if key not in presence_only and key not in rows.columns]:
                 rows.columns.update(zip(unread, table.columns(unread, rows.index), strict=True))
             columns = [
@@ -141,7 +152,7 @@ class TableSource:
             rows.positions, rows.counts, times, columns, self.ranks_of(times) if sequences is None else sequences
         )
         self.delete(piece, indexes, wanted)
-        live = None if empty_rows else live_rows(Table(times, piece.columns))
+        live = None if empty_rows else live_rows(piece.rows)
         if live is not None and len(wanted) == 1 and (column := piece.columns[0]) is not None:
             piece.columns[0] = Column(column.type, column.values)
         return piece if live is None else piece.where(live)
@@ -215,20 +226,30 @@ class TableSource:
                     masks[number][rows] &= ~dead
 
 
+def _zero_times(count: int) -> Int64Array:
+    return _ZERO_TIMES[:count] if count <= len(_ZERO_TIMES) else np.zeros(count, np.int64)
+
+
 def _presence(table: DeviceTable, key: SeriesKey, rows: RowIndex, count: int) -> Column | None:
     """Return a cheap stand-in for a column, with its nulls but without its values."""
     return Column(DataType.BOOLEAN, np.zeros(count, np.bool_), table.presence(key, rows)) if key in table.keys else None
 
 
-@contextmanager
-def reporting(readers: Sequence[SnapshotReader]) -> Iterator[None]:
-    """Report corrupt data to the readers whose file is being read."""
-    try:
-        yield
-    except CorruptData as error:
-        for reader in readers:
-            reader.report_corruption(error)
-        raise
+class reporting:  # noqa: N801 - used like a function; a generator would take several times as long
+    """A context manager that reports corrupt data to the readers whose file is being read."""
+
+    __slots__ = ("_readers",)
+
+    def __init__(self, readers: Sequence[SnapshotReader]) -> None:
+        self._readers = readers
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        if isinstance(error, CorruptData):
+            for reader in self._readers:
+                reader.report_corruption(error)
 
 
 @dataclass(slots=True)
@@ -249,12 +270,10 @@ class FileUse:
         if not tables:
             return []
         deletions, ranks = self._deletions(low, high), [rank for _, rank in self.parts]
-        spans = Ranges((part.info.first_time, part.info.last_time) for part, _ in self.parts)
-        own = self.parts[0][0] is self.file
-        return [
-            TableSource(table, self.readers, deletions, None, None if own else spans, ranks, self.share)
-            for table in tables
-        ]
+        spans, share = None, 1.0
+        if self.parts[0][0] is not self.file:
+            spans, share = Ranges((part.info.first_time, part.info.last_time) for part, _ in self.parts), self.share
+        return [TableSource(table, self.readers, deletions, None, spans, ranks, share) for table in tables]
 
     def _deletions(self, low: int, high: int) -> list[Deletion]:
         by_pattern: dict[str | None, tuple[Tombstone, list[tuple[int, int]]]] = {}
@@ -352,6 +371,8 @@ class Selection:
         self.devices = devices if isinstance(devices, list) else list(devices)
         self._numbers: dict[DeviceNames, _Numbers] = {}
         self._positions: dict[DeviceNames, Int64Array] = {}
+        # The result for table groups with all devices of their file, which is the same throughout a stable fleet.
+        self._in_complete: dict[DeviceNames, tuple[Int64Array, Int64Array]] = {}
 
     def __len__(self) -> int:
         return len(self.devices)
@@ -371,6 +392,13 @@ class Selection:
         return known
 
     def _find(self, table: DeviceTable) -> tuple[Int64Array, Int64Array]:
+        if not isinstance(table, TableGroup) or len(table.devices) < len(table.names):
+            return self._search(table)
+        if table.names not in self._in_complete:
+            self._in_complete[table.names] = self._search(table)
+        return self._in_complete[table.names]
+
+    def _search(self, table: DeviceTable) -> tuple[Int64Array, Int64Array]:
         numbers, bounds = self._numbered(table.names)
         begin, end = table.devices.searchsorted(bounds).tolist()
         if begin == end:

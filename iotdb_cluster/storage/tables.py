@@ -8,6 +8,7 @@ from dataclasses import dataclass
 import numpy as np
 
 from iotdb_cluster.common.columns import BoolArray, Column, DataType, Int64Array, TextColumn, concat_columns, native
+from iotdb_cluster.storage.device_table import sort_rows
 
 
 @dataclass(slots=True)
@@ -27,11 +28,6 @@ class Table:
 
     def __getitem__(self, index: slice | BoolArray) -> Table:
         return Table(self.times[index], [None if column is None else column[index] for column in self.columns])
-
-
-def is_ascending(times: Int64Array) -> bool:
-    """Strictly."""
-    return bool((times[1:] > times[:-1]).all())
 
 
 def live_rows(table: Table) -> BoolArray | None:
@@ -91,15 +87,25 @@ def together(tables: Sequence[Table]) -> Table:
     )
 
 
-def join(tables: Sequence[Table]) -> Table:
-    """One table of several with the same columns, the earliest writes first: of each cell the latest stays."""
-    if len(tables) == 1:
-        return tables[0]
+def merge_rows(
+    tables: Sequence[Table], ranks: Sequence[int | Int64Array], owners: Int64Array | None = None
+) -> tuple[Table, Int64Array | None]:
+    """Merge rows by device and time; return them and their devices. Every read and compaction merges with this.
+
+    Of several values for one cell, that of the highest rank wins, and then the later one. `ranks` has a number for each
+    table, or for each of its rows. Deleted cells must be null already. `owners` has the device of each row of all
+    tables; None means that there is only one.
+    """
+
+    def row_ranks() -> Int64Array:
+        return np.concatenate([np.broadcast_to(rank, len(table)) for table, rank in zip(tables, ranks, strict=True)])
+
     rows = together(tables)
-    if is_ascending(rows.times):
-        return rows
-    order = np.argsort(rows.times, kind="stable")
-    return collapse(rows.times[order], [None if column is None else column[order] for column in rows.columns])
+    order, owners, times, changes = sort_rows(owners, rows.times, row_ranks)
+    columns = [column if column is None or order is None else column[order] for column in rows.columns]
+    if changes is None:
+        return Table(times, columns), owners
+    return collapse(times, columns, changes), None if owners is None else owners[np.append(True, changes)]
 
 
 def reverse(table: Table) -> Table:

@@ -29,6 +29,7 @@ from iotdb_cluster.storage.latest.search import SCALAR_DEVICES_MAX
 from iotdb_cluster.storage.statistics.states import Needs
 from iotdb_cluster.storage.types import Position
 from tests.storage.latest_lookup import latest_by_series, latest_of
+from tests.storage.scan_checks import ScanCheck
 
 MIN, MAX = -(1 << 63), (1 << 63) - 1
 KINDS = list(DataType)
@@ -37,6 +38,14 @@ DEVICES = ["root.sg.d0", "root.sg.d1", "root.sg.d10", "root.sg.d1.x"]
 TINY_LIMITS = {
     "chunk.layout.TABLE_PAGE_ROWS": 5,
     "chunk.table_writer.PAGE_BYTES_MAX": 200,
+    "chunk.table_statistics.TOTALS_DEVICE_ROWS_MIN": 2,
+    "chunk.table_statistics.TOTALS_GROUP_ROWS_MIN": 4,
+    "chunk.table_statistics.TOTALS_SHARE_MAX": 100,
+    "chunk.table_reader.ROWS_PER_STEP": 7,
+    "codecs.numbers.LINE_CELLS_MIN": 2,
+    "overlap.COMPARED_ROWS_PER_STEP": 10,
+    "shard_scan.SMALL_PIECE_CELLS": 20,
+    "shard_scan.PAGE_CACHE_BYTES": 600,
     "chunk.writer.TABLE_ROWS_MAX": 20,
     "chunk.rewrite.SHORT_ROWS": 12,
     "chunk.rewrite.FEW_DEVICES": 2,
@@ -292,6 +301,7 @@ def check_devices(readers: Sequence[UnitReader], points: dict[Series, dict[int, 
         wanted = rng.sample(keys, rng.randint(1, len(keys)))
         low, high = rng.choice([(MIN, MAX), sorted(rng.choices(times, k=2))])
         check_scan(readers, points, devices, wanted, (low, high), rng)
+        ScanCheck(readers, devices, wanted, low, high, rng).run(points)
         check_counts(readers, points, devices, wanted, (low, high))
         check_latest(readers, points, devices, wanted, (low, MAX), earliest=False)
         check_latest(readers, points, devices, wanted, (low, high), earliest=rng.random() < 0.6)

@@ -114,7 +114,7 @@ def history(tools: Any) -> Iterator[History]:
 @pytest.fixture(params=["table groups", "row groups"])
 def either(request: pytest.FixtureRequest, history: History, monkeypatch: pytest.MonkeyPatch) -> History:
     if request.param == "row groups":
-        monkeypatch.setattr(rewrite, "SHORT_ROWS", 10)
+        monkeypatch.setattr(rewrite, "SHORT_ROWS", 5)
     return history
 
 

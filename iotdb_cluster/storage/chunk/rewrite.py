@@ -18,10 +18,11 @@ from iotdb_cluster.storage.tables import Table
 from iotdb_cluster.storage.types import Position
 
 # Row groups have statistics within a device's history, but each costs about a kilobyte to store and Python work to
-# read. A device gets them if it has LONG_ROWS in the file, or SHORT_ROWS if few devices have that many.
+# read. A device needs SHORT_ROWS in the file to get them. If more than FEW_DEVICES have that many, the threshold rises
+# in proportion, up to LONG_ROWS.
 LONG_ROWS = 16_384
 SHORT_ROWS = 256
-FEW_DEVICES = 16
+FEW_DEVICES = 4
 
 
 def rewrite(
@@ -46,7 +47,7 @@ def rewrite(
     def group_rows(group: DeviceGroup) -> Iterator[tuple[Int64Array, Int64Array, Table]]:
         for piece in inventory.scan(group):
             on_rows(piece.times)
-            yield piece.positions, piece.counts, Table(piece.times, piece.columns)
+            yield piece.positions, piece.counts, piece.rows
 
     row_counts = inventory.row_counts()
     own = gets_row_groups(row_counts)
@@ -60,5 +61,5 @@ def rewrite(
 
 def gets_row_groups(rows: Int64Array) -> BoolArray:
     """Return which devices of a file are stored in row groups, given their numbers of rows."""
-    candidates = rows >= SHORT_ROWS
-    return candidates if np.count_nonzero(candidates) <= FEW_DEVICES else rows >= LONG_ROWS
+    candidates = int(np.count_nonzero(rows >= SHORT_ROWS))
+    return rows >= min(LONG_ROWS, SHORT_ROWS * max(candidates, FEW_DEVICES) // FEW_DEVICES)

@@ -124,15 +124,20 @@ class TableGroup:
         return [self._read(key[1], numbers[key], *plan) if key in numbers else None for key in keys]
 
     def _read(self, kind: DataType, number: int, plan: list[_PagePart], restore: Int64Array | None) -> Column | None:
-        if len(plan) > 1 and kind.is_numeric:
-            column: Column | None = self._numbers(kind, number, plan)
+        if len(plan) == 1:
+            interruption_point()
+            ((page, size, part),) = plan
+            cells = self.page_cells(kind, number, page, size)
+            column = None if cells is None else cells[part]
+        elif kind.is_numeric:
+            column = self._numbers(kind, number, plan)
         else:
             pieces = []
             for page, size, part in plan:
                 interruption_point()
                 cells = self.page_cells(kind, number, page, size)
                 pieces.append((row_count(part), None if cells is None else cells[part]))
-            column = pieces[0][1] if len(pieces) == 1 else concat_optional(pieces)
+            column = concat_optional(pieces)
         return column if column is None or restore is None else column[restore]
 
     def _numbers(self, kind: DataType, number: int, plan: list[_PagePart]) -> Column:

@@ -48,7 +48,7 @@ SLOW_PLAN_FACTOR = 1.08  # a plan that decodes more slowly must save this much s
 
 _DECIMAL = struct.Struct("<BBxxI")  # exponent, bytes of a whole number, exceptions
 _STRIDE = struct.Struct("<qq")  # first number, step
-_LINES = struct.Struct("<qqqI")  # first number, step, unit of the jumps between lines, number of jumps
+_JUMPS = struct.Struct("<qI")  # the unit of the jumps between lines, and their number
 PCO_BATCH = 256  # numbers that pcodec decodes at once: it stops only behind such a batch
 
 
@@ -334,24 +334,31 @@ def encode_lines(times: Array, level: int) -> Encoded | None:
         _stride(part) if len(part) > 2 and _is_line(part) else _pco(part, level, 0)
         for part in (jumps // scale, lengths)
     )
-    return Codec.LINES, _LINES.pack(int(times[0]), step, scale, len(breaks)) + b"".join(map(pack_nested, nested))
+    head = _STRIDE.pack(int(times[0]), step) + _JUMPS.pack(scale, len(breaks))
+    return Codec.LINES, head + b"".join(map(pack_nested, nested))
 
 
 def _decode_lines(data: bytes, out: Array) -> None:
-    first, step, scale, breaks = _LINES.unpack_from(data)
-    if not 0 < breaks < len(out):
-        raise CorruptData(f"a page of {len(out)} numbers has {breaks + 1} lines")
+    first, step = _STRIDE.unpack_from(data)
+    offsets, lengths = _line_offsets(data[_STRIDE.size :], len(out))
+    np.add((offsets + first).repeat(lengths), _multiples(step, len(out)), out=out)
+
+
+@cached("line_offsets", 256)
+def _line_offsets(data: bytes, count: int) -> tuple[Array, Array]:
+    """Return each line's offset from the first one, and its length. The pages of a regular fleet repeat these."""
+    scale, breaks = _JUMPS.unpack_from(data)
+    if not 0 < breaks < count:
+        raise CorruptData(f"a page of {count} numbers has {breaks + 1} lines")
     offsets, lengths = np.zeros(breaks + 1, np.int64), np.zeros(breaks + 1, np.int32)
-    codec, version, inner, end = take_nested(data, _LINES.size)
+    codec, version, inner, end = take_nested(data, _JUMPS.size)
     decode_into(codec, version, inner, offsets[1:])
     codec, version, inner, end = take_nested(data, end)
     decode_into(codec, version, inner, lengths[:-1])
     if end != len(data):
-        raise CorruptData(f"a page of {len(out)} numbers has {len(data) - end} bytes too many")
-    lengths[-1] = len(out) - sum(lengths.tolist())  # `repeat` rejects negative lengths
-    offsets *= scale
-    offsets[0] = first
-    np.add(offsets.cumsum().repeat(lengths), _multiples(step, len(out)), out=out)
+        raise CorruptData(f"a page of {count} numbers has {len(data) - end} bytes too many")
+    lengths[-1] = count - int(lengths.sum())  # `repeat` rejects negative lengths
+    return offsets.cumsum() * scale, lengths.astype(np.intp)
 
 
 # --- RUNS -------------------------------------------------------------------------------------------------------------
