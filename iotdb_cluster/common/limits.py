@@ -245,6 +245,7 @@ LOOP_BLOCKED_MS_MAX = 10  # longer work goes to a worker thread
 SHORT_THREADS = 4  # for packing, decoding and other work of moments
 UPKEEP_THREADS = 4  # for flushes, compaction and copies
 ENGINE_THREADS = 18  # table queries that compute at the same time, including the reserve for short ones
+FRAGMENT_THREADS = 4  # fragments of table queries that compute at the same time
 PASSWORD_THREADS = 1  # hashing takes a core: many logins at once are to leave the others to everybody else
 LONG_THREADS_MAX = 200  # queries' computations that have begun; only a few of them run at a time:
 LONG_THREADS_FIRST = 4  # ... of those that began a moment ago

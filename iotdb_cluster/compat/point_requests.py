@@ -28,7 +28,7 @@ from iotdb_cluster.query.series_reads import (
     unrounded,
 )
 
-PART_FIELDS = 9  # the leading fields of `DevicePart` that the previous release has
+PART_FIELDS = 10  # the leading fields of `DevicePart` that the previous release has
 
 
 class _Previous(msgspec.Struct, array_like=True, tag=lambda name: name.removeprefix("_")):

@@ -170,9 +170,15 @@ _RESPONSES: Final[dict[type[Any], tuple[Callable[..., Any], Callable[..., Any]]]
 }
 
 
+def _response_codec(request: Request) -> tuple[Callable[..., Any], Callable[..., Any]]:
+    if isinstance(request, Scan) and request.fragment:
+        return (lambda encoded: ([], [encoded])), (lambda _, buffers: (buffers[0], 1))
+    return _RESPONSES[type(request)]
+
+
 def encode_answer(request: Request, result: Any, counters: Counter[str] | None = None) -> bytes:
     """Encode the result of a request, with the counters of what was read for it."""
-    head, buffers = _RESPONSES[type(request)][0](_one_end(request, result) if isinstance(request, Latest) else result)
+    head, buffers = _response_codec(request)[0](_one_end(request, result) if isinstance(request, Latest) else result)
     return pack(head, [*buffers, msgspec.json.encode(dict(counters))] if counters else buffers)
 
 
@@ -180,7 +186,7 @@ def decode_answer(request: Request, data: bytes | memoryview, counters: Counter[
     """Decode a response and add its counters to `counters`. Raises CorruptData."""
     head, buffers = unpack(data)
     try:
-        result, used = _RESPONSES[type(request)][1](head, buffers)
+        result, used = _response_codec(request)[1](head, buffers)
         if counters is not None and used < len(buffers):
             counters.update(_COUNTERS_DECODER.decode(buffers[used]))
     except (IndexError, KeyError, TypeError, ValueError, msgspec.DecodeError) as error:

@@ -336,6 +336,8 @@ class Scan(_OfDevices, frozen=True):
 
     With `batch_rows` -> list[Stream]: cursors over the rows of one interval, joined by time and without a condition.
     Columns are numbered by part, then device, then measurement. Streams that share a column have disjoint times.
+
+    With `fragment` -> list[bytes]: the response of each data group to a `tables.fragments.FragmentRequest`.
     """
 
     intervals: tuple[tuple[int, int], ...]
@@ -343,6 +345,7 @@ class Scan(_OfDevices, frozen=True):
     rows_each: int = 0
     batch_rows: int = 0
     ascending: bool = True
+    fragment: bytes = b""
 
     @property
     def span(self) -> tuple[int, int]:

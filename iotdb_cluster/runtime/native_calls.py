@@ -7,7 +7,8 @@ import ctypes
 import importlib.util
 import os
 import sys
-from collections.abc import Awaitable, Callable
+import threading
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from importlib.machinery import PathFinder
 from queue import SimpleQueue
@@ -19,6 +20,9 @@ Q = TypeVar("Q")
 T = TypeVar("T")
 
 INTERRUPT_EVERY_S = 0.02  # an interrupt is lost if it arrives just before the library starts its work
+ENGINE_LIBRARIES = ("pyarrow.lib", "pyarrow._compute", "_duckdb")
+
+_loading = threading.Lock()
 
 
 class NativeCalls(Generic[Q]):
@@ -73,6 +77,18 @@ class NativeCalls(Generic[Q]):
                 await asyncio.wait([job], timeout=INTERRUPT_EVERY_S)
         if not job.cancelled():
             job.exception()
+
+
+def load_engine_modules(modules: Sequence[str]) -> None:
+    """Import modules that use DuckDB and Arrow. Concurrent imports of these libraries could see them half loaded."""
+    with _loading:
+        for library in ENGINE_LIBRARIES:
+            preload(library)
+        for module in modules:
+            importlib.import_module(module)
+        import pyarrow as pa
+
+        pa.set_memory_pool(pa.system_memory_pool())  # the default pool keeps freed memory for each thread
 
 
 def preload(module: str) -> None:

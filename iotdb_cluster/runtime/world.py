@@ -30,6 +30,7 @@ from crc32c import crc32c
 from iotdb_cluster.common.limits import (
     CLIENT_DESCRIPTORS_PART,
     ENGINE_THREADS,
+    FRAGMENT_THREADS,
     INLINE_MS_MAX,
     LONG_THREADS_FIRST,
     LONG_THREADS_MAX,
@@ -132,6 +133,7 @@ class Pool(Enum):
     SHORT = "short"  # packing, decoding, small reads
     LONG = "long"  # queries and digests: what may take minutes, and has interruption points
     ENGINE = "engine"  # table queries in DuckDB, which releases the GIL; they wait for their input from LONG
+    FRAGMENT = "fragment"  # the parts of table queries that data groups run in DuckDB
     LOG = "log"  # the durable log's writes, one after another
     PASSWORD = "password"  # hashing, which is slow by intent
 
@@ -437,6 +439,7 @@ class RealWorkers:
             Pool.SHORT: SHORT_THREADS,
             Pool.LOG: 1,
             Pool.ENGINE: ENGINE_THREADS,
+            Pool.FRAGMENT: FRAGMENT_THREADS,
             Pool.LONG: LONG_THREADS_MAX,
             Pool.UPKEEP: UPKEEP_THREADS,
             Pool.PASSWORD: PASSWORD_THREADS,

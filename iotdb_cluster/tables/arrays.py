@@ -16,6 +16,7 @@ from iotdb_cluster.common.columns import (
     BoolArray,
     ClientType,
     Column,
+    Int64Array,
     TextColumn,
     bytes_of_text,
     native,
@@ -57,6 +58,24 @@ def array_of(cells: Sequence[Any], kind: ClientType) -> pa.Array:
 
 def integers(values: Array, kind: ClientType = ClientType.INT64) -> pa.Array:
     return to_arrow(Column(kind.kept, values.astype(kind.kept.dtype, copy=False)), kind)
+
+
+def numbers_in(array: pa.Array | pa.ChunkedArray) -> Int64Array:
+    """Return the values of an array of integers without nulls."""
+    return np.asarray(from_arrow(array, ClientType.INT64).values)
+
+
+def labels_at(labels: pa.Array, devices: Array, counts: Int64Array) -> pa.Array:
+    """Return the label of `devices[i]` `counts[i]` times, as a `LABEL_TYPE` whose dictionary has no other values."""
+    return labels.take(integers(devices)).dictionary_encode().take(integers(np.arange(len(devices)).repeat(counts)))
+
+
+def string_lengths(strings: pa.Array) -> Int64Array:
+    """Return the length in bytes of each large string or large binary value."""
+    if not len(strings):
+        return np.zeros(0, np.int64)
+    offsets: Int64Array = np.frombuffer(strings.buffers()[1], np.int64, len(strings) + 1, 8 * strings.offset)
+    return offsets[1:] - offsets[:-1]
 
 
 def from_arrow(array: pa.Array | pa.ChunkedArray, kind: ClientType) -> Column:

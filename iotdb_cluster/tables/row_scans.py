@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection, Iterator, Mapping
-from functools import partial, reduce
 from typing import NamedTuple
 
 import numpy as np
@@ -20,20 +19,16 @@ from iotdb_cluster.query.expressions.serialization import expression_to_json
 from iotdb_cluster.query.operators.basic import SeriesScan, batch_rows_for
 from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX
 from iotdb_cluster.query.requests import DevicePart, Measurement, Scan, Steps
-from iotdb_cluster.sql.ast.expressions import Binary, Constant, ConstantKind, Path
-from iotdb_cluster.tables.arrays import ARROW_TYPES, LABEL_TYPE, integers, to_arrow
+from iotdb_cluster.tables.arrays import ARROW_TYPES, LABEL_TYPE, labels_at, to_arrow
 from iotdb_cluster.tables.catalog import Category, TableColumn
 from iotdb_cluster.tables.layout import ROW_MARKER, measurement_name
 from iotdb_cluster.tables.scans import DeviceList, RowScan
 from iotdb_cluster.tables.views import source_types
 
 FIRST_DEVICES = 4_096  # of the first request; later ones follow the size of the responses
+FIRST_DEVICES_LIMITED = 8  # ... if any few rows are enough
 GROWTH = 4
 FieldKey = tuple[str, str]  # a measurement and its declared type
-
-
-def field_key(field: TableColumn) -> FieldKey:
-    return measurement_name(field), field.type.name
 
 
 def source_keys(field: TableColumn) -> list[FieldKey]:
@@ -70,24 +65,13 @@ class Rows(NamedTuple):
 
 
 class RowSource:
-    """The rows of the devices at `positions`, a part of `order_by_set`, with at least the `wanted` fields.
+    """The rows of a scan, with at least the `wanted` fields."""
 
-    For `rows_each` and `bounds`, see `RowScan`. Fields with bounds must be wanted.
-    """
-
-    def __init__(
-        self,
-        devices: DeviceList,
-        positions: Int64Array,
-        wanted: Collection[FieldKey],
-        span: tuple[int, int],
-        rows_each: int = 0,
-        bounds: Mapping[FieldKey, tuple[float, float]] | None = None,
-    ) -> None:
-        self._bounds = bounds or {}
-        self._devices, self._wanted, self._span, self._rows_each = devices, wanted, span, rows_each
-        self._unread = positions if span[0] <= span[1] else positions[:0]
-        self._chunk = FIRST_DEVICES  # 0: the next device is streamed
+    def __init__(self, scan: RowScan, wanted: Collection[FieldKey]) -> None:
+        self._devices, self._wanted = scan.devices, wanted
+        self._span, self._rows_each = (scan.low, scan.high), scan.rows_each
+        self._unread = order_by_set(scan.devices.fleet)[: None if scan.low <= scan.high else 0]
+        self._chunk = FIRST_DEVICES_LIMITED if scan.rows_max else FIRST_DEVICES  # 0: the next device is streamed
         self._stream: SeriesScan | None = None
         self._streamed_rows = self._streamed_bytes = 0
 
@@ -104,20 +88,8 @@ class RowSource:
         )
 
     def _part(self, members: MeasurementSet, positions: Int64Array) -> DevicePart:
-        read = self._measurements(members)
-        if any(key_of(item) in self._bounds for item in read):  # then every row that passes has a wanted field
-            read = tuple(item for item in read if key_of(item) in self._wanted)
-        part = partial(DevicePart, members.database_id, members.visible_from, self._devices.fleet.names(positions))
-        tests = [
-            Binary(symbol, Path(f"p{number}"), Constant(ConstantKind.NUMBER, repr(bound)))
-            for number, item in enumerate(read)
-            for symbol, bound in zip((">=", "<="), self._bounds.get(key_of(item), ()), strict=False)
-            if math.isfinite(bound)
-        ]
-        if not tests:
-            return part(read, returned=len(read))
-        paths: dict[str, tuple[int, ...]] = {f"p{number}": (number,) for number in range(len(read))}
-        return part(read, expression_to_json(reduce(partial(Binary, "&"), tests)), paths, len(read))
+        read, names = self._measurements(members), self._devices.fleet.names(positions)
+        return DevicePart(members.database_id, members.visible_from, names, read, returned=len(read))
 
     def _scanned(self) -> Steps[list[Rows]]:
         fleet, chunk = self._devices.fleet, self._unread[: self._chunk]
@@ -179,43 +151,40 @@ class RowCursor:
         devices = self._devices = scan.devices
         self._columns = [devices.table.by_name[name] for name in scan.columns]
         wanted = {key for column in self._columns if column.category is Category.FIELD for key in source_keys(column)}
-        bounds = {field_key(devices.table.by_name[name]): pair for name, pair in scan.bounds.items()}
-        order, span = order_by_set(devices.fleet), (scan.low, scan.high)
-        self._source = RowSource(devices, order, wanted | bounds.keys(), span, scan.rows_each, bounds)
+        self._source, self._missing = RowSource(scan, wanted), scan.rows_max or math.inf
         self.schema = pa.schema(
             (column.name, LABEL_TYPE if column.name in devices.labels else ARROW_TYPES[column.type])
             for column in self._columns
         )
 
     def next(self) -> Steps[pa.RecordBatch | None]:
-        pieces = yield from self._source.pull()
+        pieces = (yield from self._source.pull()) if self._missing > 0 else None
         if pieces is None:
             return None
         devices = np.concatenate([piece.devices for piece in pieces])
-        starts = run_starts(devices)
+        self._missing -= len(devices)
+        labels, starts = self._devices.labels, run_starts(devices)
         runs = devices[starts], np.diff(starts, append=len(devices))
         arrays = [
-            self._labels(column, *runs) if column.name in self._devices.labels else _values(column, pieces)
+            labels_at(labels[column.name], *runs) if column.name in labels else _values(column, pieces)
             for column in self._columns
         ]
         return pa.RecordBatch.from_arrays(arrays, schema=self.schema)
 
-    def _labels(self, column: TableColumn, devices: Array, rows: Int64Array) -> pa.Array:
-        """Return a dictionary of only these devices' values, since its size is a cost of every batch."""
-        encoded = self._devices.labels[column.name].take(integers(devices)).dictionary_encode()
-        return encoded.take(integers(np.arange(len(devices)).repeat(rows)))
-
 
 def _values(column: TableColumn, pieces: list[Rows]) -> pa.Array:
-    arrays = []
-    for piece in pieces:
-        if column.category is Category.TIME:
-            arrays.append(to_arrow(Column(column.type.kept, piece.times), column.type))
-        elif keys := piece.columns.keys() & source_keys(column):
-            values, kind = piece.columns[keys.pop()], column.type.kept
-            if values.type is not kind:
-                values = Column(kind, np.asarray(values.values, kind.dtype), values.valid)
-            arrays.append(to_arrow(values, column.type))
-        else:
-            arrays.append(pa.nulls(len(piece.times), ARROW_TYPES[column.type]))
+    arrays = [column_array(column, piece.times, piece.columns) for piece in pieces]
     return arrays[0] if len(arrays) == 1 else pa.concat_arrays(arrays)
+
+
+def column_array(column: TableColumn, times: Int64Array, series: Mapping[FieldKey, Column]) -> pa.Array:
+    """Return the time or a field of some rows in the column's type, or nulls if they have none of its series."""
+    kind = column.type.kept
+    if column.category is Category.TIME:
+        return to_arrow(Column(kind, times), column.type)
+    if not (keys := series.keys() & source_keys(column)):
+        return pa.nulls(len(times), ARROW_TYPES[column.type])
+    values = series[keys.pop()]
+    if values.type is not kind:
+        values = Column(kind, np.asarray(values.values, kind.dtype), values.valid)
+    return to_arrow(values, column.type)

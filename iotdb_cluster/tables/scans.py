@@ -6,17 +6,21 @@ those of `tables.arrays`. Time bounds are inclusive, and TTLs are applied.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Protocol
 
+import numpy as np
 import pyarrow as pa
 
 from iotdb_cluster.common.columns import Array, Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.query.device_sets import Fleet
 from iotdb_cluster.query.requests import Needs, Steps
+from iotdb_cluster.tables.arrays import numbers_in
 from iotdb_cluster.tables.catalog import Table
+from iotdb_cluster.tables.fragments import Fragment
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,6 +52,17 @@ class DeviceList:
         labels = {name: values.take(positions) for name, values in self.labels.items()}
         return DeviceList(self.table, labels, self.fleet.take(positions))
 
+    def groups(self, labels: Collection[str]) -> Int64Array:
+        """Return for each device the position of the first one that has the same values of these labels."""
+        if len(self) <= 1 or (self.table.view is None and all(tag.name in labels for tag in self.table.tags)):
+            return np.arange(len(self))
+        groups: Int64Array = np.zeros(len(self), np.int64)
+        for label in labels:
+            codes = numbers_in(self.labels[label].dictionary_encode(null_encoding="encode").indices)
+            _, firsts, numbers = np.unique(groups * len(self) + codes, return_index=True, return_inverse=True)
+            groups = firsts[numbers]
+        return groups
+
 
 @dataclass(frozen=True, slots=True, eq=False)
 class RowScan:
@@ -55,8 +70,8 @@ class RowScan:
 
     Tags and attributes are `arrays.LABEL_TYPE`. Name at least one column. The rows of each device ascend in time, but
     devices are in no particular order. `rows_each`, unless it is 0: only that many first rows of each device are
-    needed, or last rows if it is negative; more may be returned. `bounds`: only rows in which each of these numeric
-    fields is within its inclusive bounds are needed; others may be returned too.
+    needed, or last rows if it is negative; more may be returned. `rows_max`, unless it is 0: any that many rows
+    are enough.
     """
 
     devices: DeviceList
@@ -64,46 +79,64 @@ class RowScan:
     low: int = INT64_MIN
     high: int = INT64_MAX
     rows_each: int = 0
-    bounds: Mapping[str, tuple[float, float]] = field(default_factory=dict)
+    rows_max: int = 0
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class FragmentScan:
+    """Batches with the results of a fragment over the rows of `devices` in [low, high], in no particular order.
+
+    The column `device` is a position in `devices`: of the row's device, or if rows are grouped, its entry in `groups`.
+    """
+
+    devices: DeviceList
+    fragment: Fragment
+    groups: Int64Array
+    low: int
+    high: int
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class AggregateScan:
-    """Batches with exactly one row for each (device, window) that has rows.
+    """Batches with at least one row for each (group, window) that has rows; exactly one for a group of one device.
 
     Window i is starts[i] <= time <= ends[i]; windows ascend and do not overlap. The columns are:
 
-    * `device`: int32, the position in `devices`; `window`: int32;
+    * `device`: int32, an entry of `groups`, which come from `DeviceList.groups`; `time`: the start of the window;
     * `rows`: int64, the number of table rows; `first_time`, `last_time`: int64, of the first and last row;
     * for `fields[i]`, over its non-null values: `count_i` (int64, may be 0); with `Needs.SUM`, `sum_i` (float64); with
       `Needs.EXTREMES`, `min_i` and `max_i`; with `Needs.ENDS`, `first_i`, `last_i`, `first_time_i` and `last_time_i`.
       These are null if the count is 0. SUM and EXTREMES need a type stored as a number. NaN is the greatest value.
 
-    Without `row_counts`, `rows` is only positive; exact counts need a scan of a view's rows. Without `row_times`,
-    `first_time` and `last_time` are meaningless, and counts may come from statistics. Without `per_device`, a row may
-    stand for several devices, and `device` is any of them.
+    For a view, `rows` counts the points of all fields. Without `row_times`, `first_time` and `last_time` are
+    meaningless. Of a group's first or last values with equal times, any may be returned.
     """
 
     devices: DeviceList
     fields: tuple[tuple[str, Needs], ...]
     starts: Int64Array
     ends: Int64Array
-    row_counts: bool = True
+    groups: Int64Array
     row_times: bool = True
-    per_device: bool = True
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class LatestScan:
-    """Batches with one row for each device that has a row at or after `low`; cheaper than an `AggregateScan`.
+    """Batches with one row for each device that has a row in [low, high]; only its first or last rows are read.
 
     The columns are `device` and `last_time`, and for `fields[i]` `last_i` and `last_time_i`, as in `AggregateScan`. The
-    last row of a device has the value `last_i` if `last_time_i = last_time`, and null otherwise.
+    last row of a device has the value `last_i` if `last_time_i = last_time`, and null otherwise. That is for the end
+    "last"; the columns of "first" are named accordingly.
     """
 
     devices: DeviceList
     fields: tuple[str, ...]
     low: int = INT64_MIN
+    high: int = INT64_MAX
+    ends: tuple[str, ...] = ("last",)
+
+
+TableScan = RowScan | FragmentScan | AggregateScan | LatestScan
 
 
 class BatchCursor(Protocol):
@@ -128,7 +161,11 @@ class TableReader(Protocol):
         """Return the wanted devices of a table or view, and possibly others."""
         ...
 
-    def scan(self, request: RowScan | AggregateScan | LatestScan) -> BatchCursor: ...
+    def scan(self, request: TableScan) -> BatchCursor: ...
+
+    def counters(self) -> Steps[Counter[str]]:
+        """Return how many shards and pages the statement has read and skipped."""
+        ...
 
     def system_rows(self, table: Table) -> Steps[pa.Table]:
         """Return all rows of a table of information_schema that the user may see."""

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
+from functools import partial
 
 import numpy as np
 import pyarrow as pa
 
-from iotdb_cluster.common.columns import ClientType, Column, DataType, Int64Array, Values, spread
-from iotdb_cluster.common.limits import INT64_MIN
+from iotdb_cluster.common.columns import BoolArray, ClientType, Column, DataType, Int64Array, Values, spread
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.query import partials
 from iotdb_cluster.query.budget import scaled
 from iotdb_cluster.query.device_states import (
@@ -32,12 +33,9 @@ from iotdb_cluster.query.requests import (
     Output,
     Steps,
 )
-from iotdb_cluster.query.series_reads import unrounded
-from iotdb_cluster.storage import round_values
 from iotdb_cluster.tables.arrays import ARROW_TYPES, integers, to_arrow
 from iotdb_cluster.tables.row_scans import (
     FieldKey,
-    RowSource,
     key_of,
     makes_rows,
     order_by_set,
@@ -50,18 +48,20 @@ from iotdb_cluster.tables.views import source_types
 Outputs = Callable[[Measurement], Sequence[tuple[int, Needs]]]  # the numbers and needs of a measurement's outputs
 
 
-def _parts(devices: DeviceList, chunk: Int64Array, outputs_of: Outputs, merged: bool = False) -> tuple[DevicePart, ...]:
-    """Request output i of the chunk's device j in slot i * len(chunk) + j, or in slot i if the devices are `merged`."""
-    parts, stride = [], 0 if merged else 1
+def _parts(devices: DeviceList, chunk: Int64Array, outputs_of: Outputs, groups: Int64Array) -> tuple[DevicePart, ...]:
+    """Request output i of the chunk's device j in slot i * g + groups[j], where the g groups are numbered from 0."""
+    parts, count = [], int(groups.max()) + 1
+    is_listed, stride = count > 1 and bool((groups != np.arange(len(chunk))).any()), int(count > 1)
     for members, first, positions in runs_by_set(devices.fleet, chunk):
         read = tuple(filter(outputs_of, members.measurements))
         outputs = tuple(
-            Output(position, needs, number if merged else number * len(chunk) + first)
+            Output(position, needs, number * count + (0 if is_listed else first * stride))
             for position, measurement in enumerate(read)
             for number, needs in outputs_of(measurement)
         )
         names = devices.fleet.names(positions)
-        parts.append(DevicePart(members.database_id, members.visible_from, names, read, outputs=outputs, stride=stride))
+        part = partial(DevicePart, members.database_id, members.visible_from, names, read, outputs=outputs)
+        parts.append(part(groups=groups[first : first + len(names)].tolist()) if is_listed else part(stride=stride))
     return tuple(parts)
 
 
@@ -134,7 +134,7 @@ class AggregateCursor:
         self._scan = scan
         self._fields = [(scan.devices.table.by_name[name], needs) for name, needs in scan.fields]
         self._outputs: dict[FieldKey, list[tuple[int, Needs]]] = {}
-        columns = [("device", pa.int32()), ("window", pa.int32())]
+        columns = [("device", pa.int32()), ("time", pa.int64())]
         columns += [(name, pa.int64()) for name in ("rows", "first_time", "last_time")]
         for index, (field, needs) in enumerate(self._fields):
             for key in source_keys(field):
@@ -143,19 +143,20 @@ class AggregateCursor:
             columns += [(f"{name}_{index}", ARROW_TYPES[kind]) for name, kind in _state_columns(needs, field.type)]
         self.schema = pa.schema(columns)
         self._has_ends = any(Needs.ENDS in needs for _, needs in self._fields)
-        self._counts_rows = scan.row_counts and scan.devices.table.view is not None
-        # The query breaks ties between the ends of devices by value, which data groups do not.
-        self._merged = not (scan.per_device or self._has_ends or self._counts_rows)
         self._requests = self._chunks()
 
     def _chunks(self) -> Iterator[tuple[Int64Array, int, int]]:
         """Yield (devices, first window, end of the windows) of each request."""
-        order, windows = order_by_set(self._scan.devices.fleet), len(self._scan.starts)
+        scan, windows = self._scan, len(self._scan.starts)
+        order = order_by_set(scan.devices.fleet)
         cells = max(1, scaled(STATES_MAX) // (len(self._fields) + 1))
-        size = max(1, min(CHUNK_DEVICES_MAX, (scaled(STATES_MAX) if self._merged else cells) // max(windows, 1)))
-        for first in range(0, len(order), size):
-            for window in range(0, windows, cells):
-                yield order[first : first + size], window, min(windows, window + cells)
+        # A request has whole groups if possible, and as many as fit.
+        batches = np.unique(scan.groups, return_inverse=True)[1][order] // max(1, cells // windows)
+        by_batch = np.argsort(batches, kind="stable")
+        for devices in np.split(order[by_batch], run_starts(batches[by_batch])[1:]):
+            for first in range(0, len(devices), CHUNK_DEVICES_MAX):
+                for window in range(0, windows, cells):
+                    yield devices[first : first + CHUNK_DEVICES_MAX], window, min(windows, window + cells)
 
     def _outputs_of(self, measurement: Measurement) -> list[tuple[int, Needs]]:
         rows = [(0, Needs.COUNT)] if makes_rows(self._scan.devices, measurement) else []
@@ -165,19 +166,17 @@ class AggregateCursor:
         scan = self._scan
         with_times = scan.row_times or self._has_ends
         for chunk, first, stop in self._requests:
-            parts, windows = _parts(scan.devices, chunk, self._outputs_of, self._merged), stop - first
+            leaders, groups = np.unique(scan.groups[chunk], return_inverse=True)
+            parts, windows = _parts(scan.devices, chunk, self._outputs_of, groups), stop - first
             starts, ends = scan.starts[first:stop], scan.ends[first:stop]
             response: StatesByKind = yield Aggregate(parts, with_times, starts, ends)
-            cells = windows if self._merged else len(chunk) * windows
+            cells = len(leaders) * windows
             rows = _output(response, state_kind(DataType.INT64, Needs.COUNT), 0, cells)
             if not len(rows):
                 continue
-            counts = rows.partials.count
-            if self._counts_rows and any(len(part.measurements) > 1 for part in parts):
-                counts = yield from self._counted(chunk, starts, ends, rows.keys)
-            devices, window = np.divmod(rows.keys, windows)
-            arrays = [integers(chunk[devices], ClientType.INT32), integers(window + first, ClientType.INT32)]
-            arrays += map(integers, (counts, rows.partials.first_time, rows.partials.last_time))
+            group, window = np.divmod(rows.keys, windows)
+            arrays = [integers(leaders[group], ClientType.INT32), integers(starts[window])]
+            arrays += map(integers, (rows.partials.count, rows.partials.first_time, rows.partials.last_time))
             for index, (field, needs) in enumerate(self._fields):
                 state_kinds = dict.fromkeys(state_kind(source.kept, needs) for source in source_types(field))
                 pieces = [_output(response, source, index + 1, cells) for source in state_kinds]
@@ -188,37 +187,24 @@ class AggregateCursor:
             return pa.RecordBatch.from_arrays(arrays, schema=self.schema)
         return None
 
-    def _counted(self, chunk: Int64Array, starts: Int64Array, ends: Int64Array, cells: Int64Array) -> Steps[Int64Array]:
-        """Count the rows of a view by reading them: the counts of its series do not tell which share a timestamp."""
-        source = RowSource(self._scan.devices, chunk, (), (int(starts[0]), int(ends[-1])))
-        counts, by_position = np.zeros(len(cells), np.int64), np.argsort(chunk)
-        while (pieces := (yield from source.pull())) is not None:
-            for piece in pieces:
-                windows = np.searchsorted(ends, piece.times)
-                devices = by_position[np.searchsorted(chunk, piece.devices, sorter=by_position)]
-                keys = (devices * len(starts) + windows)[piece.times >= starts[windows]]
-                first = run_starts(keys)
-                rows = np.minimum(np.searchsorted(cells, keys[first]), len(cells) - 1)
-                known = cells[rows] == keys[first]  # the others were written after the aggregation
-                counts[rows[known]] += np.diff(first, append=len(keys))[known]
-        return counts
-
 
 class LatestCursor:
     """The `BatchCursor` of a `LatestScan`. Each measurement that it reads is one output."""
 
     def __init__(self, scan: LatestScan) -> None:
         devices = self._devices = scan.devices
-        self._low = scan.low
+        self._scan = scan
         self._fields = [devices.table.by_name[name] for name in scan.fields]
         of_rows = [item for members in devices.fleet.sets for item in members.measurements if makes_rows(devices, item)]
         keys = dict.fromkeys([*(key for field in self._fields for key in source_keys(field)), *map(key_of, of_rows)])
         self._numbers = {key: number for number, key in enumerate(keys)}
         self._row_keys = list(dict.fromkeys(map(key_of, of_rows)))
         self._unread = order_by_set(devices.fleet)
-        columns = [("device", pa.int32()), ("last_time", pa.int64())]
-        for index, field in enumerate(self._fields):
-            columns += [(f"last_{index}", ARROW_TYPES[field.type]), (f"last_time_{index}", pa.int64())]
+        columns = [("device", pa.int32())]
+        for end in scan.ends:
+            columns.append((f"{end}_time", pa.int64()))
+            for index, field in enumerate(self._fields):
+                columns += [(f"{end}_{index}", ARROW_TYPES[field.type]), (f"{end}_time_{index}", pa.int64())]
         self.schema = pa.schema(columns)
 
     def _outputs_of(self, measurement: Measurement) -> list[tuple[int, Needs]]:
@@ -232,37 +218,34 @@ class LatestCursor:
         while len(self._unread):
             size = max(1, min(CHUNK_DEVICES_MAX, scaled(STATES_MAX) // len(self._numbers)))
             chunk, self._unread = self._unread[:size], self._unread[size:]
-            response: StatesByKind = yield Latest(unrounded(_parts(self._devices, chunk, self._outputs_of)), self._low)
-            times, has_rows = np.full(len(chunk), INT64_MIN), np.zeros(len(chunk), np.bool_)
-            for key in self._row_keys:
-                states = self._states(response, key, len(chunk))
-                times[states.keys] = np.maximum(times[states.keys], states.partials.last_time)
-                has_rows[states.keys] = True
+            parts = _parts(self._devices, chunk, self._outputs_of, np.arange(len(chunk)))
+            results, has_rows = [], np.ones(len(chunk), np.bool_)
+            for end in self._scan.ends:
+                response: StatesByKind = yield Latest(parts, self._scan.low, self._scan.high, end == "first")
+                times, has_end = self._row_times(response, end, len(chunk))
+                results.append((end, response, times))
+                has_rows &= has_end
             if not len(cells := np.flatnonzero(has_rows)):
                 continue
-            arrays = [integers(chunk[cells], ClientType.INT32), integers(times[cells])]
-            for field in self._fields:
-                pieces = [
-                    self._rounded(self._states(response, key, len(chunk)), key, chunk) for key in source_keys(field)
-                ]
-                latest = _Aligned(_combined(pieces, field.type.kept), cells)
-                arrays.append(latest.array(latest.partials.last, field.type))
-                arrays.append(latest.array(latest.partials.last_time, ClientType.INT64))
+            arrays = [integers(chunk[cells], ClientType.INT32)]
+            for end, response, times in results:
+                arrays.append(integers(times[cells]))
+                for field in self._fields:
+                    pieces = [self._states(response, key, len(chunk)) for key in source_keys(field)]
+                    points = _Aligned(_combined(pieces, field.type.kept), cells)
+                    arrays.append(points.array(_state_values(points.partials, end), field.type))
+                    arrays.append(points.array(_state_values(points.partials, f"{end}_time"), ClientType.INT64))
             return pa.RecordBatch.from_arrays(arrays, schema=self.schema)
         return None
 
-    def _rounded(self, states: States, key: FieldKey, chunk: Int64Array) -> States:
-        """Round the values of a view's devices as their series declare; scans do so at the data groups."""
-        fleet, values = self._devices.fleet, states.partials.last
-        sets: dict[int, list[int]] = {}  # by the number of decimals
-        for number, members in enumerate(fleet.sets):
-            for measurement in members.measurements:
-                if measurement.decimals is not None and key_of(measurement) == key:
-                    sets.setdefault(measurement.decimals, []).append(number)
-        if not sets or values is None:
-            return states
-        rounded = np.array(values)
-        for decimals, numbers in sets.items():
-            own = np.isin(fleet.set_of[chunk[states.keys]], numbers)
-            rounded[own] = round_values(rounded[own], decimals)
-        return States(states.keys, replace(states.partials, last=rounded))
+    def _row_times(self, response: StatesByKind, end: str, devices: int) -> tuple[Int64Array, BoolArray]:
+        """Return the time of each device's first or last row, and whether it has one."""
+        times, has_rows = np.full(devices, INT64_MAX if end == "first" else INT64_MIN), np.zeros(devices, np.bool_)
+        for key in self._row_keys:
+            states = self._states(response, key, devices)
+            if end == "first":
+                times[states.keys] = np.minimum(times[states.keys], states.partials.first_time)
+            else:
+                times[states.keys] = np.maximum(times[states.keys], states.partials.last_time)
+            has_rows[states.keys] = True
+        return times, has_rows

@@ -14,6 +14,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 
 from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader
+from iotdb_cluster.cluster.serving.fragments import FragmentServing
 from iotdb_cluster.cluster.transport import Deadline, messages
 from iotdb_cluster.cluster.transport.messages import ReadPoints
 from iotdb_cluster.common.columns import RowBatch
@@ -55,6 +56,7 @@ class PointServing:
         self._node = node
         self._cursors: OrderedDict[int, _Cursor] = OrderedDict()
         self._next = 1
+        self._fragments = FragmentServing(node)
         self._ended: OrderedDict[int, str] = OrderedDict()  # reasons, for the latest cursors that were ended early
         node.calls.serve(messages.POINTS, self.points)
         node.calls.serve(messages.SCAN_OPEN, self.open_scan)
@@ -109,6 +111,8 @@ class PointServing:
         with ExitStack() as pins:
             units = await self._units(asked, pins, deadline)
             try:
+                if isinstance(scan := request.requests[0], Scan) and scan.fragment:
+                    return await self._fragments.execute(units, scan, self._account(pins))
                 return await self._node.world.workers.run(
                     self._account(pins).run, _compute, units, request, pool=Pool.LONG
                 )

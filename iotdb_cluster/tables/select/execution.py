@@ -16,7 +16,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB, MIB, STATEMENT_CACHE_CHARS_MAX
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.sql.times import ParseContext
-from iotdb_cluster.tables.arrays import ARROW_TYPES, from_arrow, to_arrow
+from iotdb_cluster.tables.arrays import ARROW_TYPES, from_arrow, numbers_in, to_arrow
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.scans import DeviceList, TableReader
 from iotdb_cluster.tables.select.dialect import parse
@@ -33,7 +33,6 @@ from iotdb_cluster.tables.select.inputs import (
     Reads,
     TooSparse,
     device_input,
-    integers,
     open_input,
 )
 from iotdb_cluster.tables.select.literals import split_statement
@@ -56,12 +55,14 @@ class QueryOptions:
     """What a query's meaning depends on besides its text and the catalog.
 
     `target_id` is the table to which the result is written: the query finishes reading it before it returns a row.
+    `fragments` tells whether all nodes can execute fragments.
     """
 
     times: ParseContext
     database: str | None = None
     pushdown: bool = True
     target_id: int | None = None
+    fragments: bool = True
 
 
 class Execution:
@@ -84,10 +85,10 @@ class Execution:
     def start(self, text: str, rows: int) -> Reads[RowBatch]:
         """Start the query and return its first rows. Raises CallerError."""
         try:
-            query = self._translation(text, push_aggregates=True)
+            query = self._translation(text, push_states=True)
             inputs = yield from self._open(query)
         except TooSparse:
-            query = self._translation(text, push_aggregates=False)
+            query = self._translation(text, push_states=False)
             inputs = yield from self._open(query)
         self.columns, statement = query.columns, query.statement
         if statement.analyze or not statement.explain:
@@ -105,7 +106,7 @@ class Execution:
             else:
                 self._run(query.sql, sources, Footprint(query, inputs))
         if statement.explain:
-            self._explain(query, inputs)
+            yield from self._explain(query, inputs)
         return self.fetch(rows)
 
     def _run(self, sql: str, sources: Mapping[str, Input], footprint: Footprint) -> None:
@@ -135,10 +136,10 @@ class Execution:
         columns = [from_arrow(column, kind) for column, (_, kind) in zip(table.columns, self.columns, strict=True)]
         return RowBatch(np.zeros(table.num_rows, np.int64), columns)
 
-    def _translation(self, text: str, *, push_aggregates: bool) -> Translation:
+    def _translation(self, text: str, *, push_states: bool) -> Translation:
         options, lookup = self._options, self._reader.table
         calendar = Calendar(options.times.zone, options.times.precision)
-        key = text, options.database, calendar, options.pushdown, push_aggregates
+        key = text, options.database, calendar, options.pushdown, options.fragments, push_states
         query = _translations.get(key)
         # The lookup also checks this user's privileges.
         if query is not None and all(lookup(*name) == table for name, table in query.tables.items()):
@@ -146,10 +147,11 @@ class Execution:
         statement = split_statement(text)
         pushdown = options.pushdown and statement.pushdown
         query = translate(
-            Workspace(statement, calendar, options.times.now, pushdown, pushdown and push_aggregates), lookup
+            Workspace(statement, calendar, options.times.now, pushdown, push_states, options.fragments), lookup
         )
         if not query.uses_now and len(text) <= STATEMENT_CACHE_CHARS_MAX:
-            _translations.put(key, query, 100 * len(text) + len(query.sql) + SCAN_BYTES * len(query.scans))
+            chars = len(query.sql) + sum(2 * len(scan.fragment.sql) for scan in query.scans if scan.fragment)
+            _translations.put(key, query, 100 * len(text) + chars + SCAN_BYTES * len(query.scans))
         return query
 
     def _open(self, query: Translation) -> Reads[dict[str, OpenInput]]:
@@ -158,10 +160,12 @@ class Execution:
             inputs[scan.name] = yield from open_input(scan, self._reader, self._connection)
         return inputs
 
-    def _explain(self, query: Translation, inputs: Mapping[str, OpenInput]) -> None:
+    def _explain(self, query: Translation, inputs: Mapping[str, OpenInput]) -> Reads[None]:
         rows = sum(batch.num_rows for batch in self._batches) if query.statement.analyze else None
         self._connection.close()
-        lines = Column.of(DataType.TEXT, list(explanation(query, inputs, self._options.times.precision, rows)))
+        counters = yield ClusterRead(self._reader.counters())
+        precision = self._options.times.precision
+        lines = Column.of(DataType.TEXT, list(explanation(query, inputs, precision, rows, counters)))
         self.columns = [("distribution plan" if rows is None else "Explain Analyze", TEXT)]
         self._pending, self._is_drained = pa.Table.from_arrays([to_arrow(lines, TEXT)], names=["line"]), True
 
@@ -220,7 +224,7 @@ def evaluate_devices(
     columns = "".join(f", {value.sql} AS v{index}" for index, value in enumerate(values))
     sql = f"SELECT device{columns} FROM devices WHERE {test} ORDER BY device"
     positions, *results = connection.table(sql, {"devices": device_input(devices, labels)}).columns
-    return integers(positions), [
+    return numbers_in(positions), [
         (
             None if value.type is None else client_type(value.type),
             result.combine_chunks().cast(ARROW_TYPES[client_type(value.type)]),

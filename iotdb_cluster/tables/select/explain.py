@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Mapping
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.query.explain import counter_lines
 from iotdb_cluster.query.requests import Needs
+from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.select.dialect import written
 from iotdb_cluster.tables.select.errors import shortened
 from iotdb_cluster.tables.select.inputs import OpenInput
@@ -15,7 +18,9 @@ from iotdb_cluster.tables.select.translator import Translation
 _PARTS = {Needs.SUM: "sum", Needs.EXTREMES: "min, max", Needs.ENDS: "first, last"}
 
 
-def explanation(query: Translation, inputs: Mapping[str, OpenInput], precision: str, rows: int | None) -> Iterator[str]:
+def explanation(
+    query: Translation, inputs: Mapping[str, OpenInput], precision: str, rows: int | None, counters: Counter[str]
+) -> Iterator[str]:
     """Yield the lines of the plan. `rows` is the size of the result, if the query was run."""
     yield "Columns: " + ", ".join(f"{name} {kind.name}" for name, kind in query.columns)
     yield "Coordinator: " + (", ".join(query.operations) or "filter and project")
@@ -27,11 +32,12 @@ def explanation(query: Translation, inputs: Mapping[str, OpenInput], precision: 
         if rows is not None:
             yield f"  Rows read: {inputs[scan.name].rows}"
     if rows is not None:
+        yield from counter_lines(counters)
         yield f"Rows: {rows}"
 
 
 def _scan_lines(scan: ScanPlan, query: Translation, precision: str) -> Iterator[str]:
-    if scan.partials is None:
+    if scan.partials is None and scan.reduction is None:
         yield "Pushed columns: " + (", ".join(column.name for column in scan.columns.values()) or "none")
     bounds = [f"time >= {scan.low}"] * (scan.low > INT64_MIN) + [f"time <= {scan.high}"] * (scan.high < INT64_MAX)
     if bounds:
@@ -40,21 +46,39 @@ def _scan_lines(scan: ScanPlan, query: Translation, precision: str) -> Iterator[
     tests += [f"({query.statement.restore(written(test.node))})" for test in scan.device_tests]
     if tests:
         yield "Pushed device filter: " + " AND ".join(tests)
-    if scan.bounds:
+    if scan.filters:
+        yield "Pushed row filter: " + " AND ".join(
+            f"({query.statement.restore(written(test.node))})" for test in scan.filters
+        )
+    if scan.fragment is not None and scan.fragment.bounds:
         yield "Pushed value ranges: " + ", ".join(f"{name} [{a:g}, {b:g}]" for name, (a, b) in scan.bounds.items())
     if scan.rows_each:
         yield f"Pushed limit: {'first' if scan.rows_each > 0 else 'last'} {abs(scan.rows_each)} rows of each device"
+    if (limit := scan.limit) is not None:
+        end, things = "newest" if limit.newest else "oldest", "rows" if limit.bins is None else "groups"
+        yield f"Pushed early stop: after the {end} {limit.rows} {things}"
+    labels = [column.name for column in scan.columns.values() if column.category in (Category.TAG, Category.ATTRIBUTE)]
     if scan.partials is not None:
-        yield _aggregates(scan.partials, precision)
+        yield _aggregates(scan.partials, labels, precision)
+    if scan.reduction is not None and scan.fragment is not None:
+        inputs = scan.fragment.inputs
+        keys = [inputs[key].name if key in inputs else "an expression" for key in scan.reduction.keys]
+        columns = ", ".join(column.name for column in inputs.values()) or "rows"
+        yield f"Pushed aggregates{_by([*labels, *keys])}: expressions over {columns}"
 
 
-def _aggregates(partials: Partials, precision: str) -> str:
-    if partials.latest:
-        return "Pushed latest values: " + ", ".join(("time", *partials.fields))
+def _by(keys: list[str]) -> str:
+    return f" by {', '.join(keys)}" if keys else ""
+
+
+def _aggregates(partials: Partials, labels: list[str], precision: str) -> str:
+    if partials.ends:
+        ends = " and ".join("latest" if end == "last" else "earliest" for end in partials.ends)
+        return f"Pushed {ends} values: " + ", ".join(("time", *partials.fields))
     fields = [
         f"{name} ({', '.join(('count', *(part for need, part in _PARTS.items() if need & needs)))})"
         for name, needs in partials.fields.items()
     ]
     bins = partials.bins
-    window = "" if bins is None else f" and {f'{bins.months}mo' if bins.months else f'{bins.width}{precision}'} window"
-    return f"Pushed aggregates per device{window}: " + ", ".join(("rows", *fields))
+    window = [] if bins is None else [f"{bins.months}mo window" if bins.months else f"{bins.width}{precision} window"]
+    return f"Pushed aggregates{_by([*labels, *window])}: " + ", ".join(("rows", *fields))

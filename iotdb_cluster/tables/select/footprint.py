@@ -14,13 +14,15 @@ from functools import partial
 import numpy as np
 import pyarrow as pa
 
-from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.query.budget import Reservation
+from iotdb_cluster.tables.arrays import string_lengths
+from iotdb_cluster.tables.fragments import Fragment
 from iotdb_cluster.tables.select.engine import VECTOR_ROWS, Input, Shape
 from iotdb_cluster.tables.select.inputs import OpenInput
 from iotdb_cluster.tables.select.string_sizes import StringSizes
 from iotdb_cluster.tables.select.translator import Translation
+from iotdb_cluster.tables.select.values import names_in
 
 BATCH_BYTES = 4 * MIB  # of the result; a fetch returns fewer rows rather than more bytes
 FETCH_BYTES_MAX = 3 * BATCH_BYTES
@@ -95,12 +97,9 @@ class Footprint:
         """Record the lengths of a batch's strings. Return whether a vector may now be larger."""
         has_grown = False
         for name, array in zip(batch.schema.names, batch.columns, strict=True):
-            values = array.dictionary if isinstance(array, pa.DictionaryArray) else array
-            if values.type not in _STRING_TYPES or not len(values):
+            longest, size = _string_bytes(array)
+            if not longest:
                 continue
-            lengths = _lengths(values)
-            longest = int(lengths.max())
-            size = int(lengths.sum()) if values is array else longest * len(array)
             strings = self._strings.setdefault(_column_name(opened, name), _Strings())
             strings.longest, strings.total_bytes = max(strings.longest, longest), strings.total_bytes + size
             if self._sizes.has_subquery and self._has(*_BUFFERING):
@@ -117,18 +116,48 @@ class Footprint:
         self._built.resize(self._vector_rows * (built + (sum(averages.values()) if self._has(*_COPYING) else 0)))
 
 
+def plan_bytes(sql: str, width: int, vector_rows: int) -> int:
+    """Estimate the memory of a query's plan, and of its vectors without their strings."""
+    return EXPRESSION_PLAN_BYTES * sql.count("(") + width * (COLUMN_PLAN_BYTES + 8 * vector_rows)
+
+
+def built_string_bytes(fragment: Fragment, batch: pa.RecordBatch) -> int:
+    """Estimate the strings that a fragment computes for one vector of a non-empty batch."""
+    if not (samples := fragment.built_bytes):
+        return 0
+    rows: int = min(batch.num_rows, VECTOR_ROWS)
+    length = max(min(longest, total // rows + 1) for longest, total in map(_string_bytes, batch.columns))
+    return rows * int(np.interp(length, list(samples), list(samples.values())))
+
+
+def _string_bytes(array: pa.Array) -> tuple[int, int]:
+    """Return the length of an array's longest string, and an upper bound of their total; zeros for other types."""
+    values = array.dictionary if isinstance(array, pa.DictionaryArray) else array
+    if values.type not in _STRING_TYPES or not len(values):
+        return 0, 0
+    lengths = string_lengths(values)
+    longest = int(lengths.max())
+    return longest, int(lengths.sum()) if values is array else longest * len(array)
+
+
 def _column_name(opened: OpenInput, sql_name: str) -> str:
     """Return the table's column from which an input column comes."""
     plan = opened.plan
     if plan.partials is not None and sql_name in plan.partials.columns:  # such as "last_0"
         return list(plan.partials.fields)[int(plan.partials.columns[sql_name].rpartition("_")[2])]
+    if plan.reduction is not None and plan.fragment is not None and sql_name in plan.reduction.types:
+        definitions = {name: sql for sql, name in (plan.reduction.aggregates | plan.reduction.keys).items()}
+        definition = definitions[sql_name]
+        names = names_in(definition if isinstance(definition, str) else definition.value)
+        columns = [plan.fragment.inputs[name] for name in reversed(names)]  # a FILTER comes before the value
+        return next((column.name for column in columns if not column.type.kept.width), sql_name)
     return plan.columns[sql_name].name if sql_name in plan.columns else sql_name
 
 
 def fitting_rows(table: pa.Table, rows: int) -> int:
     """Return how many of the first rows one fetch may return. It repeats a dictionary's values on each row."""
     label_bytes = sum(
-        max(int(_lengths(chunk.dictionary).max(initial=0)) for chunk in table.column(index).chunks)
+        max(int(string_lengths(chunk.dictionary).max(initial=0)) for chunk in table.column(index).chunks)
         for index, kind in enumerate(table.schema.types)
         if pa.types.is_dictionary(kind)
     )
@@ -137,10 +166,3 @@ def fitting_rows(table: pa.Table, rows: int) -> int:
         while rows > 1 and table.slice(0, rows).nbytes + rows * label_bytes > FETCH_BYTES_MAX:
             rows //= 2
     return rows
-
-
-def _lengths(strings: pa.Array) -> Int64Array:
-    if not len(strings):
-        return np.zeros(0, np.int64)
-    offsets: Int64Array = np.frombuffer(strings.buffers()[1], np.int64, len(strings) + 1, 8 * strings.offset)
-    return offsets[1:] - offsets[:-1]

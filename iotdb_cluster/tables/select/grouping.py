@@ -6,12 +6,16 @@ from collections.abc import Sequence
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.fragments import TIME
+from iotdb_cluster.tables.select.decomposition import Merge, push_reduction
 from iotdb_cluster.tables.select.expressions import Findings
 from iotdb_cluster.tables.select.operators import all_of
 from iotdb_cluster.tables.select.picks import select_with_picks
-from iotdb_cluster.tables.select.plans import WindowRead
-from iotdb_cluster.tables.select.pushdown import is_fully_pushed, push_aggregates, unmerged_columns
+from iotdb_cluster.tables.select.plans import RowTest, TimeLimit, WindowRead
+from iotdb_cluster.tables.select.pushdown import keeps_whole_devices
 from iotdb_cluster.tables.select.scopes import Ordering, Relation, Workspace, ascending
+from iotdb_cluster.tables.select.state_pushdown import push_states, unmerged_columns
+from iotdb_cluster.tables.select.times import Bins
 from iotdb_cluster.tables.select.types import TIMESTAMP
 from iotdb_cluster.tables.select.values import Value, names_in, substituted
 
@@ -49,18 +53,22 @@ class Grouping:
                 raise semantic_error(f"column '{label}' must appear in GROUP BY or in an aggregate function")
         return sql
 
-    def rows(self, body: str, conditions: Sequence[Value], having: Value | None) -> str:
-        """Return the FROM and WHERE clauses for the groups, given those for the input rows."""
+    def rows(self, body: str, conditions: Sequence[Value], remaining: Sequence[RowTest], having: Value | None) -> str:
+        """Return the FROM and WHERE clauses for the groups, given those for the input rows.
+
+        `remaining` are the `conditions` that the scan does not apply.
+        """
         workspace, findings = self._workspace, self._findings
-        pushed = None
-        if workspace.push_aggregates and not findings.row_columns and is_fully_pushed(self._source, conditions):
-            pushed = push_aggregates(workspace, self._source, self._keys, findings)
+        pushed, needs_grouping = self._pushed(body, remaining)
         aggregates = findings.aggregates.values()
-        expressions, needs_grouping = pushed or ([aggregate.pick or aggregate.sql for aggregate in aggregates], True)
+        keys, expressions, body = pushed or Merge(
+            list(self._names), [each.pick or each.sql for each in aggregates], body
+        )
         columns = {aggregate.column.sql: sql for aggregate, sql in zip(aggregates, expressions, strict=True)}
         if self._keys and needs_grouping:
             body += f" GROUP BY {', '.join(str(index + 1) for index in range(len(self._keys)))}"
-        sql = select_with_picks([f"{key} AS {name}" for key, name in self._names.items()], columns, body)
+        named_keys = [f"{key} AS {name}" for key, name in zip(keys, self._names.values(), strict=True)]
+        sql = select_with_picks(named_keys, columns, body)
         if needs_grouping:
             workspace.note("merge partial aggregates" if pushed else "aggregate")
         body = f"FROM ({sql})" + ("" if having is None else f" WHERE {self.resolve(having.sql)}")
@@ -69,6 +77,30 @@ class Grouping:
         for sql, column in findings.group_columns.items():
             body = f"FROM (SELECT *, {self.resolve(sql)} AS {column.sql} {body})"
         return body
+
+    def _pushed(self, body: str, remaining: Sequence[RowTest]) -> tuple[Merge | None, bool]:
+        """Choose what the data groups aggregate. Return the rest of the work, and whether it must group the rows."""
+        workspace, source, findings = self._workspace, self._source, self._findings
+        if not workspace.pushdown or findings.row_columns:
+            return None, True
+        uses_states = workspace.push_states and keeps_whole_devices(source, remaining)
+        if uses_states and (states := push_states(workspace, source, self._keys, findings)):
+            return Merge(list(self._names), states[0], body), states[1]
+        if workspace.push_fragments:
+            return push_reduction(workspace, source, self._keys, list(findings.aggregates.values()), remaining), True
+        return None, True
+
+    def push_limit(self, order: Ordering, rows: int) -> None:
+        """Read only the windows of the first `rows` groups, if `order` sorts by window. Call it after `rows`."""
+        scan, origins, calendar = self._source.scan, self._source.origins, self._workspace.calendar
+        key = next((key for key, name in self._names.items() if name == order.sql), "")
+        bins = self._findings.bins.get(key, Bins(calendar, key, 0, 1, 0))
+        if scan is None or self._findings.gap_filled or bins.source not in origins or not origins[bins.source].is_time:
+            return
+        if scan.partials is not None or (scan.reduction is not None and not bins.months):
+            window = TIME if scan.reduction is None else scan.reduction.keys[key]
+            labels = tuple(origins[key].column.name for key in self._names if key in origins and origins[key].is_label)
+            scan.limit = TimeLimit(max(rows, 1), order.descending, calendar.per_second, bins, window, labels)
 
     def window_read(self, values: Sequence[Value], order: Sequence[Ordering]) -> WindowRead | None:
         """Describe a query whose only clauses besides GROUP BY are this select list and order. Call it after `rows`."""

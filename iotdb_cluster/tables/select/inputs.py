@@ -2,31 +2,38 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator, Mapping
+from collections.abc import Callable, Collection, Generator, Iterator, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from iotdb_cluster.common.columns import Array, Column, DataType, Int64Array
+from iotdb_cluster.common.columns import Column, DataType, Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
 from iotdb_cluster.query.budget import Reservation
-from iotdb_cluster.query.requests import Steps
-from iotdb_cluster.tables.arrays import from_arrow, to_arrow
+from iotdb_cluster.query.device_states import run_starts
+from iotdb_cluster.query.requests import Needs, Steps
+from iotdb_cluster.tables.arrays import LABEL_TYPE, from_arrow, integers, labels_at, numbers_in, to_arrow
+from iotdb_cluster.tables.fragments import DEVICE, TIME
 from iotdb_cluster.tables.scans import (
     AggregateScan,
     BatchCursor,
     DeviceFilter,
     DeviceList,
+    FragmentScan,
     LatestScan,
     RowScan,
     TableReader,
+    TableScan,
 )
+from iotdb_cluster.tables.select.early_stops import LimitedCursor
 from iotdb_cluster.tables.select.engine import Connection, Input
-from iotdb_cluster.tables.select.plans import Partials, ScanPlan
-from iotdb_cluster.tables.select.types import BOOLEAN, INT64, STRING
+from iotdb_cluster.tables.select.plans import ScanPlan
+from iotdb_cluster.tables.select.types import BOOLEAN, STRING
+from iotdb_cluster.tables.select.window_grid import Extent, WindowGrid
 
 T = TypeVar("T")
 
@@ -45,12 +52,13 @@ Read: TypeAlias = Callable[[ClusterRead], Any]
 
 READ_AHEAD_BYTES = MIB  # of each scan, before DuckDB starts; a smaller input never makes its thread wait
 WINDOWS_MAX = 1_000_000  # of a pushed aggregation
-UNCHECKED_CELLS_MAX = 500_000  # devices times windows; with more, the extent of the data is looked up first
-CELLS_PER_ROW_MAX = 2  # with sparser data, reading the rows is cheaper than aggregating in the data groups
+UNCHECKED_CELLS_MAX = 500_000  # groups times windows; with more, the extent of the data is looked up first
+CELLS_PER_ROW_MAX = 2  # with sparser data, a fragment is cheaper than listing the windows
+LIMITED_WINDOW_SECONDS_MIN = 60  # under a LIMIT, where rows are not counted, narrower windows are taken to be sparse
 
 
 class TooSparse(Exception):
-    """An aggregation has too many windows for its rows. The query should run without pushing it down."""
+    """An aggregation has too many windows for its rows. The query should run without aggregation states."""
 
 
 @dataclass(eq=False, slots=True)
@@ -120,32 +128,55 @@ def open_input(plan: ScanPlan, reader: TableReader, connection: Connection) -> R
         return _opened(plan, 0, lambda: _Rows(rows), columns, {})
     tags = {tag.name: plan.choices[tag.name] for tag in table.tags if tag.name in plan.choices}
     tested = [label for test in plan.device_tests for label in test.labels.values()]
+    tested += [column.name for column in plan.fragment.inputs.values()] if plan.fragment else ()
     wanted = DeviceFilter(tags, {*columns.values(), *plan.choices, *tested}, plan.low, plan.high)
     devices = _selected((yield ClusterRead(reader.devices(table, wanted))), plan, connection)
+    labels = {name: column for name, column in columns.items() if column in devices.labels}
+    groups, extent = _groups(plan, devices, labels.values()), Extent(reader, devices)
     is_empty = plan.low > plan.high or not len(devices)
-    low, high = (0, 0) if is_empty else (plan.low, plan.high)
-    request: RowScan | AggregateScan | LatestScan
-    partials = plan.partials
-    lookups: dict[str, tuple[pa.Array, str]] = {}
-    if partials is None:
-        request = RowScan(devices, tuple(columns.values()), low, high, plan.rows_each, plan.bounds)
+    grid = WindowGrid(0, 0) if is_empty else (yield from _grid(plan, extent, groups, connection))
+
+    def open_range(low: int, high: int) -> BatchCursor:
+        return reader.scan(_request(plan, devices, groups, grid, low, high))
+
+    open_cursor: Callable[[], BatchCursor] = partial(open_range, grid.low, grid.high)
+    if plan.limit is not None:
+        open_cursor = partial(LimitedCursor, plan, plan.limit, extent, grid, open_range)
+    if (partials := plan.partials) is not None:
+        columns = {**partials.columns, partials.time: f"{partials.ends[0]}_time" if partials.ends else TIME}
+    elif plan.reduction is not None:
+        columns = {name: name for name in (DEVICE, *plan.reduction.types)}
+    elif plan.fragment is not None:
+        columns = {name: name if name in plan.fragment.outputs else TIME for name in columns if name not in labels}
     else:
-        labels = devices.labels
-        lookups = {name: (labels[column], "device") for name, column in columns.items() if column in labels}
-        columns, per_device = partials.columns, bool(lookups)
-        if partials.latest:
-            columns = {**columns, partials.time: "last_time"}
-            request = LatestScan(devices, tuple(partials.fields), low)
-        else:
-            starts, ends = yield from _windows(partials, devices, low, high, reader, connection)
-            lookups[partials.time] = _arrow(starts), "window"
-            parts = set(columns.values())
-            row_counts, row_times = "rows" in parts, not parts.isdisjoint(("first_time", "last_time"))
-            fields = tuple(partials.fields.items())
-            request = AggregateScan(devices, fields, starts, ends, row_counts, row_times, per_device)
-    opened = _opened(plan, len(devices), lambda: reader.scan(request), columns, lookups)
+        labels = {}
+    lookups = {name: devices.labels[label] for name, label in labels.items()}
+    opened = _opened(plan, len(devices), open_cursor, columns, lookups)
     opened.is_complete = is_empty
     return opened
+
+
+def _groups(plan: ScanPlan, devices: DeviceList, labels: Collection[str]) -> Int64Array:
+    """Return the groups into which the data groups may merge the devices, given the labels that the query reads."""
+    partials = plan.partials
+    # The query breaks ties between the first or last values of devices by value, which aggregation states do not.
+    merges_states = partials and not partials.ends and not any(Needs.ENDS in need for need in partials.fields.values())
+    return devices.groups(labels) if merges_states or plan.reduction is not None else np.arange(len(devices))
+
+
+def _request(
+    plan: ScanPlan, devices: DeviceList, groups: Int64Array, grid: WindowGrid, low: int, high: int
+) -> TableScan:
+    partials = plan.partials
+    if plan.fragment is not None:
+        return FragmentScan(devices, plan.fragment, groups, low, high)
+    if partials is None:
+        columns = tuple(column.name for column in plan.columns.values() or (plan.table.time,))
+        return RowScan(devices, columns, low, high, plan.rows_each, plan.rows_max)
+    if partials.ends:
+        return LatestScan(devices, tuple(partials.fields), low, high, partials.ends)
+    row_times = not {"first_time", "last_time"}.isdisjoint(partials.columns.values())
+    return AggregateScan(devices, tuple(partials.fields.items()), *grid.windows(low, high), groups, row_times)
 
 
 def _opened(
@@ -153,16 +184,25 @@ def _opened(
     devices: int,
     open_cursor: Callable[[], BatchCursor],
     columns: Mapping[str, str],
-    lookups: Mapping[str, tuple[pa.Array, str]],
+    labels: Mapping[str, pa.Array],
 ) -> OpenInput:
-    """Rename the cursor's `columns` for the SQL, and add `lookups`: values, and the column that indexes them."""
+    """Rename the cursor's `columns` for the SQL, and add the `labels` of the device in each row."""
     source = open_cursor().schema
+    is_repeated = plan.partials is None or plan.partials.bins is not None
     fields = [(name, source.field(column).type) for name, column in columns.items()]
-    schema = pa.schema([*fields, *((name, values.type) for name, (values, _) in lookups.items())])
+    schema = pa.schema(
+        [*fields, *((name, LABEL_TYPE if is_repeated else values.type) for name, values in labels.items())]
+    )
 
     def convert(batch: pa.RecordBatch) -> pa.RecordBatch:
         arrays = [batch.column(column) for column in columns.values()]
-        arrays += [values.take(batch.column(index)) for values, index in lookups.values()]
+        if labels and is_repeated:
+            positions = numbers_in(batch[DEVICE])
+            starts = run_starts(positions)
+            runs = positions[starts], np.diff(starts, append=len(positions))
+            arrays += [labels_at(values, *runs) for values in labels.values()]
+        else:
+            arrays += [values.take(batch[DEVICE]) for values in labels.values()]
         return pa.RecordBatch.from_arrays(arrays, schema=schema)
 
     return OpenInput(plan, devices, schema, open_cursor, convert)
@@ -170,17 +210,9 @@ def _opened(
 
 def device_input(devices: DeviceList, labels: Mapping[str, str]) -> Input:
     """Return a table with each device's position as `device`, and its labels under the keys of `labels`."""
-    arrays = [_arrow(np.arange(len(devices))), *(devices.labels[label] for label in labels.values())]
+    arrays = [integers(np.arange(len(devices))), *(devices.labels[label] for label in labels.values())]
     batch = pa.RecordBatch.from_arrays(arrays, names=["device", *labels])
     return Input(batch.schema, lambda: iter((batch,)))
-
-
-def _arrow(numbers: Int64Array) -> pa.Array:
-    return to_arrow(Column(DataType.INT64, numbers), INT64)
-
-
-def integers(column: pa.ChunkedArray) -> Int64Array:
-    return np.asarray(from_arrow(column, INT64).values)
 
 
 def _selected(devices: DeviceList, plan: ScanPlan, connection: Connection) -> DeviceList:
@@ -192,42 +224,36 @@ def _selected(devices: DeviceList, plan: ScanPlan, connection: Connection) -> De
         return devices
     labels = {name: label for test in plan.device_tests for name, label in test.labels.items()}
     sql = f"SELECT device FROM devices WHERE {' AND '.join(test.sql for test in plan.device_tests)}"
-    return devices.take(np.sort(integers(connection.table(sql, {"devices": device_input(devices, labels)})[0])))
+    return devices.take(np.sort(numbers_in(connection.table(sql, {"devices": device_input(devices, labels)})[0])))
 
 
-def _windows(
-    partials: Partials, devices: DeviceList, low: int, high: int, reader: TableReader, connection: Connection
-) -> Reads[tuple[Int64Array, Int64Array]]:
-    """Return the inclusive bounds of the windows, clipped to the time range."""
-    bins = partials.bins
-    is_open_ended = low == INT64_MIN or high == INT64_MAX
-    if bins is not None and (is_open_ended or bins.count(low, high) * len(devices) > UNCHECKED_CELLS_MAX):
-        whole_range = AggregateScan(devices, (), _array(low), _array(high), per_device=False)
-        rows, first, last = yield ClusterRead(_extent(reader.scan(whole_range)))
-        low, high = (first, last) if rows else (low, low)
-        count = bins.count(low, high)
-        if count > WINDOWS_MAX or count * len(devices) > UNCHECKED_CELLS_MAX + CELLS_PER_ROW_MAX * rows:
+def _grid(plan: ScanPlan, extent: Extent, groups: Int64Array, connection: Connection) -> Reads[WindowGrid]:
+    """Return the time range to read and its windows. Raises TooSparse."""
+    low, high = plan.low, plan.high
+    if plan.partials is None or (bins := plan.partials.bins) is None:
+        return WindowGrid(low, high, plan.limit.bins if plan.limit else None)
+    group_count = int(np.count_nonzero(groups == np.arange(len(groups))))
+
+    def has_many_cells() -> bool:
+        return bins.count(low, high) * group_count > UNCHECKED_CELLS_MAX
+
+    if plan.limit is not None and not bins.months:
+        if has_many_cells() and bins.width < LIMITED_WINDOW_SECONDS_MIN * bins.calendar.per_second:
             raise TooSparse
-    if bins is None or low == high:
-        return _array(low), _array(high)
-    later: Array
-    if bins.months:
-        later = np.sort(integers(connection.table(bins.starts(low, high, "start"), {})[0]))[1:]
-    else:
-        second = min(bins.first_start(low) + bins.width, high)  # beyond `high` it is unused, and might overflow
-        later = second + np.arange(bins.count(low, high) - 1) * bins.width
-    return np.concatenate((_array(low), later)), np.concatenate((later - 1, _array(high)))
-
-
-def _array(number: int) -> Int64Array:
-    return np.array([number], np.int64)
-
-
-def _extent(cursor: BatchCursor) -> Steps[tuple[int, int, int]]:
-    """Return the number of rows, and the first and last time."""
-    rows, firsts, lasts = 0, [], []
-    while (batch := (yield from cursor.next())) is not None:
-        rows += int(integers(batch.column("rows")).sum())
-        firsts.append(int(integers(batch.column("first_time")).min()))
-        lasts.append(int(integers(batch.column("last_time")).max()))
-    return rows, min(firsts, default=0), max(lasts, default=0)
+        return WindowGrid(low, high, bins)
+    for newest in (True, False):
+        if (high == INT64_MAX if newest else low == INT64_MIN) or has_many_cells():
+            edges = yield ClusterRead(extent.edges(low, high, newest=newest))
+            if not len(edges):
+                return WindowGrid(low, low)
+            low, high = (low, int(edges[0])) if newest else (int(edges[0]), high)
+    if (count := bins.count(low, high)) > WINDOWS_MAX:
+        raise TooSparse
+    if has_many_cells():
+        rows = yield ClusterRead(extent.rows(low, high))
+        if count * group_count > UNCHECKED_CELLS_MAX + CELLS_PER_ROW_MAX * rows:
+            raise TooSparse
+    if not bins.months:
+        return WindowGrid(low, high, bins)
+    starts = numbers_in(connection.table(bins.starts(low, high, "start"), {})[0])
+    return WindowGrid(low, high, bins, np.sort(starts)[1:])

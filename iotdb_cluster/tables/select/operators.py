@@ -204,7 +204,13 @@ def any_of(conditions: Sequence[Value]) -> Value:
         for name in each[0].choices
         if all(name in facts.choices for facts in each)
     }
-    return computed(" OR ".join(condition(value, "OR").sql for value in conditions), BOOLEAN, Facts(ranges, choices))
+    bounds = {
+        name: (min(facts.bounds[name][0] for facts in each), max(facts.bounds[name][1] for facts in each))
+        for name in each[0].bounds
+        if all(name in facts.bounds for facts in each)
+    }
+    sql = " OR ".join(condition(value, "OR").sql for value in conditions)
+    return computed(sql, BOOLEAN, Facts(ranges, choices, bounds=bounds))
 
 
 def like(value: Value, pattern: Value, escape: Value | None) -> Value:

@@ -6,9 +6,12 @@ from dataclasses import dataclass, field
 
 from sqlglot import exp
 
+from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.tables.catalog import Table, TableColumn
+from iotdb_cluster.tables.fragments import Fragment
+from iotdb_cluster.tables.select.picks import Pick
 from iotdb_cluster.tables.select.times import Bins
 
 
@@ -21,11 +24,43 @@ class DeviceTest:
     node: exp.Expr
 
 
+@dataclass(frozen=True, slots=True)
+class RowTest:
+    """A condition on rows; `node` is its source."""
+
+    sql: str
+    node: exp.Expr
+
+
+@dataclass(slots=True)
+class Reduction:
+    """The GROUP BY of a fragment, besides the group of devices. `keys` and `aggregates` map SQL to column names."""
+
+    keys: dict[str, str] = field(default_factory=dict)
+    aggregates: dict[str | Pick, str] = field(default_factory=dict)
+    types: dict[str, ClientType] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class TimeLimit:
+    """The query needs only the oldest or `newest` `rows` rows of a scan, and their ties.
+
+    With `bins`, it needs that many groups, which differ in the scan's column `window` or in one of the `labels`.
+    """
+
+    rows: int
+    newest: bool
+    per_second: int
+    bins: Bins | None = None
+    window: str = ""
+    labels: tuple[str, ...] = ()
+
+
 @dataclass(slots=True)
 class Partials:
-    """A scan that returns one row of partial aggregates per device and window.
+    """A scan that returns the aggregation states of plain columns, by group of devices and window.
 
-    `columns` maps names in the SQL to the columns of an `AggregateScan`, or of a `LatestScan` if `latest`. The
+    `columns` maps names in the SQL to the columns of an `AggregateScan`, or of a `LatestScan` if it has `ends`. The
     time column is named `time`, and holds any time within the row's window and the scan's range.
     """
 
@@ -33,7 +68,7 @@ class Partials:
     bins: Bins | None
     fields: dict[str, Needs] = field(default_factory=dict)
     columns: dict[str, str] = field(default_factory=dict)
-    latest: bool = False
+    ends: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,10 +97,11 @@ class WindowRead:
 
 @dataclass(eq=False, slots=True)
 class ScanPlan:
-    """One mention of a table. The scan must apply the time range and `choices` exactly; the rest only saves work.
+    """One mention of a table. The scan must apply the time range, `choices`, `device_tests` and `filters` exactly.
 
     `columns` are by their names in the SQL. `choices` are the possible values of tags and attributes. The time range
-    of each scan in `joined_on_time` also applies to this one. For `rows_each` and `bounds`, see `scans.RowScan`.
+    of each scan in `joined_on_time` also applies to this one. For `rows_each` and `rows_max`, see `scans.RowScan`.
+    `fragment` is built last, from `filters`, `bounds` and `reduction`; it excludes `partials`.
     """
 
     name: str
@@ -77,8 +113,13 @@ class ScanPlan:
     device_tests: list[DeviceTest] = field(default_factory=list)
     joined_on_time: list[ScanPlan] = field(default_factory=list)
     rows_each: int = 0
+    rows_max: int = 0
+    limit: TimeLimit | None = None
     bounds: dict[str, tuple[float, float]] = field(default_factory=dict)
+    filters: list[RowTest] = field(default_factory=list)
     partials: Partials | None = None
+    reduction: Reduction | None = None
+    fragment: Fragment | None = None
 
     def narrow(self, low: int, high: int) -> None:
         self.low, self.high = max(self.low, low), min(self.high, high)

@@ -74,6 +74,7 @@ class Relation:
     """`sql` can follow FROM. `order` is the order in which diff and FILL see its rows.
 
     `origins` has the columns on which a condition may be pushed into a scan. `scan` is set for a plain table.
+    A subquery that only computes columns of one has that table as `inlined`, with its expressions as the fields.
     """
 
     sql: str
@@ -82,6 +83,7 @@ class Relation:
     origins: dict[str, Origin] = field(default_factory=dict)
     scan: ScanPlan | None = None
     direct: DirectRead | WindowRead | None = None
+    inlined: Relation | None = None
 
 
 def qualifier_of(node: exp.Column) -> tuple[str, ...]:
@@ -150,7 +152,8 @@ class Workspace:
     calendar: Calendar
     now: int
     pushdown: bool = True
-    push_aggregates: bool = True
+    push_states: bool = True
+    push_fragments: bool = True
     uses_now: bool = False
     scans: list[ScanPlan] = field(default_factory=list)
     definitions: dict[str, str] = field(default_factory=dict)

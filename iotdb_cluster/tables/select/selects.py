@@ -17,8 +17,15 @@ from iotdb_cluster.tables.select.fill import filled
 from iotdb_cluster.tables.select.grouping import Grouping, times_last
 from iotdb_cluster.tables.select.operators import all_of
 from iotdb_cluster.tables.select.picks import Pick, Ranking, select_with_picks
-from iotdb_cluster.tables.select.plans import DirectRead, WindowRead
-from iotdb_cluster.tables.select.pushdown import is_enforced, is_fully_pushed, is_per_device, push_condition, push_limit
+from iotdb_cluster.tables.select.plans import DirectRead, RowTest, WindowRead
+from iotdb_cluster.tables.select.pushdown import (
+    is_local,
+    is_per_device,
+    keeps_whole_devices,
+    push_condition,
+    push_limit,
+    push_remaining,
+)
 from iotdb_cluster.tables.select.scopes import (
     Field,
     Ordering,
@@ -28,12 +35,14 @@ from iotdb_cluster.tables.select.scopes import (
     order_by,
     qualifier_of,
 )
+from iotdb_cluster.tables.select.state_pushdown import push_states
 from iotdb_cluster.tables.select.values import Value, names_in, substituted
 from iotdb_cluster.tables.select.windows import named_windows, ordering
 
 # DuckDB moves a condition into a subquery by copying the expressions of its columns, which is exponential in a chain of
 # subqueries. Beyond this many, OFFSET 0 prevents that.
 INLINED_SELECTS_MAX = 2
+INLINED_CHARS_MAX = 500  # of an expression that the enclosing query repeats in place of its column
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +71,7 @@ class Select:
         self._rows = replace(outer, scope=scope, findings=self._findings, order=source.order)
         self._distinct = isinstance(node, exp.Select) and bool(node.args.get("distinct"))
         self._conditions: list[Value] = []
+        self._remaining: list[RowTest] = []  # the conditions that no scan applies
         self._added: set[str] = set()  # the computed columns that the rows already have
         self._is_unfiltered = True  # the scan applies all of WHERE, and there is no HAVING
         self._is_barrier = False
@@ -84,8 +94,10 @@ class Select:
         if not all(field.value.is_column for field in fields):
             self._workspace.computing_selects += 1
             self._is_barrier = self._workspace.computing_selects > INLINED_SELECTS_MAX and self._source.scan is None
+        if grouping is None and self._distinct:
+            grouping = self._pushed_distinct([field.value for field in fields], order)
         if grouping is not None:
-            body = grouping.rows(body, self._conditions, test)
+            body = grouping.rows(body, self._conditions, self._remaining, test)
             fields = [
                 Field(field.label, Value(grouping.resolve(field.value.sql), field.value.type)) for field in fields
             ]
@@ -93,6 +105,22 @@ class Select:
         elif self._findings.gap_filled:
             raise semantic_error("date_bin_gapfill must be a key of GROUP BY")
         return self._result(self._with_window_picks(body, grouping), fields, order, grouping)
+
+    def _pushed_distinct(self, values: Sequence[Value], order: Sequence[Ordering]) -> Grouping | None:
+        """Have the data groups remove duplicates. Return a grouping by the select list if that needs one."""
+        workspace, source, findings = self._workspace, self._source, self._findings
+        sees_all_rows = (
+            findings.has_window or findings.row_columns or findings.gap_filled or self._node.args.get("fill")
+        )
+        if source.scan is None or not workspace.pushdown or sees_all_rows:
+            return None
+        if keeps_whole_devices(source, self._remaining) and all(is_per_device(v.sql, source.origins) for v in values):
+            push_states(workspace, source, values, findings)
+            return None
+        # A grouping would keep the conditions of an enclosing query from the scan.
+        if self._derived or not {key.sql for key in order} <= {value.sql for value in values}:
+            return None
+        return Grouping(workspace, source, values, findings) if all(is_local(v.sql, source) for v in values) else None
 
     def _items(self) -> list[_Item]:
         nodes = self._node.expressions if isinstance(self._node, exp.Select) else [exp.Star()]
@@ -138,13 +166,17 @@ class Select:
             pushed = [(node, test) for node, test in tests if is_per_device(test.sql, source.origins)]
             body = self._with_row_columns(f"{body} WHERE {all_of([test for _, test in pushed]).sql}")
         enforced = set()
+        inlined = [field.value.sql for field in source.fields if not field.value.is_column]
         for node, test in pushed if self._workspace.pushdown else ():
-            push_condition(node, test, self._workspace, source.origins)
-            if is_enforced(test, source.origins):
+            # An inlined expression may fail although the syntax tree shows only a column.
+            is_visible = not any(sql in test.sql for sql in inlined)
+            if push_condition(node if is_visible else None, test, self._workspace, source.origins):
                 enforced.add(test.sql)
-        remaining = [test for test in self._conditions if test.sql not in enforced]
-        self._is_unfiltered = not remaining
-        return f"{body} WHERE {all_of(remaining).sql}" if remaining else body
+        remaining = [RowTest(test.sql, node) for node, test in tests if test.sql not in enforced]
+        if not remaining or (self._workspace.pushdown and push_remaining(self._workspace, source, remaining)):
+            return body
+        self._remaining, self._is_unfiltered = remaining, False
+        return f"{body} WHERE {' AND '.join(test.sql for test in remaining)}"
 
     def _with_row_columns(self, body: str) -> str:
         for sql, column in self._findings.row_columns.items():
@@ -233,9 +265,8 @@ class Select:
         workspace, source, fill = self._workspace, self._source, self._node.args.get("fill")
         limit, offset = self._count("limit"), self._count("offset")
         is_plain = grouping is None and fill is None and not self._findings.has_window
-        takes_first_rows = is_plain and not self._distinct and workspace.pushdown
-        if limit is not None and takes_first_rows and is_fully_pushed(source, self._conditions):
-            push_limit(source, order, limit + (offset or 0))
+        if limit is not None and fill is None and not self._findings.has_window and workspace.pushdown:
+            self._push_limit(order, grouping, limit + (offset or 0))
         times = {field.value.sql for field in source.fields if field.is_time}
         values = [field.value for field in fields]
         row_order = list(source.order if grouping is None else grouping.order)
@@ -272,7 +303,36 @@ class Select:
         ]
         has_no_modifiers = fill is None and limit is None and not offset and not self._distinct
         direct = self._direct(values, order, grouping) if has_no_modifiers else None
-        return Relation(f"({sql})", results, kept_order, origins, direct=direct)
+        is_projection = is_transparent and not (order or self._distinct or self._keeps_order)
+        inlined = self._inlined(values, results) if is_projection else None
+        return Relation(f"({sql})", results, kept_order, origins, direct=direct, inlined=inlined)
+
+    def _push_limit(self, order: Sequence[Ordering], grouping: Grouping | None, rows: int) -> None:
+        if grouping is None and not self._distinct:
+            push_limit(self._workspace, self._source, self._remaining, order, rows)
+        elif (
+            grouping is not None
+            and order
+            and self._is_unfiltered
+            and not (self._distinct and self._node.args.get("group"))
+        ):
+            grouping.push_limit(order[0], rows)
+
+    def _inlined(self, values: Sequence[Value], results: Sequence[Field]) -> Relation | None:
+        """Return the source table with the select list as its fields, if the scan applies all conditions."""
+        source = self._source
+        if source.scan is None or not (self._derived and self._is_unfiltered and self._workspace.pushdown):
+            return None
+        expressions = [value.sql for value in values if not value.is_column]
+        if not all(names_in(sql) and len(sql) <= INLINED_CHARS_MAX for sql in expressions):
+            return None
+        if not all(is_local(value.sql, source) for value in values):
+            return None
+        fields = [
+            replace(result, value=value if value.is_column else Value(value.sql, value.type))
+            for value, result in zip(values, results, strict=True)
+        ]
+        return replace(source, fields=fields)
 
     def _direct(
         self, values: Sequence[Value], order: Sequence[Ordering], grouping: Grouping | None
@@ -285,7 +345,7 @@ class Select:
         by_time = (
             len(order) == 1 and not order[0].descending and order[0].sql in origins and origins[order[0].sql].is_time
         )
-        if (order and not by_time) or not all(value.sql in origins for value in values):
+        if (order and (self._source.scan.filters or not by_time)) or not all(value.sql in origins for value in values):
             return None
         return DirectRead(tuple(value.sql for value in values), by_time)
 

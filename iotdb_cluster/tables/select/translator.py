@@ -106,7 +106,7 @@ class _Translator:
             allow_only(node, "with_", *_SELECT_PARTS, *_MODIFIERS)
             first = node.args.get("from_")
             source = Relation("(SELECT 1)", ()) if first is None else self._table(first.this, context)
-            source = self._joined(source, node, context)
+            source = self._joined(source, node, context) if node.args.get("joins") else _inlined(source, node)
         elif isinstance(node, exp.Subquery):
             allow_only(node, "this", "with_", "alias", "joins", *_MODIFIERS)
             source = self.query(node.this, context, derived=derived or has_modifiers)
@@ -242,6 +242,19 @@ class _Translator:
             theirs.append(values[1].sql)
         sql = f"(SELECT {', '.join(ours)} FROM {left.sql} {operation} SELECT {', '.join(theirs)} FROM {right.sql})"
         return Relation(sql, fields, [ascending(field.value) for field in fields if field.is_time])
+
+
+def _inlined(source: Relation, node: exp.Select) -> Relation:
+    """Replace a subquery that only computes columns with its table, so that the SELECT over it can be pushed down."""
+    if source.inlined is None:
+        return source
+    clauses = [child for child in node.iter_expressions() if child.arg_key not in ("from_", "with_")]
+    # Gap filling needs the bounds of a column, and subqueries can refer only to the keys that are columns.
+    for part in (part for clause in clauses for part in clause.find_all(exp.Query, exp.Anonymous)):
+        if isinstance(part, exp.Query) or part.name.lower() == "date_bin_gapfill":
+            return source
+    pairs = zip(source.fields, source.inlined.fields, strict=True)
+    return replace(source.inlined, fields=[replace(field, value=inner.value) for field, inner in pairs])
 
 
 def _is_table(node: exp.Expr) -> bool:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from iotdb_cluster.tables.arrays import integers as arrow_integers
-from iotdb_cluster.tables.select.inputs import OpenInput, integers
+from iotdb_cluster.tables.arrays import integers, numbers_in
+from iotdb_cluster.tables.select.inputs import OpenInput
 from iotdb_cluster.tables.select.plans import WindowRead
 
 MAGNITUDE_MAX = 1 << 61  # of times and widths; beyond it a window's start may overflow, which DuckDB reports
@@ -17,10 +17,10 @@ def window_rows(read: WindowRead, opened: OpenInput) -> pa.RecordBatch | None:
     if not opened.is_complete or len(opened.ahead) != 1:
         return None
     (batch,), bins = opened.ahead, read.bins
-    times = integers(batch.column(read.time))
+    times = numbers_in(batch.column(read.time))
     if (times[1:] <= times[:-1]).any() or max(-times.item(0), times.item(-1), bins.width) > MAGNITUDE_MAX:
         return None
-    starts = arrow_integers(times - (times - bins.origin % bins.width) % bins.width)
+    starts = integers(times - (times - bins.origin % bins.width) % bins.width)
     columns = [starts if name == read.time else batch.column(name) for name, _ in read.columns]
     for index, (_, divisor) in enumerate(read.columns):
         if divisor is not None:

@@ -1,27 +1,33 @@
 """A `TableReader` over rows in Python lists, written with plain loops, and a driver that runs queries on it."""
 
 import math
+from bisect import bisect
+from collections import Counter
+from contextlib import closing
 from dataclasses import dataclass
 from datetime import UTC
 from functools import cache
+from itertools import islice
 
 import pyarrow as pa
 
 from iotdb_cluster.common.columns import ClientType, TextColumn, bytes_of_text
-from iotdb_cluster.common.limits import INT64_MAX, MIB
+from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.tables.arrays import ARROW_TYPES, LABEL_TYPE
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.errors import unknown_table
-from iotdb_cluster.tables.scans import AggregateScan, DeviceList, LatestScan
-from iotdb_cluster.tables.select.engine import Engine, EngineLimits
+from iotdb_cluster.tables.scans import AggregateScan, DeviceList, FragmentScan, LatestScan
+from iotdb_cluster.tables.select.engine import Engine, EngineLimits, Input
 from iotdb_cluster.tables.select.execution import Execution, QueryOptions
+from iotdb_cluster.tables.select.footprint import built_string_bytes
 
 NOW_MS = 1_750_000_000_000
 
 
 @cache
-def shared_engine():
+def shared_engine(_purpose="queries"):
     return Engine(EngineLimits(128 * MIB))
 
 
@@ -60,10 +66,11 @@ class Devices:
 class Cursor:
     def __init__(self, rows, types, batch_rows=7):
         self.schema = pa.schema(types.items())
-        self.batches = iter(pa.Table.from_pylist(rows, self.schema).to_batches(batch_rows) if rows else ())
+        self.rows, self.batch_rows = iter(rows), batch_rows
 
     def next(self):
-        return answered(next(self.batches, None))
+        rows = list(islice(self.rows, self.batch_rows))
+        return answered(pa.RecordBatch.from_pylist(rows, self.schema) if rows else None)
 
 
 class MemoryTables:
@@ -102,25 +109,32 @@ class MemoryTables:
         table = request.devices.table
         if isinstance(request, AggregateScan):
             windows = list(zip(request.starts.tolist(), request.ends.tolist(), strict=True))
-            return self.partials(request.devices, [name for name, _ in request.fields], windows, ())
+            rows, types = self.partials(request.devices, [name for name, _ in request.fields], windows)
+            return Cursor([row | {"device": int(request.groups[row["device"]])} for row in rows], types)
         if isinstance(request, LatestScan):
-            return self.partials(request.devices, request.fields, [(request.low, INT64_MAX)], ("device", "last_"))
+            rows, types = self.partials(request.devices, request.fields, [(request.low, request.high)])
+            return Cursor(
+                rows, {name: kind for name, kind in types.items() if name.startswith(("device", *request.ends))}
+            )
+        if isinstance(request, FragmentScan):
+            return Cursor(fragment_results(request), {field.name: field.type for field in request.fragment.schema})
         rows = []
         for all_rows in request.devices.fleet.rows:
             inside, each = [row for row in all_rows if request.low <= row["time"] <= request.high], request.rows_each
-            for name, (low, high) in request.bounds.items():
-                inside = [row for row in inside if row.get(name) is not None and low <= row[name] <= high]
             rows += inside[:each] if each > 0 else inside[each:]
         types = {
             name: LABEL_TYPE if name in request.devices.labels else ARROW_TYPES[table.by_name[name].type]
             for name in request.columns
         }
-        return Cursor(rows, types)
+        return Cursor(rows[: request.rows_max or None], types)
 
-    def partials(self, devices, fields, windows, only):
+    def counters(self):
+        return answered(Counter())
+
+    def partials(self, devices, fields, windows):
         types = {
             "device": pa.int32(),
-            "window": pa.int32(),
+            "time": pa.int64(),
             **dict.fromkeys(("rows", "first_time", "last_time"), pa.int64()),
         }
         for index, name in enumerate(fields):
@@ -130,19 +144,21 @@ class MemoryTables:
             types[f"sum_{index}"] = pa.float64()
         results = []
         for device, all_rows in enumerate(devices.fleet.rows):
-            for window, (low, high) in enumerate(windows):
+            for low, high in sorted(
+                {windows[max(0, bisect(windows, (row["time"], math.inf)) - 1)] for row in all_rows}
+            ):
                 if rows := [row for row in all_rows if low <= row["time"] <= high]:
-                    result = {"device": device, "window": window, "rows": len(rows)}
+                    result = {"device": device, "time": low, "rows": len(rows)}
                     result |= {"first_time": rows[0]["time"], "last_time": rows[-1]["time"]}
                     for index, name in enumerate(fields):
                         result |= {f"{part}_{index}": value for part, value in field_partials(rows, name).items()}
                     results.append(result)
-        return Cursor(results, {name: kind for name, kind in types.items() if not only or name.startswith(only)})
+        return results, types
 
-    def query(self, text, *, zone=UTC, precision="ms", pushdown=True, engine=None):
+    def query(self, text, *, zone=UTC, precision="ms", pushdown=True, fragments=True, engine=None):
         """Return the header as "name:TYPE" and the rows. DATE is yyyymmdd."""
         connection = (engine or shared_engine()).connect()
-        options = QueryOptions(ParseContext(zone, NOW_MS, precision), "db", pushdown)
+        options = QueryOptions(ParseContext(zone, NOW_MS, precision), "db", pushdown, fragments=fragments)
         execution = Execution(connection, self, options, read)
         try:
             batches = [finish(execution.start(text, 1_000))]
@@ -153,6 +169,28 @@ class MemoryTables:
         kinds = [kind for _, kind in execution.columns]
         rows = [row for batch in batches for row in zip(*map(cells, batch.columns, kinds), strict=True)]
         return [f"{name}:{kind.name}" for name, kind in execution.columns], rows
+
+
+def fragment_results(scan):
+    """Run a fragment on two interleaved halves of the rows, without those that its bounds allow to skip."""
+    fragment = scan.fragment
+    rows = [
+        {"device": int(scan.groups[device])} | {name: row.get(column.name) for name, column in fragment.inputs.items()}
+        for device, all_rows in enumerate(scan.devices.fleet.rows)
+        for row in all_rows
+        if scan.low <= row["time"] <= scan.high
+    ]
+    for name, (low, high) in fragment.bounds.items():
+        rows = [row for row in rows if row[name] is not None and low <= row[name] <= high]
+    schema = pa.schema(
+        {"device": pa.int32()} | {name: ARROW_TYPES[column.type] for name, column in fragment.inputs.items()}
+    )
+    for half in filter(None, (rows[::2], rows[1::2]) if fragment.is_grouped else (rows,)):
+        table = pa.Table.from_pylist(half, schema)
+        strings = Reservation("the strings that it computes", built_string_bytes(fragment, *table.to_batches()))
+        with strings, closing(shared_engine("fragments").connect()) as connection:
+            result = connection.table(fragment.sql, {"scanned": Input(schema, table.to_batches)})
+        yield from result.rename_columns(fragment.schema.names).to_pylist()
 
 
 def field_partials(rows, name):

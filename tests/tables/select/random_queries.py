@@ -53,7 +53,7 @@ class Queries:
 
     def query(self) -> str:
         forms = (self.rows, self.grouped, self.grouped, self.grouped, self.chart, self.filled, self.joined, self.nested)
-        return self.rng.choice(forms)()
+        return self.rng.choice((*forms, self.first_windows, self.distinct))()
 
     def time(self) -> int:
         return FIRST_TIME + self.rng.randrange(HOURS) * HOUR
@@ -71,6 +71,7 @@ class Queries:
             pick(("@site IN ('north', 'south')", "@unit IN ('u1', NULL)", "@unit NOT IN ('u1')", "@site > @unit")),
             pick(("@unit IS NULL", "@model IS NOT NULL", "@site LIKE '%th'", "upper(@unit) = 'U2'")),
             pick(("@i > 0", "@d <= @f", "@b", "@s = 'ok'", "@l IS NULL", "@site || @unit = 'northu1'")),
+            pick(("@i * @f > -9", "@d BETWEEN -50 AND 0", "(@i = 3 OR @i > 12)", "@time % 2 = 0")),
         )
         return pick(tests).replace("@", prefix)
 
@@ -94,6 +95,8 @@ class Queries:
             *("count(*)", f"count({anything})", f"{pick(('sum', 'avg', 'extreme'))}({number})"),
             f"{pick(('min', 'max'))}({pick((number, 'time', 'dt', 'site'))})",
             pick(("count(DISTINCT unit)", "max_by(d, time)", "min_by(s, i)", "count(*) FILTER (WHERE b)", "mode(i)")),
+            pick((f"avg({number} * f)", f"count(DISTINCT {anything})", "max(s)", "count_if(i > 0)", "extreme(i - f)")),
+            pick((f"stddev({number})", "var_pop(d) FILTER (WHERE b)", "covar_samp(d, f)", "sum(DISTINCT i % 5)")),
         )
         return pick(ends if only_last else (*ends, *others))
 
@@ -118,6 +121,21 @@ class Queries:
         devices = pick(("", " AND site IN ('north', 'south')", " AND site = 'north' AND unit = 'u1'"))
         rows = f"FROM m WHERE time > {low} AND time < {low} + {pick((3, 30, 90))}d{devices}"
         return f"SELECT {self.bins()}, {columns} {rows} GROUP BY 1{pick(('', ' ORDER BY 1'))}"
+
+    def first_windows(self) -> str:
+        pick = self.rng.choice
+        keys = [pick((self.bins(), self.bins(), "time")), *pick(((), (), ("site",), ("unit", "upper(site)"), ("b",)))]
+        numbers = "".join(f", {number + 1}" for number in range(1, len(keys)))
+        return (
+            f"SELECT {', '.join(keys)}, count(*), {self.aggregate(False)} FROM m{self.where()} GROUP BY 1{numbers}"
+            f"{pick(('', '', '', ' HAVING count(i) > 1'))} ORDER BY 1{pick(('', ' DESC'))}{numbers} "
+            f"LIMIT {pick((1, 3, 9))} OFFSET {pick((0, 0, 2))}"
+        )
+
+    def distinct(self) -> str:
+        columns = self.rng.choice(("site", "model, upper(unit)", "unit, b", "i % 3", self.bins()))
+        limit = " ORDER BY 1 DESC LIMIT 3" if ", " not in columns or "date_bin" in columns else ""
+        return f"SELECT DISTINCT {columns} FROM m{self.where()}{limit}"
 
     def filled(self) -> str:
         pick, low = self.rng.choice, self.time()
@@ -144,6 +162,7 @@ class Queries:
         inner = pick(
             (
                 f"SELECT * FROM m{self.where()}",
+                f"SELECT time, upper(site) site, unit, model, i + 1 i, l, f, d * f d, b, s FROM m{self.where()}",
                 f"SELECT DISTINCT * FROM m{self.where()}",
                 "SELECT * FROM m ORDER BY time, site, unit LIMIT 40",
                 "SELECT * FROM m FILL METHOD PREVIOUS",

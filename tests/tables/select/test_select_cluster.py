@@ -46,6 +46,11 @@ def eventually(condition):
     return result
 
 
+def rows_read(plan):
+    (count,) = [int(line.removeprefix("  Rows read: ")) for (line,) in plan if "Rows read" in line]
+    return count
+
+
 def spilled_bytes(cluster):
     return sum(path.stat().st_size for path in Path(cluster.directory).rglob("query-spill-*/*"))
 
@@ -55,7 +60,7 @@ def test_a_result_is_streamed_and_a_limit_ends_the_scan(session):
     assert sorted(value for (value,) in rows) == list(range(0, DEVICES * POINTS, 25))
     plan = session.query("EXPLAIN ANALYZE SELECT v FROM big WHERE v >= 0 LIMIT 3")[1]
     assert plan[-1] == ("Rows: 3",)
-    assert 0 < int(plan[-2][0].removeprefix("  Rows read: ")) < DEVICES * POINTS
+    assert 0 < rows_read(plan) < DEVICES * POINTS
 
 
 def test_insert_select_does_not_read_its_own_rows(session):
@@ -69,14 +74,15 @@ def test_insert_select_does_not_read_its_own_rows(session):
 
 def test_data_groups_filter_values_and_merge_devices(session):
     session.insert_doubles("wide", [f"d{device}" for device in range(50)], np.arange(4), {"v": np.arange(200)})
-    for text, result, rows_read in (
+    for text, result, count in (
         ("SELECT device, v FROM wide WHERE v > 198.5", [("d49", 199)], 1),
         ("SELECT count(v), count(*), sum(v), min(v), max(time) FROM wide", [(200, 200, 19_900, 0, 3)], 1),
         ("SELECT date_bin(2ms, time), max(v) FROM wide GROUP BY 1 ORDER BY 1", [(0, 197), (2, 199)], 2),
-        ("SELECT count(v) FROM wide WHERE device LIKE 'd4%'", [(44,)], 11),
+        ("SELECT count(v) FROM wide WHERE device LIKE 'd4%'", [(44,)], 1),
+        ("SELECT v > 9, sum(v * 2) FROM wide WHERE v < 12 GROUP BY 1 ORDER BY 1", [(False, 90), (True, 42)], 2),
     ):
         assert session.query(text)[1] == result
-        assert session.query(f"EXPLAIN ANALYZE {text}")[1][-2] == (f"  Rows read: {rows_read}",)
+        assert rows_read(session.query(f"EXPLAIN ANALYZE {text}")[1]) == count
 
 
 def test_pushed_value_ranges_keep_rows_at_their_limits(session):
@@ -174,6 +180,30 @@ def test_concurrent_joins_all_succeed_beside_unread_results(connect, session):
         assert session.start("SELECT * FROM big WHERE time < 15000 ORDER BY -v", rows=10).moreData
     with ThreadPoolExecutor(20) as threads:
         assert list(threads.map(join, range(20))) == [[(DEVICES * 8_000,)]] * 20
+
+
+def test_more_concurrent_fragments_than_engine_threads_all_finish(connect):
+    def count(divisor):
+        with connect() as other:
+            return other.query(f"SELECT mode(v % {divisor}), count(*) FROM big WHERE time % {divisor} = 0")[1]
+
+    with ThreadPoolExecutor(20) as threads:
+        divisors = [5, 100, 500, 1_000] * 5
+        assert list(threads.map(count, divisors)) == [[(0, DEVICES * POINTS // divisor)] for divisor in divisors]
+
+
+def test_a_fragment_with_more_groups_than_fit_in_its_engine_completes(session):
+    text = "SELECT count(*), sum(t) FROM (SELECT v, last(v % 50000 + 1) AS t FROM big WHERE time < 20000 GROUP BY v)"
+    assert session.query(text)[1] == [(DEVICES * 20_000, DEVICES * sum(range(20_001)))]
+
+
+def test_fragments_that_time_out_free_their_threads(session):
+    slow = " + ".join(f"length(upper(concat('{'é' * 2_000}', CAST(v + {number} AS STRING))))" for number in range(2))
+    for _ in range(3):
+        with pytest.raises(Refused) as caught:
+            session.start(f"SELECT sum({slow}) FROM big", timeout_ms=200)
+        assert caught.value.code == 720
+    session.start("SELECT sum(v + 1) FROM small", timeout_ms=10_000)
 
 
 def test_short_statements_pass_long_queries_of_the_same_user(connect, session):

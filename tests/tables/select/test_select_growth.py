@@ -69,7 +69,9 @@ def sizes(memory_tables):
     db = memory_tables.MemoryTables().create("t", "k STRING TAG, x DOUBLE, f FLOAT")
 
     def measure(text):
-        query = translate(Workspace(split_statement(text), CALENDAR, 0, push_aggregates=False), db.table)
+        query = translate(
+            Workspace(split_statement(text), CALENDAR, 0, push_states=False, push_fragments=False), db.table
+        )
         for scan in query.scans:
             columns = "".join(f", {name} {SQL_TYPES[column.type]}" for name, column in scan.columns.items())
             connection.execute(f"CREATE OR REPLACE TABLE {scan.name} (unused INTEGER{columns})")

@@ -1,5 +1,6 @@
 """Pushdown never changes a result, and EXPLAIN shows what it did."""
 
+import math
 import random
 from unittest.mock import patch
 
@@ -7,8 +8,8 @@ import pytest
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MIN
-from iotdb_cluster.tables.scans import RowScan
-from iotdb_cluster.tables.select import execution, inputs
+from iotdb_cluster.tables.scans import FragmentScan
+from iotdb_cluster.tables.select import execution
 from iotdb_cluster.tables.select.engine import Connection
 
 
@@ -22,13 +23,15 @@ def db(memory_tables, random_queries):
 
 @pytest.mark.parametrize("streamed", [False, True])
 def test_random_queries_agree_with_pushdown_on_and_off(db, random_queries, monkeypatch, streamed):
-    monkeypatch.setattr(inputs, "UNCHECKED_CELLS_MAX", 2_000)  # the reader in memory loops over all windows
     if streamed:
         monkeypatch.setattr(execution, "READ_AHEAD_BYTES", 400)
     queries, with_rows = random_queries.Queries(random.Random(streamed)), 0
-    for _ in range(80):
+    for number in range(80):
         text = queries.query()
-        (header, pushed), (same_header, plain) = db.query(text), db.query(text, pushdown=False)
+        (header, pushed), (same_header, plain) = (
+            db.query(text, fragments=number % 4 > 0),
+            db.query(text, pushdown=False),
+        )
         assert header == same_header, text
         assert random_queries.same_rows(pushed, plain), text
         with_rows += bool(plain)
@@ -38,21 +41,38 @@ def test_random_queries_agree_with_pushdown_on_and_off(db, random_queries, monke
 # fmt: off
 PLANS = {
     "SELECT i FROM m WHERE time > 5 AND time < 1h AND site IN ('south', 'north') AND model LIKE 'A%' AND d > 0": [
-        "columns: model, i, d", "time range: time >= 6 AND time <= 3599999",
-        "device filter: site IN ('north', 'south') AND (model LIKE 'A%')", "value ranges: d [-1e-30, inf]",
+        "columns: i", "time range: time >= 6 AND time <= 3599999",
+        "device filter: site IN ('north', 'south') AND (model LIKE 'A%')", "row filter: (d > 0)",
+        "value ranges: d [-1e-30, inf]",
     ],
     "WITH q AS (SELECT *, d + l AS x FROM m) SELECT i FROM q WHERE time = 7 OR time = 9": [
-        "columns: time, i", "time range: time >= 7 AND time <= 9",
+        "columns: i", "time range: time >= 7 AND time <= 9", "row filter: (time = 7 OR time = 9)",
     ],
-    "SELECT d FROM m ORDER BY time DESC LIMIT 2 OFFSET 1": ["columns: time, d", "limit: last 3 rows of each device"],
+    "SELECT d FROM m ORDER BY time DESC LIMIT 2 OFFSET 1": [
+        "columns: time, d", "limit: last 3 rows of each device", "early stop: after the newest 3 rows",
+    ],
+    "SELECT d FROM m WHERE i / l < 1 ORDER BY time LIMIT 2": [
+        "columns: time, d", "row filter: (i / l < 1)", "early stop: after the oldest 2 rows",
+    ],
+    "SELECT date_bin(1h, time), site, count(d) FROM m GROUP BY 1, 2 ORDER BY 1 DESC LIMIT 5": [
+        "early stop: after the newest 5 groups", "aggregates by site, 3600000ms window: rows, d (count)",
+    ],
+    "SELECT DISTINCT site FROM m": ["latest values: time"],
+    "SELECT min(time), max(time) FROM m": ["earliest and latest values: time"],
+    "SELECT site, b, stddev(p) FROM (SELECT *, d * f AS p FROM m) GROUP BY 1, 2": [
+        "aggregates by site, b: expressions over b, d, f",
+    ],
+    "SELECT mode(i) FROM m WHERE b": ["columns: i", "row filter: (b)"],
     "SELECT site, last(d), last_by(i, time) FROM m GROUP BY site": ["latest values: time, d, i"],
     "SELECT date_bin(1mo, time), avg(d), max(d), count(*) FROM m GROUP BY 1": [
-        "aggregates per device and 1mo window: rows, d (count, sum, min, max)",
+        "aggregates by 1mo window: rows, d (count, sum, min, max)",
     ],
-    "SELECT date_bin(1ms, time), avg(d) FROM m GROUP BY 1": ["columns: time, d"],
-    "SELECT avg(d) FROM m WHERE i > 0": ["columns: i, d", "value ranges: i [-1e-30, inf]"],
+    "SELECT date_bin(1ms, time), avg(d) FROM m GROUP BY 1": ["aggregates by an expression: expressions over time, d"],
+    "SELECT avg(d) FROM m WHERE i > 0": [
+        "row filter: (i > 0)", "value ranges: i [-1e-30, inf]", "aggregates: expressions over d, i",
+    ],
     "SELECT i FROM m WHERE d BETWEEN 2 AND 5 AND 3 > d AND (i < 1 OR l > 2)": [
-        "columns: i, l, d", "value ranges: d [2, 3]",
+        "columns: i", "row filter: (d BETWEEN 2 AND 5) AND (3 > d) AND (i < 1 OR l > 2)", "value ranges: d [2, 3]",
     ],
     "SELECT 1 FROM m LEFT JOIN n USING (time) WHERE m.time < 9 AND n.site = 'x'": [
         "columns: time", "time range: time <= 8", "columns: time, site", "time range: time <= 8",
@@ -107,13 +127,48 @@ def test_a_window_that_starts_before_the_first_timestamp_is_an_error(memory_tabl
 
 
 def test_explain_analyze_counts_what_was_read(db):
-    rows = [row for row in db.rows["m"] if row["site"] == "north" and row["time"] >= 0]
+    rows = [row for row in db.rows["m"] if row["site"] == "north" and row["time"] >= 0 and row["b"]]
     lines = [
-        line for (line,) in db.query("EXPLAIN ANALYZE SELECT i FROM m WHERE site = 'north' AND time >= 0 AND b")[1]
+        line
+        for (line,) in db.query(
+            "EXPLAIN ANALYZE SELECT i FROM m WHERE site = 'north' AND time >= 0 AND b AND i > (SELECT -99)"
+        )[1]
     ]
     assert lines[-3:] == [
         f"  Devices selected: {len({row['unit'] for row in db.rows['m'] if row['site'] == 'north'})}",
         f"  Rows read: {len(rows)}",
-        f"Rows: {sum(row['b'] is True for row in rows)}",
+        f"Rows: {sum(row['i'] is not None for row in rows)}",
     ]
-    assert {(type(request), request.low) for request in db.requests} == {(RowScan, 0)}
+    assert {(type(request), request.low) for request in db.requests} == {(FragmentScan, 0)}
+
+
+@pytest.mark.parametrize(
+    "values",
+    [
+        [],
+        [3.5],
+        [0.1] * 7,
+        [1e9 + n % 5 for n in range(40)],
+        [1, math.nan, 2],
+        [1, math.inf, 2],
+        [math.nan],
+        [None, 2, 5],
+    ],
+)
+def test_merged_moments_equal_those_of_one_pass(memory_tables, values):
+    rows = [(time, f"k{time % 3}", value, None if time == 4 else time * time) for time, value in enumerate(values)]
+    db = memory_tables.MemoryTables().create("c", "k STRING TAG, x DOUBLE, y INT32", rows)
+    calls = "variance(x), var_pop(x), stddev(x), stddev_pop(x), corr(x, y), covar_pop(x, y), covar_samp(y, x)"
+    (pushed,), (plain,) = (
+        db.query(f"SELECT {calls}, count(DISTINCT k) FROM c", pushdown=on)[1] for on in (True, False)
+    )
+    assert pushed == tuple(cell and pytest.approx(cell, rel=1e-6, nan_ok=True) for cell in plain)
+
+
+def test_a_condition_that_can_fail_sees_only_the_rows_that_reach_it(memory_tables):
+    rows = [(1, "a", 0), (2, "b", 5)]
+    db = memory_tables.MemoryTables().create("c", "k STRING TAG, v INT32", rows)
+    assert db.query("SELECT sum(10 / v) FROM c WHERE k || 'x' = 'bx'")[1] == [(2,)]
+    assert db.query("SELECT k FROM (SELECT k, 10 / v AS q FROM c WHERE v <> 0) WHERE q > 1")[1] == [("b",)]
+    with pytest.raises(CallerError, match="division by zero"):
+        db.query("SELECT sum(10 / v) FROM c")

@@ -74,7 +74,7 @@ def _calls(request: PointRequest, division: Division) -> list[tuple[Any, Any]]:
     return [(target, structs.replace(request, parts=subset.parts)) for target, subset in division]
 
 
-async def scan(routing: Routing, request: Scan) -> list[Page] | list[Stream]:
+async def scan(routing: Routing, request: Scan) -> list[Page] | list[Stream] | list[bytes]:
     division = await _divide(routing, request.parts, _directories(routing, request))
     subsets = [subset for _, subset in division]
     if request.batch_rows:
@@ -90,6 +90,9 @@ async def scan(routing: Routing, request: Scan) -> list[Page] | list[Stream]:
         (target, structs.replace(request, parts=subset.parts, bytes_max=int(request.bytes_max * subset.share / total)))
         for target, subset in division
     ]
+    if request.fragment:
+        responses: list[bytes] = await routing.transport.read_points(calls, list)
+        return responses
     return await routing.transport.read_points(calls, merge)
 
 

@@ -104,10 +104,11 @@ class TableQueries:
 
         calls = NativeCalls(self._submit, answer, connection.interrupt)
         times = ParseContext(call.zone, runner.start_ms, node.settings.timestamp_precision)
+        fragments = node.meta.state.features.table_fragments
         execution = Execution(
             connection,
             table_reader(node, call.session, runner.start_ms),
-            QueryOptions(times, call.session.database, node.settings.table_query_pushdown, target_id),
+            QueryOptions(times, call.session.database, node.settings.table_query_pushdown, target_id, fragments),
             calls.ask if node.world.workers.has_threads else None,
         )
         reads = execution.start(call.text, call.fetch_rows)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import importlib
 import logging
 import math
 from dataclasses import dataclass, replace
@@ -14,7 +13,7 @@ from iotdb_cluster.cluster.coordinator.read.query_queue import QueryQueue
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.limits import GIB, MIB
 from iotdb_cluster.query.budget import Account
-from iotdb_cluster.runtime.native_calls import preload
+from iotdb_cluster.runtime.native_calls import load_engine_modules
 from iotdb_cluster.runtime.tasks import Tasks, shielded
 from iotdb_cluster.runtime.world import Pool
 
@@ -23,7 +22,6 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-LIBRARIES = ("pyarrow.lib", "pyarrow._compute", "_duckdb")
 MODULES = ("iotdb_cluster.tables.select.execution", "iotdb_cluster.cluster.coordinator.tables.reader")
 SPILL_PREFIX = "query-spill-"
 SPILL_MARGIN_BYTES = 128 * MIB  # left free above the disk reserve, for the writes that arrive meanwhile
@@ -115,13 +113,7 @@ class EnginePool:
             self._spare.append(lease.engine)
 
     def _load(self) -> None:
-        for library in LIBRARIES:
-            preload(library)
-        for module in MODULES:
-            importlib.import_module(module)
-        import pyarrow as pa
-
-        pa.set_memory_pool(pa.system_memory_pool())  # the default pool keeps freed memory for each thread
+        load_engine_modules(MODULES)
         files, directory = self._node.world.files, self._node.settings.system_path
         for name in files.list(directory):
             if name.startswith(SPILL_PREFIX):  # left by a crash

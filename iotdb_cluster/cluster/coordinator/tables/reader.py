@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 import pyarrow as pa
 
 from iotdb_cluster.auth.table_privileges import Scope, TablePrivilege
@@ -9,12 +11,13 @@ from iotdb_cluster.cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.limits import INT64_MIN, QUERY_IDS_PER_NODE
 from iotdb_cluster.common.precision import from_ms
-from iotdb_cluster.query.requests import ListQueries, RunningQuery, Steps
+from iotdb_cluster.query.requests import ListQueries, ReadCounters, RunningQuery, Steps
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.tables.arrays import array_of
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.devices import table_devices, view_devices
 from iotdb_cluster.tables.errors import no_database_selected
+from iotdb_cluster.tables.fragment_scans import FragmentCursor
 from iotdb_cluster.tables.information_schema import Row, rows_about
 from iotdb_cluster.tables.row_scans import RowCursor
 from iotdb_cluster.tables.scans import (
@@ -22,9 +25,10 @@ from iotdb_cluster.tables.scans import (
     BatchCursor,
     DeviceFilter,
     DeviceList,
-    LatestScan,
+    FragmentScan,
     RowScan,
     TableReader,
+    TableScan,
 )
 from iotdb_cluster.tables.state_scans import AggregateCursor, LatestCursor
 
@@ -53,10 +57,16 @@ class _Reader:
             return table_devices(table, wanted, visible_from)
         return view_devices(table, table.view, wanted.tags, visible_from)
 
-    def scan(self, request: RowScan | AggregateScan | LatestScan) -> BatchCursor:
+    def scan(self, request: TableScan) -> BatchCursor:
+        if isinstance(request, FragmentScan):
+            return FragmentCursor(request)
         if isinstance(request, RowScan):
             return RowCursor(request)
         return AggregateCursor(request) if isinstance(request, AggregateScan) else LatestCursor(request)
+
+    def counters(self) -> Steps[Counter[str]]:
+        counters: Counter[str] = yield ReadCounters()
+        return counters
 
     def system_rows(self, table: Table) -> Steps[pa.Table]:
         if table.name == "queries":

@@ -1,0 +1,80 @@
+"""Executes the fragments of table queries. DuckDB and Arrow are imported at first use.
+
+Fragments have their own threads and engines, and read storage directly. They never wait for the query queue or for an
+engine thread, whose holders may be waiting for them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, TypeVar
+
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.limits import FRAGMENT_THREADS, MIB
+from iotdb_cluster.query.budget import Account
+from iotdb_cluster.query.fragments import Unit
+from iotdb_cluster.query.requests import Scan
+from iotdb_cluster.runtime.native_calls import NativeCalls, load_engine_modules
+from iotdb_cluster.runtime.world import Pool
+
+if TYPE_CHECKING:
+    from iotdb_cluster.tables.select.engine import Engine
+    from iotdb_cluster.tables.select.fragment_execution import FragmentExecution
+
+T = TypeVar("T")
+
+MODULES = ("iotdb_cluster.tables.select.fragment_execution",)
+ENGINE_MEMORY_BYTES = 32 * MIB  # a fragment does not spill: it repeats the run with fewer rows
+
+
+class FragmentServing:
+    """Half of the threads start requests, and long requests take turns on the others."""
+
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
+        self._starting, self._continuing = (asyncio.Semaphore(FRAGMENT_THREADS // 2) for _ in range(2))
+        self._spare: list[Engine] = []  # at most one per thread
+        self._is_loaded = False
+
+    async def execute(self, shards: Sequence[Unit], request: Scan, account: Account) -> bytes:
+        """Return the encoded response. Raises CallerError or CorruptData."""
+        async with self._starting:
+            if not self._is_loaded:
+                await self._submit(partial(load_engine_modules, MODULES))
+                self._is_loaded = True
+            from iotdb_cluster.tables.select.fragment_execution import FragmentExecution
+
+            execution = FragmentExecution(shards, request)
+            response = await self._step(execution, account)
+        while response is None:
+            async with self._continuing:
+                response = await self._step(execution, account)
+        return response
+
+    async def _step(self, execution: FragmentExecution, account: Account) -> bytes | None:
+        from iotdb_cluster.tables.select.engine import Engine, EngineLimits
+
+        limits = EngineLimits(min(ENGINE_MEMORY_BYTES, self._node.settings.query_memory_bytes * 3 // 4))
+        engine = self._spare.pop() if self._spare else await self._submit(partial(Engine, limits))
+        engine.limits = limits
+        connection = engine.connect()
+        account.set_engine_bytes(limits.memory_bytes)
+        try:
+            calls: NativeCalls[None] = NativeCalls(self._submit, _no_reads, connection.interrupt)
+            return await calls.run(partial(account.run, execution.step, connection))
+        finally:
+            connection.close()
+            account.set_engine_bytes(0)
+            if engine.is_broken:
+                await self._submit(engine.close)
+            else:
+                self._spare.append(engine)
+
+    async def _submit(self, call: Callable[[], T]) -> T:
+        return await self._node.world.workers.run(call, pool=Pool.FRAGMENT)
+
+
+async def _no_reads(_request: None) -> None:
+    """A fragment needs nothing from the event loop."""

@@ -1,0 +1,140 @@
+"""Reads the input of a fragment from the shards of a data group, as Arrow batches."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+import numpy as np
+import pyarrow as pa
+from msgspec import structs
+
+from iotdb_cluster.query.fragments import Unit
+from iotdb_cluster.query.part_rows import part_rows
+from iotdb_cluster.query.requests import DevicePart
+from iotdb_cluster.runtime.cancellation import interruptible
+from iotdb_cluster.storage import DeviceRows, ScanCounters, ValueBounds
+from iotdb_cluster.tables.arrays import ARROW_TYPES, LABEL_TYPE, labels_at, numbers_in
+from iotdb_cluster.tables.catalog import Category
+from iotdb_cluster.tables.fragments import DEVICE, FragmentRequest, Spans, deserialized
+from iotdb_cluster.tables.row_scans import column_array, key_of, source_keys
+
+
+class Region(NamedTuple):
+    """The rows with low <= time <= high of some devices of a request's part."""
+
+    part: int
+    devices: range
+    low: int
+    high: int
+
+
+class Slice(NamedTuple):
+    """Rows of the region with this index, from storage and as DuckDB's input."""
+
+    region: int
+    rows: DeviceRows
+    batch: pa.RecordBatch
+
+    def regions_after(self, regions: Sequence[Region], row: int) -> list[Region]:
+        """Return what an ordered scan of the regions reads after this row of the slice."""
+        region, time = regions[self.region], int(self.rows.times[row])
+        device = int(self.rows.devices[self.rows.starts.searchsorted(row, "right") - 1])
+        rest = (
+            region._replace(devices=region.devices[device : device + 1], low=time + 1),
+            region._replace(devices=region.devices[device + 1 :]),
+        )
+        return [*(each for each in rest if each.devices and each.low <= each.high), *regions[self.region + 1 :]]
+
+
+class FragmentInput:
+    """The rows that a request selects in some shards."""
+
+    def __init__(
+        self, shards: Sequence[Unit], parts: Sequence[DevicePart], request: FragmentRequest, counters: ScanCounters
+    ) -> None:
+        self._shards, self._parts, self._counters = shards, parts, counters
+        fragment = self._fragment = request.fragment
+        (devices,) = deserialized(request.devices).to_batches()
+        numbers = [np.divmod(np.array(part.groups), devices.num_rows) for part in parts]
+        self._spans = [request.spans[span[0]] for span, _ in numbers]
+        self._indexes = [indexes for _, indexes in numbers]
+        self._labels = {name: devices[name] for name in devices.schema.names[1:]}
+        groups = numbers_in(devices[DEVICE])
+        # DuckDB groups by one byte without hashing, which is more than twice as fast.
+        self._groups = groups.astype(np.uint8 if groups.max() <= np.iinfo(np.uint8).max else np.int32)
+        columns = [
+            (name, LABEL_TYPE if name in self._labels else ARROW_TYPES[column.type])
+            for name, column in fragment.inputs.items()
+        ]
+        self.schema = pa.schema([(DEVICE, pa.from_numpy_dtype(self._groups.dtype)), *columns])
+        self._keys = {
+            name: source_keys(column) for name, column in fragment.inputs.items() if column.category is Category.FIELD
+        }
+
+    def regions(self) -> list[Region]:
+        """Return the whole input. The regions also cover the shards of other data groups."""
+        return [
+            Region(number, range(len(part.devices)), max(low, part.visible_from), high)
+            for number, part in enumerate(self._parts)
+            for low, high in self._spans[number]
+        ]
+
+    def regions_by_shard(self) -> list[Region]:
+        """Return the whole input as regions of one shard each, which no other data group has a row of."""
+        return [
+            region._replace(low=low, high=high)
+            for region in interruptible(self.regions())
+            for shard in self._shards
+            if (low := max(region.low, shard.low)) <= (high := min(region.high, shard.high))
+        ]
+
+    def described(self, regions: Sequence[Region]) -> list[tuple[list[int], Spans]]:
+        """Return regions in the form of `FragmentResponse.unread`."""
+        spans: dict[tuple[int, range], Spans] = {}
+        for part, devices, low, high in regions:
+            times = spans.setdefault((part, devices), [])
+            times.append((times.pop()[0] if times and times[-1][1] == low - 1 else low, high))
+        return [
+            (self._indexes[part][devices.start : devices.stop].tolist(), times)
+            for (part, devices), times in spans.items()
+        ]
+
+    def slices(self, regions: Sequence[Region], *, ordered: bool) -> Iterator[Slice]:
+        """Yield the rows region by region; if `ordered`, by device and time within each, which is slower."""
+        for number, region in interruptible(enumerate(regions)):
+            for rows in self._scan(region, ordered):
+                yield Slice(number, rows, self._batch(region, rows))
+
+    def _scan(self, region: Region, ordered: bool) -> Iterator[DeviceRows]:
+        part = self._parts[region.part]
+        decoded = {key for keys in self._keys.values() for key in keys}
+        bounds = [
+            ValueBounds(number, *pair, item.decimals)
+            for name, pair in self._fragment.bounds.items()
+            for number, item in enumerate(part.measurements)
+            if key_of(item) in self._keys[name]
+        ]
+        return part_rows(
+            self._shards,
+            structs.replace(part, devices=part.devices[region.devices.start : region.devices.stop]),
+            ((region.low, region.high),),
+            ordered=ordered,
+            with_times=any(column.category is Category.TIME for column in self._fragment.inputs.values()),
+            presence_only=[number for number, item in enumerate(part.measurements) if key_of(item) not in decoded],
+            bounds=bounds,
+            counters=self._counters,
+        )
+
+    def _batch(self, region: Region, rows: DeviceRows) -> pa.RecordBatch:
+        indexes, counts = self._indexes[region.part][rows.devices + region.devices.start], np.diff(rows.starts)
+        columns = dict(zip(map(key_of, self._parts[region.part].measurements), rows.columns, strict=True))
+        groups = pa.py_buffer(self._groups[indexes].repeat(counts))
+        arrays = [pa.Array.from_buffers(self.schema.field(0).type, len(rows), [None, groups])]
+        arrays += [
+            labels_at(self._labels[name], indexes, counts)
+            if name in self._labels
+            else column_array(column, rows.times, columns)
+            for name, column in self._fragment.inputs.items()
+        ]
+        return pa.RecordBatch.from_arrays(arrays, schema=self.schema)

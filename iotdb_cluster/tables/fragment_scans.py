@@ -1,0 +1,111 @@
+"""Sends a fragment to the data groups, and continues it until they have read all rows."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+
+from iotdb_cluster.common.columns import ClientType, Int64Array
+from iotdb_cluster.common.limits import MIB, SCAN_BATCH_BYTES
+from iotdb_cluster.query.budget import Reservation, scaled
+from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX
+from iotdb_cluster.query.requests import DevicePart, Scan, Steps
+from iotdb_cluster.tables.arrays import integers, numbers_in, string_lengths
+from iotdb_cluster.tables.catalog import Category
+from iotdb_cluster.tables.fragments import (
+    DEVICE,
+    TIME,
+    FragmentRequest,
+    FragmentResponse,
+    Spans,
+    deserialized,
+    serialized,
+)
+from iotdb_cluster.tables.row_scans import key_of, makes_rows, order_by_set, runs_by_set, source_keys
+from iotdb_cluster.tables.scans import FragmentScan
+
+LABEL_BYTES_MAX = 2 * MIB  # of the tags and attributes in one request
+GROUPS_BYTES_MAX = 12 * MIB  # of the partial aggregates that all data groups return for one request
+
+
+class FragmentCursor:
+    """The `BatchCursor` of a `FragmentScan`."""
+
+    def __init__(self, scan: FragmentScan) -> None:
+        self._scan, self.schema = scan, scan.fragment.schema
+        inputs, labels = scan.fragment.inputs, scan.devices.labels
+        self._labels = {name: labels[column.name] for name, column in inputs.items() if column.name in labels}
+        fields = [column for column in inputs.values() if column.category is Category.FIELD]
+        self._wanted = {key for field in fields for key in source_keys(field)}
+        self._chunks = self._device_chunks()
+        self._chunk: Int64Array = np.zeros(0, np.int64)
+        self._unread: list[tuple[Int64Array, Spans]] = []  # the arrays index the chunk
+
+    def _device_chunks(self) -> Iterator[Int64Array]:
+        order = order_by_set(self._scan.devices.fleet)
+        sizes = sum(map(string_lengths, self._labels.values()), np.zeros(len(order), np.int64))
+        while len(order):
+            count = max(1, int(np.searchsorted(np.cumsum(sizes[order[:CHUNK_DEVICES_MAX]]), LABEL_BYTES_MAX)))
+            yield order[:count]
+            order = order[count:]
+
+    def next(self) -> Steps[pa.RecordBatch | None]:
+        while True:
+            is_continued = bool(self._unread)
+            if not is_continued:
+                if (chunk := next(self._chunks, None)) is None:
+                    return None
+                self._chunk, self._unread = chunk, [(np.arange(len(chunk)), [(self._scan.low, self._scan.high)])]
+            if (batch := (yield from self._read(is_continued))) is not None:
+                return batch
+
+    def _parts(self) -> Iterator[DevicePart]:
+        devices = self._scan.devices
+        needs_all_rows = not self._scan.fragment.bounds  # otherwise each row that passes has a wanted field
+        for number, (indexes, _) in enumerate(self._unread):
+            for members, first, positions in runs_by_set(devices.fleet, self._chunk[indexes]):
+                measurements = tuple(
+                    item
+                    for item in members.measurements
+                    if key_of(item) in self._wanted or (needs_all_rows and makes_rows(devices, item))
+                )
+                if measurements:
+                    groups = (indexes[first : first + len(positions)] + number * len(self._chunk)).tolist()
+                    names = devices.fleet.names(positions)
+                    yield DevicePart(members.database_id, members.visible_from, names, measurements, groups=groups)
+
+    def _read(self, is_continued: bool) -> Steps[pa.RecordBatch | None]:
+        """Request all that is unread of the current chunk, and return the rows of the responses."""
+        fragment, chunk = self._scan.fragment, self._chunk
+        if fragment.is_grouped:
+            leaders, groups = np.unique(self._scan.groups[chunk], return_inverse=True)
+        else:
+            leaders, groups = chunk, np.arange(len(chunk))
+        arrays = [integers(groups), *(values.take(integers(chunk)) for values in self._labels.values())]
+        devices = pa.RecordBatch.from_arrays(arrays, names=[DEVICE, *self._labels])
+        spans = [spans for _, spans in self._unread]
+        request = FragmentRequest(fragment, bytes(serialized(devices.schema, [devices])), spans, is_continued)
+        extent = min(each[0][0] for each in spans), max(each[-1][1] for each in spans)
+        bytes_max = scaled(GROUPS_BYTES_MAX if fragment.is_grouped else SCAN_BATCH_BYTES)
+        encoded = yield Scan(tuple(self._parts()), (extent,), bytes_max, fragment=msgspec.msgpack.encode(request))
+        with Reservation("the rows of a scan", 3 * sum(map(len, encoded))):
+            responses = [msgspec.msgpack.decode(data, type=FragmentResponse) for data in encoded]
+            self._unread = [(np.array(indexes), times) for each in responses for indexes, times in each.unread]
+            batches = [batch for each in responses for batch in deserialized(each.rows).to_batches()]
+            if not batches:
+                return None
+            batch = pa.concat_batches(batches) if len(batches) > 1 else batches[0]
+            batch = batch if fragment.is_grouped else _by_device_and_time(batch)
+        return batch.set_column(0, DEVICE, integers(leaders[numbers_in(batch[DEVICE])], ClientType.INT32))
+
+
+def _by_device_and_time(batch: pa.RecordBatch) -> pa.RecordBatch:
+    """Sort the rows, so that a small result has the same order however the data is distributed."""
+    devices, times = numbers_in(batch[DEVICE]), numbers_in(batch[TIME])
+    steps = np.diff(devices)
+    if ((steps > 0) | ((steps == 0) & (times[1:] > times[:-1]))).all():
+        return batch
+    return batch.take(integers(np.lexsort((times, devices))))

@@ -1,0 +1,69 @@
+"""Fragments: the generated SQL that data groups run over their rows of a table, and its messages."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+import pyarrow as pa
+
+from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.tables.arrays import ARROW_TYPES
+from iotdb_cluster.tables.catalog import TableColumn
+
+INPUT, DEVICE, TIME = "scanned", "device", "time"  # names in a fragment's SQL
+Spans = list[tuple[int, int]]  # ascending, disjoint, inclusive time ranges
+
+
+class Fragment(msgspec.Struct, frozen=True):
+    """A query over `INPUT` that can run on any division of a table's rows; the results are concatenated.
+
+    Its input has `DEVICE`, which is the number of the device's group, and the columns `inputs`. Its result has `DEVICE`
+    and `outputs`. Unless it `is_grouped`, it returns the rows that pass a filter, and `TIME` is among the outputs.
+    Rows in which an input is null or outside its `bounds` may be skipped. `built_bytes` samples the size of the strings
+    that it computes for a row, by the length of its input strings.
+    """
+
+    sql: str
+    inputs: dict[str, TableColumn]
+    outputs: dict[str, ClientType]
+    is_grouped: bool
+    bounds: dict[str, tuple[float, float]] = {}
+    built_bytes: dict[int, int] = {}
+
+    @property
+    def schema(self) -> pa.Schema:
+        return pa.schema([(DEVICE, pa.int32()), *((name, ARROW_TYPES[kind]) for name, kind in self.outputs.items())])
+
+
+class FragmentRequest(msgspec.Struct, frozen=True):
+    """The content of `Scan.fragment`.
+
+    `devices` is an Arrow table of n rows, with `DEVICE` and the tags and attributes among the inputs. The number
+    k * n + i in `DevicePart.groups` selects row i, and the times `spans[k]`; k is the same throughout a part.
+    """
+
+    fragment: Fragment
+    devices: bytes
+    spans: list[Spans]
+    is_continued: bool
+
+
+class FragmentResponse(msgspec.Struct, frozen=True):
+    """The result of one data group as an Arrow table, and the (rows of `devices`, times) that it has not read."""
+
+    rows: memoryview
+    unread: list[tuple[list[int], Spans]]
+
+
+def serialized(schema: pa.Schema, batches: Sequence[pa.RecordBatch]) -> memoryview:
+    sink = pa.BufferOutputStream()
+    with pa.ipc.new_stream(sink, schema) as writer:
+        for batch in batches:
+            writer.write_batch(batch)
+    return memoryview(sink.getvalue())
+
+
+def deserialized(data: bytes | memoryview) -> pa.Table:
+    """Return the table that `serialized` wrote. It is copied because DuckDB needs aligned buffers."""
+    return pa.ipc.open_stream(bytes(data)).read_all()

@@ -1,0 +1,137 @@
+"""Splits aggregates of any expressions into a part for the data groups and a merge for the coordinator."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import NamedTuple
+
+from iotdb_cluster.tables.select.calls import Call
+from iotdb_cluster.tables.select.expressions import Aggregate
+from iotdb_cluster.tables.select.functions import FUNCTIONS, extreme_of
+from iotdb_cluster.tables.select.picks import Pick, Ranking
+from iotdb_cluster.tables.select.plans import Reduction, RowTest
+from iotdb_cluster.tables.select.pushdown import FRAGMENT_CHARS_MAX, is_local, is_per_device
+from iotdb_cluster.tables.select.scopes import Relation, Workspace
+from iotdb_cluster.tables.select.state_pushdown import ignores_repeats
+from iotdb_cluster.tables.select.types import DOUBLE, FLOATS, INT64, Type, client_type
+from iotdb_cluster.tables.select.values import Value, column_value
+
+PARTIAL_COLUMNS_MAX = 256
+_MOMENTS = ("variance", "var_pop", "stddev", "stddev_pop", "covar_samp", "covar_pop", "corr")
+
+
+class Merge(NamedTuple):
+    """The coordinator's part: the SQL of each key and aggregate, and the FROM clause that they refer to."""
+
+    keys: list[str]
+    aggregates: list[str | Pick]
+    body: str
+
+
+def push_reduction(
+    workspace: Workspace,
+    source: Relation,
+    keys: Sequence[Value],
+    aggregates: Sequence[Aggregate],
+    conditions: Sequence[RowTest],
+) -> Merge | None:
+    """Make the scan group the rows that pass `conditions` in a fragment. Return None if that is impossible."""
+    expressions = [*(key.sql for key in keys), *(each.sql for each in aggregates), *(test.sql for test in conditions)]
+    if source.scan is None or sum(map(len, expressions)) > FRAGMENT_CHARS_MAX:
+        return None
+    values = [*keys, *(value for aggregate in aggregates for value in aggregate.call.values)]
+    if not all(is_local(sql, source) for sql in expressions) or any(value.type is None for value in values):
+        return None
+    splitter = _Splitter(workspace)
+    merged_keys = [key.sql if is_per_device(key.sql, source.origins) else splitter.key(key) for key in keys]
+    merged = [
+        each.pick or each.sql if ignores_repeats(each, source.origins) else splitter.split(each) for each in aggregates
+    ]
+    if None in merged or len(splitter.reduction.types) > PARTIAL_COLUMNS_MAX:
+        return None
+    source.scan.reduction = splitter.reduction
+    source.scan.filters += conditions
+    over = f"OVER (PARTITION BY {', '.join(merged_keys)})" if keys else "OVER ()"
+    deviations = ", ".join(f"{sql} {over} AS {name}" for sql, name in splitter.deviations.items())
+    body = f"FROM (SELECT *, {deviations} FROM {source.sql})" if deviations else f"FROM {source.sql}"
+    return Merge(merged_keys, list(filter(None, merged)), body)
+
+
+class _Splitter:
+    """Collects a fragment's columns. `deviations` are window functions over each group's partial rows, by their SQL."""
+
+    def __init__(self, workspace: Workspace) -> None:
+        self.reduction = Reduction()
+        self.deviations: dict[str, str] = {}
+        self._workspace = workspace
+
+    def key(self, value: Value) -> str:
+        """Group the rows by an expression, and return its column."""
+        if value.sql not in self.reduction.keys:
+            self.reduction.keys[value.sql] = self._new_column(value.type)
+        return self.reduction.keys[value.sql]
+
+    def split(self, aggregate: Aggregate) -> str | Pick | None:
+        """Add the columns for an aggregate, and return their merge; None if it needs all rows."""
+        name, function = aggregate.name, FUNCTIONS[aggregate.name]
+        call = replace(aggregate.call, values=function.checked(aggregate.call.values))
+        kind = call.values[0].type
+        if aggregate.pick is not None:
+            return self._pick(aggregate.pick, call)
+        if call.distinct or name == "approx_count_distinct":
+            keys = [Value(f"({call.filtered(value.sql)})", value.type) for value in call.values]
+            columns = [column_value(self.key(key), key.type) for key in keys]
+            return function.translate(replace(call, values=columns, filter="")).sql
+        if name in ("count", "count_if"):
+            return f"CAST(coalesce(sum({self._partial(aggregate.sql, INT64)}), 0) AS BIGINT)"
+        if name in ("sum", "min", "max"):
+            return self._twice(name, call, kind)
+        if name == "avg":
+            return f"{self._twice('sum', call, DOUBLE)} / sum({self._partial(call.apply('count', *call.sql), INT64)})"
+        if name == "extreme":
+            return extreme_of(self._twice("min", call, kind), self._twice("max", call, kind), kind in FLOATS)
+        return self._moments(name, call) if name in _MOMENTS else None
+
+    def _twice(self, function: str, call: Call, kind: Type) -> str:
+        return f"{function}({self._partial(call.apply(function, *call.sql), kind)})"
+
+    def _pick(self, pick: Pick, call: Call) -> Pick:
+        """Return the keys of each chosen row with its value, so that the merge can rank those rows again."""
+        types = {value.sql: value.type for value in call.values}
+        *keys, value = (self._partial(Pick(pick.ranking, sql), types[sql]) for sql in (*pick.ranking.keys, pick.value))
+        return Pick(Ranking(pick.ranking.side, tuple(keys)), value)
+
+    def _moments(self, name: str, call: Call) -> str:
+        x, y = call.sql[0], call.sql[-1]
+        if x != y:
+            x, y = f"CASE WHEN {y} IS NOT NULL THEN {x} END", f"CASE WHEN {x} IS NOT NULL THEN {y} END"
+        count = self._partial(call.apply("count", x), INT64)
+
+        def deviation(sql: str) -> str:
+            # Means are taken relative to that of the largest part, because sums of their squares would cancel.
+            low, high, mean = (call.apply(function, sql) for function in ("min", "max", "favg"))
+            column = self._partial(f"CASE WHEN {low} = {high} THEN {low} ELSE {mean} END", DOUBLE)
+            relative = f"{column} - arg_max({column}, {count})"
+            return self.deviations.setdefault(relative, self._workspace.new_column(DOUBLE).sql)
+
+        def comoment(first: str, second: str) -> str:
+            within = call.apply("var_pop", first) if len(call.values) == 1 else call.apply("covar_pop", first, second)
+            within, a, b = self._partial(within, DOUBLE), deviation(first), deviation(second)
+            total = f"sum({count} * ({within} + {a} * {b})) - sum({count} * {a}) * (sum({count} * {b}) / sum({count}))"
+            return f"CASE WHEN count({within}) = 1 THEN sum({count} * {within}) ELSE {total} END"
+
+        if name == "corr":
+            return f"{comoment(x, y)} / (sqrt({comoment(x, x)}) * sqrt({comoment(y, y)}))"
+        sql = f"{comoment(x, y)} / nullif(sum({count}) - {0 if name.endswith('_pop') else 1}, 0)"
+        return f"sqrt({sql})" if name.startswith("stddev") else sql
+
+    def _partial(self, aggregate: str | Pick, kind: Type) -> str:
+        if aggregate not in self.reduction.aggregates:
+            self.reduction.aggregates[aggregate] = self._new_column(kind)
+        return self.reduction.aggregates[aggregate]
+
+    def _new_column(self, kind: Type) -> str:
+        name = self._workspace.new_column(kind).sql
+        self.reduction.types[name] = client_type(kind)
+        return name

@@ -1,0 +1,161 @@
+"""Executes a fragment at a data group, in short runs of DuckDB that keep its memory and the response bounded."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from dataclasses import asdict
+
+import msgspec
+import pyarrow as pa
+
+from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import KIB
+from iotdb_cluster.query.budget import Reservation
+from iotdb_cluster.query.codec import encode_answer
+from iotdb_cluster.query.fragments import Unit
+from iotdb_cluster.query.requests import Scan
+from iotdb_cluster.storage import ScanCounters
+from iotdb_cluster.tables.fragment_input import FragmentInput, Region, Slice
+from iotdb_cluster.tables.fragments import INPUT, FragmentRequest, FragmentResponse, serialized
+from iotdb_cluster.tables.select.engine import VECTOR_ROWS, Connection, Input, Shape
+from iotdb_cluster.tables.select.footprint import BATCH_ROWS_MAX, built_string_bytes, plan_bytes
+
+RUN_ROWS_FIRST = 1 << 19  # a larger input makes way for new requests after this many rows
+RUN_ROWS_MAX = 1 << 23  # starting a run costs as much as 200,000 rows
+PAGED_GROUPS_FIRST = 1 << 15  # rows of a run that may return a group for each of them
+GROWTH = 16
+RESPONSE_BYTES_MIN = 256 * KIB
+
+
+class FragmentExecution:
+    """One request. Creating it does no work."""
+
+    def __init__(self, shards: Sequence[Unit], scan: Scan) -> None:
+        self._shards, self._scan, self._counters = shards, scan, ScanCounters()
+        self._runs: _Runs | None = None
+
+    def step(self, connection: Connection) -> bytes | None:
+        """Do one run on any engine, and return the response if that was the last. Blocks; raises CallerError."""
+        runs = self._runs = self._runs or _Runs(self._shards, self._scan, self._counters)
+        if not runs.is_finished:
+            runs.run(connection)
+        if not runs.is_finished:
+            return None
+        return encode_answer(self._scan, runs.response(), Counter(asdict(self._counters)))
+
+
+class _Runs:
+    """The progress and the result of a request.
+
+    The first attempt reads the rows in the order that is fastest, and cannot be resumed. If its result is too large,
+    the request is paged instead: it reads in order, and ends with a full response that names the unread rows.
+    """
+
+    def __init__(self, shards: Sequence[Unit], scan: Scan, counters: ScanCounters) -> None:
+        request = msgspec.msgpack.decode(scan.fragment, type=FragmentRequest)
+        self._fragment, self._schema = request.fragment, request.fragment.schema
+        self._input = FragmentInput(shards, scan.parts, request, counters)
+        self._bytes_max = max(scan.bytes_max, RESPONSE_BYTES_MIN)
+        self._results: list[pa.RecordBatch] = []
+        self._held = Reservation("the rows of a scan")
+        self._built = Reservation("the strings that it computes")
+        self._is_paged, self._run_rows = False, RUN_ROWS_FIRST
+        self._unread: list[Region] = []  # after the last successful run, if paged
+        self._last_row: tuple[Slice, int] | None = None  # that DuckDB has been given
+        if request.is_continued:
+            self._start_paging()
+        else:
+            self._open(self._input.regions())
+
+    @property
+    def is_finished(self) -> bool:
+        return self._slice is None or (self._is_paged and self._held.size >= self._bytes_max * 3 // 4)
+
+    def response(self) -> bytes:
+        unread = [] if self._slice is None else self._input.described(self._unread)
+        self._held.add(2 * self._held.size)
+        return msgspec.msgpack.encode(FragmentResponse(serialized(self._schema, self._results), unread))
+
+    def run(self, connection: Connection) -> None:
+        """Pass the next rows through the fragment, and close the connection. Raises CallerError."""
+        count, size = len(self._results), self._held.size
+        try:
+            fits = self._collect(connection)
+        except CallerError:
+            if not connection.is_exhausted or self._run_rows == 1:
+                raise
+            fits = False
+        finally:
+            connection.close()
+            self._built.release()
+        if fits:
+            self._advance(self._held.size - size)
+        elif self._is_paged:
+            del self._results[count:]
+            self._held.resize(size)
+            self._run_rows = max(1, self._run_rows // GROWTH)
+            self._open(self._unread)
+        else:
+            self._start_paging()
+
+    def _open(self, regions: list[Region]) -> None:
+        self._regions, self._slices = regions, self._input.slices(regions, ordered=self._is_paged)
+        self._slice, self._offset = next(self._slices, None), 0
+
+    def _start_paging(self) -> None:
+        self._results.clear()
+        self._held.release()
+        self._is_paged, self._unread = True, self._input.regions_by_shard()
+        self._run_rows = PAGED_GROUPS_FIRST if self._fragment.is_grouped else RUN_ROWS_FIRST
+        self._open(self._unread)
+
+    def _advance(self, result_bytes: int) -> None:
+        """Record a successful run, and choose the size of the next one."""
+        growth = float(GROWTH)
+        if self._last_row is None:  # DuckDB found that no row can pass the filter
+            self._slice = None
+        elif self._is_paged:
+            piece, row = self._last_row
+            self._unread = piece.regions_after(self._regions, row)
+            growth = min(growth, (self._bytes_max - self._held.size) / (result_bytes + 1))
+        self._run_rows, self._last_row = max(1, min(int(self._run_rows * growth), RUN_ROWS_MAX)), None
+
+    def _collect(self, connection: Connection) -> bool:
+        """Add the result of one run. Return False as soon as it is too large."""
+        fragment, types = self._fragment, [ClientType.INT32, *self._fragment.outputs.values()]
+        width = max(len(types), len(fragment.inputs))
+        batch_rows = min(BATCH_ROWS_MAX, max(1, RESPONSE_BYTES_MIN // (8 * len(types))))
+        if not all(kind.kept.width for kind in types):
+            batch_rows = min(batch_rows, VECTOR_ROWS)
+        with Reservation("its columns and expressions", plan_bytes(fragment.sql, width, VECTOR_ROWS)):
+            source = Input(self._input.schema, self._batches, is_large=True)
+            connection.start(fragment.sql, {INPUT: source}, Shape(batch_rows, width, types, is_small=False))
+            for batch in iter(connection.next, None):
+                self._held.add(batch.get_total_buffer_size())
+                self._results.append(batch.rename_columns(self._schema.names).cast(self._schema))
+                if self._is_too_large:
+                    return False
+        return True
+
+    @property
+    def _is_too_large(self) -> bool:
+        if not self._is_paged:
+            return self._held.size > self._bytes_max
+        # A filter streams its result, so `_batches` ends its input in time.
+        return self._fragment.is_grouped and self._run_rows > 1 and self._held.size > 2 * self._bytes_max
+
+    def _batches(self) -> Iterator[pa.RecordBatch]:
+        missing = self._run_rows
+        while missing and not self.is_finished and (piece := self._slice) is not None:
+            count = min(missing, len(piece.rows) - self._offset)
+            if self._is_paged:
+                count = min(count, max(1, len(piece.rows) * self._bytes_max // piece.batch.get_total_buffer_size()))
+            batch = piece.batch.slice(self._offset, count)
+            self._built.resize(max(self._built.size, built_string_bytes(self._fragment, batch)))
+            missing, self._offset = missing - count, self._offset + count
+            self._last_row = piece, self._offset - 1
+            yield batch
+            if self._offset == len(piece.rows):
+                self._slice, self._offset = next(self._slices, None), 0

@@ -1,0 +1,40 @@
+"""Builds the fragment of a scan from its pushed filters and aggregates."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from iotdb_cluster.tables.catalog import Category, TableColumn
+from iotdb_cluster.tables.fragments import DEVICE, INPUT, TIME, Fragment
+from iotdb_cluster.tables.select.literals import Statement
+from iotdb_cluster.tables.select.picks import select_with_picks
+from iotdb_cluster.tables.select.plans import ScanPlan
+from iotdb_cluster.tables.select.string_sizes import StringSizes
+from iotdb_cluster.tables.select.types import TIMESTAMP
+from iotdb_cluster.tables.select.values import names_in
+
+SAMPLED_LENGTHS = (0, *(4**power for power in range(2, 16)))
+
+
+def fragment_of(scan: ScanPlan, used: Mapping[str, TableColumn], statement: Statement) -> Fragment | None:
+    """Return the scan's fragment, if it needs one. `used` are the columns that the coordinator reads."""
+    reduction = scan.reduction
+    if reduction is None and not scan.filters:
+        return None
+    body = f"FROM {INPUT}" + (f" WHERE {' AND '.join(test.sql for test in scan.filters)}" if scan.filters else "")
+    if reduction is None:
+        time = next(name for name, column in scan.columns.items() if column.category is Category.TIME)
+        fields = {name: column.type for name, column in used.items() if column.category is Category.FIELD}
+        sql, outputs = f"SELECT {', '.join((DEVICE, time, *fields))} {body}", {TIME: TIMESTAMP, **fields}
+    else:
+        keys = [DEVICE, *(f"{key} AS {name}" for key, name in reduction.keys.items())]
+        body += f" GROUP BY {', '.join(str(index + 1) for index in range(len(keys)))}"
+        groups = select_with_picks(keys, {name: sql for sql, name in reduction.aggregates.items()}, body)
+        sql, outputs = f"SELECT {', '.join((DEVICE, *reduction.types))} FROM ({groups})", reduction.types
+    inputs = {name: scan.columns[name] for name in names_in(sql) if name in scan.columns}
+    bounds = {name: scan.bounds[column.name] for name, column in inputs.items() if column.name in scan.bounds}
+    strings, sizes = [column.name for column in inputs.values() if not column.type.kept.width], StringSizes(statement)
+    built = {
+        length: sizes.per_row(dict.fromkeys(strings, length))[0] for length in (SAMPLED_LENGTHS if strings else (0,))
+    }
+    return Fragment(sql, inputs, outputs, reduction is not None, bounds, built if any(built.values()) else {})

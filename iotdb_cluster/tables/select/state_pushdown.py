@@ -1,0 +1,163 @@
+"""Answers aggregates of plain columns from aggregation states and latest values, which need few or no rows."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+
+from iotdb_cluster.query.requests import Needs
+from iotdb_cluster.tables.catalog import Category
+from iotdb_cluster.tables.select.calls import Call
+from iotdb_cluster.tables.select.expressions import Aggregate, Findings
+from iotdb_cluster.tables.select.functions import extreme_of
+from iotdb_cluster.tables.select.picks import Pick
+from iotdb_cluster.tables.select.plans import Partials
+from iotdb_cluster.tables.select.pushdown import is_per_device
+from iotdb_cluster.tables.select.scopes import Origin, Relation, Workspace
+from iotdb_cluster.tables.select.types import DATE, FLOATS, NUMBERS, TIMESTAMP
+from iotdb_cluster.tables.select.values import Value
+
+
+def push_states(
+    workspace: Workspace, source: Relation, keys: Sequence[Value], findings: Findings
+) -> tuple[list[str | Pick], bool] | None:
+    """Make the scan return partial aggregates, if they can answer the query.
+
+    Return the SQL that merges them for each of `findings.aggregates`, and whether the rows must still be grouped.
+    Tags, attributes and the time column keep their names.
+    """
+    scan, origins = source.scan, source.origins
+    time = next(name for name, origin in origins.items() if origin.is_time)
+    windows = [findings.bins.get(key.sql) for key in keys if not is_per_device(key.sql, origins)]
+    if scan is None or len(windows) > 1 or any(bins is None or bins.source != time for bins in windows):
+        return None
+    aggregates = list(findings.aggregates.values())
+    by_device = [ignores_repeats(aggregate, origins) for aggregate in aggregates]
+    tags = {name for name, origin in origins.items() if origin.column.category is Category.TAG}
+    needs_grouping = not keys or any(by_device) or not tags <= {key.sql for key in keys}
+    merger = _Merger(workspace, origins, Partials(time, windows[0] if windows else None), needs_grouping)
+    merged = [
+        (aggregate.pick or aggregate.sql) if unchanged else merger.merged(aggregate)
+        for aggregate, unchanged in zip(aggregates, by_device, strict=True)
+    ]
+    partials = merger.partials
+    # The counts of a view's series do not tell which points share a row.
+    counts_view_rows = (
+        "rows" in partials.columns.values() and scan.table.view is not None and len(scan.table.fields) > 1
+    )
+    if None in merged or counts_view_rows:
+        return None
+    ends = {column.partition("_")[0] for column in partials.columns.values()} or {"last"}
+    if ends <= {"first", "last"} and not windows:
+        partials.ends = tuple(sorted(ends))
+    scan.partials = partials
+    return list(filter(None, merged)), needs_grouping
+
+
+def unmerged_columns(
+    workspace: Workspace, source: Relation, partials: Partials, aggregate: Aggregate
+) -> tuple[str, str | None] | None:
+    """Return the scan's column, and any divisor, that give a pushed aggregate's value for a group of one row."""
+    merger = _Merger(workspace, source.origins, partials, grouped=False)
+    if aggregate.name == "avg":
+        total, count = (str(merger.merged(replace(aggregate, name=name))) for name in ("sum", "count"))
+        return (total, count) if total in partials.columns else None
+    column = merger.merged(aggregate)
+    return (column, None) if isinstance(column, str) and column in partials.columns else None
+
+
+def ignores_repeats(aggregate: Aggregate, origins: Mapping[str, Origin]) -> bool:
+    """Return whether one row of each device gives the same result as all of its rows."""
+    is_idempotent = aggregate.call.distinct or aggregate.name in ("min", "max", "approx_count_distinct")
+    return is_idempotent and is_per_device(aggregate.sql, origins)
+
+
+class _Merger:
+    """Expresses aggregates over rows as aggregates over partial aggregates."""
+
+    def __init__(self, workspace: Workspace, origins: Mapping[str, Origin], partials: Partials, grouped: bool) -> None:
+        self.partials = partials
+        self._workspace, self._origins, self._grouped = workspace, origins, grouped
+        self._names = {part: name for name, part in partials.columns.items()}
+
+    def merged(self, aggregate: Aggregate) -> str | Pick | None:
+        name, call = aggregate.name, aggregate.call
+        if call.distinct or call.filter:
+            return None
+        if name in ("first", "last", "first_by", "last_by"):
+            is_by_time = self._category(call.values[-1]) is Category.TIME
+            return self._end(name.removesuffix("_by"), call.values[0], call.values[-2], call) if is_by_time else None
+        value, category = call.values[0], self._category(call.values[0])
+        if name in ("min_by", "max_by") and self._category(call.values[1]) is Category.TIME:
+            return self._end("first" if name == "min_by" else "last", value, call.values[1], call)
+        if name == "count":
+            return self._count(value)
+        if name in ("min", "max") and category is Category.TIME:
+            return self._merge(name, self._column("first_time" if name == "min" else "last_time"))
+        if category is not Category.FIELD or value.type not in (*NUMBERS, TIMESTAMP, DATE):
+            return None
+        if name in ("min", "max"):
+            return self._merge(name, self._column(name, value, Needs.EXTREMES))
+        if name == "extreme":
+            low, high = (self._merge(side, self._column(side, value, Needs.EXTREMES)) for side in ("min", "max"))
+            return extreme_of(low, high, value.type in FLOATS)
+        if name in ("sum", "avg"):
+            total = self._merge("sum", self._column("sum", value, Needs.SUM))
+            return total if name == "sum" else f"{total} / {self._count(value)}"
+        return None
+
+    def _count(self, value: Value) -> str | None:
+        category = self._category(value)
+        if category is Category.FIELD:
+            count = self._column("count", value)
+        elif category is Category.TIME or value.constant is not None:
+            count = self._column("rows")
+        elif is_per_device(value.sql, self._origins):
+            count = f"CASE WHEN {value.sql} IS NULL THEN 0 ELSE {self._column('rows')} END"
+        else:
+            return None
+        return f"CAST(coalesce(sum({count}), 0) AS BIGINT)" if self._grouped else count
+
+    def _end(self, end: str, value: Value, by: Value, call: Call) -> str | Pick | None:
+        """Return `value` in the first or last row in which `by` is not null."""
+        if self._category(by) is Category.FIELD:
+            time, key = self._column(f"{end}_time", by, Needs.ENDS), self._column(end, by, Needs.ENDS)
+        elif self._category(by) is Category.TIME:
+            time = key = self._column(f"{end}_time")
+        elif is_per_device(by.sql, self._origins):
+            time, key = self._column(f"{end}_time"), by.sql
+        else:
+            return None
+        category = self._category(value)
+        if value.sql == by.sql:
+            result = key
+        elif category is Category.TIME:
+            result = time
+        elif is_per_device(value.sql, self._origins):
+            result = value.sql
+        elif category is Category.FIELD and self._category(by) is not Category.FIELD:
+            its_time, its_value = self._column(f"{end}_time", value, Needs.ENDS), self._column(end, value, Needs.ENDS)
+            result = f"CASE WHEN {its_time} = {time} THEN {its_value} END"
+        else:
+            return None
+        if self._grouped:
+            return call.pick("min" if end == "first" else "max", result, time, key)
+        return result if result == key else f"CASE WHEN {key} IS NOT NULL THEN {result} END"
+
+    def _category(self, value: Value) -> Category | None:
+        origin = self._origins.get(value.sql)
+        return None if origin is None else origin.column.category
+
+    def _merge(self, function: str, sql: str) -> str:
+        return f"{function}({sql})" if self._grouped else sql
+
+    def _column(self, part: str, of: Value | None = None, needs: Needs = Needs.COUNT) -> str:
+        """Return the name in the SQL of a column of the scan."""
+        if of is not None:
+            fields, field = self.partials.fields, self._origins[of.sql].column.name
+            fields[field] = fields.get(field, needs) | needs
+            part = f"{part}_{list(fields).index(field)}"
+        if part not in self._names:
+            self._names[part] = self._workspace.new_column(None).sql
+            self.partials.columns[self._names[part]] = part
+        return self._names[part]

@@ -1,0 +1,153 @@
+"""Fragments and early stops on simulated nodes, against results that plain Python computes from the written rows."""
+
+import asyncio
+import random
+import statistics
+from collections import defaultdict
+from unittest.mock import patch
+
+import pytest
+
+from iotdb_cluster.cluster.serving.fragments import FragmentServing
+from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
+from iotdb_cluster.tables import fragment_scans, state_scans
+from iotdb_cluster.tables.select import fragment_execution
+from tests.cluster.trial import Trial
+from tests.tables.sessions import FIELD, TAG, SqlSession
+
+HOUR, DAY, WEEKS = 3_600_000, 86_400_000, 6
+COLUMNS = [("site", ClientType.STRING, TAG), ("unit", ClientType.STRING, TAG)]
+COLUMNS += [("a", ClientType.INT64, FIELD), ("b", ClientType.DOUBLE, FIELD)]
+
+
+def fill(sql):
+    """Write flushed, deleted, late and overwritten rows. Return the live (time, site, unit, a, b), sorted."""
+    rng, cells = random.Random(1), {}
+    sql("CREATE DATABASE plant")
+    for count in (900, 200):
+        keys = {(rng.randrange(WEEKS * 42) * 4 * HOUR, rng.choice("nsw"), rng.choice("1234")) for _ in range(count)}
+        rows = [(*key, rng.randrange(100), rng.choice((None, 0.5, 1.25, -3.0))) for key in sorted(keys)]
+        sql.insert("m", COLUMNS, rows)
+        for *key, a, b in rows:
+            cells[*key] = a, cells.get(tuple(key), (0, None))[1] if b is None else b
+        if count > 200:
+            sql("FLUSH")
+            sql(f"DELETE FROM m WHERE site = 'n' AND time >= {38 * DAY}")
+            cells = {key: values for key, values in cells.items() if key[1] != "n" or key[0] < 38 * DAY}
+    return [(*key, *cells[key]) for key in sorted(cells)]
+
+
+def grouped(pairs, *functions):
+    groups = defaultdict(list)
+    for key, value in pairs:
+        groups[key].append(value)
+    return [(*key, *(function(groups[key]) for function in functions)) for key in sorted(groups)]
+
+
+def full_scans(rows):
+    products = [((site,), a * b) for _, site, _, a, b in rows if b is not None]
+    return {
+        "SELECT site, sum(a * b), count(a * b), stddev(a * b) FROM m GROUP BY 1 ORDER BY 1": grouped(
+            products, sum, len, lambda values: pytest.approx(statistics.stdev(values))
+        ),
+        "SELECT time, a % 3, count(*), max(unit || site) FROM m WHERE a > 9 GROUP BY 1, 2 ORDER BY 1, 2": grouped(
+            [((time, a % 3), unit + site) for time, site, unit, a, _ in rows if a > 9], len, max
+        ),
+        "SELECT time, site, unit, a, b FROM m WHERE b IS NULL OR site = 's' ORDER BY 1, 2, 3": [
+            row for row in rows if row[4] is None or row[1] == "s"
+        ],
+        "SELECT unit, date_bin(1d, time), sum(a) FROM m GROUP BY 1, 2 ORDER BY 1, 2": grouped(
+            [((unit, time - time % DAY), a) for time, _, unit, a, _ in rows], sum
+        ),
+        "SELECT count(DISTINCT a), last(a + 1) FROM m WHERE a < 50": [
+            (len({row[3] for row in rows if row[3] < 50}), max((row[0], row[3] + 1) for row in rows if row[3] < 50)[1])
+        ],
+        "SELECT count(*) FROM m WHERE a + 1 > 0 AND 1 = 0": [(0,)],
+    }
+
+
+def early_stops(rows):
+    newest = sorted(rows, key=lambda row: -row[0])
+    days = [((time - time % DAY,), a) for time, _, _, a, _ in rows]
+    all_columns = "SELECT time, site, unit, a, b FROM m"
+    return {
+        f"{all_columns} ORDER BY time DESC, site, unit LIMIT 7 OFFSET 30": newest[30:37],
+        f"{all_columns} ORDER BY time, site, unit LIMIT 2": rows[:2],
+        f"{all_columns} WHERE a > 80 ORDER BY time DESC, site, unit LIMIT 9": [r for r in newest if r[3] > 80][:9],
+        "SELECT date_bin(1d, time), sum(a) FROM m GROUP BY 1 ORDER BY 1 DESC LIMIT 3": grouped(days, sum)[:-4:-1],
+        "SELECT date_bin(1d, time), sum(a) FROM m WHERE a > 9 GROUP BY 1 ORDER BY 1 LIMIT 2": grouped(
+            [(day, a) for day, a in days if a > 9], sum
+        )[:2],
+        f"SELECT date_bin(1h, time), last(a) FROM m WHERE time < {20 * DAY} GROUP BY 1 ORDER BY 1 DESC LIMIT 4": (
+            grouped([((row[0],), row[3]) for row in rows if row[0] < 20 * DAY], max)[:-5:-1]
+        ),
+        "SELECT DISTINCT site FROM m ORDER BY 1": [("n",), ("s",), ("w",)],
+        "SELECT min(time), max(time) FROM m": [(rows[0][0], rows[-1][0])],
+    }
+
+
+@pytest.fixture(scope="module")
+def plant():
+    with Trial(1, nodes=3, replication=1, partition_interval_ms=7 * DAY) as trial:
+        sql = SqlSession(trial)
+        yield trial, sql, fill(sql)
+
+
+def test_concurrent_queries_through_all_nodes_match_the_model(plant):
+    trial, _, rows = plant
+    expected = full_scans(rows)
+
+    async def run_all():
+        return await asyncio.gather(*(SqlSession(trial, n % 3 + 1).rows(text) for n, text in enumerate(expected)))
+
+    assert trial.run(run_all()) == list(expected.values())
+
+
+def test_results_larger_than_a_response_are_continued(plant, monkeypatch):
+    _, sql, rows = plant
+    for name, value in {"GROUPS_BYTES_MAX": 1, "SCAN_BATCH_BYTES": 1, "CHUNK_DEVICES_MAX": 10}.items():
+        monkeypatch.setattr(fragment_scans, name, value)
+    for name, value in {"RESPONSE_BYTES_MIN": 1_200, "RUN_ROWS_FIRST": 50, "PAGED_GROUPS_FIRST": 100}.items():
+        monkeypatch.setattr(fragment_execution, name, value)
+    monkeypatch.setattr(state_scans, "STATES_MAX", 200)
+    with patch.object(fragment_scans, "FragmentRequest", wraps=fragment_scans.FragmentRequest) as requests:
+        for text, expected in full_scans(rows).items():
+            assert sql(text) == expected, text
+    assert {call.args[0].is_grouped for call in requests.call_args_list if call.args[-1]} == {False, True}
+
+
+def test_early_stops_match_the_model_and_skip_shards(plant):
+    _, sql, rows = plant
+    for text, expected in early_stops(rows).items():
+        assert sql(text) == expected, text
+        (shards,) = [line for (line,) in sql(f"EXPLAIN ANALYZE {text}") if line.startswith("Shards:")]
+        read, skipped = (int(word) for word in shards.split() if word.isdigit())
+        assert read <= skipped, text
+
+
+def test_the_errors_and_limits_of_a_fragment_reach_the_client(plant):
+    trial, sql, _ = plant
+    with pytest.raises(CallerError, match="division by zero"):
+        sql("SELECT sum(1 / a) FROM m")
+    sql.insert("notes", COLUMNS[:3:2], [(time, "n", time) for time in range(2_048)])
+    sql("ALTER TABLE notes ADD COLUMN note ATTRIBUTE")
+    sql(f"UPDATE notes SET note = '{'x' * 8_000}'")
+    copies = " + ".join(f"length(concat(note, CAST(a + {number} AS STRING)))" for number in range(20))
+    with pytest.raises(CallerError, match="memory for the strings that it computes"):
+        sql(f"SELECT sum({copies}) FROM notes")
+    trial.until(lambda: not any(node.context.query_budget.reserved_bytes for node in trial.nodes.values()))
+
+
+def test_no_fragment_is_sent_before_all_nodes_are_upgraded():
+    with (
+        patch("iotdb_cluster.cluster.membership.registration.LEVEL", PREVIOUS_LEVEL),
+        patch.object(FragmentServing, "execute") as execute,
+        Trial(1, nodes=1, replication=1, partition_interval_ms=7 * DAY) as trial,
+    ):
+        sql = SqlSession(trial)
+        rows = fill(sql)
+        for text, expected in (full_scans(rows) | early_stops(rows)).items():
+            assert sql(text) == expected, text
+    assert not execute.called
