@@ -86,7 +86,7 @@ soak-membership: env ## nodes join, leave and die under load: MINUTES=1 at rando
 failover: env    ## write downtime when a node is killed or paused: TRIALS=100 kills, PAUSE=60 seconds; HOSTS=1: whole hosts
 	$(PY) tests/cluster/failover.py --trials $(TRIALS) --pause-s $(PAUSE) --seed $(SEED) $(if $(HOSTS),--hosts)
 
-upgrade: env     ## a rolling upgrade of six nodes from release 51cbfc0, under writes and reads of 0.12 and current clients
+upgrade: env     ## a rolling upgrade of six nodes from 51cbfc0 through 742e3cc2, under tree and table traffic
 	$(PY) -m pytest -q tests/released/upgrade_six_nodes.py
 
 mutants: env     ## mutation tests: each patch must fail the suite that it names; ONLY="name ..." for some of them

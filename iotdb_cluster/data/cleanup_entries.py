@@ -1,4 +1,4 @@
-"""The entries that retire empty partitions and remove expired devices. They exist since the lifecycle level.
+"""The entries that retire empty partitions and remove expired devices. They exist since level 6.
 
 All of them carry the number of their cleanup, which makes them idempotent. See docs/design/cleanup.md.
 """

@@ -9,7 +9,7 @@ Every entry starts with the same header of 56 bytes, big-endian:
 EXPIRE_PATHS need one; the others are idempotent and also take `NO_REQUEST`. `slot epoch` names the decision of meta by
 which the sender assumes that this group owns `slot`. `schema epoch` is the lowest one under which any series of the
 entry was resolved. Wherever an entry names a time partition, it is the key of a shard (`common.shard_keys`).
-`generation` tells a partition from a retired one with the same number; it is 0 below the lifecycle level.
+`generation` tells a partition from a retired one with the same number; it is 0 below level 6.
 
 The body of an INSERT is binary (`blocks.py`). INSERT_UNITS, since cluster level 3, has the points of several units,
 which are taken all or none. Its header has the request id alone; then come
@@ -114,7 +114,7 @@ class CreateSeries(_OfSeries, frozen=True):
 
 
 class EnsureSets(Body, frozen=True):
-    """Give devices the measurements that they lack. Since the fleet level; the result is a `SetLookup`.
+    """Give devices the measurements that they lack. Since level 5; the result is a `SetLookup`.
 
     `measurements`: (name, type, encoding, compressor, properties). `sets`: (indexes into `measurements`, devices).
     """
@@ -186,7 +186,7 @@ class AlterSeries(Body, frozen=True):
 
 
 class SetAttributes(Body, frozen=True):
-    """Set attributes of one measurement in many devices; devices without it are skipped. Since the fleet level.
+    """Set attributes of one measurement in many devices; devices without it are skipped. Since level 5.
 
     `values` maps a key to the new value for each device. None removes the attribute.
     """
@@ -201,12 +201,12 @@ class ListPartition(Body, frozen=True, omit_defaults=True):
 
     The answer is the (floor, last intent) with which the unit has to be opened.
 
-    Since the fleet level, the listing of bucket 0 proposes a layout (`buckets`, `fill`) for a new partition, and adds
+    Since level 5, the listing of bucket 0 proposes a layout (`buckets`, `fill`) for a new partition, and adds
     the hashes in `devices` to the roster. For another bucket, `slot` is a proposal. The first listing decides.
 
     `recovered`: the (floor, last intent) of a shard that is listed again after a rollback of the schema slot.
 
-    Since the lifecycle level, an `exempt` partition is listed even if the database has reached its limit.
+    Since level 6, an `exempt` partition is listed even if the database has reached its limit.
     """
 
     kind: ClassVar = Kind.LIST_PARTITION
@@ -246,7 +246,7 @@ class DeleteIntent(ListBody, frozen=True):
     A delete of TIMESERIES concerns all partitions and times. In JSON a pattern is [nodes, `below`, `prefix_stars`], the
     last two as 0 or 1.
 
-    `template`, since the fleet level: refuse the delete if a matching series does not meet this `Choice.template`.
+    `template`, since level 5: refuse the delete if a matching series does not meet this `Choice.template`.
     """
 
     kind: ClassVar = Kind.DELETE_INTENT
@@ -303,7 +303,7 @@ class DeleteUnit(ListBody, frozen=True):
 class DeleteRetire(Body, frozen=True, omit_defaults=True):
     """End intent `number`, which all partitions concerned have: names can be reused, the delete is acknowledged.
 
-    Since the fleet level, the series of many devices leave the schema in steps. Each removes those of the devices from
+    Since level 5, the series of many devices leave the schema in steps. Each removes those of the devices from
     `low` up to, not including, `high`. Only the step without `high` ends the intent.
     """
 
@@ -314,7 +314,7 @@ class DeleteRetire(Body, frozen=True, omit_defaults=True):
 
 
 class BeginStatement(Body, frozen=True):
-    """Append a statement to the queue of a table. This and the next three kinds exist since the lifecycle level."""
+    """Append a statement to the queue of a table. This and the next three kinds exist since level 6."""
 
     kind: ClassVar = Kind.BEGIN_STATEMENT
 

@@ -231,7 +231,7 @@ class StorageGroupState:
             for intent in self.intents.values()
         ]
         listed = [[key, *shard.to_json()] for key, shard in self.directory.items()]
-        # Fields of the lifecycle level are in a final object, which is omitted if empty, as older nodes expect.
+        # Fields of level 6 are in a final object, which is omitted if empty, as older nodes expect.
         named = {"statements": msgspec.to_builtins(list(self.statements.values()))}
         named |= {"last_cleanup": self.last_cleanup, "cleanup": self.cleanup and self.cleanup.to_json()}
         named = {name: value for name, value in named.items() if value}

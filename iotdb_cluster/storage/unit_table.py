@@ -47,7 +47,6 @@ class UnitTable:
         self.shared_units_min = 0
         # Whether every node that may receive this store's files can read version 4. Called from any thread.
         self.allows_page_statistics: Callable[[], bool] = lambda: True
-        self.table_groups = True
         self.last_points = LatestCache()
         self.corrupt: dict[UnitId, str] = {}
         self.resting: set[UnitId] = set()  # units of which no compaction begins: they are being copied

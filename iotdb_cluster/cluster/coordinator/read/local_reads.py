@@ -14,18 +14,19 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.common.limits import INLINE_SERIES_MAX, INT64_MIN, MATCHED_SERIES_CACHED_MAX
-from iotdb_cluster.query.requests import MatchSeries, Request, SeriesInfo
+from iotdb_cluster.query.device_sets import Fleet
+from iotdb_cluster.query.requests import MatchSeries, MatchSets, Request, SeriesInfo
 
 
 class _Match(NamedTuple):
-    """The result of a `MatchSeries`, which is valid while meta is at `meta_index` and the schemas are unchanged."""
+    """The result of a match, which is valid while meta is at `meta_index` and the schemas are unchanged."""
 
     meta_index: int
     schemas: Sequence[SchemaVersion]
-    series: list[list[SeriesInfo]]
+    result: list[list[SeriesInfo]] | Fleet
 
 
-Matches: TypeAlias = Cache[tuple[MatchSeries, str], _Match]  # by request and reader
+Matches: TypeAlias = Cache[tuple[MatchSeries | MatchSets, str], _Match]  # by request and reader
 
 
 class LocalReads:
@@ -40,7 +41,7 @@ class LocalReads:
 
     def answer(self, request: Request) -> Any:
         """Return the result of a request. Raises NotHere, Unconfirmed, CallerError or CorruptData."""
-        return self._match(request) if isinstance(request, MatchSeries) else self._route(request)
+        return self._match(request) if isinstance(request, (MatchSeries, MatchSets)) else self._route(request)
 
     def _route(self, request: Request) -> Any:
         handler = HANDLERS.get(type(request))
@@ -52,17 +53,22 @@ class LocalReads:
             return stop.value
         raise InvariantViolation(f"the router suspended on the fast path for {type(request).__name__}")
 
-    def _match(self, request: MatchSeries) -> list[list[SeriesInfo]]:
+    def _match(self, request: MatchSeries | MatchSets) -> list[list[SeriesInfo]] | Fleet:
         """Match series. The result is cached, unless it is large or depends on a TTL."""
         key, index = (request, self._routing.reader), self.transport.recorder.index
         cached = self._matches.get(key)
         if cached is not None and cached.meta_index == index and all(schema.is_unchanged for schema in cached.schemas):
             self.transport.depend_on(cached.schemas)
-            return cached.series
-        matches: list[list[SeriesInfo]] = self._route(request)
-        oldest = [series.visible_from for matched in matches for series in matched]
-        if len(oldest) > INLINE_SERIES_MAX:
-            raise NotHere
-        if len(oldest) <= MATCHED_SERIES_CACHED_MAX and max(oldest, default=INT64_MIN) == INT64_MIN:
-            self._matches.put(key, _Match(index, self.transport.last_schemas, matches))
-        return matches
+            return cached.result
+        result: list[list[SeriesInfo]] | Fleet = self._route(request)
+        if isinstance(result, Fleet):
+            oldest = [members.visible_from for members in result.sets]
+            size = len(result.devices) + sum([len(members.measurements) for members in result.sets])
+        else:
+            oldest = [series.visible_from for matched in result for series in matched]
+            size = len(oldest)
+            if size > INLINE_SERIES_MAX:
+                raise NotHere
+        if size <= MATCHED_SERIES_CACHED_MAX and max(oldest, default=INT64_MIN) == INT64_MIN:
+            self._matches.put(key, _Match(index, self.transport.last_schemas, result))
+        return result

@@ -7,12 +7,10 @@ from collections.abc import Callable, Sequence
 from itertools import chain
 from typing import NamedTuple
 
-import numpy as np
-
 from iotdb_cluster.common.cache import Cache
-from iotdb_cluster.common.columns import Int64Array, pick
+from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.common.shard_keys import key_partition, shard_key
+from iotdb_cluster.common.shard_keys import shard_key
 from iotdb_cluster.data.shards import ShardMap
 from iotdb_cluster.data.state import StorageGroupState
 from iotdb_cluster.partition.buckets import Buckets, Layout, Roster, device_hashes, members_by_bucket, roster_of
@@ -32,10 +30,6 @@ class Route(NamedTuple):
 
     members: Int64Array | None
     shards: list[tuple[int, int]]
-
-    def select(self, indexes: list[int]) -> list[int]:
-        """Return the members among `indexes`, which has an item for each device."""
-        return indexes if self.members is None else list(pick(indexes, self.members))
 
 
 class Directory(NamedTuple):
@@ -122,22 +116,3 @@ def _buckets_of(devices: Sequence[str], roster: Roster, layout: Layout) -> int |
         buckets = roster.buckets_of(device_hashes(devices), layout)
         _buckets.put(key, buckets, len(key[0]) + len(devices))
     return buckets
-
-
-def disjoint_routes(routes: Sequence[Route], count: int) -> list[Route]:
-    """Regroup the routes of a few devices, so that each of the `count` devices is a member of exactly one."""
-    common, *others = routes
-    if not others:
-        return [common]
-    memberships: list[list[int]] = [[] for _ in range(count)]
-    for number, route in enumerate(others):
-        for member in route.select(list(range(count))):
-            memberships[member].append(number)
-    alike: dict[tuple[int, ...], list[int]] = {}
-    for member, numbers in enumerate(memberships):
-        alike.setdefault(tuple(numbers), []).append(member)
-    regrouped = []
-    for shared, members in alike.items():
-        shards = chain(common.shards, *(others[number].shards for number in shared))
-        regrouped.append(Route(np.array(members, np.int64), sorted(shards, key=lambda shard: key_partition(shard[0]))))
-    return regrouped

@@ -10,7 +10,6 @@ from iotdb_cluster.common.columns import ClientType, Shape
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.dialects import CURRENT_DIALECT, DEFAULT_DIALECT, Dialect
-from iotdb_cluster.query.requests import SeriesInfo
 from iotdb_cluster.schema import takes
 
 T = TypeVar("T")
@@ -217,11 +216,3 @@ def _union(parts: Iterable[Mapping[str, T]]) -> dict[str, T]:
     for part in parts:
         union.update(part)
     return union
-
-
-def places_by_storage_group(series: Sequence[SeriesInfo]) -> dict[int, list[int]]:
-    """The places of the series by the id of their storage group."""
-    found: dict[int, list[int]] = {}
-    for at, one in enumerate(series):
-        found.setdefault(one.storage_group_id, []).append(at)
-    return found
