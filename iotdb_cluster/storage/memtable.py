@@ -22,11 +22,11 @@ from iotdb_cluster.runtime.cancellation import OrderlyLock, interruption_point
 from iotdb_cluster.storage.buffers import Buffer
 from iotdb_cluster.storage.chunk.grouping import SeriesKey
 from iotdb_cluster.storage.device_names import GrowingNames
-from iotdb_cluster.storage.device_table import RowIndex, sort_rows
+from iotdb_cluster.storage.device_table import RowIndex
 from iotdb_cluster.storage.newest_times import NewestTimes
 from iotdb_cluster.storage.runs import Run, Written
 from iotdb_cluster.storage.statistics.segments import Total
-from iotdb_cluster.storage.tables import Table, collapse, concat_optional
+from iotdb_cluster.storage.tables import Table, merge_rows
 from iotdb_cluster.storage.tombstones import Tombstone
 from iotdb_cluster.storage.types import Point, Position
 
@@ -288,19 +288,13 @@ class Memtable:
         parts = [(run, index) for run, rows in runs if (index := _visible(run, rows, limit, low, high)) is not None]
         if not parts:
             return Table(np.empty(0, np.int64), [None] * len(wanted))
-        if len(parts) == 1:
-            ((run, index),) = parts
-            times, sequences, distinct = run.times(index), run.sequences(index), run.distinct
-            columns = [run.column(key, index) for key in wanted]
-        else:
-            times, sequences, columns = _merged(parts, wanted)
-            distinct = False
-        if tombstones:
-            columns = [
-                column if column is None else _without_deleted(f"{device}.{name}", column, times, sequences, tombstones)
-                for column, (name, _) in zip(columns, wanted, strict=True)
-            ]
-        return Table(times, columns) if distinct else collapse(times, columns)
+        tables = [Table(run.times(index), run.columns(wanted, index)) for run, index in parts]
+        sequences = [run.sequences(index) for run, index in parts]
+        for stone in tombstones:
+            covered = [number for number, (name, _) in enumerate(wanted) if stone.covers(f"{device}.{name}")]
+            for rows, written in zip(tables, sequences, strict=True) if covered else ():
+                _delete(rows, covered, written, stone)
+        return tables[0] if len(parts) == 1 and parts[0][0].distinct else merge_rows(tables, sequences)[0]
 
 
 def _times_of(block: Block) -> Int64Array:
@@ -338,36 +332,12 @@ def _visible(run: Run, rows: slice, limit: int, low: int, high: int) -> RowIndex
     return index if len(index) else None
 
 
-def _merged(
-    parts: Sequence[tuple[Run, RowIndex]], wanted: Sequence[SeriesKey]
-) -> tuple[Int64Array, Int64Array, list[Column | None]]:
-    """Return times, sequence numbers and columns of a device's rows in several runs, sorted by time and sequence."""
-    pieces = [run.times(index) for run, index in parts]
-    sequences = np.concatenate([run.sequences(index) for run, index in parts])
-    columns = [
-        concat_optional(
-            [(len(times), run.column(key, index)) for times, (run, index) in zip(pieces, parts, strict=True)]
-        )
-        for key in wanted
-    ]
-    order, _, times, _ = sort_rows(None, np.concatenate(pieces), lambda: sequences)
-    if order is None:
-        return times, sequences, columns
-    return times, sequences[order], [None if column is None else column[order] for column in columns]
-
-
-def _without_deleted(
-    path: str, column: Column, times: Int64Array, sequences: Int64Array, tombstones: Sequence[Tombstone]
-) -> Column:
-    valid = column.valid
-    for stone in tombstones:
-        if not stone.covers(path):
-            continue
-        begin = int(np.searchsorted(times, stone.low, "left"))
-        end = int(np.searchsorted(times, stone.high, "right"))
-        dead = sequences[begin:end] < stone.sequence
-        if dead.any():
-            valid = column.mask().copy() if valid is column.valid else valid
-            if valid is not None:
-                valid[begin:end] &= ~dead
-    return Column(column.type, column.values, valid)
+def _delete(rows: Table, columns: Sequence[int], sequences: Int64Array, stone: Tombstone) -> None:
+    """Make the cells of these columns null in the rows that a tombstone hides."""
+    within = slice(rows.times.searchsorted(stone.low), rows.times.searchsorted(stone.high, "right"))
+    survives = sequences[within] >= stone.sequence
+    for number in () if survives.all() else columns:
+        if (column := rows.columns[number]) is not None:
+            valid = column.mask().copy()
+            valid[within] &= survives
+            rows.columns[number] = Column(column.type, column.values, valid)

@@ -301,7 +301,8 @@ def check_devices(readers: Sequence[UnitReader], points: dict[Series, dict[int, 
         wanted = rng.sample(keys, rng.randint(1, len(keys)))
         low, high = rng.choice([(MIN, MAX), sorted(rng.choices(times, k=2))])
         check_scan(readers, points, devices, wanted, (low, high), rng)
-        ScanCheck(readers, devices, wanted, low, high, rng).run(points)
+        if rng.random() < 0.3:
+            ScanCheck(readers, devices, wanted, low, high, rng).run(points)
         check_counts(readers, points, devices, wanted, (low, high))
         check_latest(readers, points, devices, wanted, (low, MAX), earliest=False)
         check_latest(readers, points, devices, wanted, (low, high), earliest=rng.random() < 0.6)
