@@ -84,9 +84,12 @@ WEB_SMALL_BODY_BYTES = 1 * MIB  # larger bodies are decoded, and larger results 
 WEB_LARGE_BODIES_MAX = 4  # in memory at a time; others wait
 WEB_DECODED_BYTES_MAX = 256 * MIB  # of the values of one body as Python objects
 WEB_BODY_MS_MAX = 60_000  # from the head of a request to the end of its body
-WEB_ANSWER_BYTES_MAX = 64 * MIB  # of the values that a query returns; its text takes about twice as much
-WEB_RESPONSE_BYTES_MAX = 192 * MIB  # of that text
-WEB_ANSWER_MS_MAX = 300_000  # a client that has not taken its answer by then is disconnected
+WEB_UNSTREAMED_BYTES_MAX = 64 * MIB  # of the values of a table query before its response starts; of a Grafana panel
+WEB_SPOOL_MEMORY_BYTES = 4 * MIB  # a response with more JSON is buffered on disk
+WEB_SPOOL_BYTES_MAX = 16 * GIB  # of all responses on disk
+WEB_SPOOL_FILES_MAX = 128
+WEB_RESPONSE_BYTES_MAX = 192 * MIB  # of a response that is buffered in memory for lack of disk space
+WEB_ANSWER_MS_MAX = 300_000  # a client that reads nothing of its response for this long is disconnected
 WEB_ROWS_DEFAULT = 10_000  # the original's rest_query_default_row_size_limit; a call may name another number
 
 # --- MQTT port --------------------------------------------------------------------------------------------------------

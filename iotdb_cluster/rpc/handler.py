@@ -7,6 +7,7 @@ Requests take the session as first argument and fail with `CallerError`, whose c
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, field, replace
 from enum import Enum
 from typing import Any, Literal, Protocol, TypeAlias
@@ -209,8 +210,8 @@ class ResultSet(Protocol):
         """The next points of each series (DISABLE ALIGN), at most `rows` per series; None at the end."""
         ...
 
-    def retain(self, size: int) -> None:
-        """Count `size` bytes of fetched rows against the query's memory budget until `close`; raises CallerError."""
+    def processing(self, size: int, /) -> AbstractContextManager[None]:
+        """Charge `size` bytes of fetched rows to the query during a block, in which it does not count as idle."""
         ...
 
     async def close(self) -> None: ...

@@ -63,9 +63,6 @@ class FakeResult:
         self.rows = RowBatch(self.rows.times[rest], [column[rest] for column in self.rows.columns])
         return found
 
-    def retain(self, size: int) -> None:
-        """There is no memory budget here."""
-
     async def fetch_columns(self, rows: int) -> list[Any] | None:
         self.fetches.append(rows)
         assert self.series is not None

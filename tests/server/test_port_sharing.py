@@ -7,7 +7,7 @@ import socket
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
-from http.client import HTTPConnection, IncompleteRead
+from http.client import HTTPConnection
 from types import ModuleType
 
 import pytest
@@ -101,13 +101,12 @@ def test_stalled_uploads_lose_their_memory_to_writes_that_exceed_the_budget(node
     assert_logged(node, "ending stalled transfers")
 
 
-def test_an_unread_response_loses_its_memory(node: Target, stack: ExitStack) -> None:
+def test_an_unread_response_blocks_no_other_and_stays_readable(node: Target, stack: ExitStack) -> None:
     node.run(f"INSERT INTO root.s.long(time, v) VALUES (1, '{'x' * MIB}')")
     text = f"SELECT {', '.join('v' * 20)} FROM root.s.long"
     unread = stack.enter_context(post(node, stack, "/rest/v2/query", json.dumps({"sql": text})).getresponse())
     assert sql(node, "v2/query", text)["values"] == [["x" * MIB]] * 20
-    with pytest.raises((IncompleteRead, ConnectionResetError)):
-        unread.read()
+    assert json.load(unread)["values"] == [["x" * MIB]] * 20
 
 
 def test_slow_queries_delay_only_the_queries_of_their_client(node: Target, stack: ExitStack) -> None:

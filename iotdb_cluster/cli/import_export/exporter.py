@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import io
 import os
 import sys
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, nullcontext
 from pathlib import Path
-from typing import IO
+from typing import IO, Any, cast
 
 from iotdb_cluster.cli.client.connection import ResultPage
 from iotdb_cluster.cli.import_export.files import Field, Style, packed, writer_of
@@ -37,6 +38,19 @@ def _opened(output: Path | None) -> Iterator[IO[bytes]]:
         beside.unlink(missing_ok=True)
 
 
+class _DetachableFile(io.RawIOBase):
+    """Passes writes on to `target` until that is set to None."""
+
+    def __init__(self, target: IO[bytes]) -> None:
+        self.target: IO[bytes] | None = target
+
+    def writable(self) -> bool:
+        return True
+
+    def write(self, data: Any, /) -> int:
+        return len(data) if self.target is None else self.target.write(data)
+
+
 def write_pages(pages: Iterator[ResultPage], output: Path | None, form: str, style: Style) -> tuple[int, int]:
     """Write pages, of which the first gives only the header. Return the numbers of rows and of escaped formulas."""
     rows = 0
@@ -44,8 +58,13 @@ def write_pages(pages: Iterator[ResultPage], output: Path | None, form: str, sty
     with _opened(output) as file:
         target = packed(file, output.name if output is not None else "")
         compressor = nullcontext() if target is file else closing(target)
-        with compressor, closing(writer_of(form, target, fields, style)) as writer:
-            for page in pages:
-                writer.write([column.cells for column in page.columns])
-                rows += page.rows
+        sink = _DetachableFile(target)
+        with compressor, closing(writer_of(form, cast(IO[bytes], sink), fields, style)) as writer:
+            try:
+                for page in pages:
+                    writer.write([column.cells for column in page.columns])
+                    rows += page.rows
+            except BaseException:
+                sink.target = None  # a Parquet footer would make the rows in a pipe look complete
+                raise
     return rows, writer.escaped

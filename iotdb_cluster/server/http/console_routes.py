@@ -15,7 +15,7 @@ from iotdb_cluster.common.histogram import BOUNDS_MS
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.server.findings import findings, group_findings, placement_findings
 from iotdb_cluster.server.http.console import CONSOLE_CALLS, FRONT, HEADERS, Page, pages
-from iotdb_cluster.server.http.rest import Call, Clients
+from iotdb_cluster.server.http.rest import Call, Clients, QueryCall
 from iotdb_cluster.sql.lexer import KEYWORDS as LATER_KEYWORDS
 from iotdb_cluster.sql.v012.lexer import KEYWORDS
 
@@ -30,8 +30,10 @@ class Watched(Protocol):
         ...
 
 
-def add_console(router: web.UrlDispatcher, node: Watched, answering: Callable[[Call], Handler]) -> None:
-    """`answering(call)` carries calls out for users who are logged in."""
+def add_console(
+    router: web.UrlDispatcher, node: Watched, answering: Callable[[str, Call | QueryCall], Handler]
+) -> None:
+    """`answering(path, call)` returns a handler that requires a login."""
     found = pages()
     found["words.json"] = Page.of("words.json", json.dumps(sorted(KEYWORDS | LATER_KEYWORDS)).encode())
     for name, page in found.items():
@@ -53,9 +55,10 @@ def add_console(router: web.UrlDispatcher, node: Watched, answering: Callable[[C
         return {"findings": [asdict(one) for one in findings(told["checkup"], told["groups"])]}
 
     for name, run in (("overview", overview), ("checkup", checkup)):
-        router.add_post(CONSOLE + name, answering(Call(lambda _: None, run, msgspec.json.encode, is_query=True)))
+        report = Call(lambda _: None, run, msgspec.json.encode, is_query=True)
+        router.add_post(CONSOLE + name, answering(CONSOLE + name, report))
     for name, call in CONSOLE_CALLS.items():
-        router.add_post(CONSOLE + name, answering(call))
+        router.add_post(CONSOLE + name, answering(CONSOLE + name, call))
 
 
 def _sending(page: Page) -> Handler:

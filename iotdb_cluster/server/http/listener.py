@@ -12,6 +12,7 @@ import json
 import logging
 from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import AsyncExitStack
 from functools import partial
 from typing import Any, Protocol, TypeVar, cast
 
@@ -34,12 +35,16 @@ from iotdb_cluster.runtime.tls import Tls, is_encrypted
 from iotdb_cluster.runtime.world import Network
 from iotdb_cluster.server.http.admission import Admission, Workload, workload_of_route
 from iotdb_cluster.server.http.connections import HttpConnection, HttpConnections
-from iotdb_cluster.server.http.console_routes import Watched, add_console
+from iotdb_cluster.server.http.console_routes import Handler, Watched, add_console
+from iotdb_cluster.server.http.downloads import Download
 from iotdb_cluster.server.http.influx_routes import add_influx_api, add_influx_probes
 from iotdb_cluster.server.http.machine_metrics import MachineMetrics
 from iotdb_cluster.server.http.metrics import MetricsPage
+from iotdb_cluster.server.http.query_responses import QueryResponse, ResponseResources
 from iotdb_cluster.server.http.readiness import ReadinessProbe
 from iotdb_cluster.server.http.rest import CALLS, LOGINS, PING, SUCCESS, Call, Clients, Refused, failure, login
+from iotdb_cluster.server.http.rest.queries import Consumer, QueryCall, ResultTail, run_query
+from iotdb_cluster.server.http.spool_files import SpoolSpace
 from iotdb_cluster.server.http.transfers import TransferBudget
 from iotdb_cluster.server.local_zone import machine_zone
 from iotdb_cluster.server.open_files import DescriptorBudget
@@ -94,6 +99,7 @@ class _Site:
         self._admission = Admission(node.settings, self.connections, log)
         self._responses = TransferBudget(node.settings.client_buffer_bytes, log)
         self._large_json = ThreadPoolExecutor(1, "web-json")  # large JSON takes many times its size while converted
+        self._resources = ResponseResources(self._responses, SpoolSpace(lambda: node.settings), self._large_json)
         self.application = web.Application(middlewares=[_plainly])
         self.application.on_response_prepare.append(self.connections.prepare_response)
         router = self.application.router
@@ -108,9 +114,8 @@ class _Site:
         for path in LOGINS:
             router.add_get(path, self._answer_login)
         for path, call in CALLS.items():
-            is_insert = workload_of_route(path, call.is_query) is Workload.WRITE
-            router.add_post(path, partial(self._insert, path, call) if is_insert else self._answering(call))
-        add_console(router, node, self._answering)
+            router.add_post(path, self._handler(path, call))
+        add_console(router, node, self._handler)
 
     # --- for machines that watch --------------------------------------------------------------------------------------
 
@@ -203,24 +208,51 @@ class _Site:
         _require_json(request)
         return _answered(await self._admission.write(request, partial(self._carried_out, path, call, clients, session)))
 
-    def _answering(self, call: Call) -> Callable[[web.Request], Awaitable[web.StreamResponse]]:
-        async def answer(request: web.Request) -> web.StreamResponse:
-            clients = self.clients()
-            session = await self.session(request, request.headers.get("Authorization"))
-            _require_json(request)
-            path = _route(request)
-            with self._responses.transfer(self.connections.of(request).client) as transfer:
-                async with self._admission.admit(request, workload_of_route(path, call.is_query)) as body:
-                    result = await self._carried_out(path, call, clients, session, body)
-                    await self._responses.reserve(transfer, len(result))
-                del body
-                if not transfer.reserved_bytes:
-                    return _answered(result)
-                response = web.StreamResponse(headers={"Content-Type": _JSON})
-                await self._responses.send(request, transfer, response, result)
-                return response
+    def _handler(self, path: str, call: Call | QueryCall) -> Handler:
+        if isinstance(call, QueryCall):
+            return partial(self._query, path, call)
+        is_insert = workload_of_route(path, call.is_query) is Workload.WRITE
+        return partial(self._insert if is_insert else self._statement, path, call)
 
-        return answer
+    async def _statement(self, path: str, call: Call, request: web.Request) -> web.StreamResponse:
+        clients = self.clients()
+        session = await self.session(request, request.headers.get("Authorization"))
+        _require_json(request)
+        with self._responses.transfer(self.connections.of(request).client) as transfer:
+            async with self._admission.admit(request, workload_of_route(path, call.is_query)) as body:
+                result = await self._carried_out(path, call, clients, session, body)
+                await self._responses.reserve(transfer, len(result))
+            del body
+            if not transfer.reserved_bytes:
+                return _answered(result)
+            return await Download(request, partial(self._responses.must_yield, transfer)).send(result)
+
+    async def _query(self, path: str, call: QueryCall, request: web.Request) -> web.StreamResponse:
+        clients = self.clients()
+        session = await self.session(request, request.headers.get("Authorization"))
+        _require_json(request)
+
+        async def execute(parsed: Any, consume: Consumer) -> ResultTail:
+            query = call.prepare(clients, parsed)
+            return await clients.counted(path, session, run_query(clients, session, query, consume))
+
+        async def run(consume: Consumer) -> ResultTail:
+            body = await permit.enter_async_context(self._admission.admit(request, Workload.QUERY))
+            is_small = len(body) <= SMALL_REQUEST_BYTES
+            parsed = call.read(body) if is_small else await self._converted(len(body), call.read, body)
+            del body  # a stream outlasts its permit
+            return await self.on_node(execute(parsed, consume))
+
+        with self._responses.transfer(self.connections.of(request).client) as transfer:
+            async with AsyncExitStack() as permit:
+                try:
+                    response = QueryResponse(request, transfer, self._resources, call.shape, permit.aclose)
+                    return await response.respond(run)
+                except (CallerError, ConnectionError):
+                    raise
+                except Exception as error:
+                    text = clients.unexpected(error, f"answering {path}")
+                    raise CallerError(Status.INTERNAL_SERVER_ERROR, text) from None
 
     async def _carried_out(self, path: str, call: Call, clients: Clients, session: Session, body: bytes) -> bytes:
         async def run() -> Any:
@@ -234,14 +266,14 @@ class _Site:
             if not call.is_query:
                 return call.write(await self.change(path, session, lambda node: call.run(node, session, asked)))
             result = await self.on_node(run())
-            return await self._converted(getattr(result, "nbytes", 0), call.write, result)
+            return await asyncio.to_thread(call.write, result)
         except CallerError:
             raise
         except Exception as error:
             raise CallerError(Status.INTERNAL_SERVER_ERROR, clients.unexpected(error, f"answering {path}")) from None
 
     async def _converted(self, size: int, convert: Callable[[Any], T], value: Any) -> T:
-        """Convert about `size` bytes from or to JSON on a worker thread."""
+        """Convert about `size` bytes of JSON on a worker thread."""
         executor = self._large_json if size > WEB_SMALL_BODY_BYTES else None
         return await asyncio.get_running_loop().run_in_executor(executor, convert, value)
 
@@ -262,12 +294,6 @@ def _is_page_of_a_site(request: web.Request) -> bool:
     """
     _, dot, top = request.host.partition(":")[0].rpartition(".")
     return bool(dot) and not (top.isdigit() or top == "localhost")
-
-
-def _route(request: web.Request) -> str:
-    """Under which its calls are counted: as the route has it, not as the client writes it."""
-    resource = request.match_info.route.resource
-    return "" if resource is None else resource.canonical
 
 
 def _answered(body: bytes, status: int = 200) -> web.Response:

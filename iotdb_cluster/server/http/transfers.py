@@ -1,4 +1,4 @@
-"""Receives request bodies and sends responses within a memory budget that stalled clients cannot hold."""
+"""A memory budget for request bodies and responses that stalled clients cannot hold."""
 
 from __future__ import annotations
 
@@ -11,13 +11,12 @@ from dataclasses import dataclass
 from aiohttp import web
 
 from iotdb_cluster.common.errors import Status
-from iotdb_cluster.common.limits import WEB_ANSWER_MS_MAX, WEB_BODY_BYTES_MAX, WEB_BODY_MS_MAX, WEB_SMALL_BODY_BYTES
+from iotdb_cluster.common.limits import WEB_BODY_BYTES_MAX, WEB_BODY_MS_MAX, WEB_SMALL_BODY_BYTES
 from iotdb_cluster.rpc.port_limits import PROGRESS_BYTES, LimitLog
-from iotdb_cluster.runtime.tasks import cancelled
 from iotdb_cluster.server.http.request_bodies import too_large
 from iotdb_cluster.server.http.rest import Refused
 
-STALL_S = 2.0  # while others wait for memory, a transfer must advance by PROGRESS_BYTES in this time
+STALL_S = 2.0  # while others wait for memory, an upload must advance by PROGRESS_BYTES in this time
 _KEY = "client_buffer_memory_mb"
 
 
@@ -50,18 +49,24 @@ class TransferBudget:
         try:
             yield transfer
         finally:
-            if transfer.reserved_bytes:
-                self._resize(transfer, 0)
+            self._shrink(transfer, 0)
+
+    def _shrink(self, transfer: Transfer, size: int) -> None:
+        if size < transfer.reserved_bytes:
+            self._resize(transfer, size)
+            if not size:
                 self._end_overdraft(transfer, is_large=False)
                 self._end_overdraft(transfer, is_large=True)
-                self._wake()
+            self._wake()
 
     async def reserve(self, transfer: Transfer, size: int) -> None:
         """Wait until the transfer may hold `size` bytes in total."""
-        if size <= PROGRESS_BYTES:
+        size = size if size > PROGRESS_BYTES else 0
+        if size <= transfer.reserved_bytes:
+            self._shrink(transfer, size)
             return
         is_large = size > WEB_SMALL_BODY_BYTES
-        while not self._fits(transfer, size) and self._overdrafts.setdefault(is_large, transfer) is not transfer:
+        while not self.fits(transfer, size) and self._overdrafts.setdefault(is_large, transfer) is not transfer:
             self._log.reached(_KEY, "transfers wait for memory", transfer.client)
             self._waiting += 1
             try:
@@ -72,7 +77,10 @@ class TransferBudget:
         if is_large:
             self._end_overdraft(transfer, is_large=False)
 
-    def _fits(self, transfer: Transfer, size: int) -> bool:
+    def fits(self, transfer: Transfer, size: int) -> bool:
+        """Return whether the transfer can hold `size` bytes in total within the budget."""
+        if size <= PROGRESS_BYTES:
+            return True
         more = size - transfer.reserved_bytes
         if size <= WEB_SMALL_BODY_BYTES:
             return self._used + more <= self._size
@@ -94,8 +102,9 @@ class TransferBudget:
         self._released.set()
         self._released.clear()
 
-    def _must_yield(self, stalled: Transfer) -> bool:
-        if not (self._waiting and stalled.reserved_bytes):
+    def must_yield(self, stalled: Transfer, holds_scarce_disk: bool = False) -> bool:
+        """Return whether others need what a stalled transfer holds, and log it if so."""
+        if not (holds_scarce_disk or (self._waiting and stalled.reserved_bytes)):
             return False
         self._log.reached(_KEY, "ending stalled transfers", stalled.client)
         return True
@@ -118,7 +127,7 @@ class TransferBudget:
                 if remaining_s <= STALL_S:
                     text = f"the body did not arrive within {WEB_BODY_MS_MAX / 1000:.0f} s"
                     raise Refused(408, Status.TIME_OUT, text) from None
-                if self._must_yield(transfer):
+                if self.must_yield(transfer):
                     text = "the upload stalled while other requests needed its memory: send it again"
                     raise Refused(408, Status.TIME_OUT, text) from None
             except web.RequestPayloadError:
@@ -129,33 +138,3 @@ class TransferBudget:
             remaining_s -= loop.time() - began_s
             await self.reserve(transfer, size)
         return b"".join(parts)
-
-    async def send(self, request: web.Request, transfer: Transfer, response: web.StreamResponse, body: bytes) -> None:
-        """Send a response whose memory is reserved. Disconnect a client that reads too slowly."""
-        sent = 0
-
-        async def write() -> None:
-            nonlocal sent
-            response.content_length = len(body)
-            await response.prepare(request)
-            while sent < len(body):
-                await response.write(body[sent : sent + PROGRESS_BYTES])
-                sent += PROGRESS_BYTES
-            await response.write_eof()
-
-        writing = asyncio.create_task(write())
-        try:
-            for _ in range(int(WEB_ANSWER_MS_MAX / 1000 / STALL_S)):
-                before = sent
-                await asyncio.wait([writing], timeout=STALL_S)
-                if writing.done():
-                    writing.result()
-                    return
-                if sent == before and self._must_yield(transfer):
-                    break
-        except ConnectionError:
-            return  # the client has disconnected
-        finally:
-            await cancelled(writing)
-        if request.transport is not None:
-            request.transport.abort()

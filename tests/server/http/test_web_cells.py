@@ -4,12 +4,14 @@ import json
 import math
 from typing import Any
 
+import msgspec
 import numpy as np
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from iotdb_cluster.common.columns import ClientType, Column, DataType
 from iotdb_cluster.server.http.rest.cells import printed_floats, read_column, write_cells
+from iotdb_cluster.server.http.rest.json_rows import ARRAY_ROWS_MIN, SLICE_ROWS, encode_column, encode_rows
 
 TEXTS = st.text(st.characters(exclude_categories=["Cs"]) | st.sampled_from('"\\\x1e\x1f\x00u01f,'))
 FLOATS = st.floats(width=32) | st.floats(-1000, 1000, width=32).map(lambda value: float(np.float32(round(value, 2))))
@@ -43,6 +45,29 @@ def test_columns_through_json(data: st.DataObject, kind: DataType, nulls: bool) 
     read = read_column(ClientType(kind), written, "root.d.s")
     assert json.loads(b"[" + write_cells(read) + b"]") == written
     assert read.mask().tolist() == [cell is not None for cell in cells]
+
+
+DECIMALS = st.builds(lambda units, digits: units / 10**digits, st.integers(-(10**15), 10**15), st.integers(0, 5))
+COLUMNS = [
+    *CELLS.items(),
+    (DataType.DOUBLE, DECIMALS | st.just(-0.0)),
+    (DataType.FLOAT, st.integers(-99_999, 99_999).map(lambda units: units / 100)),
+    (DataType.INT64, st.sampled_from([0, -1, 9_999, 10_000, 10_001, 10**8, 10**16 + 1, -(1 << 63), (1 << 63) - 1])),
+    (DataType.TEXT, st.sampled_from(["", "a", "b" * 254, "c" * 255])),
+]
+
+
+@given(st.data(), st.lists(st.sampled_from(COLUMNS), min_size=1, max_size=3), st.booleans())
+@settings(max_examples=100, deadline=None)
+def test_batches_have_the_same_bytes_as_encoding_each_cell(data: st.DataObject, kinds: list[Any], nulls: bool) -> None:
+    count = data.draw(st.sampled_from([1, ARRAY_ROWS_MIN, ARRAY_ROWS_MIN + 1, SLICE_ROWS + 3]))
+    columns, expected = [], []
+    for kind, values in kinds:
+        cells = data.draw(st.lists(values | st.none() if nulls else values, min_size=1, max_size=5))
+        columns.append(Column.of(kind, cells)[np.arange(count) % len(cells)])
+        expected.append(([naive(kind, cell) for cell in cells] * count)[:count])
+        assert encode_column(columns[-1]) == b"," + msgspec.json.encode(expected[-1])[1:-1]
+    assert encode_rows(columns) == b"," + msgspec.json.encode(list(zip(*expected, strict=True)))[1:-1]
 
 
 @given(st.lists(st.floats(width=32, allow_nan=False, allow_infinity=False), min_size=1, max_size=50))

@@ -61,12 +61,14 @@ def test_a_body_of_millions_of_tiny_values_is_refused(web: Caller, value: bytes)
 
 
 @ONE_NODE
-def test_the_rows_of_a_response_count_against_the_budget(web: Caller) -> None:
+def test_a_response_may_exceed_the_memory_budget_of_its_query(web: Caller) -> None:
     sql = "INSERT INTO root.big.d(time, v) VALUES (1, 1)"
     assert web.call("POST", "/rest/v2/nonQuery", json.dumps({"sql": sql}))[1]["code"] == 200
     windows = "SELECT count(v) FROM root.big.d GROUP BY ([0, {}), 1ms)"
     assert len(web.query(windows.format(20_000), row_limit=10**6)["timestamps"]) == 20_000
-    assert "query_memory_mb" in web.query(windows.format(200_000), row_limit=10**6)["message"]
+    result = web.query(windows.format(200_000), row_limit=10**6)
+    assert result.get("message") is None
+    assert (result["timestamps"], result["values"]) == ([*range(200_000)], [[0, 1] + [0] * 199_998])
 
 
 def test_punctuation_in_strings_costs_nothing() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from contextlib import AbstractContextManager, nullcontext
 
 from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
 from iotdb_cluster.query import Header
@@ -51,8 +52,8 @@ class BufferedResult:
         batch = await self.fetch(rows)
         return None if batch is None else [present(batch.times, column) for column in batch.columns]
 
-    def retain(self, size: int) -> None:
-        """Its rows are few, and in memory already."""
+    def processing(self, _size: int) -> AbstractContextManager[None]:
+        return nullcontext()  # its rows are in memory already
 
     async def close(self) -> None:
         """There is nothing to release."""

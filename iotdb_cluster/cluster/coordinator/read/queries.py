@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import tzinfo
 from functools import partial
@@ -54,7 +55,6 @@ _Submit = Callable[[Callable[[], Any]], Awaitable[tuple[bool, Any]]]
 REPLANS_MAX = 5  # attempts to plan a statement while slots are moving or series are being deleted
 SHORTAGES_MAX = 4  # attempts that lack memory despite the largest grant
 SHORTAGE_PAUSE_MS = 50  # before the next attempt; it doubles with each of those
-LARGE_RESPONSES_MAX = 3  # results of more than SMALL_QUERY_BYTES that are being collected for a single response
 # Processing the answers to these requests may take long: it runs on a worker thread, ...
 HEAVY = (Pull, MatchSets, ListTableDevices, ListLiveDevices, Scan, Aggregate, Latest)
 ITEMS_INLINE_MAX = 500  # ... like processing an answer with more series, devices or points than this
@@ -119,7 +119,6 @@ class Queries:
         self._ending: set[asyncio.Task[None]] = set()
         self.queue = QueryQueue(services.node)
         self.watch = MemoryWatch(services.node, self.queue, self._running.values())
-        self.large_responses = asyncio.Semaphore(LARGE_RESPONSES_MAX)
         self.tracing = False  # set by TRACING ON
         self.took = Durations()  # each query up to its first rows
         self.slow = SlowQueries(services.node.settings)
@@ -486,8 +485,6 @@ class QueryResult:
         self._first = first if len(first) else None
         self._header = source.header
         self._idle_timer: asyncio.TimerHandle | None = None
-        self._retained_bytes = 0
-        self._is_large_response = False
         self._watch_idle()
 
     def _watch_idle(self) -> None:
@@ -538,7 +535,7 @@ class QueryResult:
         self._entry.idle_since_ms = None
         self._entry.fetches += 1
         try:
-            batch = await self._runner.fetch(partial(self._read, source, rows), self._entry.timeout_ms)
+            batch = await self._runner.fetch(partial(source.fetch, rows), self._entry.timeout_ms)
         except (Moved, StaleSchema) as refusal:
             await self.close()
             raise Interrupted(f"the data was moved or deleted, run the query again ({refusal.message})") from None
@@ -554,11 +551,6 @@ class QueryResult:
             self._entry.check()
         return batch
 
-    async def _read(self, source: RowSource, rows: int) -> RowBatch:
-        if self._retained_bytes > SMALL_QUERY_BYTES and not self._is_large_response and not source.ended:
-            self._is_large_response = await self._queries.large_responses.acquire()
-        return await source.fetch(rows)
-
     async def fetch_columns(self, rows: int) -> list[tuple[Int64Array, Column]] | None:
         """The next points of each series, None at the end."""
         batch = await self.fetch(rows)
@@ -566,14 +558,19 @@ class QueryResult:
             return None
         return [present(batch.times, column) for column in batch.columns]
 
-    def retain(self, size: int) -> None:
-        self._runner.account.change(size, "the rows of its response", is_allocated=True)
-        self._retained_bytes += size
+    @contextmanager
+    def processing(self, size: int) -> Iterator[None]:
+        account, purpose = self._runner.account, "the rows of its response"
+        account.change(size, purpose, is_allocated=True)
+        self._stop_idle_timer()
+        self._entry.idle_since_ms = None
+        try:
+            yield
+        finally:
+            account.change(-size, purpose)
+            self._watch_idle()
 
     async def close(self) -> None:
-        if self._is_large_response:
-            self._is_large_response = False
-            self._queries.large_responses.release()
         if self._source is None:
             return
         self._source = self._first = None

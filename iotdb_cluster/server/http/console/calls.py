@@ -1,4 +1,4 @@
-"""What the console asks besides the REST interface: the first rows of an answer."""
+"""The console's queries, which return the first rows of a result instead of failing at the row limit."""
 
 from __future__ import annotations
 
@@ -7,19 +7,19 @@ from dataclasses import replace
 import msgspec
 
 from iotdb_cluster.server.http.rest.bodies import Form
-from iotdb_cluster.server.http.rest.calls import Asked, Call, query, read_query
-from iotdb_cluster.server.http.rest.responses import Found, write_rows
-from iotdb_cluster.server.http.rest.tables import in_table_session
+from iotdb_cluster.server.http.rest.queries import QueryCall, read_query
+from iotdb_cluster.server.http.rest.responses import ByColumn, Outline
+from iotdb_cluster.server.http.rest.tables import read_table_query
 
 
-def _read_first(data: bytes) -> Asked:
-    return replace(read_query(Form.V2, data), cut=True)
+class _FirstRows(ByColumn):
+    """Adds the member `more`, which tells whether rows were omitted."""
+
+    def outline(self, truncated: bool) -> Outline:
+        return [*super().outline(truncated)[:-1], b',"more":%b}' % msgspec.json.encode(truncated)]
 
 
-def _write_first(found: Found) -> bytes:
-    """As the REST interface writes rows, with `more`: whether there are others behind them."""
-    return b'%b,"more":%b}' % (write_rows(Form.V2, found)[:-1], msgspec.json.encode(found.more))
-
-
-_QUERY = Call(_read_first, query, _write_first, is_query=True)
-CONSOLE_CALLS = {"query": _QUERY, "table-query": in_table_session(_QUERY)}  # POST, by path below the console's
+CONSOLE_CALLS = {  # POST, by path below the console's
+    "query": QueryCall(lambda data: replace(read_query(Form.V2, data), truncates=True), _FirstRows),
+    "table-query": QueryCall(lambda data: replace(read_table_query(data), truncates=True), _FirstRows),
+}

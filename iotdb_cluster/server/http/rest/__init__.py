@@ -10,6 +10,7 @@ from __future__ import annotations
 from iotdb_cluster.server.http.rest.bodies import Refused
 from iotdb_cluster.server.http.rest.calls import SUCCESS, Call, Clients, failure
 from iotdb_cluster.server.http.rest.logins import login
+from iotdb_cluster.server.http.rest.queries import QueryCall
 from iotdb_cluster.server.http.rest.routes import CALLS, LOGINS, PING
 
 __all__ = [
@@ -19,6 +20,7 @@ __all__ = [
     "SUCCESS",
     "Call",
     "Clients",
+    "QueryCall",
     "Refused",
     "failure",
     "login",

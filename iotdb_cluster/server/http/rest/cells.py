@@ -100,19 +100,19 @@ def _values(kind: DataType, cells: Sequence[Any]) -> Values:
 # --- to JSON ----------------------------------------------------------------------------------------------------------
 
 
-def write_cells(column: Column, *, blob: bool = False) -> bytes:
-    """The cells with commas between them; a `blob` as 0x and hexadecimal digits."""
+def write_cells(column: Column, *, blob: bool = False, separator: bytes = b",") -> bytes:
+    """Return the JSON of the cells with the separator between them. A `blob` becomes 0x and hexadecimal digits."""
     values, valid = column.values, column.valid
     if valid is not None and valid.all():
         valid = None
     if isinstance(values, TextColumn):
-        return _write_texts(_hexadecimal(bytes_of_text(values)) if blob else values, valid)
+        return _write_texts(_hexadecimal(bytes_of_text(values)) if blob else values, valid, separator)
     if column.type not in _FLOATING:
-        return _write(values, valid)
+        return _write(values, valid).replace(b",", separator)
     strange = ~np.isfinite(values)
     if column.type is DataType.FLOAT:
         values = printed_floats(values)
-    return _write(values, valid, strange if strange.any() else None)
+    return _write(values, valid, strange if strange.any() else None).replace(b",", separator)
 
 
 def _hexadecimal(blobs: TextColumn) -> TextColumn:
@@ -138,7 +138,7 @@ def _write(values: Array, valid: BoolArray | None, strange: BoolArray | None = N
 _BETWEEN, _NULL = 0x1F, 0x1E
 
 
-def _write_texts(values: TextColumn, valid: BoolArray | None) -> bytes:
+def _write_texts(values: TextColumn, valid: BoolArray | None, separator: bytes) -> bytes:
     count = len(values)
     if not count:
         return b""
@@ -150,7 +150,7 @@ def _write_texts(values: TextColumn, valid: BoolArray | None) -> bytes:
         texts = np.array([*(text.decode("utf-8", "replace") for text in values.tolist()), None], object)[:-1]
         if valid is not None:
             texts[~valid] = None
-        return msgspec.json.encode(texts.tolist())[1:-1]
+        return separator.join(map(msgspec.json.encode, texts.tolist()))
     offsets = values.offsets - values.offsets[0]
     if valid is None:
         places, marks = offsets[1:-1], np.full(count - 1, _BETWEEN, np.uint8)
@@ -162,4 +162,4 @@ def _write_texts(values: TextColumn, valid: BoolArray | None) -> bytes:
         places, marks = places[kept], marks[kept]
     marked = np.insert(np.frombuffer(data, np.uint8), places, marks).tobytes()
     escaped = msgspec.json.encode(marked.decode("utf-8", "replace"))
-    return escaped.replace(b"\\u001f", b'","').replace(b'"\\u001e"', b"null")
+    return escaped.replace(b"\\u001f", b'"%b"' % separator).replace(b'"\\u001e"', b"null")

@@ -5,15 +5,15 @@ Its times are in ms, whatever the precision of the timestamps is.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+import sys
+from dataclasses import dataclass
 
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.limits import WEB_ROWS_DEFAULT
+from iotdb_cluster.common.limits import WEB_UNSTREAMED_BYTES_MAX
 from iotdb_cluster.common.precision import PER_MS, from_ms
-from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.server.http.rest.bodies import Body, Form, Refused, read_json
-from iotdb_cluster.server.http.rest.calls import Asked, Clients, query
-from iotdb_cluster.server.http.rest.responses import Found
+from iotdb_cluster.server.http.rest.calls import Clients
+from iotdb_cluster.server.http.rest.queries import Query
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +40,8 @@ def read_panel(form: Form, data: bytes) -> Panel:
     )
 
 
-async def panel(clients: Clients, session: Session, asked: Panel) -> Found:
+def panel_query(clients: Clients, asked: Panel) -> Query:
+    """Return the query of a panel. It has no row limit, so its size is limited instead."""
     precision = clients.handler.properties().timestamp_precision
     start, end = from_ms(asked.start_ms, precision), from_ms(asked.end_ms, precision)
     within = f"time >= {start} AND time <= {end}"
@@ -48,10 +49,10 @@ async def panel(clients: Clients, session: Session, asked: Panel) -> Found:
         within += f" AND ({asked.condition})"
     columns, devices = ", ".join(asked.expressions), ", ".join(asked.prefixes)
     sql = f"SELECT {columns} FROM {devices} WHERE {within} {asked.control}"
-    return replace(await query(clients, session, Asked(sql, None)), per_ms=PER_MS[precision])
+    return Query(sql, sys.maxsize, bytes_max=WEB_UNSTREAMED_BYTES_MAX, time_divisor=PER_MS[precision])
 
 
-def read_node(data: bytes) -> Asked:
+def read_node(data: bytes) -> Query:
     """The nodes below a path, which is given as a list of its nodes."""
     try:
         nodes = read_json(data or b"[]", list[str], "the body")
@@ -59,4 +60,4 @@ def read_node(data: bytes) -> Asked:
         raise Refused(400, error.code, f"{error.message}: send a list of strings") from None
     if not nodes:
         raise CallerError(Status.ILLEGAL_PARAMETER, 'list the nodes of a path, such as ["root"]')
-    return Asked(f"SHOW CHILD PATHS {'.'.join(nodes)}", WEB_ROWS_DEFAULT)
+    return Query(f"SHOW CHILD PATHS {'.'.join(nodes)}")

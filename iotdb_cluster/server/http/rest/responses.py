@@ -1,87 +1,115 @@
-"""Result sets as JSON: column by column, with the names that each version gives the parts."""
+"""The JSON shapes of query results."""
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Iterable
-from dataclasses import dataclass
 
 import msgspec
 
-from iotdb_cluster.common.columns import DataType, RowBatch
-from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.limits import MIB, WEB_RESPONSE_BYTES_MAX
+from iotdb_cluster.common.columns import Column, DataType, RowBatch
 from iotdb_cluster.rpc.cursors import blobs_of
 from iotdb_cluster.rpc.handler import ResultHeader
 from iotdb_cluster.schema import split_path
 from iotdb_cluster.server.http.rest.bodies import Form
-from iotdb_cluster.server.http.rest.cells import write_cells
+from iotdb_cluster.server.http.rest.json_rows import encode_column, encode_rows
 
-_OF_TABLES = ("SHOW", "LIST", "COUNT")  # operations whose answers have names of columns in place of expressions
+Outline = list[bytes | int]  # literal JSON, and the indexes of the sections between it
+_LISTINGS = ("SHOW", "LIST", "COUNT")  # operations whose results have `column_names` instead of `expressions`
 
 
-@dataclass(frozen=True, slots=True)
-class Found:
-    """The rows of a query; `per_ms`: how many units of their timestamps are one of the answer's.
+class Shape(ABC):
+    """Encodes one result. A *section* is the contents of a JSON array that grows with each batch."""
 
-    `more`: whether others were left out.
-    """
+    def __init__(self, header: ResultHeader) -> None:
+        self.header = header
+        self._shown, self._blobs = header.shown(), blobs_of(header)
+        self._types = list(header.type_names or [kind.name for kind in header.types])
+        self._has_items = False
 
-    header: ResultHeader
-    batches: list[RowBatch]
-    per_ms: int = 1
-    more: bool = False
+    def encode(self, batch: RowBatch) -> list[bytes]:
+        """Return what the next batch adds to each section."""
+        sections = self._items(batch)
+        if self._has_items:
+            return sections
+        self._has_items = any(sections)
+        return [items[1:] for items in sections]
+
+    @abstractmethod
+    def _items(self, batch: RowBatch) -> list[bytes]:
+        """Return the items of each section, each preceded by a comma."""
+
+    @abstractmethod
+    def outline(self, truncated: bool, /) -> Outline:
+        """Return the whole response, once all batches are encoded."""
+
+
+class ByRow(Shape):
+    """The shape of the table model. It has one section, so it can be sent before the last row is known."""
+
+    closing = b"]}"
 
     @property
-    def nbytes(self) -> int:
-        return sum(batch.nbytes for batch in self.batches)
+    def opening(self) -> bytes:
+        members = msgspec.json.encode({"column_names": list(self.header.columns), "data_types": self._types})
+        return members[:-1] + b',"values":['
+
+    def _items(self, batch: RowBatch) -> list[bytes]:
+        blobs = {index for index, source in enumerate(self._shown) if source in self._blobs}
+        return [encode_rows([batch.columns[source] for source in self._shown], blobs)]
+
+    def outline(self, _truncated: bool) -> Outline:
+        return [self.opening, 0, self.closing]
 
 
-def write_rows(form: Form, found: Found) -> bytes:
-    """The rows as `query` answers them."""
-    header, batches = found.header, found.batches
-    is_table = header.operation.startswith(_OF_TABLES)
-    names = msgspec.json.encode(list(header.columns)) if header.columns else b"null"
-    kinds = header.type_names or [kind.name for kind in header.types]
-    types = msgspec.json.encode(list(kinds)) if kinds else b"null"
-    times = [b"null"]
-    if not is_table and not (header.ignore_time and header.columns):
-        times = _list_of([msgspec.json.encode((batch.times // found.per_ms).tolist())[1:-1]] for batch in batches)
-    places, blobs = header.shown() if batches else [], blobs_of(header)
-    written = {
-        place: _list_of([write_cells(batch.columns[place], blob=place in blobs)] for batch in batches)
-        for place in set(places)
-    }
-    fields = {
-        "expressions": [b"null" if is_table else names],
-        "column_names": [names if is_table else b"null"],
-        "data_types": [b"null" if is_table else types],
-        "timestamps": times,
-        "values": _list_of(written[place] for place in places),
-    }
-    if form is Form.V1:
-        del fields["data_types"]
-    members = ([b'"%b":' % form.wire_name(name).encode(), *pieces] for name, pieces in fields.items())
-    pieces = _list_of(members, b"{", b"}")
-    if sum(map(len, pieces)) > WEB_RESPONSE_BYTES_MAX:  # a column that is shown many times is held only once
-        text = f"the response exceeds {WEB_RESPONSE_BYTES_MAX // MIB} MiB: select fewer rows or columns"
-        raise CallerError(Status.QUERY_PROCESS_ERROR, text)
-    return b"".join(pieces)
+class ByColumn(Shape):
+    """The shape of the tree model. Section 0 has the timestamps, and each distinct column has another."""
+
+    def __init__(self, header: ResultHeader, form: Form = Form.V2) -> None:
+        super().__init__(header)
+        self._form = form
+        self._is_listing = header.operation.startswith(_LISTINGS)
+        self._has_times = not self._is_listing and not (header.ignore_time and header.columns)
+
+    def _items(self, batch: RowBatch) -> list[bytes]:
+        times = encode_column(Column(DataType.INT64, batch.times)) if self._has_times else b""
+        return [times, *(encode_column(cells, blob=index in self._blobs) for index, cells in enumerate(batch.columns))]
+
+    def outline(self, _truncated: bool) -> Outline:
+        names, types = (msgspec.json.encode(list(items) or None) for items in (self.header.columns, self._types))
+        members: dict[str, Outline] = {
+            "expressions": [b"null" if self._is_listing else names],
+            "column_names": [names if self._is_listing else b"null"],
+            "data_types": [b"null" if self._is_listing else types],
+            "timestamps": [b"[", 0, b"]"] if self._has_times else [b"null"],
+            "values": [b"[", *_with_commas([b"[", 1 + index, b"]"] for index in self._shown if self._has_items), b"]"],
+        }
+        if self._form is Form.V1:
+            del members["data_types"]
+        wire_name = self._form.wire_name
+        pairs = _with_commas([b'"%b":' % wire_name(name).encode(), *value] for name, value in members.items())
+        return [b"{", *pairs, b"}"]
 
 
-def _list_of(items: Iterable[list[bytes]], opening: bytes = b"[", closing: bytes = b"]") -> list[bytes]:
-    """Return the pieces of a JSON array, so that a large response is copied only once."""
-    pieces = [piece for item in items for piece in (b",", *item)]
-    return [opening, *pieces[1:], closing]
+def _with_commas(items: Iterable[Outline]) -> Outline:
+    outline: Outline = []
+    for item in items:
+        outline += [b",", *item]
+    return outline[1:]
 
 
-def write_choices(found: Found) -> bytes:
-    """The first column as a list of texts, without null; of paths below another one only what is added to it."""
-    header, blob = found.header, 0 in blobs_of(found.header)
-    cells = b",".join(write_cells(batch.columns[0], blob=blob) for batch in found.batches)
-    if not header.types or header.types[0] is not DataType.TEXT:
-        numbers = msgspec.json.decode(b"[%b]" % cells, type=list[msgspec.Raw])
-        return msgspec.json.encode([bytes(one).decode().strip('"') for one in numbers if bytes(one) != b"null"])
-    texts = [text for text in msgspec.json.decode(b"[%b]" % cells, type=list[str | None]) if text is not None]
-    if header.columns[0].replace(" ", "").lower() == "childpaths":
-        texts = [split_path(path)[-1] for path in texts]
-    return msgspec.json.encode(texts)
+class Choices(Shape):
+    """The first column as a list of strings without nulls. A child path is shortened to its last level."""
+
+    def _items(self, batch: RowBatch) -> list[bytes]:
+        cells = b"[%b]" % encode_column(batch.columns[0], blob=0 in self._blobs)[1:]
+        if self.header.types[0] is DataType.TEXT:
+            choices = [text for text in msgspec.json.decode(cells, type=list[str | None]) if text is not None]
+            if self.header.columns[0].replace(" ", "").lower() == "childpaths":
+                choices = [split_path(path)[-1] for path in choices]
+        else:
+            choices = [number.strip('"') for number in cells[1:-1].decode().split(",") if number != "null"]
+        return [b"," + msgspec.json.encode(choices)[1:-1] if choices else b""]
+
+    def outline(self, _truncated: bool) -> Outline:
+        return [b"[", 0, b"]"]

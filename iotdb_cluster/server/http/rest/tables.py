@@ -2,26 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any, Generic, TypeVar
 
-import msgspec
-
 from iotdb_cluster.common.columns import Tablet
-from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.limits import MIB, WEB_RESPONSE_BYTES_MAX
-from iotdb_cluster.rpc.cursors import blobs_of
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.server.http.rest.bodies import Body, Form
-from iotdb_cluster.server.http.rest.calls import Call, Clients, query, read_query, read_statement, success, update
-from iotdb_cluster.server.http.rest.cells import write_cells
+from iotdb_cluster.server.http.rest.calls import Call, Clients, read_statement, success, update
 from iotdb_cluster.server.http.rest.inserts import invalid, tablet_of
-from iotdb_cluster.server.http.rest.responses import Found
+from iotdb_cluster.server.http.rest.queries import Query, QueryCall, read_query
+from iotdb_cluster.server.http.rest.responses import ByRow
 
 T = TypeVar("T")
 _CATEGORY_CODES = {"TAG": 0, "FIELD": 1, "ATTRIBUTE": 2}
-_CELLS_AT_ONCE = 100_000  # that are Python objects while a response is transposed
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,7 +29,7 @@ def in_table_session(call: Call) -> Call:
     """Return a call that runs in a table session, in the database that the field `database` names."""
 
     def read(data: bytes) -> _InDatabase[Any]:
-        return _InDatabase((Body(data, Form.V2).optional("database", str) or "").lower() or None, call.read(data))
+        return _InDatabase(_database(data), call.read(data))
 
     def run(clients: Clients, session: Session, asked: _InDatabase[Any]) -> Awaitable[Any]:
         return call.run(clients, replace(session, tables=True, database=asked.database), asked.request)
@@ -42,20 +37,13 @@ def in_table_session(call: Call) -> Call:
     return replace(call, read=read, run=run)
 
 
-def _write_rows(found: Found) -> bytes:
-    header, blobs, places = found.header, blobs_of(found.header), found.header.shown()
-    pieces, size, step = [], 0, max(_CELLS_AT_ONCE // max(len(places), 1), 1)
-    for rows in (batch[start : start + step] for batch in found.batches for start in range(0, len(batch), step)):
-        cells = [b"[%b]" % write_cells(rows.columns[place], blob=place in blobs) for place in places]
-        columns = [msgspec.json.decode(column, type=list[msgspec.Raw]) for column in cells]
-        pieces.append(msgspec.json.encode(list(zip(*columns, strict=True)))[1:-1])
-        size += len(pieces[-1])
-        if size > WEB_RESPONSE_BYTES_MAX:
-            text = f"the response exceeds {WEB_RESPONSE_BYTES_MAX // MIB} MiB: select fewer rows or columns"
-            raise CallerError(Status.QUERY_PROCESS_ERROR, text)
-    types = header.type_names or [kind.name for kind in header.types]
-    head = msgspec.json.encode({"column_names": list(header.columns), "data_types": list(types)})
-    return b'%b,"values":[%b]}' % (head[:-1], b",".join(pieces))
+def _database(data: bytes) -> str | None:
+    return (Body(data, Form.V2).optional("database", str) or "").lower() or None
+
+
+def read_table_query(data: bytes) -> Query:
+    database = _database(data)
+    return replace(read_query(Form.V2, data), tables=True, database=database)
 
 
 def _read_tablet(data: bytes) -> tuple[Tablet, bytes]:
@@ -80,12 +68,8 @@ async def _insert(clients: Clients, session: Session, rows: tuple[Tablet, bytes]
     await clients.handler.insert_table(session, *rows)
 
 
-def _reading(read: Callable[[Form, bytes], T]) -> Callable[[bytes], T]:
-    return lambda data: read(Form.V2, data)
-
-
-TABLE_CALLS = {
-    "/rest/table/v1/query": in_table_session(Call(_reading(read_query), query, _write_rows, is_query=True)),
-    "/rest/table/v1/nonQuery": in_table_session(Call(_reading(read_statement), update, success)),
+TABLE_CALLS: dict[str, Call | QueryCall] = {
+    "/rest/table/v1/query": QueryCall(read_table_query, ByRow),
+    "/rest/table/v1/nonQuery": in_table_session(Call(partial(read_statement, Form.V2), update, success)),
     "/rest/table/v1/insertTablet": in_table_session(Call(_read_tablet, _insert, success)),
 }

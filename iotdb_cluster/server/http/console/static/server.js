@@ -44,7 +44,10 @@ async function sent(path, options) {
 }
 
 async function answered(response) {
-  const found = parse(await response.text());
+  const text = await response.text().catch((error) => {
+    throw error.name === "AbortError" ? error : new Away("the response was cut off");
+  });
+  const found = parse(text);
   const failed = found.code !== undefined && found.code !== 200;
   if (failed || !response.ok)
     throw new Refused(found.message ?? `status ${response.status}`, found.code, response.status);

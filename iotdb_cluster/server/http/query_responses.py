@@ -1,0 +1,179 @@
+"""Turns the batches of a query into an HTTP response, in memory that does not grow with the result.
+
+A response is normally spooled until its query has ended. A failure then has an ordinary error response, and a slow
+client holds no query. A large response by row is streamed instead: its query advances as the client reads.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Executor
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+from aiohttp import web
+
+from iotdb_cluster.common.columns import RowBatch, concat_columns
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import KIB, WEB_SMALL_BODY_BYTES, WEB_UNSTREAMED_BYTES_MAX
+from iotdb_cluster.rpc.handler import ResultHeader
+from iotdb_cluster.rpc.port_limits import PROGRESS_BYTES
+from iotdb_cluster.runtime.tasks import cancelled
+from iotdb_cluster.server.http.downloads import JSON_HEADERS, Download
+from iotdb_cluster.server.http.rest import failure
+from iotdb_cluster.server.http.rest.queries import Consumer, ResultTail
+from iotdb_cluster.server.http.rest.responses import ByRow, Outline, Shape
+from iotdb_cluster.server.http.spool import Block, Spool, pieces_of
+from iotdb_cluster.server.http.spool_files import SpoolSpace
+from iotdb_cluster.server.http.transfers import Transfer, TransferBudget
+
+INLINE_BYTES_MAX, INLINE_COLUMNS_MAX = 32 * KIB, 32  # larger batches are encoded on a worker thread
+CATCH_UP_FACTOR = 2  # a stream sends this many bytes for each that it adds, until its spool is empty
+
+
+@dataclass(frozen=True, slots=True)
+class ResponseResources:
+    """What the responses of a port share."""
+
+    memory: TransferBudget
+    disk: SpoolSpace
+    large_json: Executor
+
+
+class QueryResponse:
+    """The response to one query. `release_permit` is called before it starts to wait for the client."""
+
+    def __init__(
+        self,
+        request: web.Request,
+        transfer: Transfer,
+        resources: ResponseResources,
+        shape_of: Callable[[ResultHeader], Shape],
+        release_permit: Callable[[], Awaitable[None]],
+    ) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._large_json, self._shape_of, self._release_permit = resources.large_json, shape_of, release_permit
+        spool = self._spool = Spool(resources.memory, transfer, resources.disk)
+        self._download = Download(request, lambda: resources.memory.must_yield(transfer, spool.holds_scarce_space))
+        self._shape: Shape | None = None
+        self._stream: ByRow | None = None  # the shape, once the response is streamed
+        self._section_bytes: Any = 0  # an array after the first batch
+        self._value_bytes = self._due_bytes = 0
+        self._consumer: asyncio.Task[Any] | None = None
+        self._is_closed = False
+
+    async def respond(self, run: Callable[[Consumer], Awaitable[ResultTail]]) -> web.StreamResponse:
+        """Run the query and send its result. Raises CallerError only if nothing has been sent."""
+        try:
+            try:
+                outline = await self._add_last(await run(self._consume_from_node))
+            finally:
+                self._is_closed = True
+                if self._consumer is not None:
+                    await cancelled(self._consumer)
+            return await self._finish(outline)
+        except CallerError as error:
+            if not self._download.has_started:
+                raise
+            # The array of rows stays open, so the body is invalid even if a proxy hides that it was cut off.
+            return await self._download.fail(b"\n%b\n" % failure(error))
+        finally:
+            self._download.close()
+            self._spool.close_file()
+
+    async def _consume_from_node(self, header: ResultHeader, batches: list[RowBatch]) -> bool:
+        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self._consume(header, batches), self._loop))
+
+    async def _consume(self, header: ResultHeader, batches: list[RowBatch]) -> bool:
+        if self._is_closed:  # the cancellation has not reached the node's loop yet
+            raise asyncio.CancelledError
+        self._consumer = asyncio.current_task()
+        try:
+            size = await self._add(header, batches)
+            if self._stream is not None:
+                # Sending the whole spool at once would leave the query idle, and idle queries can be closed.
+                self._due_bytes += CATCH_UP_FACTOR * size
+                while self._spool.blocks and self._due_bytes > 0:
+                    self._due_bytes -= await self._send_block(self._stream)
+            elif isinstance(self._shape, ByRow) and self._value_bytes > WEB_UNSTREAMED_BYTES_MAX:
+                self._stream = self._shape
+            return self._stream is not None
+        finally:
+            self._consumer = None
+
+    def _shape_for(self, header: ResultHeader) -> Shape:
+        self._shape = self._shape or self._shape_of(header)
+        return self._shape
+
+    async def _add(self, header: ResultHeader, batches: list[RowBatch]) -> int:
+        """Encode batches into the spool, and return the size of their JSON."""
+        if not any(map(len, batches)):
+            return 0
+
+        def encode() -> Block:
+            return Block.of(self._shape_for(header).encode(_concatenated(batches)))
+
+        size = sum(batch.nbytes for batch in batches)
+        if size <= INLINE_BYTES_MAX and len(header.columns) <= INLINE_COLUMNS_MAX:
+            block = encode()
+        else:
+            block = await self._loop.run_in_executor(self._large_json if size > WEB_SMALL_BODY_BYTES else None, encode)
+        self._value_bytes += size
+        self._section_bytes += np.diff(block.offsets)
+        await self._spool.append(block)
+        return block.size
+
+    async def _add_last(self, last: ResultTail) -> _SizedOutline:
+        await self._add(last.header, last.batches)
+        if len(last.header.columns) <= INLINE_COLUMNS_MAX:
+            return self._outline(last)
+        return await asyncio.to_thread(self._outline, last)
+
+    def _outline(self, last: ResultTail) -> _SizedOutline:
+        items = self._shape_for(last.header).outline(last.truncated)
+        sections = [item for item in items if isinstance(item, int)]
+        literal_bytes = sum(len(item) for item in items if isinstance(item, bytes))
+        section_bytes = int(self._section_bytes[sections].sum()) if self._value_bytes else 0
+        return _SizedOutline(items, literal_bytes, literal_bytes + section_bytes)
+
+    async def _send_block(self, shape: ByRow) -> int:
+        if not self._download.has_started:
+            await self._release_permit()
+            await self._download.start(None)
+            await self._download.write(shape.opening)
+        block = self._spool.blocks[0]
+        async for chunk in self._spool.chunks([0], [block]):
+            await self._download.write(chunk)
+        await self._spool.drop_first()
+        return block.size
+
+    async def _finish(self, outline: _SizedOutline) -> web.StreamResponse:
+        items, blocks = outline.items, self._spool.blocks
+        if self._download.has_started:
+            items = [0, ByRow.closing]
+        elif outline.total_bytes <= PROGRESS_BYTES and not any(block.file for block in blocks):
+            return web.Response(body=b"".join(pieces_of(items, blocks)), headers=JSON_HEADERS)
+        else:
+            if outline.literal_bytes > PROGRESS_BYTES:
+                await self._spool.charge(outline.literal_bytes)
+            await self._release_permit()
+            await self._download.start(outline.total_bytes)
+        async for chunk in self._spool.chunks(items, blocks):
+            await self._download.write(chunk)
+        return await self._download.finish()
+
+
+@dataclass(frozen=True, slots=True)
+class _SizedOutline:
+    items: Outline
+    literal_bytes: int
+    total_bytes: int
+
+
+def _concatenated(batches: list[RowBatch]) -> RowBatch:
+    if len(batches) == 1:
+        return batches[0]
+    columns = zip(*(batch.columns for batch in batches), strict=True)
+    return RowBatch(np.concatenate([batch.times for batch in batches]), list(map(concat_columns, columns)))

@@ -1,0 +1,137 @@
+"""Encodes batches as JSON with array operations.
+
+Each column becomes one or more arrays of fixed-width strings, padded with NUL. They are interleaved with the
+punctuation, and one pass removes the padding; JSON itself never contains NUL.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from functools import cache
+
+import numpy as np
+
+from iotdb_cluster.common.columns import Array, BoolArray, Column, DataType, TextColumn
+from iotdb_cluster.schema.java_columns import printed_floats
+from iotdb_cluster.server.http.rest.cells import write_cells
+
+SLICE_ROWS = 8_192  # encoded at a time, so that the arrays stay in the CPU's cache
+ARRAY_ROWS_MIN = 400  # for fewer rows, the fixed cost of the array operations exceeds their gain
+PADDED_BYTES_MAX, PADDING_FACTOR_MAX = 256, 8  # of a cell, and of a column relative to its JSON
+_GROUP = 10_000  # numbers are converted four digits at a time
+_DECIMAL_MAX = 1e11  # with four decimals that makes 15 digits, which a double always reproduces
+_NUL = b"\0"
+
+Fields = list[Array | bytes]  # the parts of each row; bytes are the same in all rows
+
+
+def encode_column(column: Column, *, blob: bool = False) -> bytes:
+    """Return the cells, each preceded by a comma."""
+    pieces = []
+    for start in range(0, len(column), SLICE_ROWS):
+        part = column if len(column) <= SLICE_ROWS else column[start : start + SLICE_ROWS]
+        fields = _number_fields(part) if len(part) >= ARRAY_ROWS_MIN else None
+        pieces += [_interleave([b",", *fields], len(part))] if fields else [b",", write_cells(part, blob=blob)]
+    return b"".join(pieces)
+
+
+def encode_rows(columns: Sequence[Column], blobs: Collection[int] = ()) -> bytes:
+    """Return an array for each row, each preceded by a comma. `blobs` has the indexes of the BLOB columns."""
+    pieces = []
+    for start in range(0, len(columns[0]) if columns else 0, SLICE_ROWS):
+        parts = [(column[start : start + SLICE_ROWS], index in blobs) for index, column in enumerate(columns)]
+        count = len(parts[0][0])
+        if count >= ARRAY_ROWS_MIN and (fields := _row_fields(parts)):
+            pieces.append(_interleave(fields, count))
+        else:
+            cells = [write_cells(part, blob=blob, separator=_NUL).split(_NUL) for part, blob in parts]
+            pieces += [b",[", b"],[".join(map(b",".join, zip(*cells, strict=True))), b"]"]
+    return b"".join(pieces)
+
+
+def _row_fields(columns: Sequence[tuple[Column, bool]]) -> Fields | None:
+    fields: Fields = []
+    for column, blob in columns:
+        cells = _number_fields(column) or _padded(write_cells(column, blob=blob, separator=_NUL))
+        if cells is None:
+            return None
+        fields += [b"," if fields else b",[", *cells]
+    return [*fields, b"]"]
+
+
+def _interleave(fields: Fields, count: int) -> bytes:
+    template = [field if isinstance(field, bytes) else bytes(field.itemsize) for field in fields]
+    rows, offset = bytearray().join(template) * count, 0
+    for field, blank in zip(fields, template, strict=True):
+        if not isinstance(field, bytes):
+            np.ndarray(count, field.dtype, rows, offset, len(rows) // count)[:] = field
+        offset += len(blank)
+    return bytes(rows).translate(None, _NUL)
+
+
+def _padded(cells: bytes) -> Fields | None:
+    """Pad NUL-separated cells to one width. Return None if that would take too much memory."""
+    data = cells + bytes(PADDED_BYTES_MAX)
+    ends = np.flatnonzero(np.frombuffer(data, np.uint8, len(cells) + 1) == 0)
+    starts = np.concatenate(([0], ends[:-1] + 1))
+    lengths = ends - starts
+    width = int(lengths.max())
+    if width > PADDED_BYTES_MAX or width * len(ends) > PADDING_FACTOR_MAX * len(cells):
+        return None
+    padded = np.ndarray(len(cells), f"V{width}", data, strides=1)[starts].view(np.uint8)
+    padded *= np.tri(width + 1, width, -1, np.uint8).take(lengths, axis=0).ravel()
+    return [padded.view(f"V{width}")]
+
+
+def _number_fields(column: Column) -> Fields | None:
+    """Convert integers, and floats with up to four decimals. Return None for other columns."""
+    values, valid = column.values, column.valid
+    if isinstance(values, TextColumn) or column.type is DataType.BOOLEAN:
+        return None
+    if valid is not None:
+        values = np.where(valid, values, 0)
+    if column.type in (DataType.INT32, DataType.INT64):
+        fields = _integer_fields(np.abs(values, dtype=np.int64).view(np.uint64), values < 0)
+    else:
+        magnitudes = np.abs(printed_floats(values) if column.type is DataType.FLOAT else values)
+        if not (magnitudes < _DECIMAL_MAX).all():
+            return None
+        scaled = np.rint(magnitudes * _GROUP)
+        if (scaled / _GROUP != magnitudes).any():
+            return None
+        units = scaled.astype(np.int64)
+        whole = units // _GROUP
+        fields = _integer_fields(whole, np.signbit(values))
+        fields += [np.full(len(values), ord("."), np.uint8), _digit_tables()[2].take(units - whole * _GROUP)]
+    if valid is not None:
+        fields = [field * valid for field in fields]
+        fields[-1][~valid] = np.frombuffer(b"null", np.uint32)
+    return [*fields]
+
+
+def _integer_fields(magnitudes: Array, negative: BoolArray) -> list[Array]:
+    """Return the signs, if any are needed, and the groups of digits."""
+    table, upper_table, _ = _digit_tables()
+    groups = []
+    for _ in range((len(str(magnitudes.max())) - 1) // 4):
+        higher = magnitudes // _GROUP
+        groups.append(table.take(np.minimum(magnitudes, magnitudes - higher * _GROUP + _GROUP).view(np.int64)))
+        magnitudes, table = higher, upper_table
+    groups.append(table.take(magnitudes.view(np.int64)))
+    if negative.any():
+        groups.append(negative * np.uint8(ord("-")))
+    return groups[::-1]
+
+
+@cache
+def _digit_tables() -> tuple[Array, Array, Array]:
+    """Return four characters for each value of an integer's last group, of its other groups, and of a fraction.
+
+    In the first two tables, entry n has no leading zeros, and entry `_GROUP` + n has them.
+    """
+    numbers, powers = np.arange(_GROUP)[:, None], np.array([1_000, 100, 10, 1])
+    digits = (numbers // powers % 10 + ord("0")).astype(np.uint8)
+    last = np.concatenate((digits * (np.maximum(numbers, 1) >= powers), digits))
+    upper = np.concatenate((digits * (numbers >= powers), digits))
+    fraction = digits * ((numbers % (10 * powers) > 0) | (powers == powers[0]))
+    return last.view(np.uint32).ravel(), upper.view(np.uint32).ravel(), fraction.view(np.uint32).ravel()

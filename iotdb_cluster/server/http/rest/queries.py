@@ -1,0 +1,133 @@
+"""Parses REST queries, and reads their results batch by batch on the node's event loop."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, replace
+from typing import Any, NamedTuple
+
+from iotdb_cluster.common.columns import RowBatch
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import FETCH_ROWS_MAX, MIB, WEB_ROWS_DEFAULT
+from iotdb_cluster.rpc.calls import TIMED_OUT
+from iotdb_cluster.rpc.handler import Done, ResultHeader, ResultSet, Session
+from iotdb_cluster.server.http.rest.bodies import NO_VALUE, Body, Form
+from iotdb_cluster.server.http.rest.calls import Clients
+from iotdb_cluster.server.http.rest.responses import Shape
+
+STREAMED_BATCH_BYTES = MIB  # small, so that a slow client's query is not closed as idle between two fetches
+GROUP_BYTES_MIN = MIB // 2  # smaller batches are collected, because each thread switch has a cost
+COLUMN_OVERHEAD_BYTES = 200
+_RESULT_TOO_LARGE = 708
+
+
+@dataclass(frozen=True, slots=True)
+class Query:
+    sql: str
+    rows_max: int = WEB_ROWS_DEFAULT
+    truncates: bool = False  # whether further rows are omitted instead of causing an error
+    bytes_max: int | None = None  # of the values
+    time_divisor: int = 1
+    tables: bool = False
+    database: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class QueryCall:
+    """A route with a result set. `prepare` runs on the node's loop, and makes a `Query` of what `read` returned."""
+
+    read: Callable[[bytes], Any]
+    shape: Callable[[ResultHeader], Shape]
+    prepare: Callable[[Clients, Any], Query] = lambda _, query: query
+
+
+class ResultTail(NamedTuple):
+    header: ResultHeader
+    batches: list[RowBatch]
+    truncated: bool = False
+
+
+# Takes batches, and returns whether the response is streaming, which means that the client sets the pace.
+Consumer = Callable[[ResultHeader, list[RowBatch]], Awaitable[bool]]
+
+
+def result_too_large(message: str) -> CallerError:
+    return CallerError(Status.QUERY_PROCESS_ERROR, message, detailed_code=_RESULT_TOO_LARGE)
+
+
+def read_query(form: Form, data: bytes) -> Query:
+    body = Body(data, form)
+    sql, rows = body.need("sql", str), body.optional("row_limit", int)
+    if rows is not None and rows <= 0:
+        text = f"{form.wire_name('row_limit')} should be positive"
+        raise CallerError(Status.ILLEGAL_PARAMETER, text, detailed_code=NO_VALUE)
+    return Query(sql, rows or WEB_ROWS_DEFAULT)
+
+
+def read_last(form: Form, data: bytes) -> Query:
+    """Return a query for the newest values below a path, which the body gives as a list of its nodes."""
+    nodes = Body(data, form).need("prefix_paths", list[str])
+    if not nodes:
+        raise CallerError(
+            Status.ILLEGAL_PARAMETER, 'prefix_paths is empty: list the nodes of a path, such as ["root","sg"]'
+        )
+    return Query(f"SELECT LAST ** FROM {'.'.join(nodes)}")
+
+
+async def run_query(clients: Clients, session: Session, query: Query, consume: Consumer) -> ResultTail:
+    """Pass the batches to `consume`, except for the last ones, which saves a small result a thread switch."""
+    handler, query_id = clients.handler, clients.next_query_id()
+    timeout_ms, fetch_rows = handler.query_timeout_ms(), min(query.rows_max + 1, FETCH_ROWS_MAX)
+    if query.tables:
+        session = replace(session, tables=True, database=query.database)
+    try:
+        with session.account.watch(lambda: handler.cancel(query_id)):
+            async with asyncio.timeout(timeout_ms / 1000) as scope:
+                result = await handler.execute(
+                    session, query.sql, "query", fetch_rows=fetch_rows, timeout_ms=timeout_ms, query_id=query_id
+                )
+                if result is None or isinstance(result, Done):
+                    raise CallerError(Status.EXECUTE_STATEMENT_ERROR, "Statement is not a query statement.")
+                try:
+                    return await _read(result, query, fetch_rows, consume, scope)
+                finally:
+                    await result.close()
+    except TimeoutError:
+        raise CallerError(Status.TIME_OUT, TIMED_OUT) from None
+
+
+async def _read(
+    result: ResultSet, query: Query, fetch_rows: int, consume: Consumer, scope: asyncio.Timeout
+) -> ResultTail:
+    if result.header.non_align:
+        raise CallerError(Status.UNSUPPORTED_OPERATION, "DISABLE ALIGN is not supported here: omit it")
+    group: list[RowBatch] = []
+    count, size, group_bytes, is_streaming = 0, 0, 0, False
+    while (batch := await result.fetch(fetch_rows)) is not None:
+        if query.time_divisor > 1:
+            batch = RowBatch(batch.times // query.time_divisor, batch.columns)
+        count, size = count + len(batch), size + batch.nbytes
+        if count > query.rows_max:
+            if query.truncates:
+                return ResultTail(result.header, [*group, batch[: query.rows_max - count]], truncated=True)
+            raise result_too_large(f"Dataset row size exceeded the given max row size ({query.rows_max})")
+        if query.bytes_max is not None and size > query.bytes_max:
+            raise result_too_large(f"the response exceeds {query.bytes_max // MIB} MiB: select fewer rows or columns")
+        group.append(batch)
+        group_bytes += batch.nbytes + COLUMN_OVERHEAD_BYTES * len(batch.columns)
+        del batch  # not held while the next fetch waits
+        if result.done:
+            break
+        if group_bytes < GROUP_BYTES_MIN:
+            continue
+        if is_streaming:
+            await consume(result.header, group)
+        else:
+            with result.processing(group_bytes):
+                is_streaming = await consume(result.header, group)
+            if is_streaming:
+                scope.reschedule(None)  # each fetch still has a timeout
+                fetch_rows = min(fetch_rows, 1 + count * STREAMED_BATCH_BYTES // size)
+        group, group_bytes = [], 0
+    return ResultTail(result.header, group)
