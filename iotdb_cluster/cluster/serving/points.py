@@ -11,7 +11,7 @@ import logging
 from collections import Counter, OrderedDict
 from collections.abc import Iterator
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 
 from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader
 from iotdb_cluster.cluster.serving.fragments import FragmentServing
@@ -29,6 +29,7 @@ from iotdb_cluster.query.fragments import Unit
 from iotdb_cluster.query.pushdown import execute, open_cursor
 from iotdb_cluster.query.requests import Pull, Scan
 from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.storage import ScanCounters
 
 logger = logging.getLogger(__name__)
 
@@ -239,4 +240,11 @@ def _pull_one(rows: Iterator[RowBatch]) -> tuple[bytes, bool]:
 
 
 def _compute(units: list[Unit], received: Received) -> bytes:
-    return received.respond([execute(units, request) for request in received.requests], None)
+    counters = ScanCounters()
+    results = [execute(units, request, counters) for request in received.requests]
+    return received.respond(results, _by_name(counters))
+
+
+def _by_name(counters: ScanCounters) -> Counter[str] | None:
+    counts = Counter(asdict(counters))
+    return counts if counts.total() else None

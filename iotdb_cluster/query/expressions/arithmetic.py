@@ -59,7 +59,7 @@ def compare(op: str, left: Column, right: Column) -> Column:
     if a.dtype.kind == "f" or b.dtype.kind == "f":
         a, b = a.astype(np.float64, copy=False), b.astype(np.float64, copy=False)
         held = (a < b) | (a > b) if op == "!=" else relation(a, b)
-        if (equal := a == b).any():  # the two zeros differ
+        if (equal := b == 0).any() and (equal := equal & (a == 0)).any():  # the two zeros differ
             held[equal] = relation(_ordered(a[equal]), _ordered(b[equal]))
     else:
         held = relation(a, b)

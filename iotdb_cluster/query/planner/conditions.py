@@ -19,6 +19,7 @@ from iotdb_cluster.sql.ast.expressions import (
     Expression,
     Untyped,
     children_of,
+    has_paths,
     paths_of,
 )
 from iotdb_cluster.sql.intervals import times_of
@@ -64,7 +65,20 @@ def condition_source(written: Expression | None, find: Find) -> Source | None:
     """Return WHERE as data groups get it, or None if it tests only the time or holds nowhere."""
     if written is None or times_of(written)[1] or (where := settled(written, lambda path: bool(find(path)))) is None:
         return None
+    if (rest := _without_time_bounds(where)) is not None and has_paths(rest) and where is written:
+        where = rest
     return Source(where, {path: tuple(series for series, _ in find(path)) for path in paths_of(where)})
+
+
+def _without_time_bounds(node: Expression) -> Expression | None:
+    """Drop the conjuncts that a request's intervals already express, so that timestamps need not be decoded."""
+    if isinstance(node, Untyped):
+        child = _without_time_bounds(node.child)
+        return None if child is None else Untyped(child)
+    if isinstance(node, Binary) and node.op == "&":
+        left, right = _without_time_bounds(node.left), _without_time_bounds(node.right)
+        return right if left is None else left if right is None else Binary("&", left, right)
+    return None if times_of(node)[1] else node
 
 
 def _has_checks(node: Expression) -> bool:
