@@ -104,7 +104,8 @@ class AggregateScan:
 
     * `device`: int32, an entry of `groups`, which come from `DeviceList.groups`; `time`: the start of the window;
     * `rows`: int64, the number of table rows; `first_time`, `last_time`: int64, of the first and last row;
-    * for `fields[i]`, over its non-null values: `count_i` (int64, may be 0); with `Needs.SUM`, `sum_i` (float64); with
+    * for `fields[i]`, over its non-null values: `count_i` (int64, may be 0); with `Needs.SUM`, `sum_i` (float64) and,
+      for integers, its rounding error `remainder_i` (float64); with
       `Needs.EXTREMES`, `min_i` and `max_i`; with `Needs.ENDS`, `first_i`, `last_i`, `first_time_i` and `last_time_i`.
       These are null if the count is 0. SUM and EXTREMES need a type stored as a number. NaN is the greatest value.
 

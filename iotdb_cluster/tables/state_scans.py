@@ -114,6 +114,8 @@ def _state_columns(needs: Needs, kind: ClientType) -> Iterator[tuple[str, Client
     """Yield the name and type of each column of a field, after its count."""
     if Needs.SUM in needs:
         yield "sum", ClientType.DOUBLE
+        if kind in (ClientType.INT32, ClientType.INT64):
+            yield "remainder", ClientType.DOUBLE
     if Needs.EXTREMES in needs:
         yield from (("min", kind), ("max", kind))
     if Needs.ENDS in needs:
@@ -123,7 +125,7 @@ def _state_columns(needs: Needs, kind: ClientType) -> Iterator[tuple[str, Client
 def _state_values(states: partials.Partials, name: str) -> Values | None:
     if name == "sum":
         return None if states.sum_hi is None or states.sum_lo is None else states.sum_hi + states.sum_lo
-    values: Values | None = getattr(states, {"min": "low", "max": "high"}.get(name, name))
+    values: Values | None = getattr(states, {"min": "low", "max": "high", "remainder": "sum_lo"}.get(name, name))
     return values
 
 

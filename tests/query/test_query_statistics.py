@@ -182,7 +182,7 @@ def queries(history: History) -> Iterator[tuple[SqlSession, str]]:
 
 def check_equivalence(history: History) -> None:
     for session, text in queries(history):
-        digits = 17 if session is history.tree else 11  # table SQL may round floating-point sums
+        digits = 17 if session is history.tree or "(n)" in text else 11  # table SQL may round floating-point sums
         expected = canonical(session(text.format("")), digits)
         assert canonical(session(text.format(" AND k >= 0")), digits) == expected, text
         with statistics_disabled():  # with another text, because results are cached

@@ -14,7 +14,8 @@ from iotdb_cluster.tables.select.plans import Reduction, RowTest
 from iotdb_cluster.tables.select.pushdown import FRAGMENT_CHARS_MAX, is_local, is_per_device
 from iotdb_cluster.tables.select.scopes import Relation, Workspace
 from iotdb_cluster.tables.select.state_pushdown import ignores_repeats
-from iotdb_cluster.tables.select.types import DOUBLE, FLOATS, INT64, Type, client_type
+from iotdb_cluster.tables.select.sums import merged_integer_sum, remainder_sql, sum_sql
+from iotdb_cluster.tables.select.types import DOUBLE, FLOATS, INT64, INTEGERS, Type, client_type
 from iotdb_cluster.tables.select.values import Value, column_value
 
 PARTIAL_COLUMNS_MAX = 256
@@ -85,13 +86,20 @@ class _Splitter:
             return function.translate(replace(call, values=columns, filter="")).sql
         if name in ("count", "count_if"):
             return f"CAST(coalesce(sum({self._partial(aggregate.sql, INT64)}), 0) AS BIGINT)"
-        if name in ("sum", "min", "max"):
+        if name in ("min", "max"):
             return self._twice(name, call, kind)
-        if name == "avg":
-            return f"{self._twice('sum', call, DOUBLE)} / sum({self._partial(call.apply('count', *call.sql), INT64)})"
+        if name in ("sum", "avg"):
+            total = self._sum(call)
+            return total if name == "sum" else f"{total} / sum({self._partial(call.apply('count', *call.sql), INT64)})"
         if name == "extreme":
             return extreme_of(self._twice("min", call, kind), self._twice("max", call, kind), kind in FLOATS)
         return self._moments(name, call) if name in _MOMENTS else None
+
+    def _sum(self, call: Call) -> str:
+        rounded = self._partial(sum_sql(call), DOUBLE)
+        if call.values[0].type in INTEGERS:
+            return merged_integer_sum(rounded, self._partial(remainder_sql(call), DOUBLE))
+        return f"sum({rounded})"
 
     def _twice(self, function: str, call: Call, kind: Type) -> str:
         return f"{function}({self._partial(call.apply(function, *call.sql), kind)})"

@@ -10,6 +10,7 @@ from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.tables.select.calls import Call, Function, Kind, Parameter
 from iotdb_cluster.tables.select.operators import compare
 from iotdb_cluster.tables.select.picks import Pick
+from iotdb_cluster.tables.select.sums import avg_sql, sum_sql
 from iotdb_cluster.tables.select.types import (
     AS_DURATION,
     AS_NUMBER,
@@ -268,8 +269,8 @@ _AGGREGATE = (
                "Number of rows where the condition is true.", "count_if(n = 4) -> 2"),
     _aggregate("approx_count_distinct", (X,), INT64, _count_distinct,
                "Same as `count(DISTINCT x)`; the result is exact.", "approx_count_distinct(n) -> 2"),
-    _aggregate("sum", (REAL,), DOUBLE, "sum", "Sum.", "sum(n) -> 18.0"),
-    _aggregate("avg", (REAL,), DOUBLE, "avg", "Arithmetic mean.", "avg(n) -> 6.0"),
+    _aggregate("sum", (NUMBER,), DOUBLE, sum_sql, "Sum.", "sum(n) -> 18.0"),
+    _aggregate("avg", (NUMBER,), DOUBLE, avg_sql, "Arithmetic mean.", "avg(n) -> 6.0"),
     _aggregate("min", (X,), None, "min", "Least value.", "min(s) -> 'Fan'"),
     _aggregate("max", (X,), None, "max", "Greatest value. NaN is greater than all numbers.", "max(n) -> 10"),
     _aggregate("extreme", (NUMBER,), None, _extreme, "The value farthest from 0; the positive one in a tie.",

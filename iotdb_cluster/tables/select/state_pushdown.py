@@ -14,7 +14,8 @@ from iotdb_cluster.tables.select.picks import Pick
 from iotdb_cluster.tables.select.plans import Partials
 from iotdb_cluster.tables.select.pushdown import is_per_device
 from iotdb_cluster.tables.select.scopes import Origin, Relation, Workspace
-from iotdb_cluster.tables.select.types import DATE, FLOATS, NUMBERS, TIMESTAMP
+from iotdb_cluster.tables.select.sums import merged_integer_sum
+from iotdb_cluster.tables.select.types import DATE, FLOATS, INTEGERS, NUMBERS, TIMESTAMP
 from iotdb_cluster.tables.select.values import Value
 
 
@@ -102,9 +103,15 @@ class _Merger:
             low, high = (self._merge(side, self._column(side, value, Needs.EXTREMES)) for side in ("min", "max"))
             return extreme_of(low, high, value.type in FLOATS)
         if name in ("sum", "avg"):
-            total = self._merge("sum", self._column("sum", value, Needs.SUM))
+            total = self._sum(value)
             return total if name == "sum" else f"{total} / {self._count(value)}"
         return None
+
+    def _sum(self, value: Value) -> str:
+        rounded = self._column("sum", value, Needs.SUM)
+        if self._grouped and value.type in INTEGERS:
+            return merged_integer_sum(rounded, self._column("remainder", value, Needs.SUM))
+        return self._merge("sum", rounded)
 
     def _count(self, value: Value) -> str | None:
         category = self._category(value)

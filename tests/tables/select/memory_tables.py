@@ -141,7 +141,7 @@ class MemoryTables:
             kind = ARROW_TYPES[devices.table.by_name[name].type]
             types |= {f"{part}_{index}": kind for part in ("min", "max", "first", "last")}
             types |= {f"{part}_{index}": pa.int64() for part in ("count", "first_time", "last_time")}
-            types[f"sum_{index}"] = pa.float64()
+            types[f"sum_{index}"] = types[f"remainder_{index}"] = pa.float64()
         results = []
         for device, all_rows in enumerate(devices.fleet.rows):
             for low, high in sorted(
@@ -201,6 +201,8 @@ def field_partials(rows, name):
     ranked = sorted(values, key=lambda value: (isinstance(value, float) and math.isnan(value), value))
     parts = {"count": len(values), "min": ranked[0], "max": ranked[-1], "first": values[0], "last": values[-1]}
     parts |= {"first_time": points[0][0], "last_time": points[-1][0]}
+    if isinstance(values[0], int):
+        parts["remainder"] = float(sum(values) - int(float(sum(values))))
     return parts | ({"sum": float(sum(values))} if isinstance(values[0], int | float) else {})
 
 
