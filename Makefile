@@ -16,7 +16,7 @@ PRECISION ?= ms
 export PYTHONPATH := $(CURDIR)
 unexport PYTHONDONTWRITEBYTECODE  # tests start hundreds of processes: they must share compiled bytecode
 
-.PHONY: help env test test-slow test-times package test-clients lint check ci format docs sim sim-membership sim-zones soak soak-fleet soak-mixed soak-mqtt soak-membership raft-oracle failover upgrade mutants catch-up bench bench-fleet bench-senders bench-join bench-scale bench-peers bench-restart curves bench-storage storage-model powercut bitflips fuzz fuzz-sql agree conformance
+.PHONY: help env test test-slow test-times package test-clients lint check ci format docs sim sim-membership sim-zones soak soak-fleet soak-mixed soak-mqtt soak-membership raft-oracle failover upgrade mutants catch-up bench bench-fleet bench-history bench-senders bench-join bench-scale bench-peers bench-restart curves bench-storage storage-model powercut bitflips fuzz fuzz-sql agree conformance
 
 help:            ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*##/\t/' | expand -t 18
@@ -105,6 +105,10 @@ bench-senders: env ## small writes of many senders, compared with InfluxDB: SEND
 bench-fleet: env ## device fleets, compared with VictoriaMetrics: DEVICES=10000 TICKS=30 SEED=1; SMALL=1; SCALE="devices ticks nodes" or all; ONLY=here
 	$(PY) bench/fleet.py --seed $(SEED) $(if $(DEVICES),--devices $(DEVICES)) $(if $(TICKS),--ticks $(TICKS)) \
 		$(if $(SMALL),--small) $(if $(SCALE),--scale $(SCALE)) $(if $(ONLY),--only $(ONLY)) $(if $(FLEET),--fleets $(FLEET))
+
+bench-history: env ## years of data and analytic queries, compared with DuckDB: PARTS="history tree nodes short untidy analytics billion"; QUERIES; DATA=dir; SMALL=1; ARGS=--help
+	$(PY) bench/history.py --seed $(SEED) $(if $(PARTS),--parts $(PARTS)) $(if $(QUERIES),--queries $(QUERIES)) \
+		$(if $(METERS),--meters $(METERS)) $(if $(WEEKS),--weeks $(WEEKS)) $(if $(DATA),--data $(DATA)) $(if $(SMALL),--small) $(ARGS)
 
 bench-join: env  ## a join over POINTS=100000000 of two tables: the result is right, and the node stays within 1 GiB
 	$(PY) bench/fleet_join.py --seed $(SEED) $(if $(POINTS),--points $(POINTS))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import http.client
 import json
+import re
 import struct
 import time
 from collections.abc import Callable
@@ -204,6 +205,9 @@ class ApacheClient(TreeClient):
     def compact(self) -> None:
         """Do nothing: IoTDB 2.0 has no statement that starts a compaction."""
 
+    def is_compacting(self) -> bool:
+        return False
+
 
 class HttpClient:
     """One HTTP connection to a server on loopback. It reconnects after `close`."""
@@ -263,6 +267,9 @@ class LineClient(HttpClient):
     def compact(self) -> None:
         """Do nothing by default."""
 
+    def is_compacting(self) -> bool:
+        return False
+
 
 class InfluxClient(LineClient):
     """The line protocol route of this server."""
@@ -279,6 +286,9 @@ class VictoriaClient(LineClient):
 
     def compact(self) -> None:
         self.request("/internal/force_merge")
+
+    def is_compacting(self) -> bool:
+        return re.search(rb"(?m)^vm_active_(?:force_)?merges\S* [1-9]", self.request("/metrics")) is not None
 
     def run(self, query: Query) -> bytes:
         metric, everything = f"fleet_s{query.slot}", '{__name__=~"fleet_.."}'

@@ -245,13 +245,19 @@ class Run:
             kind = "top10"  # PromQL cannot cut the last window short
         return self.fleet.query(kind, complete)
 
+    def _compact(self, client: Any) -> None:
+        client.compact()
+        self._wait_until_idle()
+        while client.is_compacting():
+            self._wait_until_idle()
+
     def _flush(self) -> None:
         with self._connect() as client, self._profiling("flush"), self._measuring("flush"):
             client.flush()
-            client.compact()
-            self._wait_until_idle()
-            while self.server.cluster is not None and client.is_compacting():
-                self._wait_until_idle()
+            self._compact(client)
+        if self.server.cluster is None:
+            with self._connect() as client:
+                self._compact(client)  # VictoriaMetrics' files shrink again in a second merge
         costs = self.outcome.costs
         costs["write"] = costs["ingest"] + costs["flush"]
         if self.server.data:
