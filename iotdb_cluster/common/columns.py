@@ -529,3 +529,11 @@ class RowBatch:
     def nbytes(self) -> int:
         """Bytes of the times and values, roughly: views of longer columns count what they show."""
         return 8 * len(self.times) + sum([column.values.nbytes for column in self.columns])
+
+
+def concat_rows(parts: Sequence[RowBatch]) -> RowBatch:
+    """Return the rows of the parts (at least one), one after another."""
+    if len(parts) == 1:
+        return parts[0]
+    columns = [concat_columns(cells) for cells in zip(*(part.columns for part in parts), strict=True)]
+    return RowBatch(np.concatenate([part.times for part in parts]), columns)

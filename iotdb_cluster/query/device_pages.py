@@ -7,9 +7,8 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Array, RowBatch
+from iotdb_cluster.common.columns import Array, RowBatch, concat_rows
 from iotdb_cluster.query.device_states import run_starts
-from iotdb_cluster.query.operators.joining import concat_rows
 from iotdb_cluster.query.requests import DevicePart, Scan
 from iotdb_cluster.storage import DeviceRows
 

@@ -12,10 +12,10 @@ from itertools import chain
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Array, RowBatch, TextColumn
+from iotdb_cluster.common.columns import Array, RowBatch, TextColumn, concat_rows
 from iotdb_cluster.common.limits import COMPACTED_PAGE_ROWS, MIB
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
-from iotdb_cluster.query.operators.joining import concat_rows, row_sizes
+from iotdb_cluster.query.operators.joining import row_sizes
 
 COPIED_BYTES = 32 * MIB  # of all devices of a scan whose pages are not kept
 PAGE_BYTES_MAX = 32 * MIB  # storage ends a page at this size

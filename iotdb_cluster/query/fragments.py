@@ -12,12 +12,12 @@ from itertools import pairwise
 
 import numpy as np
 
-from iotdb_cluster.common.columns import DataType, RowBatch
+from iotdb_cluster.common.columns import DataType, RowBatch, concat_rows
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, KIB, SCAN_BATCH_BYTES
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
 from iotdb_cluster.query.device_rows import device_batches
-from iotdb_cluster.query.operators.joining import Source, concat_rows, next_rows, row_sizes
+from iotdb_cluster.query.operators.joining import Source, next_rows, row_sizes
 from iotdb_cluster.query.requests import SeriesInfo
 from iotdb_cluster.runtime.cancellation import is_inline
 from iotdb_cluster.storage import ReadInterface, UnitReader

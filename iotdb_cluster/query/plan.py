@@ -9,12 +9,11 @@ from typing import Any, TypeVar
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Column, DataType, RowBatch
+from iotdb_cluster.common.columns import Column, DataType, RowBatch, concat_rows
 from iotdb_cluster.common.limits import QUERY_SERIES_MAX, RESPONSE_BYTES_MAX, RESULT_COLUMNS_MAX
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
 from iotdb_cluster.query.operators.basic import Memory, Operator
-from iotdb_cluster.query.operators.joining import concat_rows
 from iotdb_cluster.query.operators.states import StateReader
 from iotdb_cluster.query.requests import Request, Steps
 

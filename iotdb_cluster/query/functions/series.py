@@ -10,7 +10,7 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Array, Column, DataType, Int64Array, RowBatch, TextColumn
+from iotdb_cluster.common.columns import Array, Column, DataType, Int64Array, RowBatch, TextColumn, concat_rows
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.query.budget import Reservation, batch_bytes
 from iotdb_cluster.query.expressions.values import DOUBLE, INT64, NUMBERS, Kind, Leaf, Value, refuse
@@ -26,7 +26,6 @@ from iotdb_cluster.query.functions.definitions import (
     int64,
 )
 from iotdb_cluster.query.operators.basic import Operator, Stage
-from iotdb_cluster.query.operators.joining import concat_rows
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.sql.times import integer_of
 

@@ -8,14 +8,13 @@ from typing import Any, TypeAlias
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Column, DataType, Int64Array, RowBatch, TextColumn, concat_columns
+from iotdb_cluster.common.columns import Column, DataType, Int64Array, RowBatch, TextColumn, concat_columns, concat_rows
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.query.budget import Reservation, batch_bytes, repeated, scaled
 from iotdb_cluster.query.expressions.casts import cast
 from iotdb_cluster.query.expressions.values import DATE, TIMESTAMP, Kind, doubles, full
 from iotdb_cluster.query.operators.basic import Limit, Operator, Pick, SlicedStage, Stage, rows_for_width
-from iotdb_cluster.query.operators.joining import concat_rows
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.schema.cells import read_date

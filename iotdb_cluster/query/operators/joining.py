@@ -15,7 +15,6 @@ from iotdb_cluster.common.columns import (
     RowBatch,
     TextColumn,
     Values,
-    concat_columns,
     concat_values,
 )
 from iotdb_cluster.common.errors import InvariantViolation
@@ -30,14 +29,6 @@ def drop_empty_rows(batch: RowBatch) -> RowBatch:
         return batch
     some: BoolArray = np.logical_or.reduce([column.mask() for column in batch.columns])
     return batch if some.all() else batch[some]
-
-
-def concat_rows(parts: Sequence[RowBatch]) -> RowBatch:
-    """Return the rows of the parts (at least one), one after another."""
-    if len(parts) == 1:
-        return parts[0]
-    columns = [concat_columns(cells) for cells in zip(*(part.columns for part in parts), strict=True)]
-    return RowBatch(np.concatenate([part.times for part in parts]), columns)
 
 
 def row_sizes(rows: RowBatch) -> Int64Array:

@@ -7,12 +7,11 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Array, Column, DataType, Int64Array, RowBatch, TextColumn
+from iotdb_cluster.common.columns import Array, Column, DataType, Int64Array, RowBatch, TextColumn, concat_rows
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.query.budget import Reservation, batch_bytes
 from iotdb_cluster.query.expressions.values import text_ranks
 from iotdb_cluster.query.operators.basic import Operator, Stage, rows_for_width
-from iotdb_cluster.query.operators.joining import concat_rows
 from iotdb_cluster.query.partials import order_keys
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.runtime.cancellation import interruptible

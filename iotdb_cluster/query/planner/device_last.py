@@ -16,6 +16,7 @@ from iotdb_cluster.common.columns import (
     RowBatch,
     TextColumn,
     bytes_of_text,
+    concat_rows,
     concat_values,
 )
 from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
@@ -25,7 +26,6 @@ from iotdb_cluster.query.device_sets import MeasurementSet
 from iotdb_cluster.query.device_states import StatesByKind, merge_answers, run_starts
 from iotdb_cluster.query.intervals import describe_intervals
 from iotdb_cluster.query.operators.basic import Operator
-from iotdb_cluster.query.operators.joining import concat_rows
 from iotdb_cluster.query.operators.sources import SCANS_MAX
 from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX, Matched, shown_devices
 from iotdb_cluster.query.planner.merged_states import states_of_windows

@@ -15,7 +15,7 @@ from typing import Any
 import numpy as np
 from aiohttp import web
 
-from iotdb_cluster.common.columns import RowBatch, concat_columns
+from iotdb_cluster.common.columns import RowBatch, concat_rows
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB, WEB_SMALL_BODY_BYTES, WEB_UNSTREAMED_BYTES_MAX
 from iotdb_cluster.rpc.handler import ResultHeader
@@ -113,7 +113,7 @@ class QueryResponse:
             return 0
 
         def encode() -> Block:
-            return Block.of(self._shape_for(header).encode(_concatenated(batches)))
+            return Block.of(self._shape_for(header).encode(concat_rows(batches)))
 
         size = sum(batch.nbytes for batch in batches)
         if size <= INLINE_BYTES_MAX and len(header.columns) <= INLINE_COLUMNS_MAX:
@@ -170,10 +170,3 @@ class _SizedOutline:
     items: Outline
     literal_bytes: int
     total_bytes: int
-
-
-def _concatenated(batches: list[RowBatch]) -> RowBatch:
-    if len(batches) == 1:
-        return batches[0]
-    columns = zip(*(batch.columns for batch in batches), strict=True)
-    return RowBatch(np.concatenate([batch.times for batch in batches]), list(map(concat_columns, columns)))
