@@ -272,8 +272,13 @@ class ClientHandler(Protocol):
     async def insert_lines(self, session: Session, database: str, body: bytes, unit_ns: int) -> None:
         """Write Influx line protocol whose timestamps count `unit_ns` nanoseconds. `database` may end in `/policy`.
 
+        If `unit_ns` is 0, the magnitude of each timestamp decides its unit.
         After a final error, the lines that its message does not count as dropped are durable.
         """
+        ...
+
+    async def check_lines(self, session: Session, database: str, body: bytes, unit_ns: int) -> None:
+        """Raise CallerError if a line is invalid, forbidden or does not fit its table. Nothing is written."""
         ...
 
     async def execute_influxql(self, session: Session, text: str, database: str) -> list[dict[str, Any]]:

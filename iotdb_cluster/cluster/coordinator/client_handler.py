@@ -13,6 +13,8 @@ from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
 from iotdb_cluster.cluster.coordinator.schema.metadata import Metadata
 from iotdb_cluster.cluster.coordinator.schema.series_specs import lossless_notice, paced, parse_request, series_spec
 from iotdb_cluster.cluster.coordinator.statements import Statements
+from iotdb_cluster.cluster.coordinator.tables.line_catalog import LineCatalog
+from iotdb_cluster.cluster.coordinator.tables.line_check import LineCheck
 from iotdb_cluster.cluster.coordinator.tables.line_writer import LineWriter
 from iotdb_cluster.cluster.coordinator.tables.statements import TableStatements
 from iotdb_cluster.cluster.coordinator.write.names import parse_blocks
@@ -159,6 +161,11 @@ class ClientCalls:
     async def insert_lines(self, session: Session, database: str, body: bytes, unit_ns: int) -> None:
         session.require_open()
         await self._lines.write(session, database, body, unit_ns)
+
+    async def check_lines(self, session: Session, database: str, body: bytes, unit_ns: int) -> None:
+        session.require_open()
+        catalog = LineCatalog(self._node, self._privileges, session)
+        await LineCheck(self._node, catalog, database).run(session.user, body, unit_ns)
 
     async def execute_influxql(self, session: Session, text: str, database: str) -> list[dict[str, Any]]:
         return await self._tables.influx.execute(session, text, database)

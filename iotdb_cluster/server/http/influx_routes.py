@@ -17,7 +17,7 @@ from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.common.outcomes import outcome_of
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.server.http.rest import Clients, Refused
-from iotdb_cluster.tables.errors import PartialWrite, TableStatus
+from iotdb_cluster.tables.errors import PartialWrite, RejectedLines, TableStatus
 
 T = TypeVar("T")
 Handler: TypeAlias = Callable[[web.Request], Awaitable[web.StreamResponse]]
@@ -35,6 +35,16 @@ _UNITS_NS = {
     "m": 60 * 10**9,
     "h": 3_600 * 10**9,
 }
+_V3_UNITS_NS = {
+    **dict.fromkeys(("", "auto"), 0),  # by the magnitude of each timestamp
+    **dict.fromkeys(("nanosecond", "ns", "n"), 1),
+    **dict.fromkeys(("microsecond", "us", "u"), 1_000),
+    **dict.fromkeys(("millisecond", "ms"), 10**6),
+    **dict.fromkeys(("second", "s"), 10**9),
+}
+_V3_WRITE = "/api/v3/write_lp"
+# The clients of InfluxDB 3 recognize these two texts.
+_V3_PARTIAL, _V3_REFUSED = "partial write of line protocol occurred", "parsing failed for write_lp endpoint"
 _V2_CODES = {
     401: "unauthorized",
     403: "forbidden",
@@ -63,6 +73,7 @@ class Site(Protocol):
 def add_influx_api(router: web.UrlDispatcher, site: Site) -> None:
     for path in ("/write", "/api/v2/write"):
         router.add_post(path, _handler(site, partial(_write, path)))
+    router.add_post(_V3_WRITE, _handler(site, _write_v3))
     router.add_get("/query", _handler(site, _query))
     router.add_post("/query", _handler(site, _query))
     router.add_post("/api/v2/query", _handler(site, _flux))
@@ -148,14 +159,18 @@ def _basic(credentials: str) -> str:
     return "Basic " + base64.b64encode(credentials.encode(errors="surrogateescape")).decode()
 
 
+def _bucket(parameters: Mapping[str, str], name: str) -> str:
+    """Return the `database/policy` of a write. The policy may be empty."""
+    database, _, policy = parameters.get(name, "").partition("/")
+    if not database:
+        raise _invalid(f"database is required: add the parameter {name}")
+    return f"{database}/{parameters.get('rp') or policy}"
+
+
 async def _write(path: str, site: Site, request: web.Request) -> web.Response:
     parameters = _parameters(request)
     session = await _session(site, request, parameters)
-    parameter = "bucket" if path == "/api/v2/write" else "db"
-    database, _, policy = parameters.get(parameter, "").partition("/")
-    bucket = f"{database}/{parameters.get('rp') or policy}"
-    if not database:
-        raise _invalid(f"database is required: add the parameter {parameter}")
+    bucket = _bucket(parameters, "db" if path == "/write" else "bucket")
     unit_ns = _UNITS_NS.get(parameters.get("precision", ""))
     if unit_ns is None:
         raise _invalid("invalid precision: use ns, us, ms, s, m or h")
@@ -165,6 +180,39 @@ async def _write(path: str, site: Site, request: web.Request) -> web.Response:
             await site.change(path, session, lambda node: node.handler.insert_lines(session, bucket, body, unit_ns))
 
     await site.admit_write(request, store)
+    return web.Response(status=204)
+
+
+async def _write_v3(site: Site, request: web.Request) -> web.Response:
+    parameters = _parameters(request)
+    session = await _session(site, request, parameters)
+    bucket, unit_ns = _bucket(parameters, "db"), _V3_UNITS_NS.get(parameters.get("precision", ""))
+    if unit_ns is None:
+        raise _invalid("invalid precision: use auto, second, millisecond, microsecond or nanosecond")
+    accept_partial = parameters.get("accept_partial", "true").lower()
+    if accept_partial not in ("true", "false"):
+        raise _invalid("invalid accept_partial: use true or false")
+    is_writing = False
+
+    async def write(body: bytes, clients: Clients) -> None:
+        nonlocal is_writing
+        if accept_partial == "false":
+            await clients.handler.check_lines(session, bucket, body, unit_ns)
+        is_writing = True
+        await clients.handler.insert_lines(session, bucket, body, unit_ns)
+
+    async def store(body: bytes) -> None:
+        if body and not body.isspace():
+            await site.change(_V3_WRITE, session, partial(write, body))
+
+    try:
+        await site.admit_write(request, store)
+    except RejectedLines as error:
+        # Telegraf repeats a batch after 403, which is wrong if a part of it is stored.
+        status = 400 if isinstance(error, PartialWrite) else _status(error, is_v2=False)
+        lines = [{"line_number": number, "error_message": message} for number, message in error.lines]
+        summary, details = (_V3_PARTIAL, lines) if is_writing else (_V3_REFUSED, lines[0])
+        return web.json_response({"error": summary, "data": details}, status=status)
     return web.Response(status=204)
 
 
@@ -189,10 +237,12 @@ async def _flux(_: Site, __: web.Request) -> web.Response:
 
 
 async def _unknown(_: Site, request: web.Request) -> web.Response:
-    if request.path in ("/write", "/api/v2/write"):
+    if request.path in ("/write", "/api/v2/write", _V3_WRITE):
         raise Refused(405, Status.ILLEGAL_PARAMETER, f"{request.path} requires POST")
     raise Refused(
-        404, Status.ILLEGAL_PARAMETER, "this port serves only /write, /api/v2/write, /query, /ping and /health"
+        404,
+        Status.ILLEGAL_PARAMETER,
+        "this port serves only /write, /api/v2/write, /api/v3/write_lp, /query, /ping and /health",
     )
 
 

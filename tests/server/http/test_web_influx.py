@@ -90,6 +90,35 @@ def test_the_2_x_client(server: Server, port: str) -> None:
     assert abs(second[0] / 1000 - datetime.now(UTC).timestamp()) < 600
 
 
+def write_v3(server: Server, query: str, lines: str, token: str = "root:root") -> requests.Response:
+    return requests.post(f"{server.url}/api/v3/write_lp?{query}", lines, headers={"Authorization": f"Bearer {token}"})
+
+
+def test_v3_infers_the_unit_of_each_timestamp(server: Server) -> None:
+    lines = [f"m v={index} {(T0 // 1000 + index) * 1000**index}" for index in range(4)]
+    for _ in range(2):  # new and known series
+        assert write_v3(server, "db=units&no_sync=true", "\n".join(lines)).status_code == 204
+    assert write_v3(server, "db=units&precision=millisecond", "m v=9 5").status_code == 204
+    assert server.rows("SELECT time, v FROM units.m ORDER BY time") == [(5, 9), *((T0 + 1000 * n, n) for n in range(4))]
+    for query in ("", "db=units&precision=h", "db=units&accept_partial=maybe"):
+        assert write_v3(server, query, "m v=1").status_code == 400
+    assert write_v3(server, "db=units", "m v=1", "root:wrong").status_code == 401
+
+
+@pytest.mark.parametrize("bad", ["m v=", 'm v="text" 3', "m new=t 3"])
+def test_v3_stores_a_part_only_if_that_is_accepted(server: Server, bad: str) -> None:
+    database, lines = f"part{len(bad)}", f"m v=2,new=2 2\n{bad}\nm v=4 4"
+    query = f"SELECT v FROM {database}.m ORDER BY time"
+    assert write_v3(server, f"db={database}&accept_partial=false", "m v=1 1").status_code == 204
+    refused = write_v3(server, f"db={database}&accept_partial=false", lines)
+    assert (refused.status_code, refused.json()["data"]["line_number"]) == (400, 2)
+    assert server.rows(query) == [(1,)]
+    partial = write_v3(server, f"db={database}", lines)
+    assert partial.status_code == 400
+    assert partial.json() == {"error": "partial write of line protocol occurred", "data": [refused.json()["data"]]}
+    assert server.rows(query) == [(1,), (2,), (4,)]
+
+
 def test_probes_differ_between_the_ports(server: Server) -> None:
     assert requests.head(f"{server.url}/ping").status_code == 204
     assert requests.get(f"{server.url}/health").json()["status"] == "pass"

@@ -80,6 +80,26 @@ class Body:
             raise CallerError(Status.ILLEGAL_PARAMETER, text, detailed_code=NO_VALUE)
         return found
 
-    def need_all(self, **kinds: Any) -> list[Any]:
-        """The values of several fields, in this order."""
-        return [self.need(field, kind) for field, kind in kinds.items()]
+
+class Fields:
+    """The fields of a request, by their names in version 2, with their types. All but the `optional` are required."""
+
+    def __init__(self, optional: tuple[str, ...] = (), **kinds: Any) -> None:
+        self._optional, self._kinds = optional, kinds
+        fields: Any = [(name, kind | None, None) if name in optional else (name, kind) for name, kind in kinds.items()]
+        self._decoders = {
+            form: msgspec.json.Decoder(msgspec.defstruct("Request", fields, rename=form.wire_name, kw_only=True))
+            for form in Form
+        }
+
+    def read(self, data: bytes, form: Form) -> tuple[Any, ...]:
+        """Return the values in the order of the fields. Raises CallerError."""
+        _check_size(data)
+        try:
+            return msgspec.structs.astuple(self._decoders[form].decode(data))
+        except (msgspec.MsgspecError, ValueError, RecursionError):
+            body = Body(data, form)  # reading the fields one by one gives the errors of Apache IoTDB
+        return tuple(
+            body.optional(name, kind) if name in self._optional else body.need(name, kind)
+            for name, kind in self._kinds.items()
+        )

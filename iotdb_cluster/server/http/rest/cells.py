@@ -43,6 +43,8 @@ _REFUSED = 606  # Apache IoTDB's status code for a value of the wrong type
 def read_column(named: ClientType, cells: Sequence[Any], what: str) -> Column:
     """A column of values as JSON gives them, None for null. Raises CallerError, which begins with `what`."""
     kind, found = named.kept, set(map(type, cells))
+    if kind is DataType.DOUBLE and found == {float}:
+        return Column(kind, np.array(cells, np.float64))
     valid: BoolArray | None = None
     if type(None) in found:
         found.discard(type(None))

@@ -6,20 +6,36 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, cast
 
-import msgspec
 import numpy as np
 
 from iotdb_cluster.common.columns import Block, ClientType, Tablet, client_shape, devices_of
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import TABLET_COLUMNS_MAX, TABLET_ROWS_MAX
 from iotdb_cluster.rpc.layouts import Grouping, Layout, Layouts
-from iotdb_cluster.server.http.rest.bodies import NO_VALUE, Body, Form, read_json
+from iotdb_cluster.server.http.rest.bodies import NO_VALUE, Fields, Form
 from iotdb_cluster.server.http.rest.cells import read_column
+from iotdb_cluster.server.http.rest.small_inserts import pack_small
 
 _layouts = Layouts()
+_TABLET = Fields(
+    timestamps=list[int],
+    measurements=tuple[str, ...],
+    data_types=tuple[str, ...],
+    values=list[Any],
+    is_aligned=bool,
+    device=str,
+)
+_RECORDS = Fields(
+    timestamps=list[int],
+    measurements_list=list[tuple[str, ...]],
+    data_types_list=list[tuple[str, ...]],
+    values_list=list[list[Any]],
+    is_aligned=bool,
+    devices=list[str],
+)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Rows:
     """`aligned`: whether devices that are new become aligned ones."""
 
@@ -33,18 +49,15 @@ def invalid(text: str) -> CallerError:
 
 def read_tablet(form: Form, data: bytes) -> Rows:
     """Rows of one device, a list of values for each measurement."""
-    times, names, kinds, columns, aligned, device = Body(data, form).need_all(
-        timestamps=list[int],
-        measurements=list[str],
-        data_types=list[str],
-        values=list[msgspec.Raw],
-        is_aligned=bool,
-        device=str,
-    )
+    times, names, kinds, columns, aligned, device = _TABLET.read(data, form)
     if not (len(names) == len(kinds) == len(columns)):
         raise invalid(f"{len(names)} measurements with {len(kinds)} data types and {len(columns)} lists of values")
-    cells = [read_json(column, list[Any], f"the values of {name}") for name, column in zip(names, columns, strict=True)]
-    return Rows([tablet_of(device, names, kinds, times, cells)] if times else [], aligned)
+    for name, column in zip(names, columns, strict=True):
+        if not isinstance(column, list):
+            raise invalid(f"the values of {name} must be a list")
+    if (packed := pack_small([device], names, kinds, times, zip(*columns, strict=True))) is not None:
+        return Rows([packed], aligned)
+    return Rows([tablet_of(device, names, kinds, times, columns)] if times else [], aligned)
 
 
 def tablet_of(
@@ -80,18 +93,13 @@ def _type_of(name: str, path: str) -> ClientType:
 
 def read_records(form: Form, data: bytes) -> Rows:
     """A row of some device for each timestamp, with measurements and types of its own."""
-    lists = Body(data, form).need_all(
-        timestamps=list[int],
-        measurements_list=list[tuple[str, ...]],
-        data_types_list=list[tuple[str, ...]],
-        values_list=list[list[Any]],
-        is_aligned=bool,
-        devices=list[str],
-    )
-    times, names, kinds, rows, aligned, devices = lists
+    times, names, kinds, rows, aligned, devices = _RECORDS.read(data, form)
     lengths = {len(times), len(names), len(kinds), len(rows), len(devices)}
     if len(lengths) > 1:
         raise invalid(f"the lists of insertRecords differ in length: {sorted(lengths)} entries")
+    is_uniform = times and names.count(names[0]) == kinds.count(kinds[0]) == len(times)
+    if is_uniform and (packed := pack_small(devices, names[0], kinds[0], times, rows)) is not None:
+        return Rows([packed], aligned)
     if not list(map(len, names)) == list(map(len, kinds)) == list(map(len, rows)):
         row = next(row for row, cells in enumerate(rows) if not len(names[row]) == len(kinds[row]) == len(cells))
         sizes = f"{len(names[row])} measurements, {len(kinds[row])} data types and {len(rows[row])} values"

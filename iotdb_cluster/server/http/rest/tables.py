@@ -9,7 +9,7 @@ from typing import Any, Generic, TypeVar
 
 from iotdb_cluster.common.columns import Tablet
 from iotdb_cluster.rpc.handler import Session
-from iotdb_cluster.server.http.rest.bodies import Body, Form
+from iotdb_cluster.server.http.rest.bodies import Body, Fields, Form
 from iotdb_cluster.server.http.rest.calls import Call, Clients, read_statement, success, update
 from iotdb_cluster.server.http.rest.inserts import invalid, tablet_of
 from iotdb_cluster.server.http.rest.queries import Query, QueryCall, read_query
@@ -17,6 +17,17 @@ from iotdb_cluster.server.http.rest.responses import ByRow
 
 T = TypeVar("T")
 _CATEGORY_CODES = {"TAG": 0, "FIELD": 1, "ATTRIBUTE": 2}
+_TABLET = Fields(
+    optional=("database", "column_catogories", "column_categories"),
+    database=str,
+    table=str,
+    column_names=list[str],
+    data_types=list[str],
+    timestamps=list[int],
+    values=list[list[Any]],
+    column_catogories=list[str],  # as early 2.0 releases spell it
+    column_categories=list[str],
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,13 +57,10 @@ def read_table_query(data: bytes) -> Query:
     return replace(read_query(Form.V2, data), tables=True, database=database)
 
 
-def _read_tablet(data: bytes) -> tuple[Tablet, bytes]:
-    body = Body(data, Form.V2)
-    table, names, kinds, times, rows = body.need_all(
-        table=str, column_names=list[str], data_types=list[str], timestamps=list[int], values=list[list[Any]]
-    )
-    # Early 2.0 releases misspell this field.
-    categories = body.optional("column_catogories", list[str]) or body.need("column_categories", list[str])
+def _read_tablet(data: bytes) -> tuple[str | None, Tablet, bytes]:
+    database, table, names, kinds, times, rows, misspelled, categories = _TABLET.read(data, Form.V2)
+    if (categories := misspelled or categories) is None:
+        raise invalid("column_categories should not be null")
     if not times:
         raise invalid("nothing to insert: timestamps is empty")
     if len(rows) != len(times) or {len(kinds), len(categories), *map(len, rows)} != {len(names)}:
@@ -61,15 +69,16 @@ def _read_tablet(data: bytes) -> tuple[Tablet, bytes]:
         codes = bytes([_CATEGORY_CODES[category.upper()] for category in categories])
     except KeyError as error:
         raise invalid(f"{error.args[0]} is not a column category: use TAG, ATTRIBUTE or FIELD") from None
-    return tablet_of(table, names, kinds, times, list(zip(*rows, strict=True))), codes
+    return (database or "").lower() or None, tablet_of(table, names, kinds, times, list(zip(*rows, strict=True))), codes
 
 
-async def _insert(clients: Clients, session: Session, rows: tuple[Tablet, bytes]) -> None:
-    await clients.handler.insert_table(session, *rows)
+async def _insert(clients: Clients, session: Session, request: tuple[str | None, Tablet, bytes]) -> None:
+    database, tablet, categories = request
+    await clients.handler.insert_table(replace(session, tables=True, database=database), tablet, categories)
 
 
 TABLE_CALLS: dict[str, Call | QueryCall] = {
     "/rest/table/v1/query": QueryCall(read_table_query, ByRow),
     "/rest/table/v1/nonQuery": in_table_session(Call(partial(read_statement, Form.V2), update, success)),
-    "/rest/table/v1/insertTablet": in_table_session(Call(_read_tablet, _insert, success)),
+    "/rest/table/v1/insertTablet": Call(_read_tablet, _insert, success),
 }

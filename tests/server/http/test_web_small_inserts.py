@@ -1,0 +1,33 @@
+"""Small REST inserts that are packed row by row equal those that are converted column by column."""
+
+from typing import Any
+
+import pytest
+
+from iotdb_cluster.common.columns import ClientType, Tablet
+from iotdb_cluster.server.http.rest.inserts import tablet_of
+from iotdb_cluster.server.http.rest.small_inserts import pack_small
+
+VALUES = [0, -7, 2**24 + 1, 2**31, 2**53 + 1, 2**63, 10**400, 0.1, 1e39, True, None, "", "é", "1.5", [1]]
+
+
+def contents(tablet: Tablet) -> tuple[Any, ...]:
+    return tablet.device, tablet.shape, tablet.times.tolist(), [column.values.tolist() for column in tablet.columns]
+
+
+@pytest.mark.parametrize("kind", ClientType)
+def test_packed_rows_have_the_same_values(kind: ClientType) -> None:
+    columns, packed_count = (("v", "note"), (kind.name, "text"), [2, 1]), 0
+    for value in VALUES:
+        if (packed := pack_small(["d"], *columns, [[value, "a"], [value, "bc"]])) is not None:
+            assert contents(packed.to_tablet()) == contents(tablet_of("d", *columns, [[value] * 2, ["a", "bc"]]))
+            packed_count += 1
+    assert packed_count or kind is ClientType.BLOB
+
+
+@pytest.mark.parametrize(
+    ("kind", "times", "rows"),
+    [("INT32", [1, 2], [[1]]), ("INT32", [1], [[1, 2]]), ("INT32", [2**63], [[1]]), ("X", [1], [[1]])],
+)
+def test_invalid_input_is_not_packed(kind: str, times: list[int], rows: list[list[int]]) -> None:
+    assert pack_small(["d"], ("v",), (kind,), times, rows) is None
