@@ -152,7 +152,10 @@ class TableGroup:
                 self.pages.numbers_into(record, values[begin:end])
                 continue
             cells = self.page_cells(kind, number, page, size) or Column.nulls(kind, size)
-            values[begin:end] = cells.values[part]
+            if isinstance(part, slice):
+                values[begin:end] = cells.values[part]
+            else:
+                np.asarray(cells.values).take(part, out=values[begin:end], mode="clip")  # "raise" would copy twice
             if cells.valid is not None:
                 valid = np.ones(len(values), np.bool_) if valid is None else valid
                 valid[begin:end] = cells.valid[part]

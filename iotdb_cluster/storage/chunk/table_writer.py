@@ -19,6 +19,7 @@ from iotdb_cluster.storage.codecs.pages import PageEncoder, encode_bits
 from iotdb_cluster.storage.tables import Table, together
 
 PAGE_BYTES_MAX = 4 << 20  # a page of all columns ends early at this size in memory
+SMALL_BITMAP_SHARE = 0.1  # of the bytes of its values; such a bitmap is not worth a slower codec
 NO_PAGE: PageRecord = (0, 0, 0, 0, 0, CODEC_VERSION, 0)
 
 
@@ -41,7 +42,7 @@ class TableWriter:
         self._keys = keys
         self._level = level
         self._time_encoder = PageEncoder(DataType.INT64, level)
-        self._encoders = [PageEncoder(kind, level, hints, name) for name, kind in keys]
+        self._encoders = [PageEncoder(kind, level, hints, name, fast=True) for name, kind in keys]
         self._devices: list[Int64Array] = []
         self._counts: list[Int64Array] = []
         self._bounds: list[int] = []
@@ -104,13 +105,14 @@ class TableWriter:
         """Write a page of one column; return the records of its values and its bitmap, and its size in memory."""
         if column is None or (column.valid is not None and not column.valid.any()):
             return NO_PAGE, NO_PAGE, 0
-        values, bitmap = column.values, NO_PAGE
-        if column.valid is not None and not column.valid.all():
-            values = values[column.valid]
-            bitmap = self._page(len(values), *encode_bits(column.valid, self._level))
+        valid = None if column.valid is None or column.valid.all() else column.valid
+        values, bitmap = column.values if valid is None else column.values[valid], NO_PAGE
+        codec, data = self._encoders[number].encode(native(values))
+        if valid is not None:
+            bitmap = self._page(len(values), *encode_bits(valid, self._level, int(SMALL_BITMAP_SHARE * len(data))))
         if self._statistics is not None and column.type.is_numeric:
             self._statistics.add_value_page(number, np.asarray(values))
-        return self._page(len(values), *self._encoders[number].encode(native(values))), bitmap, values.nbytes
+        return self._page(len(values), codec, data), bitmap, values.nbytes
 
     def _page(self, count: int, codec: Codec, data: bytes) -> PageRecord:
         self._page_bytes += len(data)

@@ -45,6 +45,8 @@ DECIMAL_BITS_MAX = 2.0**50  # of a scaled number; beyond it decimals are no spar
 EXCEPTIONS_PART = 32  # of so many cells one may be an exception
 LINE_CELLS_MIN = 16  # the average length of the lines of a LINES page
 SLOW_PLAN_FACTOR = 1.08  # a plan that decodes more slowly must save this much space
+BIT_PACKING_LEVEL = 0  # of pcodec: without entropy coding, pages encode five times and decode twice as fast
+BIT_PACKED_PAGES_MAX = 15  # in a row; the next page measures again what entropy coding would save
 
 _DECIMAL = struct.Struct("<BBxxI")  # exponent, bytes of a whole number, exceptions
 _STRIDE = struct.Struct("<qq")  # first number, step
@@ -140,6 +142,29 @@ class NumberEncoder:
         """What comes next is to be like this page."""
         encoded = _encode(values, plan, self._level)
         self._plan, self._expected = plan, len(encoded[1]) / len(values)
+        return encoded
+
+
+class FastNumberEncoder(NumberEncoder):
+    """Uses bit packing for pages that entropy coding would not make much smaller. For columns of many pages."""
+
+    def __init__(self, level: int, hints: Hints | None = None, name: str = "") -> None:
+        super().__init__(level, hints, name)
+        self._coded_bytes = 0.0  # per cell of the last page with entropy coding
+        self._pages = self._misses = 0
+
+    def encode(self, values: Array) -> Encoded:
+        self._pages += 1
+        if self._pages % (BIT_PACKED_PAGES_MAX + 1) == 0:
+            self._misses = 0
+        elif self._plan is not None and not self._plan.runs and self._misses < 2 and len(values) > HINT_CELLS_MAX:
+            packed = _encode(values, self._plan, BIT_PACKING_LEVEL)
+            if len(packed[1]) <= SLOW_PLAN_FACTOR * self._coded_bytes * len(values):
+                self._misses = 0
+                return packed
+            self._misses += 1
+        encoded = super().encode(values)
+        self._coded_bytes = len(encoded[1]) / len(values)
         return encoded
 
 

@@ -16,17 +16,24 @@ from iotdb_cluster.common.columns import BoolArray, DataType, TextColumn, Values
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.storage.codecs.compression import THOROUGH_LEVEL, decode_bytes, encode_bytes
 from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, Codec, Encoded
-from iotdb_cluster.storage.codecs.numbers import Hints, NumberEncoder, decode_numbers, decode_runs, encode_runs
+from iotdb_cluster.storage.codecs.numbers import (
+    FastNumberEncoder,
+    Hints,
+    NumberEncoder,
+    decode_numbers,
+    decode_runs,
+    encode_runs,
+)
 from iotdb_cluster.storage.codecs.strings import decode_texts, encode_texts
 
 BIT_RUNS_CELLS_MIN = 512
 BIT_RUNS_FACTOR, BIT_RUNS_FACTOR_THOROUGH = 32, 4  # runs are tried where they are on average so long
 
 
-def encode_bits(bits: BoolArray, level: int) -> Encoded:
-    """A validity bitmap or a page of booleans."""
+def encode_bits(bits: BoolArray, level: int, small_bytes: int = 0) -> Encoded:
+    """Encode a validity bitmap or booleans. Runs decode slowly, so they are not tried if `small_bytes` suffice."""
     encoded = encode_bytes(np.packbits(bits).tobytes(), level)
-    if len(bits) >= BIT_RUNS_CELLS_MIN:
+    if len(bits) >= BIT_RUNS_CELLS_MIN and len(encoded[1]) > small_bytes:
         factor = BIT_RUNS_FACTOR_THOROUGH if level >= THOROUGH_LEVEL else BIT_RUNS_FACTOR
         if factor * (1 + np.count_nonzero(bits[1:] != bits[:-1])) <= len(bits):
             runs = encode_runs(bits, level)
@@ -50,10 +57,12 @@ def decode_bits(codec: int, version: int, data: bytes, count: int) -> BoolArray:
 class PageEncoder:
     """Encodes the pages of one column, which share what is found out about it; `level` is pcodec's."""
 
-    def __init__(self, kind: DataType, level: int, hints: Hints | None = None, name: str = "") -> None:
+    def __init__(
+        self, kind: DataType, level: int, hints: Hints | None = None, name: str = "", *, fast: bool = False
+    ) -> None:
         self._kind = kind
         self._level = level
-        self._numbers = NumberEncoder(level, hints, name)
+        self._numbers = (FastNumberEncoder if fast else NumberEncoder)(level, hints, name)
 
     def encode(self, values: Values) -> Encoded:
         """`values` are native and contiguous, at least one cell."""
