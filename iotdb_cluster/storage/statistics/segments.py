@@ -15,7 +15,7 @@ from iotdb_cluster.storage.codecs.ids import pack_nested, take_nested
 from iotdb_cluster.storage.codecs.pages import decode_values, encode_values
 from iotdb_cluster.storage.statistics.extremes import segment_bounds
 from iotdb_cluster.storage.statistics.states import Needs, Partials, States, merge_states, state_kind
-from iotdb_cluster.storage.statistics.sums import round_values, segment_sums
+from iotdb_cluster.storage.statistics.sums import exact_sums, round_values, segment_sums
 
 EXACT_INTEGER_MAX = 1 << 53  # a double holds every integer up to this magnitude
 PACKED_BLOCKS_MIN = 24  # fewer statistics blocks stand as they are
@@ -91,7 +91,10 @@ def block_statistics(kind: DataType, values: Array | None, times: Int64Array, st
         blocks["min"] = to_bits(least)
         blocks["max"] = to_bits(greatest)
         sizes = largest_of(least, greatest), smallest_of(least, greatest)
-        blocks["sum_hi"], blocks["sum_lo"] = segment_sums(values, starts, *sizes)
+        if rows == 1 and sizes[0].max() < 2.0**53:  # the same sums, but faster for integers and with zeros
+            blocks["sum_hi"], blocks["sum_lo"] = exact_sums(values[0], starts, int(blocks["count"].max()))
+        else:
+            blocks["sum_hi"], blocks["sum_lo"] = segment_sums(values, starts, *sizes)
     return blocks
 
 
