@@ -50,6 +50,7 @@ from thrift_session import RequestFailed
 
 INFLUX, LINES, LONE, PREVIOUS = "influxdb", "lines", "lone", "lone_previous"
 SETTLE_SHARE = 0.2  # of the sending time is also measured afterwards, for deferred work
+IDLE_WINDOW_S, IDLE_WINDOWS_MAX, IDLE_SHARE = 0.2, 25, 0.1
 Costs = dict[str, dict[str, float]]  # CPU ms per request, by run and workload
 
 
@@ -115,6 +116,15 @@ def profiling(command: str | None, pid: int, phase: str) -> Iterator[None]:
             profiler.send_signal(signal.SIGINT)
 
 
+async def until_idle(server: Server) -> None:
+    """Wait for the work that remains from the start of the server or the previous workload."""
+    for _ in range(IDLE_WINDOWS_MAX):
+        before = cpu_ms(*server.pids)
+        await asyncio.sleep(IDLE_WINDOW_S)
+        if cpu_ms(*server.pids) - before < IDLE_SHARE * IDLE_WINDOW_S * 1_000:
+            return
+
+
 async def measure(server: Server, name: str, workload: str, options: argparse.Namespace) -> float:
     """Return the CPU ms per request. Raises RequestFailed if the stored rows are not the acknowledged ones."""
     kind, database, rng = RUNS[name].sender, f"site_{workload}", random.Random(options.seed)
@@ -140,6 +150,7 @@ async def measure(server: Server, name: str, workload: str, options: argparse.Na
             await sender.connect(port)
         await send(senders[0], 0)
         await asyncio.gather(*(send(sender, 0) for sender in senders[1:]))
+        await until_idle(server)
         with profiling(options.profile, server.pids[0], f"{name}-{workload}"):
             before, began = cpu_ms(*server.pids), time.monotonic()
             requests = sum(await asyncio.gather(*(send_until(sender, began + options.seconds) for sender in senders)))

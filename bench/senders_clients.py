@@ -6,6 +6,7 @@ import asyncio
 import json
 import random
 import re
+import socket
 import struct
 import urllib.parse
 import urllib.request
@@ -112,6 +113,8 @@ class Sender:
 
     async def connect(self, port: int) -> None:
         self.reader, self.writer = await asyncio.open_connection("127.0.0.1", port)
+        # Without TIME_WAIT, thousands of closed connections do not occupy the ports that the next cluster needs.
+        self.writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
 
     async def send(self, rows: list[Row]) -> None:
         await self._post(f"/write?db={self.database}", "text/plain", "".join(map(Row.line, rows)))

@@ -17,11 +17,11 @@ from iotdb_cluster.cluster.replicas import NodeContext, applied_here, barrier_at
 from iotdb_cluster.cluster.serving.points import DECODE_INLINE_BYTES, corruption_error
 from iotdb_cluster.cluster.serving.writes import WriteServing
 from iotdb_cluster.cluster.transport import GROUP, INSERT_COMPARED, Deadline
-from iotdb_cluster.common.columns import Tablet
+from iotdb_cluster.common.columns import Block
 from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, OutcomeUnknown, StaleSchema, Status
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.data.bodies import Kind
-from iotdb_cluster.data.cutting import span_of, take_rows
+from iotdb_cluster.data.cutting import as_tablet, span_of, take_rows, times_of
 from iotdb_cluster.data.entries import Header, decode_header, decode_insert, encode_insert
 from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.runtime.world import Pool
@@ -75,9 +75,9 @@ class ComparedInserts:
     async def _insert(self, body: memoryview, deadline: Deadline) -> list[int]:
         driver, payload = self._node.driver, bytes(body[GROUP.size :])
         if len(payload) <= DECODE_INLINE_BYTES:
-            header, tablet, devices = _decode(payload)
+            header, block, devices = _decode(payload)
         else:
-            header, tablet, devices = await self._node.world.workers.run(_decode, payload, pool=Pool.SHORT)
+            header, block, devices = await self._node.world.workers.run(_decode, payload, pool=Pool.SHORT)
         group = replica_that_leads(driver, GROUP.unpack_from(body)[0])
         await self._writes.slow_down(group, [payload], deadline)
         async with self._locks.hold((header.storage_group, header.partition), devices):
@@ -85,7 +85,7 @@ class ComparedInserts:
             await self._catch_up(group, deadline)
             if (refusal := await self._writes.refusal(group, payload, deadline)) is not None:
                 raise refusal
-            collisions, accepted = await self._compare(group, header, tablet, payload)
+            collisions, accepted = await self._compare(group, header, block, payload)
             if not group.leads or group.raw.term != term:
                 raise group.not_leader()
             futures = driver.propose(group, [accepted]) if accepted else []
@@ -103,23 +103,23 @@ class ComparedInserts:
         except CallerError as error:
             raise NotReady(error.message) if group.leads else group.not_leader() from None
 
-    async def _compare(self, group: Group, header: Header, tablet: Tablet, payload: bytes) -> tuple[list[int], bytes]:
+    async def _compare(self, group: Group, header: Header, block: Block, payload: bytes) -> tuple[list[int], bytes]:
         """Return the rows that collide, and the insert of the others, which is empty if there are none."""
         node, gap = self._node, from_ms(GAP_MS, self._node.settings.timestamp_precision)
 
         def run() -> tuple[list[int], bytes]:
-            collisions, marked = compare(reader, tablet, gap)
+            collisions, marked = compare(reader, tablet := as_tablet(block), gap)
             if marked is tablet and not len(collisions):
                 return [], payload
-            kept = take_rows(marked, np.delete(np.arange(len(tablet)), collisions))
+            kept = take_rows(marked, np.delete(np.arange(len(block)), collisions))
             return collisions.tolist(), encode_insert(header, [kept]) if len(kept) else b""
 
-        low, high = span_of(tablet)
+        low, high = span_of(block)
         pool = Pool.SHORT if high - low <= gap else Pool.LONG  # current rows must not wait behind long queries
         place = header.storage_group, header.partition, header.slot, header.slot_epoch, header.schema_epoch
         try:
             with node.machines[group.id].data.reader(*place) as reader:
-                if len(tablet) <= INLINE_ROWS_MAX and is_new(reader, tablet):
+                if len(block) <= INLINE_ROWS_MAX and is_new(reader, block.devices, times_of(block)):
                     return [], payload
                 return await node.world.workers.run(run, pool=pool)
         except CorruptData as error:
@@ -128,9 +128,9 @@ class ComparedInserts:
             raise OutcomeUnknown(f"the rows were written, but their shard has changed since: {error.message}") from None
 
 
-def _decode(payload: bytes) -> tuple[Header, Tablet, frozenset[str]]:
+def _decode(payload: bytes) -> tuple[Header, Block, frozenset[str]]:
     kind, header = decode_header(payload)
     match decode_insert(payload) if kind is Kind.INSERT else None:
-        case [Tablet() as tablet] if len(tablet) and REMAINDER in tablet.shape.measurements:
-            return header, tablet, frozenset(tablet.devices.names)
-    raise CallerError(Status.INTERNAL_SERVER_ERROR, "a compared insert must be one tablet with remainders")
+        case [block] if len(block) and REMAINDER in block.shape.measurements:
+            return header, block, frozenset(block.devices.names)
+    raise CallerError(Status.INTERNAL_SERVER_ERROR, "a compared insert must be one block with remainders")

@@ -98,7 +98,7 @@ class Converted(NamedTuple):
 
     blocks: Sequence[Block]
     is_compared: bool
-    may_lack_times: bool = True
+    may_lack_times: bool
 
 
 class KnownTable:
@@ -126,7 +126,7 @@ class KnownTable:
         shape, names, nulls = _row_format(self, frozenset(rows[0]).union(*rows[1:]), is_compared)
         if len(rows) * len(names) > PACKED_CELLS_MAX:
             return self._parse(devices, tails, clock, oldest)
-        if is_compared and has_repeated_rows(devices, times):
+        if (is_compared or not all(stamps)) and has_repeated_rows(devices, times):
             raise ValueError("lines may collide with each other")
         cells: list[bytes] = []
         for time, row, remainder in zip(times, rows, remainders, strict=True):
@@ -183,7 +183,8 @@ class KnownTable:
             raise ValueError("a line is invalid, or continues in the next one")
         times = np.concatenate([lines.times for lines in parsed])
         is_compared = is_marked or any(lines.remainders.any() for lines in parsed)
-        if times.min() < oldest or (is_compared and has_repeated_rows(devices, times.tolist())):
+        may_lack_times = bool((times == (clock.now_ns or 0) // clock.stored_unit_ns).any())
+        if times.min() < oldest or ((is_compared or may_lack_times) and has_repeated_rows(devices, times.tolist())):
             raise ValueError("a line has expired, or may collide with another")
         blocks = []
         for lines in parsed:
@@ -199,7 +200,7 @@ class KnownTable:
                     [*pick(rows.columns, order), Column(DataType.BOOLEAN, np.ones(len(indexes), np.bool_))],
                 )
                 blocks.append(with_remainders(tablet, lines.remainders[indexes]) if is_compared else tablet)
-        return Converted(blocks, is_compared)
+        return Converted(blocks, is_compared, may_lack_times)
 
     def _column(self, key: Key) -> TableColumn:
         column = self.fields.get(key.name.encode())

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable
+from io import BytesIO
+from itertools import islice
 from typing import TypeAlias
 
 from iotdb_cluster.common.cache import cached
@@ -11,7 +13,7 @@ from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.tables.catalog import Table, TableColumn
 from iotdb_cluster.tables.layout import device_of_tags
 from iotdb_cluster.tables.line_protocol.lines import UNSIGNED_SUFFIX
-from iotdb_cluster.tables.line_protocol.tokens import split_fields, split_series, split_tags
+from iotdb_cluster.tables.line_protocol.tokens import IGNORED, split_fields, split_series, split_tags
 
 KEY_BYTES_MAX = 4 * KIB  # longer keys are left to the parser
 LINES_MAX = 100_000  # so are texts with more lines, each of which needs several objects here
@@ -37,31 +39,32 @@ class SplitLines:
 def split_lines(text: bytes, measurements_max: int) -> dict[bytes, SplitLines]:
     """Group lines by measurement, without comments and blank lines. Raises ValueError if only the parser can."""
     groups = defaultdict[bytes, SplitLines](SplitLines)
-    has_escapes, prefix = _BACKSLASH in text, b"\n"
-    if len(lines := text.split(b"\n", LINES_MAX)) > LINES_MAX:
-        raise ValueError("too many lines")
-    for index, line in enumerate(lines):
+    has_escapes, lines = _BACKSLASH in text, BytesIO(text)
+    for index, line in enumerate(islice(lines, LINES_MAX)):
         key, _, tail = line.partition(b" ")
-        if has_escapes or not key.startswith(prefix):
-            measurement = key.partition(b",")[0]
-            if measurement < b"$" or (has_escapes and _BACKSLASH in key):
-                if line.lstrip(b" \t") in (b"", b"\r") or line.lstrip(b" \t").startswith(b"#"):
+        measurement = key.partition(b",")[0]
+        if (group := groups.get(measurement)) is None or (has_escapes and _BACKSLASH in key):
+            if measurement < b"$" or _BACKSLASH in key:  # it may be blank, a comment, indented or escaped
+                if IGNORED.match(line):
                     continue
                 measurement, key, tail = split_series(line)
-            group, prefix = groups[measurement], measurement + b","
+            group = groups[measurement]
             if len(groups) > measurements_max:
                 raise ValueError("too many measurements")
         group.indexes.append(index)
         group.keys.append(key)
-        group.tails.append(tail)
+        group.tails.append(tail.removesuffix(b"\n"))
+    if lines.tell() < len(text):
+        raise ValueError("too many lines")
     return groups
 
 
-def check_complete(lines: SplitLines) -> None:
-    """Raise ValueError if a line may have a string that continues in the next line of the text."""
-    for tail in lines.tails:
-        if _QUOTE in tail:
-            split_fields(tail)
+def are_complete(lines: SplitLines) -> bool:
+    """Return False if a line may have a string that continues in the next line of the text."""
+    try:
+        return all(split_fields(tail) for tail in lines.tails if _QUOTE in tail)
+    except ValueError:
+        return False
 
 
 def text_of(text: bytes, groups: Iterable[SplitLines]) -> bytes:

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from iotdb_cluster.common.columns import BoolArray, Column, DataType, Int64Array, Tablet, device_numbers, pick
+from iotdb_cluster.common.columns import BoolArray, Column, DataType, Devices, Int64Array, Tablet, device_numbers, pick
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.query.device_pages import device_of_rows
 from iotdb_cluster.storage.device_scan import scan_devices
@@ -28,11 +28,11 @@ class Comparison(NamedTuple):
     tablet: Tablet
 
 
-def is_new(reader: SnapshotReader, tablet: Tablet) -> bool:
-    """Return whether it is certain without a read that `compare` would neither reject nor change a row."""
-    if _may_be_stored(reader, tablet).any():
+def is_new(reader: SnapshotReader, devices: Devices, times: Int64Array) -> bool:
+    """Return whether it is certain without a read that `compare` would neither reject nor change these rows."""
+    if np.count_nonzero(_may_be_stored(reader, devices, times)):
         return False
-    return not has_repeated_rows(tablet.devices.of_rows(len(tablet)), tablet.times.tolist())
+    return not has_repeated_rows(devices.of_rows(len(times)), times.tolist())
 
 
 def has_repeated_rows(devices: Sequence[str], times: Iterable[int]) -> bool:
@@ -40,13 +40,13 @@ def has_repeated_rows(devices: Sequence[str], times: Iterable[int]) -> bool:
     return len(set(devices)) < len(devices) and len(set(zip(devices, times, strict=True))) < len(devices)
 
 
-def _may_be_stored(reader: SnapshotReader, tablet: Tablet) -> BoolArray:
+def _may_be_stored(reader: SnapshotReader, devices: Devices, times: Int64Array) -> BoolArray:
     """Return for each row whether the shard may have one of its device that is at least as new."""
-    snapshot, devices = reader.snapshot, tablet.devices
+    snapshot = reader.snapshot
     newest = np.full(len(devices.names), max([file.info.last_time for file in snapshot.files], default=INT64_MIN))
     for memtable in snapshot.memtables:
         newest = np.maximum(newest, memtable.track_newest().of(memtable.names.find_all(devices.names)))
-    return tablet.times <= devices.per_row(newest, len(tablet))
+    return times <= devices.per_row(newest, len(times))
 
 
 def compare(reader: SnapshotReader, tablet: Tablet, gap: int) -> Comparison:
@@ -67,7 +67,7 @@ def compare(reader: SnapshotReader, tablet: Tablet, gap: int) -> Comparison:
     for memtable in reader.snapshot.memtables:
         if (newest := memtable.track_newest()).earlier is None:
             newest.earlier = max([run.last_time for run in memtable.runs()], default=INT64_MIN)
-    is_old = _may_be_stored(reader, tablet)
+    is_old = _may_be_stored(reader, tablet.devices, tablet.times)
     for low, high in _spans(times[np.unique(ranks[is_old])], gap) if is_old.any() else ():
         positions = np.unique(devices[is_old & (tablet.times >= low) & (tablet.times <= high)])
         for stored in scan_devices([reader], pick(names, positions), wanted, low, high, presence_only=undecoded):

@@ -32,7 +32,7 @@ _FIELDS = re.compile(rb" ++(%b=(?:%b)(?>,%b=(?:%b)){0,%d}+)" % (_NAME, _VALUE, _
 _MORE_FIELDS = re.compile(rb"(?>,%b=(?:%b)){1,%d}+" % (_NAME, _VALUE, PAIRS_MAX), re.DOTALL)
 _END = re.compile(rb"(?: ++([^ \r\n]++))? *+\r?(?:\n|\Z)")
 _FIELD = re.compile(rb",?(%b)=(%b)" % (_NAME, _VALUE), re.DOTALL)
-_IGNORED = re.compile(rb"[ \t]*+(?:#|\r?(?:\n|\Z))")
+IGNORED = re.compile(rb"[ \t]*+(?:#|\r?(?:\n|\Z))")
 _PLAIN_SEPARATORS = re.compile(rb"((?>,=)*+) =(?>,=)*+ ?\n")
 
 
@@ -233,7 +233,7 @@ class _IrregularLines:
 
     def read(self, index: int, start: int) -> int:
         """Return the offset after the record, or 0 for a comment, a blank line or a syntax error."""
-        if _IGNORED.match(self._body, start):
+        if IGNORED.match(self._body, start):
             return 0
         for syntax in _SYNTAXES:
             end, reason = self._read_with(syntax, index, start)

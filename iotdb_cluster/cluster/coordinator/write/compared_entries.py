@@ -43,15 +43,22 @@ class ComparedEntries:
                 for part, place in parts:
                     written.extend(await self._write_block(part, place, deadline))
 
-        await asyncio.gather(*(write_pending() for _ in range(min(len(by_shard), SHARDS_AT_ONCE))))
+        if len(by_shard) == 1:
+            await write_pending()
+        else:
+            await asyncio.gather(*(write_pending() for _ in range(min(len(by_shard), SHARDS_AT_ONCE))))
         return written
 
     async def _write_block(self, part: Part, place: Place, deadline: Deadline) -> Written:
+        block = part.batch[0].block
+
         def payload(request: RequestId) -> bytes:
             header = Header(
                 request, part.group.id, place.slot, place.epoch, part.epoch, part.partition, part.generation
             )
-            return encode_insert(header, [as_tablet(part.batch[0].block)])
+            return encode_insert(
+                header, [block if self._node.meta.state.features.packed_comparisons else as_tablet(block)]
+            )
 
         open_unit = partial(self._open_unit, part, deadline)
         entry = ProposedEntry(payload, open_unit, method=INSERT_COMPARED)

@@ -74,6 +74,11 @@ class Destinations:
             shards.append(key if options.user is None else (key, block.shape))
         return Destination(options, frozenset(shards)), Call(batch, shards, now_ms), Load(size, len(batch))
 
+    def are_alike(self, devices: Sequence[str]) -> bool:
+        """Return whether these devices of one database are cached, and expected in one shard of each partition."""
+        profiles = set(map(self._cache.profiles.get, devices))
+        return all(profile is not None and not self._layouts.is_spread(profile.group) for profile in profiles)
+
     def _shards(self, block: Block) -> tuple[set[int], Hashable]:
         """Return the databases of a block (none if they are not known), and a key for its shards."""
         names, interval = block.devices.names, self._node.partition_interval
@@ -122,7 +127,7 @@ class JoinedCalls:
             for origin in {failure.origin for failure in failures}
         }
         for failure in failures:
-            for index, rows in _by_member(failure.rows, starts[failure.origin]):
+            for index, rows in rows_by_member(failure.rows, starts[failure.origin]):
                 (call, piece), error = self._members[failure.origin][index], failure.error
                 if isinstance(error, OutOfTtl):  # its message names a time
                     error = OutOfTtl(int(times_of(piece.block)[0 if rows is None else rows[0]]), error.oldest)
@@ -130,7 +135,7 @@ class JoinedCalls:
         return by_call
 
 
-def _by_member(rows: RowsOf, starts: Int64Array) -> Iterator[tuple[int, RowsOf]]:
+def rows_by_member(rows: RowsOf, starts: Int64Array) -> Iterator[tuple[int, RowsOf]]:
     """Yield the members that have some of these rows of a joined block, each with its own rows (None: all)."""
     if rows is None:
         yield from zip(range(len(starts) - 1), repeat(None))

@@ -57,6 +57,7 @@ class WriteService:
         self._privileges = privileges
         self._creation = creation
         self._writer = writer
+        self.destinations = writer.destinations
         self._latest_plausible = INSERTED_TIME_MS_MAX * PER_MS[node.settings.timestamp_precision]
         self._rows = RowsWriter(node, creation, writer)
 

@@ -59,6 +59,10 @@ class ShardLayouts:
         self._layouts.clear()
         self._rosters.clear()
 
+    def is_spread(self, group: StorageGroupRef) -> bool:
+        """Return whether the database is known to have more devices than its first bucket takes."""
+        return len(self.roster(group)) > self._node.settings.shard_min_devices
+
     def buckets(self, group: StorageGroupRef, partition: int, devices: Sequence[str]) -> frozenset[int] | None:
         """Return the buckets that these devices are expected in; None if the partition is not known to be divided."""
         layout = self.layout(group, partition)

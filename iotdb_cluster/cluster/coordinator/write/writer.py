@@ -52,7 +52,7 @@ class Writer:
         self._router = Router(catalog, creation)
         self._units = OpenUnits(node, catalog)
         self.cache = self._router.cache
-        self._destinations = Destinations(node, self.cache, self._units.layouts)
+        self.destinations = Destinations(node, self.cache, self._units.layouts)
         self._entries = SharedEntries(node, self._units.open)
         self._compared = ComparedEntries(node, self._units.open)
         self._lanes = Lanes(node, self._insert_calls, JOINED_LOAD_MAX, lambda _: "a write for several calls")
@@ -66,7 +66,7 @@ class Writer:
     ) -> list[Failure]:
         """Write all blocks; the failures. Rows that are older than their TTL fail with 305."""
         try:
-            if (small := self._destinations.of(batch, now_ms, options)) is not None:
+            if (small := self.destinations.of(batch, now_ms, options)) is not None:
                 return (await self._lanes.submit([small], deadline))[0]
             return await self._insert(batch, now_ms, deadline, options, Start.ROUND)
         finally:

@@ -21,6 +21,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import ENTRY_BYTES_MAX, MIB
 from iotdb_cluster.common.outcomes import Outcome, exceeds_limit, most_severe, outcome_of
 from iotdb_cluster.rpc.handler import InsertKind, TextRow
+from iotdb_cluster.tables.line_protocol.known_tables import KnownTable
 from tests.cluster.trial import Trial
 from tests.tables.line_protocol.test_line_collisions import rejected_lines, send
 from tests.tables.sessions import FIELD, TAG, SqlSession
@@ -225,3 +226,14 @@ def test_truncated_timestamps_collide_within_and_across_batches(trial: Trial) ->
             sql("FLUSH")
             assert send(trial, 1, bodies[1]) == [2]
     assert sql("SELECT count(*), sum(v) FROM fine WHERE time > 0") == [(18, 3)]
+
+
+def test_requests_that_are_parsed_together_get_their_own_collisions(trial: Trial) -> None:
+    sql, devices = SqlSession(trial), range(12)
+    assert send(trial, 1, "\n".join(f"parsed,id={device} v=0 1" for device in devices)) == []
+    lines = [f"parsed,id={device} v=1 {2 if device in (4, 9, 11) else 1}" for device in devices]
+    requests = (rejected_lines(sql, "\n".join(lines[first : first + 3])) for first in devices[::3])
+    with patch.object(KnownTable, "convert", autospec=True, side_effect=KnownTable.convert) as convert:
+        assert together(trial, *requests) == [[], [2], [], [1, 3]]
+    assert convert.call_count == 2  # the first request does not wait
+    assert sql("SELECT id FROM parsed WHERE v = 0 ORDER BY id") == [("11",), ("4",), ("9",)]
