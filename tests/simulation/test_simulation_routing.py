@@ -59,3 +59,11 @@ def test_recent_reads_open_only_the_newest_partition(cluster: Cluster, opened: s
     rows = cluster.select(select.format(", ".join(DEVICES[:2])))
     assert {row["Time"] for row in rows} == {NEWEST * PARTITION_MS + 7}
     assert opened == {NEWEST}
+
+
+@pytest.mark.parametrize("order", ["ASC", "DESC"])
+def test_a_cursor_reads_all_partitions_in_order(cluster: Cluster, opened: set[int], order: str) -> None:
+    rows = cluster.select(f"SELECT v FROM {DEVICES[0]} ORDER BY TIME {order}")
+    expected = [(time, value) for (device, time), value in cluster.points.items() if device == DEVICES[0]]
+    assert [(row["Time"], row[f"{DEVICES[0]}.v"]) for row in rows] == sorted(expected, reverse=order == "DESC")
+    assert opened == set(range(PARTITIONS))

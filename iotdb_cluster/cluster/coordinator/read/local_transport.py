@@ -32,6 +32,7 @@ from iotdb_cluster.storage import UnitReader
 T = TypeVar("T")
 Shards: TypeAlias = list[tuple[int, int, Place]]  # the database, key and place of each, in order of time
 
+CURSOR_SHARDS = 4  # that a cursor opens at a time
 PAGE_BYTES_MAX = 8 * INLINE_CELLS_MAX
 
 
@@ -144,11 +145,12 @@ class LocalTransport:
         return range(len(self._cursors) - len(calls), len(self._cursors))
 
     def _rows(self, shards: Shards, request: Scan) -> Iterator[RowBatch]:
-        """Yield the batches of a cursor. A shard is opened only when the cursor reaches it."""
+        """Yield the batches of a cursor. Shards are opened only as the cursor reaches them."""
         columns = sum([len(part.devices) * len(part.measurements) for part in request.parts])
         request = structs.replace(request, batch_rows=min(request.batch_rows, INLINE_CELLS_MAX // columns or 1))
-        for shard in shards if request.ascending else reversed(shards):
-            yield from open_cursor(self._open([shard]), request)
+        starts = range(0, len(shards), CURSOR_SHARDS)
+        for start in starts if request.ascending else reversed(starts):
+            yield from open_cursor(self._open(shards[start : start + CURSOR_SHARDS]), request)
             interruption_point()
 
     async def pull(self, cursors: Sequence[int]) -> list[RowBatch | None]:

@@ -56,7 +56,7 @@ REPLANS_MAX = 5  # attempts to plan a statement while slots are moving or series
 SHORTAGES_MAX = 4  # attempts that lack memory despite the largest grant
 SHORTAGE_PAUSE_MS = 50  # before the next attempt; it doubles with each of those
 # Processing the answers to these requests may take long: it runs on a worker thread, ...
-HEAVY = (Pull, MatchSets, ListTableDevices, ListLiveDevices, Scan, Aggregate, Latest)
+HEAVY = (Pull, MatchSets, ListTableDevices, ListLiveDevices, Scan, Aggregate)
 ITEMS_INLINE_MAX = 500  # ... like processing an answer with more series, devices or points than this
 CHECKED_INLINE_MAX = 500  # series whose privileges are checked before yielding to the event loop
 STATEMENT_INLINE_CHARS = 4_096  # longer statements are planned on a worker thread
@@ -417,7 +417,8 @@ class Runner:
             await self._check(self._privileges.answered(request, answer))
             if isinstance(request, ListQueries) and not self.reads.has_exact_patterns:  # these list themselves, too
                 answer = [query for query in answer if query.id != self.query.info.id]
-            heavy = long_text or isinstance(request, HEAVY) or _items(answer) > ITEMS_INLINE_MAX
+            items = sum(map(len, answer.values())) if isinstance(request, Latest) else _items(answer)
+            heavy = long_text or isinstance(request, HEAVY) or items > ITEMS_INLINE_MAX
             ended, found = await self._advance(steps, answer, heavy, submit)
         result: T = found
         return result

@@ -132,12 +132,10 @@ def tablet(times: list[int], device: str = "root.sg.d1", names: tuple[str, ...] 
     return Tablet(device, shape_of(names, (DataType.INT64,) * len(names)), np.array(times, np.int64), columns)
 
 
-def writer_with(
-    world: World, catalog: FakeCatalog, proposals: FakeProposals, settings: Settings = SETTINGS, level: int = LEVEL
-) -> Writer:
+def writer_with(world: World, catalog: FakeCatalog, proposals: FakeProposals, settings: Settings = SETTINGS) -> Writer:
     faults: list[BaseException] = []
     node = context_of(world, proposals=proposals, settings=settings, tasks=Tasks(faults.append))
-    node.meta.state.cluster.level = level
+    node.meta.state.cluster.level = LEVEL
     return Writer(node, catalog, AutoCreation(node, catalog, Privileges(node.meta)))
 
 
@@ -147,16 +145,20 @@ def insert(
     refuse: Refuse = lambda *_: None,
     now: int = 0,
     limit_ms: float = 1_000,
-    level: int = LEVEL,
 ) -> tuple[list[Failure], FakeProposals]:
     proposals = FakeProposals(refuse)
 
     async def main() -> list[Failure]:
         world = world_of(3)
-        writer = writer_with(world, catalog, proposals, level=level)
+        writer = writer_with(world, catalog, proposals)
         return await writer.insert(batch_of(blocks), now, Deadline(world, limit_ms))
 
     return run_virtual(main), proposals
+
+
+@pytest.fixture
+def entry_per_shard(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("iotdb_cluster.cluster.coordinator.write.shared_entries.ENTRY_BLOCKS_MAX", 1)
 
 
 def times_of_failures(failures: list[Failure], blocks: list[Tablet]) -> dict[int, Status]:
@@ -169,6 +171,7 @@ def times_of_failures(failures: list[Failure], blocks: list[Tablet]) -> dict[int
 
 
 @pytest.mark.parametrize("outdated", [Moved("m"), StaleSchema("s"), CallerError(Status.STORAGE_GROUP_NOT_EXIST, "g")])
+@pytest.mark.usefixtures("entry_per_shard")
 def test_what_is_outdated_is_cut_anew_and_failures_name_the_rows_of_the_call(outdated: CallerError) -> None:
     catalog = FakeCatalog()
     blocks = [tablet([250, 10, 120, 20, 130]), tablet([140, 30], "root.sg.d2")]
@@ -183,7 +186,7 @@ def test_what_is_outdated_is_cut_anew_and_failures_name_the_rows_of_the_call(out
             return outdated
         return None
 
-    failures, proposals = insert(blocks, catalog, refuse, level=2)  # an entry for each unit
+    failures, proposals = insert(blocks, catalog, refuse)
     assert catalog.refreshed == 1
     assert times_of_failures(failures, blocks) == dict.fromkeys([120, 130, 140], Status.WRITE_PROCESS_REJECT)
     assert sorted(proposals.written) == [10, 20, 30, 250]
@@ -210,6 +213,7 @@ def test_what_stays_outdated_fails_at_the_deadline_and_is_not_tried_in_a_hot_loo
     assert 3 < proposals.sequence < 40
 
 
+@pytest.mark.usefixtures("entry_per_shard")
 def test_rows_outside_the_ttl_do_not_shift_the_others() -> None:
     catalog = FakeCatalog()
     catalog.group = catalog.group._replace(ttl_ms=1_000)
@@ -218,7 +222,7 @@ def test_rows_outside_the_ttl_do_not_shift_the_others() -> None:
     def refuse(header: Header, _: list[int]) -> CallerError | None:
         return OutcomeUnknown("?") if header.partition == 41 else None
 
-    failures, proposals = insert(blocks, catalog, refuse, now=5_000, level=2)  # an entry for each unit
+    failures, proposals = insert(blocks, catalog, refuse, now=5_000)
     expected = {50: Status.OUT_OF_TTL, 60: Status.OUT_OF_TTL, 4_110: Status.TIME_OUT, 4_120: Status.TIME_OUT}
     assert times_of_failures(failures, blocks) == expected
     assert sorted(proposals.written) == [4_900, 4_910]
@@ -249,21 +253,20 @@ def test_a_huge_call_has_few_bytes_under_way_at_once() -> None:
     async def main() -> list[Failure]:
         world = world_of(4)
         settings = replace(SETTINGS, partition_interval_ms=1 << 40)
-        return await writer_with(world, FakeCatalog(), proposals, settings).insert([block], 0, Deadline(world, 60_000))
+        return await writer_with(world, FakeCatalog(), proposals, settings).insert(
+            batch_of([block]), 0, Deadline(world, 60_000)
+        )
 
     assert not run_virtual(main)
     assert proposals.sequence > 10
     assert proposals.most <= WAVE_BYTES
 
 
-@pytest.mark.parametrize(("level", "entries"), [(2, [(Kind.INSERT, 1)] * 14), (3, [(Kind.INSERT_UNITS, 14)])])
-def test_parts_of_one_data_group_are_one_entry_if_all_nodes_know_such_entries(
-    level: int, entries: list[tuple[Kind, int]]
-) -> None:
+def test_parts_of_one_data_group_are_one_entry() -> None:
     times = [partition * INTERVAL for partition in range(14)]  # all their slots belong to one group
-    failures, proposals = insert([tablet(times)], FakeCatalog(), level=level)
+    failures, proposals = insert([tablet(times)], FakeCatalog())
     assert not failures
-    assert (proposals.calls_together, proposals.entries) == (1, entries)
+    assert (proposals.calls_together, proposals.entries) == (1, [(Kind.INSERT_UNITS, 14)])
     assert sorted(proposals.written) == times
 
 
@@ -281,7 +284,7 @@ def test_one_outdated_unit_neither_delays_nor_fails_the_others(outdated: CallerE
 
     async def main() -> list[Failure]:
         world = world_of(3)
-        return await writer_with(world, catalog, proposals).insert(blocks, 0, Deadline(world, 1_000))
+        return await writer_with(world, catalog, proposals).insert(batch_of(blocks), 0, Deadline(world, 1_000))
 
     blocks = [tablet([10, 110, 210, 120])]
     assert times_of_failures(run_virtual(main), blocks) == dict.fromkeys([110, 120], Status.TIME_OUT)
@@ -370,7 +373,9 @@ def test_an_insert_that_times_out_while_opening_shards_stores_its_current_rows()
         world, proposals = world_of(3), SlowToOpen(lambda *_: None)
         times = [world.clock.wall_ms() - age * INTERVAL for age in reversed(range(1_500))]
         blocks = [tablet(times)]
-        failures = await writer_with(world, FakeCatalog(), proposals).insert(blocks, 0, Deadline(world, 1_000))
+        failures = await writer_with(world, FakeCatalog(), proposals).insert(
+            batch_of(blocks), 0, Deadline(world, 1_000)
+        )
         assert set(times[-1_000:]) <= set(proposals.written)
         assert sorted([*proposals.written, *times_of_failures(failures, blocks)]) == times
 
