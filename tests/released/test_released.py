@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from bench.thrift_session import execute_as_0_12
-from iotdb_cluster.storage.chunk.layout import TABLES_VERSION
+from iotdb_cluster.storage.chunk.layout import STATISTICS_VERSION
 from tests.released.fleet_load import FleetLoad, chunk_versions, compact
 
 HERE = Path(__file__).parent
@@ -80,7 +80,7 @@ def compact_with_a_fleet(cluster: Any, database: str) -> None:
     for port in ports:
         fleet.write(port)
     compact(ports)
-    assert max(chunk_versions(cluster.directory)) == TABLES_VERSION
+    assert max(chunk_versions(cluster.directory)) == STATISTICS_VERSION
     fleet.check(ports[0])
     execute_as_0_12(ports[0], f"DELETE TIMESERIES {fleet.prefix}")
 
