@@ -26,6 +26,7 @@ def database(tmp_path_factory: pytest.TempPathFactory) -> FleetDatabase:
     [
         ("SELECT b, r, note FROM root.** ORDER BY TIME DESC", V1_0),
         ("SELECT LAST * FROM root.**", V1_0),
+        ("SELECT count(*), sum(a) FROM root.** GROUP BY LEVEL = 1", V1_0),
         ("SELECT LAST * FROM root.** WHERE time < 150", V1_0),
         ("SELECT r, note FROM root.** ORDER BY TIME LIMIT 9 ALIGN BY DEVICE", V1_0),
         ("SELECT sum(a * b) FROM root.** WHERE b > 0 ALIGN BY DEVICE", V1_0),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Iterator
 from typing import Any
 
@@ -183,3 +184,25 @@ def test_a_waiting_query_is_killed_or_times_out(monkeypatch: pytest.MonkeyPatch)
         fleet.check(client)
         trial.simulation.run_until(5_000)
         assert [node.context.query_budget.reserved_bytes for node in trial.built()] == [0, 0, 0]
+
+
+def test_explain_analyze_counts_skipped_shards_and_pages() -> None:
+    with Trial(1, nodes=1, replication=1, partition_interval_ms=PARTITION_MS) as trial:
+        fleet = Fleet(trial)
+        for time in range(PARTITION_MS + 2, PARTITION_MS + 22):
+            fleet.insert(*(Record(f"root.a.west.d{number}", time, {"v": 1.0}) for number in range(40)))
+        fleet.execute("FLUSH")
+
+        def analyzed(query: str) -> str:
+            rows = trial.run(fleet.admin.select(f"EXPLAIN ANALYZE SELECT {query}"))
+            return "\n".join(row["Explain Analyze"].decode() for row in rows)
+
+        assert "Shards: 2 read, 0 skipped" in analyzed("v FROM root.a.north.d0")
+        for query in (
+            "LAST v FROM root.a.**",
+            "v FROM root.a.north.d0 LIMIT 1",
+            "v FROM root.a.north.d0 ORDER BY TIME DESC LIMIT 1",
+            "v FROM root.a.** ORDER BY TIME DESC LIMIT 5 ALIGN BY DEVICE",
+        ):
+            assert "Shards: 1 read, 1 skipped" in analyzed(query), query
+        assert re.search("Pages: 0 read, [1-9]", analyzed("v FROM root.a.west.* WHERE v > 5 ALIGN BY DEVICE"))

@@ -10,9 +10,10 @@ from typing import Any, TypeAlias
 import numpy as np
 from msgspec import structs
 
-from iotdb_cluster.cluster.coordinator.read.routing import Routing
+from iotdb_cluster.cluster.coordinator.read.routing import Routing, UnreadShards
 from iotdb_cluster.cluster.coordinator.read.shard_routes import Directory, Route
 from iotdb_cluster.common.columns import RowBatch
+from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.query.device_pages import Page, merge_scans, parts_by_database
 from iotdb_cluster.query.device_states import StatesByKind, merge_answers
 from iotdb_cluster.query.device_subsets import Subset
@@ -57,13 +58,17 @@ def _routes(parts: Sequence[DevicePart], directories: Mapping[int, Directory]) -
     ]
 
 
-async def _divide(routing: Routing, parts: Sequence[DevicePart], directories: Mapping[int, Directory]) -> Division:
+async def _find_routes(
+    routing: Routing, parts: Sequence[DevicePart], directories: Mapping[int, Directory]
+) -> list[tuple[int, Route, Subset]]:
     if _is_small(parts) or all(directory.shard_map is None for directory in directories.values()):
-        routes = _routes(parts, directories)
-    else:
-        routes = await routing.transport.offload(partial(_routes, parts, directories), Pool.SHORT)
+        return _routes(parts, directories)
+    return await routing.transport.offload(partial(_routes, parts, directories), Pool.SHORT)
+
+
+async def _divide(routing: Routing, parts: Sequence[DevicePart], directories: Mapping[int, Directory]) -> Division:
     division: Division = []
-    for database, route, subset in routes:
+    for database, route, subset in await _find_routes(routing, parts, directories):
         routing.shards_read.setdefault(database, set()).update(route.shards)
         if route.shards:
             division += [(target, subset) for target in routing.transport.targets(database, route)]
@@ -75,11 +80,10 @@ def _calls(request: PointRequest, division: Division) -> list[tuple[Any, Any]]:
 
 
 async def scan(routing: Routing, request: Scan) -> list[Page] | list[Stream] | list[bytes]:
+    if request.batch_rows:
+        return await _open_cursors(routing, request)
     division = await _divide(routing, request.parts, _directories(routing, request))
     subsets = [subset for _, subset in division]
-    if request.batch_rows:
-        cursors = await routing.transport.open_cursors(_calls(request, division))
-        return [Stream(cursor, subset.columns(request.parts)) for cursor, subset in zip(cursors, subsets, strict=True)]
 
     def merge(results: list[list[Page]]) -> list[Page]:
         pages = [subset.restored(request.parts, result) for subset, result in zip(subsets, results, strict=True)]
@@ -96,11 +100,42 @@ async def scan(routing: Routing, request: Scan) -> list[Page] | list[Stream] | l
     return await routing.transport.read_points(calls, merge)
 
 
+async def _open_cursors(routing: Routing, request: Scan) -> list[Stream]:
+    division: Division = []
+    ahead = []
+    for database, route, subset in await _find_routes(routing, request.parts, _directories(routing, request)):
+        routing.shards_read.setdefault(database, set())
+        for target in routing.transport.targets(database, route) if route.shards else ():
+            division.append((target, subset))
+            ahead.append(UnreadShards(database, route.shards[:: -1 if request.ascending else 1], request.ascending))
+    cursors = await routing.transport.open_cursors(_calls(request, division))
+    routing.unread_shards.update(zip(cursors, ahead, strict=True))
+    return [
+        Stream(cursor, subset.columns(request.parts)) for cursor, (_, subset) in zip(cursors, division, strict=True)
+    ]
+
+
+def _count_reached(routing: Routing, cursor: int, rows: RowBatch | None) -> None:
+    """Count the shards up to the end of a cursor's batch as read, or all of them if it has ended."""
+    database, shards, ascending = routing.unread_shards[cursor]
+    reached = None if rows is None else int(rows.times[-1]) // routing.node.partition_interval
+    while shards:
+        partition = key_partition(shards[-1][0])
+        if reached is not None and (partition > reached if ascending else partition < reached):
+            break
+        routing.shards_read[database].add(shards.pop())
+
+
 async def pull(routing: Routing, request: Pull) -> list[RowBatch | None]:
-    return await routing.transport.pull(request.streams)
+    batches = await routing.transport.pull(request.streams)
+    for cursor, rows in zip(request.streams, batches, strict=True):
+        _count_reached(routing, cursor, rows)
+    return batches
 
 
 async def close_scan(routing: Routing, request: CloseScan) -> None:
+    for cursor in request.streams:
+        routing.unread_shards.pop(cursor, None)
     await routing.transport.close_cursors(request.streams)
 
 

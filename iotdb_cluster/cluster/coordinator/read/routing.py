@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol, TypeVar
 
 from iotdb_cluster.cluster.coordinator.read.dependencies import DependencyRecorder
 from iotdb_cluster.cluster.coordinator.read.shard_routes import Directory, Route
@@ -57,6 +57,14 @@ class Transport(Protocol[Target]):
         """Let other tasks run."""
 
 
+class UnreadShards(NamedTuple):
+    """The (key, slot) of the shards that a cursor has not reached; the next one is last."""
+
+    database: int
+    shards: list[tuple[int, int]]
+    ascending: bool
+
+
 class Routing:
     """The context of one statement's requests. Matches by glob hide what the user `reader`, if any, may not read."""
 
@@ -68,6 +76,7 @@ class Routing:
         self.transport = transport
         self.reader = reader
         self.shards_read: dict[int, set[tuple[int, int]]] = {}  # by database
+        self.unread_shards: dict[int, UnreadShards] = {}  # by open cursor
         self._now_ms = now_ms
 
     def readable(self, *, schema: bool) -> tuple[str, ...] | None:
