@@ -18,7 +18,7 @@ from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
 from iotdb_cluster.query.device_rows import device_batches
 from iotdb_cluster.query.operators.joining import Source, next_rows, row_sizes
-from iotdb_cluster.query.requests import SeriesInfo
+from iotdb_cluster.query.requests import Measurement, Scan
 from iotdb_cluster.runtime.cancellation import is_inline
 from iotdb_cluster.storage import ReadInterface, UnitReader
 from iotdb_cluster.storage.statistics.sums import round_column
@@ -47,33 +47,38 @@ def readers_within(units: Sequence[Unit], low: int, high: int) -> list[UnitReade
     return [unit.reader for unit in units if unit.low <= high and unit.high >= low] if low <= high else []
 
 
-def scan(
-    units: Sequence[Unit], series: Sequence[SeriesInfo], low: int, high: int, ascending: bool, batch_rows: int
-) -> Iterator[RowBatch]:
-    """The rows of distinct series with low <= time <= high, joined by time: one column for each series.
-
-    `units` have disjoint times and come in ascending order. Batches are not empty and have at most `batch_rows` rows.
-    SystemFault where a unit is damaged.
-    """
-    for unit in units if ascending else reversed(units):
+def scan(units: Sequence[Unit], request: Scan) -> Iterator[RowBatch]:
+    """Yield the non-empty batches of a cursor. `units` have disjoint times and ascend. Raises CorruptData."""
+    measurements: list[Measurement] = []  # by column
+    devices: dict[tuple[str, int], list[int]] = {}  # the columns of each device and its lowest visible time
+    for part in request.parts:
+        for device in part.devices:
+            first = len(measurements)
+            measurements += part.measurements
+            devices.setdefault((device, part.visible_from), []).extend(range(first, len(measurements)))
+    low, high = request.span
+    for unit in units if request.ascending else reversed(units):
         begin, end = max(low, unit.low), min(high, unit.high)
         if begin <= end:
-            yield from _scan_unit(unit.reader, series, begin, end, ascending, batch_rows)
+            yield from _scan_unit(unit.reader, request, measurements, devices, begin, end)
 
 
 def _scan_unit(
-    reader: ReadInterface, series: Sequence[SeriesInfo], low: int, high: int, ascending: bool, batch_rows: int
+    reader: ReadInterface,
+    request: Scan,
+    measurements: Sequence[Measurement],
+    devices: dict[tuple[str, int], list[int]],
+    low: int,
+    high: int,
 ) -> Iterator[RowBatch]:
-    types = [one.type for one in series]
-    devices: dict[tuple[str, int], list[int]] = {}
-    for at, one in enumerate(series):
-        devices.setdefault((one.device, one.visible_from), []).append(at)
+    ascending, batch_rows = request.ascending, request.batch_rows
+    types, decimals = [item.type for item in measurements], [item.decimals for item in measurements]
     sources, readers = [], []
     # Devices often share their times: a row of the result then takes one row of each.
     rows_each = max(min(batch_rows, DEVICE_ROWS_MIN), batch_rows // (len(devices) or 1))
     for (device, visible), where in devices.items():
         if max(low, visible) <= high:
-            wanted = [(series[at].measurement, series[at].type) for at in where]
+            wanted = [(measurements[at].name, types[at]) for at in where]
             sources.append(Source(tuple(where)))
             read = partial(_read, reader, device, wanted, ascending, rows_each)
             if len(devices) == 1 and is_inline():  # a query on the event loop holds its one page only briefly
@@ -89,8 +94,9 @@ def _scan_unit(
                 return
             if len(sources) > 1:  # otherwise they are a view of the device's page
                 reservation.resize(batch_bytes(rows))
-            columns = [round_column(column, one.decimals) for one, column in zip(series, rows.columns, strict=True)]
-            yield from cut(RowBatch(rows.times, columns), batch_rows)
+            if decimals.count(None) < len(decimals):
+                rows = RowBatch(rows.times, list(map(round_column, rows.columns, decimals)))
+            yield from cut(rows, batch_rows)
 
 
 def _read(
@@ -122,6 +128,9 @@ def cut(rows: RowBatch, batch_rows: int) -> Iterator[RowBatch]:
     if rows.nbytes > batch_size:
         batches = np.cumsum(row_sizes(rows)) // batch_size
         cuts = [0, *(np.flatnonzero(np.diff(batches)) + 1).tolist(), len(rows)]
+    elif 0 < len(rows) <= batch_rows:
+        yield rows
+        return
     else:
         cuts = [0, len(rows)]
     for low, high in pairwise(cuts):

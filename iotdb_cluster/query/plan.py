@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from datetime import UTC, tzinfo
+from functools import cached_property
 from typing import Any, TypeVar
 
 import numpy as np
@@ -66,6 +67,7 @@ class Header:
     non_align: bool = False
     type_names: tuple[str, ...] | None = None
     places: tuple[int, ...] | None = None
+    _detailed: dict[tuple[str, bool, bool], Header] = field(default_factory=dict, init=False, repr=False, compare=False)
 
     @property
     def physical(self) -> tuple[int, ...]:
@@ -74,10 +76,21 @@ class Header:
         places: dict[str, int] = {}
         return tuple(places.setdefault(name, len(places)) for name in self.columns)
 
-    @property
+    @cached_property
     def physical_types(self) -> tuple[DataType, ...]:
         kinds = dict(reversed(tuple(zip(self.physical, self.types, strict=True))))
         return tuple(kinds[place] for place in sorted(kinds))
+
+    def detailed(self, operation: str, has_name_index: bool, non_align: bool) -> Header:
+        """Return the header with the fields of the older dialects. Cached select lists reuse the result."""
+        key = operation, has_name_index, non_align
+        if key not in self._detailed:
+            names = {name: index for index, name in enumerate(dict.fromkeys(self.columns))} if has_name_index else None
+            ignore_time = self.ignore_time or operation == "AGGREGATION"
+            self._detailed[key] = replace(
+                self, operation=operation, ignore_time=ignore_time, name_index=names, non_align=non_align
+            )
+        return self._detailed[key]
 
 
 def header_of(columns: Sequence[tuple[str, DataType]], operation: str, *, ignore_time: bool = False) -> Header:

@@ -27,7 +27,6 @@ from iotdb_cluster.query.requests import (
     PointRequest,
     Scan,
 )
-from iotdb_cluster.query.series_reads import series_of_parts
 from iotdb_cluster.storage import (
     DeviceRows,
     ScanCounters,
@@ -45,9 +44,7 @@ def execute(units: Sequence[Unit], request: PointRequest, counters: ScanCounters
 
 def open_cursor(units: Sequence[Unit], request: Scan) -> Iterator[RowBatch]:
     """Yield the batches of a scan that has `batch_rows`."""
-    yield from fragments.scan(
-        units, series_of_parts(request.parts), *request.span, request.ascending, request.batch_rows
-    )
+    return fragments.scan(units, request)
 
 
 def scan_pages(units: Sequence[Unit], request: Scan, counters: ScanCounters | None = None) -> list[Page]:

@@ -21,7 +21,7 @@ from iotdb_cluster.query import Plan, QueryContext, codec, drive, fragments, pre
 from iotdb_cluster.query import requests as ask
 from iotdb_cluster.query.device_sets import fleet_of_series
 from iotdb_cluster.query.requests import SeriesInfo
-from iotdb_cluster.query.series_reads import series_of_parts
+from iotdb_cluster.query.series_reads import scan_parts, series_of_parts
 from iotdb_cluster.schema import Glob, PathPattern, split_device, split_path
 from iotdb_cluster.sql import ParseContext, parse
 from iotdb_cluster.sql.ast import statements as st
@@ -223,10 +223,8 @@ class Naive:
         for where in groups.values():
             self.opened += 1
             series = [columns[at] for at in where]
-            self.streams[self.opened] = fragments.scan(
-                self.units(series), series, *request.span, request.ascending,
-                min(request.batch_rows, self.batch_rows),
-            )  # fmt: skip
+            own = replace(request, parts=scan_parts(series), batch_rows=min(request.batch_rows, self.batch_rows))
+            self.streams[self.opened] = fragments.scan(self.units(series), own)
             out.append(ask.Stream(self.opened, tuple(where)))
         return out
 

@@ -78,13 +78,5 @@ def _reworded(error: CallerError, options: QueryOptions) -> CallerError:
 
 
 def _detailed(header: Header, query: Query) -> Header:
-    operation, name_index = operation_of(query), None
-    if not (query.last or query.by_device or query.levels):
-        name_index = {name: position for position, name in enumerate(dict.fromkeys(header.columns))}
-    return replace(
-        header,
-        operation=operation,
-        ignore_time=header.ignore_time or operation == "AGGREGATION",
-        name_index=name_index,
-        non_align=query.disable_align,
-    )
+    has_name_index = not (query.last or query.by_device or query.levels)
+    return header.detailed(operation_of(query), has_name_index, query.disable_align)

@@ -134,7 +134,7 @@ class RowsInTimeOrder(_SortedRanges):
 
     def _estimate_width(self) -> Steps[int]:
         """Estimate the duration of the missing rows from the sampling interval of the device that comes first."""
-        leader, first = self._fleet.take(self._firsts.argmin(keepdims=True)), int(self._firsts.min())
+        leader, first = self._fleet.take(self._firsts.argmin(axis=0, keepdims=True)), int(self._firsts.min())
         _, following = yield from self._first_ranks(leader, first + 1)
         second = following[0] if len(following) else np.sort(self._firsts)[len(self._firsts) // 2]
         return max(1, int(second) - first) * (2 + 3 * self._missing // (2 * len(self._fleet)))
