@@ -92,6 +92,7 @@ SELECT count(*), last_value(a), count(b) FROM root.b.**, root.a.** WHERE time > 
 SELECT avg(alpha), min_time(*) FROM root.** {SLIDING} ORDER BY TIME DESC LIMIT 3 SLIMIT 30 SOFFSET 4
 SELECT avg(a * 2), first_value(-b), count(a) FROM root.** {SLIDING}, LEVEL = 1
 SELECT count(*), last_value(*) FROM root.b.d11 WHERE time != 100 AND (a > 0 OR b > 0) {GAPS}
+SELECT max_value(*.a), sum(d1*.a), count(*.*), last_value(d2*.a) FROM root.a GROUP BY LEVEL = 1
 SELECT count(a IS NULL), sum(b + 1) FROM root.b.*
 SELECT count(alpha), max_time(b) FROM root.b.d1*, root.*.north.*, root.b.d11
 SELECT count(*), avg(a), last_value(b) FROM root.** GROUP BY TAGS(site)

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import partial
+from typing import Any
 
 import numpy as np
 
@@ -33,6 +35,7 @@ from iotdb_cluster.query.series_reads import read_states
 from iotdb_cluster.query.windows import WindowRuns, Windows
 
 FINISH_BYTES = 256 * KIB  # of one aggregation's states; beyond it, complete windows are reduced to their results
+_ARRAYS = {Needs.SUM: ("sum_hi", "sum_lo"), Needs.EXTREMES: ("low", "high"), Needs.ENDS: ("first", "last")}
 
 
 def is_direct(call: AggregateCall, condition: Condition) -> bool:
@@ -204,10 +207,8 @@ class _Result:
 
 
 def _only(needs: Needs, states: list[Partials]) -> list[Partials]:
-    """Without what the function does not look at, so that series of several types can be merged."""
-    if len(states) == 1 or needs & (Needs.ENDS | Needs.EXTREMES):
+    """Drop the arrays that other functions requested for some of the series, so that all states can be merged."""
+    if len(states) == 1:
         return states
-    return [
-        Partials(state.type, state.count, state.first_time, state.last_time, state.sum_hi, state.sum_lo)
-        for state in states
-    ]
+    unused: dict[str, Any] = {name: None for need, names in _ARRAYS.items() if need not in needs for name in names}
+    return [replace(state, **unused) for state in states]
